@@ -6,9 +6,10 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.toolkit.agent import SECRET_FILE
+from tests.toolkit.agent import SECRET_FILE, logged_internal_errors
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab, Machine
 from tests.toolkit.simulator import seed_count
+from weavemesh.base import supervision
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 EXAMPLES = 40
@@ -24,13 +25,31 @@ settings.register_profile(
 settings.load_profile("any machine")
 
 
-def _lab() -> Iterator[Lab]:
+@pytest.fixture(autouse=True)
+def _no_internal_errors(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """The agent survives unexpected exceptions. A test must not, unless it has the fixture `internal_errors`."""
+    errors = supervision.InternalErrors()
+    monkeypatch.setattr(supervision, "errors", errors)
+    yield
+    assert not errors.count or "internal_errors" in request.fixturenames, errors.problems()
+
+
+@pytest.fixture
+def internal_errors() -> supervision.InternalErrors:
+    """Those of this test, which causes some on purpose."""
+    return supervision.errors
+
+
+def _lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     if os.geteuid() != 0:
         pytest.skip("needs root: network namespaces")
     if not (BIN / "weavemesh").exists() or not CNI_PLUGIN.exists():
         pytest.fail("run `make setup` first: the command line or the CNI executable is not there")
     with Lab() as lab:
         yield lab
+        if "internal_errors" not in request.fixturenames:
+            lines = [line for machine in lab.machines for line in logged_internal_errors(machine)]
+            assert not lines, "\n".join(lines)
 
 
 lab = pytest.fixture(_lab, name="lab")

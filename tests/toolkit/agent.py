@@ -73,6 +73,15 @@ def file_of(machine: Machine, path: str) -> Path:
     return Path(f"/proc/{machine.init_pid}/root{path}")
 
 
+def logged_internal_errors(machine: Machine) -> list[str]:
+    """The lines about unexpected exceptions in the log of the agent that `weavemesh up` has started."""
+    try:
+        log = file_of(machine, "/run/weavemesh/agent.log").read_text(errors="replace")
+    except OSError:
+        return []
+    return [line for line in log.splitlines() if "event=internal-error" in line]
+
+
 @contextmanager
 def undisturbed(one: Pod, other: Pod) -> Iterator[None]:
     """Pods ping each other during the block, in IPv4 and IPv6, and no ping is lost."""

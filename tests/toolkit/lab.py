@@ -301,6 +301,7 @@ class Lab:
 
     def __init__(self) -> None:
         self._stack = ExitStack()
+        self.machines: list[Machine] = []
 
     def __enter__(self) -> Self:
         for program in ("unshare", "nsenter", "setpriv", "ip"):
@@ -336,7 +337,8 @@ class Lab:
             children = children_of(process.pid)
             return children[0] if children and Path(f"/proc/{children[0]}/root/{_READY_FILE}").exists() else None
 
-        return Machine(name, wait_until(init_pid, what=f"machine {name}") or 0)
+        self.machines.append(Machine(name, wait_until(init_pid, what=f"machine {name}") or 0))
+        return self.machines[-1]
 
     def wire(self, one: Machine, one_end: str, other: Machine, other_end: str) -> None:
         """Connect two machines by a veth pair. An end is `interface` or `interface=address/prefix`."""

@@ -14,6 +14,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from logging import INFO
 
+from gossip import ConnectTargets, Target
 from ipam_crdt import Electorate
 from weavemesh import __version__
 from weavemesh.agent import startup
@@ -23,7 +24,7 @@ from weavemesh.agent.planner import TunnelPlanner
 from weavemesh.agent.pod_services import PodServices
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.api.server import ApiServer
-from weavemesh.base import logs
+from weavemesh.base import logs, supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import IPAddress
@@ -65,6 +66,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
     UserError if it cannot start, or if all peers that it should join have another cluster secret.
     """
     logs.configure(level=config.log_level)
+    asyncio.get_running_loop().set_exception_handler(supervision.errors.add_of_callback)
     async with AsyncExitStack() as stack:
         agent = await Agent.assemble(config, stack, on_ready)
         gc.freeze()  # the objects so far are needed until the end
@@ -296,25 +298,27 @@ class Agent:
             policy = group.create_task(self._policy.run())
             await self._policy.settled()  # before pods are connected
             await self._pods.recover()
-            services = (
-                self._mesh.run(),
-                self._secrets.follow(self._mesh.publish),
-                self._pool.run(),
-                self._reconciler.run(),
-                self._reconciler.watch_device(self._config.interface),
-                self._rotation.run(),
-                self._paths.run(),
-                self._pods.run(),
-                self._dns.run(),
-                self._denials.run(),
-                self._flows.run(),
-                self._mirrors.run(),
-                self._check.serve(handlers.status),
-                self._api.serve(handlers),
-                self._metrics.serve(handlers.status),
-                self._lifecycle.run(),
+            services = supervision.supervise(
+                self._mesh.run,
+                partial(self._secrets.follow, self._mesh.publish),
+                self._pool.run,
+                self._reconciler.run,
+                partial(self._reconciler.watch_device, self._config.interface),
+                self._rotation.run,
+                self._paths.run,
+                self._pods.run,
+                self._dns.run,
+                self._denials.run,
+                self._flows.run,
+                self._mirrors.run,
+                partial(self._check.serve, handlers.status),
+                partial(self._api.serve, handlers),
+                partial(self._metrics.serve, handlers.status),
+                self._lifecycle.run,
+                is_starting=lambda: not self._lifecycle.has_started,
             )
-            tasks = [policy, *(group.create_task(service) for service in services)]
+            self._mesh.feed(ConnectTargets(tuple(map(Target, self._config.targets)), replace=True))
+            tasks = [policy, group.create_task(services)]
             await stopped.wait()
             for task in tasks:
                 task.cancel()

@@ -36,6 +36,7 @@ from weavemesh.api.messages import (
     StopRequest,
 )
 from weavemesh.api.readiness import ReadinessLog
+from weavemesh.base import supervision
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.types import IPNetwork, PublicKey
 from weavemesh.check.service import PacketCheck
@@ -191,6 +192,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             refusal=self._refusal(),
             findings=(
                 *self._clone_problems(known.now),
+                *supervision.errors.problems(),
                 *self.pod_services.other_filters.problems,
                 *await self.mirror_api.problems(),
                 *collect.problems_of(findings),
@@ -393,6 +395,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             run_dir=str(self.config.run_dir),
             conntrack_count=conntrack_count,
             conntrack_max=conntrack_max,
+            internal_errors=supervision.errors.count,
         )
 
     async def _device(self, findings: list[str]) -> ObservedState | None:

@@ -11,9 +11,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
 
-import gossip
 import ipam_crdt
-from gossip import Target
 from ipam_crdt import Allocator, Owner
 from weavemesh.agent import startup
 from weavemesh.api.readiness import ReadinessLog
@@ -87,13 +85,14 @@ class Lifecycle:
         )
         self._news = asyncio.Event()
         self.readiness = ReadinessLog()
+        self.has_started = False
+        """The agent was ready once. From then on, no error ends it."""
         peers.watch(self._on_change)
         probes.listen(self._on_tunnel_news)
 
     async def run(self) -> None:
         """Join the mesh, get an address, set up the tunnels, and report that the agent is ready. Then probe tunnels."""
         owners = self._pool.allocator.owners()
-        self._mesh.feed(gossip.ConnectTargets(tuple(map(Target, self._config.targets)), replace=True))
         while (address := await self._get_address()) is not None:
             await self._wait_for_former_peers(owners)
             await asyncio.to_thread(startup.settle_ipv6_range, self._config, self._folder, self._mesh.core.peers())
@@ -159,6 +158,7 @@ class Lifecycle:
         others = len(self._pool.allocator.owners()) - 1
         sentence = startup.ready_sentence(self._identity, address, others=others, datapath=self._kernel.datapath)
         log(INFO, Event.AGENT_READY, address=address)
+        self.has_started = True
         self.readiness.finish(sentence)
         self._on_ready(sentence)
 

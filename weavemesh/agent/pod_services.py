@@ -7,9 +7,11 @@ ring has an address for that. So this survives restarts without a file.
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from logging import WARNING
 from pathlib import Path
 
+from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress, IPNetwork
@@ -40,8 +42,6 @@ CNI_SOCKET_NAME = "cni.sock"
 """In the run folder."""
 CHECK_INTERVAL_S = 30.0
 """In case the kernel has not reported a change."""
-FIRST_CHECK_INTERVAL_S = 0.2
-"""Until there is an address ring, because the IPv6 prefix is not known before."""
 ALLOCATION_DEADLINE_S = 20.0
 
 
@@ -65,6 +65,7 @@ class PodServices:
 
         `dns_domain` is for containers that look up names at this host; None if they do not.
         """
+        self._pool = pool
         self.wiring = PodWiring()
         self.addresses = PodAddresses(pool, directory, policy)
         lock = KeyedLock()
@@ -91,7 +92,8 @@ class PodServices:
 
     async def recover(self) -> None:
         """Connect the containers that are already attached. Call it before any address is given away."""
-        await self._recovery.begin()
+        with supervision.contained("the recovery of pods"):
+            await self._recovery.begin()
 
     async def close(self) -> None:
         """Accept no more requests, and wait until the current wiring is done."""
@@ -102,24 +104,35 @@ class PodServices:
     async def run(self) -> None:
         """Answer requests until cancelled."""
         assert self._server is not None, "`listen` comes first"
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._server.serve(self._plugin))
-            group.create_task(self._recovery.run())
-            group.create_task(self._reattachment.run())
-            group.create_task(self._table.run())
-            group.create_task(self.other_filters.run())
-            group.create_task(self._docker.run())
-            group.create_task(self._repair_pods())
-            watch = HostWatch.open(self._interface, "addresses")
-            try:
-                while True:
-                    await self.refresh()
-                    interval_s = CHECK_INTERVAL_S if self.addresses.host() else FIRST_CHECK_INTERVAL_S
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(interval_s):
-                            await watch.changed(settle_s=0)
-            finally:
-                watch.close()
+        await supervision.supervise(
+            partial(self._server.serve, self._plugin),
+            self._recovery.run,
+            self._reattachment.run,
+            self._table.run,
+            self.other_filters.run,
+            self._docker.run,
+            self._repair_pods,
+            self._follow_host,
+            self._follow_ring,
+        )
+
+    async def _follow_host(self) -> None:
+        """Refresh when the addresses of the host's interfaces change."""
+        watch = HostWatch.open(self._interface, "addresses")
+        try:
+            while True:
+                await self.refresh()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(CHECK_INTERVAL_S):
+                        await watch.changed(settle_s=0)
+        finally:
+            watch.close()
+
+    async def _follow_ring(self) -> None:
+        """Refresh when there is an address ring, because the IPv6 prefix is not known before."""
+        while not await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=CHECK_INTERVAL_S):
+            pass
+        await self.refresh()
 
     async def _repair_pods(self) -> None:
         """Restore pods' interfaces and routes if other programs change them."""
@@ -181,10 +194,9 @@ class PodServices:
 
     async def refresh(self) -> None:
         """Update the packet filter and the exposed address."""
-        exposed = self.exposed
-        mesh = self.addresses.mesh()
         with suppress(OSError):  # an interface has just disappeared: the next change calls this again
-            self._bridges = await self._find_bridges(mesh)
+            self._bridges = await self._find_bridges(self.addresses.mesh())
+        exposed, mesh = self.exposed, self.addresses.mesh()
         wanted = PodFilter(
             mesh=mesh,
             interface=self._interface,

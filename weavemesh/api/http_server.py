@@ -5,7 +5,6 @@ number of connections.
 """
 
 import asyncio
-import logging
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -15,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from weavemesh.api.messages import WAIT_S_MAX, Failure, FailureAnswer
+from weavemesh.base import supervision
 
 HEAD_BYTES_MAX = 16 * 1024
 """For the request line and the headers. curl and Prometheus send about 300 bytes."""
@@ -31,7 +31,6 @@ SILENT_MIN = CONNECTIONS_MAX // 4
 """If fewer clients are silent, the oldest client that does not read its answer may be disconnected instead."""
 
 _RECEIVE_BYTES = 65536
-_log = logging.getLogger("weavemesh.api")
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -106,7 +105,7 @@ class HttpServer:
 
     async def _handle(self, connection: socket.socket) -> None:
         try:
-            with connection, suppress(OSError, TimeoutError):
+            with supervision.contained("an HTTP request"), connection, suppress(OSError, TimeoutError):
                 if connection not in self._clients:
                     busy = Refused(503, "the agent has too many connections", "try again in a moment")
                     await _send(connection, busy.answer)
@@ -137,7 +136,7 @@ class HttpServer:
         except Refused:
             raise
         except Exception as error:  # a bug in one answer must not end the agent
-            _log.exception("answer_failed path=%s", request.path)
+            supervision.errors.add("an HTTP request", error)
             sentence = f"the agent failed to answer {request.path}"
             raise Refused(500, sentence, "look into its log and report this") from error
 

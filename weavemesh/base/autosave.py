@@ -52,5 +52,8 @@ class Autosave:
                     log(ERROR, Event.STATE_WRITE_FAILED, reason=error)
                 self.problem = error
                 self._changed.set()
+            except Exception:
+                self._changed.set()
+                raise
             else:
                 self.problem = None

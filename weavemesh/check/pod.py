@@ -5,7 +5,6 @@ The garbage collector then releases the address.
 """
 
 import asyncio
-import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -14,13 +13,12 @@ from ipaddress import IPv4Address, ip_interface
 import msgspec
 from msgspec import Struct
 
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.request import CHECK_NETWORK
 from weavemesh.linux.netns import make_netns
-
-_log = logging.getLogger("weavemesh.check")
 
 ATTACH_S = 5.0
 """Usually it takes some 10 ms."""
@@ -106,8 +104,8 @@ async def _attach(perform: Perform, name: str, netns_fd: int, tasks: asyncio.Tas
 async def _guarded(perform: Perform, call: Call) -> Answer:
     try:
         return await perform(call)
-    except Exception:  # noqa: BLE001  # a bug in one call must not end the agent
-        _log.exception("a CNI call for a test pod failed")
+    except Exception as error:  # noqa: BLE001  # a bug in one call must not end the agent
+        supervision.errors.add("a CNI call", error)
         return Answer(1, b'{"msg":"the agent has a bug","details":"report it with the agent\'s log"}')
 
 

@@ -4,21 +4,19 @@ The requests use control links, so they also work if a tunnel does not. There is
 """
 
 import asyncio
-import logging
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 from gossip import Delivered, PeerName
+from weavemesh.base import supervision
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.check.messages import PodReply, PodRequest, decode, encode, reply_to
 from weavemesh.check.pod import CheckPod, Perform, attached
 from weavemesh.check.probe_packets import ProbeResponder
 from weavemesh.control.mesh_service import MeshService
-
-_log = logging.getLogger("weavemesh.check")
 
 CHECK_CHANNEL: Final = "check"
 HOLD_S: Final = 10.0
@@ -73,8 +71,8 @@ class PodExchange:
             await self._has_requests.wait()
             try:
                 await self._serve_once(problems, tasks)
-            except Exception:  # noqa: BLE001  # a bug here must not end the agent
-                _log.exception("a request for a test pod failed")
+            except Exception as error:  # noqa: BLE001  # a bug here must not end the agent
+                supervision.errors.add("a request for a test pod", error)
                 self._has_requests.clear()
 
     async def _serve_once(self, problems: Problems, tasks: asyncio.TaskGroup) -> None:

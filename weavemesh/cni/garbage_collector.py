@@ -15,6 +15,7 @@ Addresses of the IPAM plugin have no interface of ours to check. Only DEL and GC
 import asyncio
 import logging
 
+from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.cni.manual_attachment import docker_attachment
@@ -43,7 +44,8 @@ class GarbageCollector:
     async def run(self) -> None:
         """Collect at intervals, until cancelled."""
         while True:
-            await self.collect()
+            with supervision.contained("the garbage collector"):
+                await self.collect()
             await asyncio.sleep(INTERVAL_S)
 
     async def collect(self) -> int:

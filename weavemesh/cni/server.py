@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Self
 
+from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.cni.frame import DESCRIPTORS_MAX, REQUEST_HEADER, Answer, Call, FrameError, decode_request, request_bytes
@@ -25,9 +26,6 @@ SEND_DEADLINE_S = 5.0
 
 _RECEIVE_BYTES = 8192
 """The size of one read. Most requests have a few hundred bytes."""
-
-
-_log = logging.getLogger("weavemesh.cni")
 
 
 class CniServer:
@@ -86,8 +84,8 @@ class CniServer:
         except (FrameError, OSError, TimeoutError) as error:
             reason = str(error) or "the request did not arrive in time"  # a TimeoutError has no text
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=reason)
-        except Exception:  # noqa: BLE001  # a bug in one call must not end the agent
-            _log.exception("a CNI call failed")
+        except Exception as error:  # noqa: BLE001  # a bug in one call must not end the agent
+            supervision.errors.add("a CNI call", error)
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
@@ -104,10 +102,10 @@ class CniServer:
                 # A DEL for this container may have been saved since the socket was opened.
                 await plugin.replay_deferred_deletes(self._deferred_deletes)
             return await _cancel_on_hangup(connection, plugin.perform(call))
-        except Exception:  # noqa: BLE001  # as above, but the runtime gets an error
-            _log.exception("a CNI call failed")
-            error = CniError(ErrorCode.INTERNAL, "the weavemesh agent has a bug", "report it with the agent's log")
-            return Answer(1, encode_error(error, NEWEST_VERSION))
+        except Exception as error:  # noqa: BLE001  # as above, but the runtime gets an error
+            supervision.errors.add("a CNI call", error)
+            bug = CniError(ErrorCode.INTERNAL, "the weavemesh agent has a bug", "report it with the agent's log")
+            return Answer(1, encode_error(bug, NEWEST_VERSION))
 
     def _has_deferred_deletes(self) -> bool:
         try:

@@ -12,9 +12,11 @@ import asyncio
 import struct
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from ipaddress import IPv4Address
 from logging import INFO
 
+from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
 from weavemesh.connectivity.path_mtu import (
@@ -141,11 +143,9 @@ class TunnelProbes:
         """
         endpoint = await DatagramSocket.bind(str(address), PROBE_PORT, interface=interface, dont_fragment=True)
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._runner.run())
-                group.create_task(self._mtu_runner.run())
-                group.create_task(self._receive(endpoint))
-                group.create_task(self._send(endpoint))
+            await supervision.supervise(
+                self._runner.run, self._mtu_runner.run, partial(self._receive, endpoint), partial(self._send, endpoint)
+            )
         finally:
             endpoint.close()
 
@@ -172,7 +172,8 @@ class TunnelProbes:
             case TunnelDead(peer=peer) | TunnelAlive(peer=peer, is_first=True):
                 log(INFO, Event.PATH_CHANGED, peer=peer, answers=isinstance(news, TunnelAlive))
         for hear in self._watchers:
-            hear(news)
+            with supervision.contained("news of a tunnel"):
+                hear(news)
 
     async def _send(self, endpoint: DatagramSocket) -> None:
         while True:
@@ -194,8 +195,9 @@ class TunnelProbes:
                 await endpoint.send(answer, (address, port))
             elif kind == _ANSWER and port == PROBE_PORT:
                 answered = ProbeAnswered(nonce, IPv4Address(address))
-                self._mtu_runner.feed(answered)
-                self._runner.feed(answered)
+                with supervision.contained("a probe"):
+                    self._mtu_runner.feed(answered)
+                    self._runner.feed(answered)
 
     def _count(self, content: bytes, address: str) -> None:
         if address in self._known:  # strangers could fill the memory with any number of addresses

@@ -8,6 +8,7 @@ the kernel keeps forwarding and the device keeps its endpoints.
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from logging import INFO, WARNING
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from msgspec import Struct
 
 from gossip import Delivered, PathReport, PeerName, ReportPaths
 from gossip.record import REPORT_CHARACTERS_MAX
+from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
@@ -175,19 +177,17 @@ class ConnectivityService:
         """Find paths until cancelled. UserError without the right to open raw sockets."""
         self._raw = RawPort.open(port=self._port, others=RELAY_PORTS, magic=MAGIC)
         try:
-            async with asyncio.TaskGroup() as group:
-                for work in (
-                    self._runner.run(),
-                    self._relay_runner.run(),
-                    self._receive(self._raw),
-                    self._update_endpoints(),
-                    self._poll_device(),
-                    self._watch_addresses(),
-                    self._forward(),
-                    self._report_paths(),
-                    self._relay_autosave.run(),
-                ):
-                    group.create_task(work)
+            await supervision.supervise(
+                self._runner.run,
+                self._relay_runner.run,
+                partial(self._receive, self._raw),
+                self._update_endpoints,
+                self._poll_device,
+                self._watch_addresses,
+                self._forward,
+                self._report_paths,
+                self._relay_autosave.run,
+            )
         finally:
             self._raw.close()
             self._raw = None
@@ -253,35 +253,39 @@ class ConnectivityService:
 
     async def _receive(self, raw: RawPort) -> None:
         async for content, source, local in raw:
-            sender = sender_of(content)
-            keys = None if sender is None else self._keys.get(sender)
-            message = None if keys is None else decode(content, keys.check_key)
-            if message is None or message.receiver != self._name:
-                continue
-            if message.observed_endpoint is not None:
-                self._runner.feed(
-                    events.CheckAnswered(
-                        message.sender,
-                        message.nonce,
-                        message.observed_endpoint,
-                        message.both_allocated,
-                        message.other_uses_relay,
-                        message.refused,
-                    )
+            with supervision.contained("a connectivity check"):
+                self._receive_check(content, source, local)
+
+    def _receive_check(self, content: bytes, source: Endpoint, local: Endpoint) -> None:
+        sender = sender_of(content)
+        keys = None if sender is None else self._keys.get(sender)
+        message = None if keys is None else decode(content, keys.check_key)
+        if message is None or message.receiver != self._name:
+            return
+        if message.observed_endpoint is not None:
+            self._runner.feed(
+                events.CheckAnswered(
+                    message.sender,
+                    message.nonce,
+                    message.observed_endpoint,
+                    message.both_allocated,
+                    message.other_uses_relay,
+                    message.refused,
                 )
-            elif local.port != self._port:
-                if message.allocate_for is not None:
-                    end = End(source, local)
-                    request = AllocationRequested(
-                        message.sender, message.allocate_for, end, message.nonce, message.uses_relay
-                    )
-                    self._relay_runner.feed(request)
-            elif message.allocate_for is None:
-                answer = CheckMessage(
-                    sender=self._name, receiver=message.sender, nonce=message.nonce, observed_endpoint=source
+            )
+        elif local.port != self._port:
+            if message.allocate_for is not None:
+                end = End(source, local)
+                request = AllocationRequested(
+                    message.sender, message.allocate_for, end, message.nonce, message.uses_relay
                 )
-                self._send(answer, source, local=local)
-                self._runner.feed(events.CheckReceived(message.sender, source))
+                self._relay_runner.feed(request)
+        elif message.allocate_for is None:
+            answer = CheckMessage(
+                sender=self._name, receiver=message.sender, nonce=message.nonce, observed_endpoint=source
+            )
+            self._send(answer, source, local=local)
+            self._runner.feed(events.CheckReceived(message.sender, source))
 
     async def _update_endpoints(self) -> None:
         while True:

@@ -19,6 +19,7 @@ import gossip
 import ipam_crdt
 from gossip import PeerName
 from ipam_crdt import Allocator
+from weavemesh.base import supervision
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
@@ -107,9 +108,7 @@ class AddressPool:
         try:
             for output in self._early:
                 self._perform(output)
-            while True:
-                await self._wait_for_news()
-                await self._write_and_perform()
+            await supervision.supervise(self._follow_allocator)
         finally:
             self._has_ended = True
             for waiter in self._disk_waiters:
@@ -198,6 +197,11 @@ class AddressPool:
     def state(self) -> bytes:
         return self._published.state
 
+    async def _follow_allocator(self) -> None:
+        while True:
+            await self._wait_for_news()
+            await self._write_and_perform()
+
     async def _wait_for_news(self) -> None:
         """Wait until something has changed, and then until the next write is due or a caller waits for it."""
         with suppress(TimeoutError):
@@ -220,7 +224,8 @@ class AddressPool:
             await self._make_durable(snapshot)
         self._published = published
         for output in outputs:
-            self._perform(output)
+            with supervision.contained("the address pool"):
+                self._perform(output)
         for waiter in self._disk_waiters[:waiter_count]:
             if not waiter.done():
                 waiter.set_result(None)
@@ -251,10 +256,12 @@ class AddressPool:
                     log(ERROR, Event.STATE_WRITE_FAILED, reason=error)
                 self.problem = error
                 self._refuse_all(str(error))
-                await asyncio.sleep(SAVE_RETRY_S)
+            except Exception as error:  # noqa: BLE001 - nothing may rely on the snapshot before it is on disk
+                supervision.errors.add("the address pool", error)
             else:
                 self.problem = None
                 return
+            await asyncio.sleep(SAVE_RETRY_S)
 
     def _refuse_all(self, reason: str) -> None:
         """Tell all waiting callers at once why the disk cannot be written."""

@@ -23,6 +23,7 @@ from gossip import (
     SendFrame,
     Target,
 )
+from weavemesh.base import supervision
 from weavemesh.base.host_port import CONTROL_PORT, split_address
 from weavemesh.base.logs import Event, log
 from weavemesh.control.transport.failure import LinkFailed
@@ -30,6 +31,9 @@ from weavemesh.control.transport.interface import Connection, Listener, Transpor
 
 DIAL_TIMEOUT_S = 5.0
 """Until TCP is connected. This is enough for a path with a round trip of 1 s."""
+
+_PART = "a control link"
+_INTERNAL_ERROR = "an internal error, see the log of the agent"
 
 LinkInput = LinkOpened | LinkClosed | LinkBlocked | LinkFree | DialFailed | FrameReceived
 LinkOutput = Dial | SendFrame | CloseLink
@@ -113,30 +117,44 @@ class ControlLinks:
                 if str(self.failures.get(target)) != str(error):
                     log(INFO, Event.DIAL_FAILED, target=target, reason=error.reason)
                 self.failures[target] = error
-            self._feed(DialFailed(target, str(error)))
+            self._dial_failed(target, str(error))
+            return
+        except Exception as error:  # noqa: BLE001 - the core must learn that the dial has ended
+            supervision.errors.add(_PART, error)
+            self._dial_failed(target, _INTERNAL_ERROR)
             return
         self.failures.pop(target, None)
         await self._serve(connection, outbound=True, target=target)
 
+    def _dial_failed(self, target: Target, reason: str) -> None:
+        with supervision.contained(_PART):
+            self._feed(DialFailed(target, reason))
+
     async def _serve(self, connection: Connection, *, outbound: bool, target: Target | None) -> None:
-        if self._closed_because is not None:
-            connection.close(self._closed_because)
+        with supervision.contained(_PART):
+            if self._closed_because is None:
+                await self._read(connection, outbound=outbound, target=target)
+            else:
+                connection.close(self._closed_because)
             await connection.wait_closed()
-            return
+
+    async def _read(self, connection: Connection, *, outbound: bool, target: Target | None) -> None:
+        """Pass the frames of a link to the core until the link ends."""
         link = LinkId(next(self._numbers))
         self._open[link] = connection
         address = connection.remote_address
         peer = connection.peer
         log(INFO, Event.LINK_OPENED, link=link, peer=peer, address=address, outbound=outbound)
         try:
-            self._feed(LinkOpened(link, peer, address, outbound, target))
-            connection.watch_congestion(partial(self._congestion_changed, link))
-            await connection.read(partial(self._receive, link))
-            reason = str(connection.ending)
+            with supervision.contained(_PART):
+                self._feed(LinkOpened(link, peer, address, outbound, target))
+                connection.watch_congestion(partial(self._congestion_changed, link))
+                await connection.read(partial(self._receive, link))
+            reason = str(connection.ending or _INTERNAL_ERROR)
             log(INFO, Event.LINK_CLOSED, link=link, peer=peer, reason=reason)
             self._feed(LinkClosed(link, reason))
+            connection.close(reason)
         finally:
-            connection.close("the agent stops")
             del self._open[link]
             self.terminations += 1
-        await connection.wait_closed()
+            connection.close("the agent stops")

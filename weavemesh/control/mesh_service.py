@@ -4,13 +4,14 @@ Other parts of the agent send messages and publish this peer's record through it
 of peers.
 """
 
-import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
 import gossip
 from gossip import Delivered, Gossiper, Mesh, PeerName
+from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.control.links import ControlLinks, LinkInput
@@ -70,10 +71,7 @@ class MeshService:
         """Keep links to other peers until cancelled."""
         assert self._listener is not None, "it is open before it runs"
         try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self.links.run(self._listener))
-                group.create_task(self._runner.run())
-                group.create_task(self._autosave.run())
+            await supervision.supervise(partial(self.links.run, self._listener), self._runner.run, self._autosave.run)
         finally:
             await self._autosave.save_now()
 

@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from gossip import PeerName
+from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
@@ -389,11 +390,13 @@ class Directory:
 
     def _call_each(self, peer: PeerName) -> None:
         for act in self._each:
-            act(peer)
+            with supervision.contained("news of a name"):
+                act(peer)
 
     def _call_watchers(self) -> None:
         for act in self._watchers:
-            act()
+            with supervision.contained("news of a name"):
+                act()
 
 
 def _custom_ident(entry: Entry) -> str:

@@ -5,7 +5,6 @@ does not read.
 """
 
 import asyncio
-import logging
 import socket
 import struct
 import time
@@ -22,6 +21,7 @@ import dns.opcode
 import dns.rcode
 from dns.message import Message
 
+from weavemesh.base import supervision
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.dns.forwarder import PAYLOAD_BYTES, Forwarder, refusal
@@ -48,7 +48,7 @@ _SO_MEMINFO: Final = 55
 _DROPS: Final = 8
 """SK_MEMINFO_DROPS in linux/sock_diag.h."""
 
-_log: Final = logging.getLogger("weavemesh.dns")
+_PART: Final = "a DNS question"
 
 
 class Server:
@@ -103,7 +103,7 @@ class Server:
                 self._budget.spend(0)
                 continue
             await asyncio.sleep(0)  # sock_recvfrom does not wait if there is more, and others must run
-            with _contained(), self._counted():
+            with supervision.contained(_PART), self._counted():
                 query = self._read(wire, source[0])
                 if query is not None and (response := self._answer(query)) is not None:
                     _send(datagrams, response, source)
@@ -125,13 +125,13 @@ class Server:
             self._budget.spend(time.thread_time() - begin)
 
     async def _forward_datagram(self, query: Message, datagrams: socket.socket, source: tuple[str, int]) -> None:
-        with _contained():
+        with supervision.contained(_PART):
             _send(datagrams, await self._forward(query), source)
 
     async def _converse(self, connection: socket.socket) -> None:
         """Answer the questions of one connection, one after the other (RFC 7766)."""
         loop = asyncio.get_running_loop()
-        with connection, _contained(), suppress(OSError, EOFError, TimeoutError):
+        with connection, supervision.contained(_PART), suppress(OSError, EOFError, TimeoutError):
             source = connection.getpeername()[0]
             while True:
                 await self._rest()
@@ -212,15 +212,6 @@ class Budget:
             self._ends_at = now + 1
             self._busy_s = 0.0
             self._questions.clear()
-
-
-@contextmanager
-def _contained() -> Iterator[None]:
-    """A bug in one answer must not end the agent."""
-    try:
-        yield
-    except Exception:  # noqa: BLE001
-        _log.exception("a DNS question failed")
 
 
 async def _receive(connection: socket.socket, size: int) -> bytes:

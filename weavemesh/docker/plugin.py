@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from weavemesh.api.http_server import Answer, Request
+from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
@@ -65,8 +66,6 @@ _END = re.compile(_END_PREFIX + "[0-9a-f]{12}")
 _POOL_IDS = {False: "ipv4", True: "ipv6"}
 _FAILURES = (AllocationRefused, InvalidAddress, NotDurable, NotEnforced, InterfaceExists, WiringFailed)
 
-_log = logging.getLogger("weavemesh.docker")
-
 
 class Refused(Exception):
     """dockerd requested something impossible. The text has the remedy."""
@@ -110,8 +109,8 @@ class Plugin:
         except (Refused, msgspec.DecodeError, *_FAILURES) as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, command=request.path, reason=error)
             return Answer(msgspec.json.encode({"Err": str(error)}), 400)
-        except Exception:  # noqa: BLE001  # a bug in one call must not end the agent
-            _log.exception("docker_call_failed path=%s", request.path)
+        except Exception as error:  # noqa: BLE001  # a bug in one call must not end the agent
+            supervision.errors.add("a call of Docker", error)
             return Answer(
                 msgspec.json.encode({"Err": "the weavemesh agent has a bug; report it with the agent's log"}), 500
             )

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import PROTOCOLS, WITH_PORTS
 from weavemesh.base.types import Endpoint, IPAddress
@@ -114,7 +115,7 @@ class FlowService:
         while True:
             await self._is_watched.wait()
             assert self._events is not None, "`_watch` has opened it"
-            with closing(self._events) as events:
+            with supervision.contained("the list of flows"), closing(self._events) as events:
                 while clock() < self._watched_until:
                     await asyncio.sleep(INTERVAL_S)
                     before = self._count

@@ -6,15 +6,15 @@ and retried, and the agent continues without it. `weavemesh.kube.decisions` make
 
 import threading
 import time
-import traceback
 from collections.abc import Callable, Mapping
-from logging import ERROR, INFO, WARNING
+from logging import INFO, WARNING
 from typing import Final, Literal
 
 from msgspec import Struct
 
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.messages import ConnectRequest, RemoveRequest, StopRequest
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog, log
 from weavemesh.kube.agent_updates import AgentUpdates
@@ -223,8 +223,7 @@ def _keep_running(work: Callable[[], None]) -> None:
         try:
             work()
         except Exception as error:  # noqa: BLE001 - see above
-            lines = traceback.format_exception(error)
-            log(ERROR, Event.CLUSTER_FAILED, reason=f"{type(error).__name__}: {error}", traceback="".join(lines))
+            supervision.errors.add("the controller for Kubernetes", error)
             time.sleep(RETRY_S_MAX)
         else:
             return

@@ -80,6 +80,11 @@ class NftTableGuard:
                     self._fail(error)
                     await asyncio.sleep(RETRY_S)
                 self._applied = None  # the table was not what we thought
+            except Exception:
+                # The next `run` applies the whole table.
+                self._is_due.set()
+                self._applied = None
+                raise
 
     def _restore(self) -> None:
         self._is_damaged = True

@@ -115,6 +115,7 @@ def _of_agent(report: StatusReport) -> Iterator[Family]:
     yield _gauge(
         "weavemesh_own_problems", "Those problems that are about this host, not about others.", len(report.own_problems)
     )
+    yield _counter("weavemesh_internal_errors", "Unexpected errors that the agent survived.", agent.internal_errors)
     yield _gauge("weavemesh_start_time_seconds", "Unix time at which the agent started.", agent.started_at)
     yield _gauge("weavemesh_pods", "Pods of this host that have addresses.", len(report.pods))
     if agent.mtu is not None:

@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import Event, log
@@ -71,7 +72,7 @@ class MirrorService:
         self.has_egress: bool | None = None
         """False if the kernel cannot copy packets to a pod, but only those from it. None: not known yet."""
         self._failure: tuple[str, ...] = ()
-        directory.watch(self._is_due.set)
+        directory.watch(self._on_names_changed)
 
     @property
     def mirrors(self) -> tuple[Mirror, ...]:
@@ -121,19 +122,24 @@ class MirrorService:
 
     async def run(self) -> None:
         """Keep interfaces and rules as they should be, until cancelled. The kernel then continues to copy."""
+        await supervision.supervise(self._guard.run, self._follow)
+
+    async def _follow(self) -> None:
         clock = asyncio.get_running_loop().time
         started = clock()
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._guard.run())
-            while True:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_INTERVAL_S if self._mirrors else None):
-                        await self._is_due.wait()
-                self._is_due.clear()
-                async with self._changing:
-                    await self._end_old()
-                    if clock() - started >= START_S or not self._gone_since:
-                        await self._apply()
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL_S if self._mirrors else None):
+                    await self._is_due.wait()
+            self._is_due.clear()
+            async with self._changing:
+                await self._end_old()
+                if clock() - started >= START_S or not self._gone_since:
+                    await self._apply()
+
+    def _on_names_changed(self) -> None:
+        if self._mirrors or self._failure:
+            self._is_due.set()
 
     async def _end_old(self) -> None:
         """End the mirrors whose pod or collector was gone for long."""

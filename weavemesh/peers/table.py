@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import Mesh, PeerName, PeerView, Target
+from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import Endpoint, PublicKey
@@ -64,7 +65,8 @@ class PeerTable:
         """The gossip core has new information about `peer`."""
         self._stale.add(peer)
         for watcher in self._each:
-            watcher(peer)
+            with supervision.contained("news of a peer"):
+                watcher(peer)
         self.notify()
 
     def notify(self) -> None:
@@ -139,7 +141,8 @@ class PeerTable:
 
     def _call_watchers(self) -> None:
         for act in self._watchers:
-            act()
+            with supervision.contained("news of a peer"):
+                act()
 
     def _refresh(self) -> None:
         depends_on = (self._identity.wireguard_public_key, self._secrets.fingerprints())

@@ -7,7 +7,9 @@ addresses. The agent then claims these addresses before it gives out any.
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 
+from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.pods.addresses import InvalidAddress, PodAddresses
@@ -62,9 +64,7 @@ class PodRecovery:
 
     async def run(self) -> None:
         """Claim addresses until each container has its own or has ended."""
-        async with asyncio.TaskGroup() as group:
-            for ident, link in self._lost.items():
-                group.create_task(self._claim_back(ident, link))
+        await supervision.supervise(*(partial(self._claim_back, ident, link) for ident, link in self._lost.items()))
 
     async def _claim_back(self, ident: str, link: PodLink) -> None:
         assert link.ipv4 is not None, "without an address there is nothing to claim"

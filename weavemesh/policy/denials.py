@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
 from weavemesh.linux.nflog import LoggedPacket, PacketLog
@@ -67,7 +68,8 @@ class Denials:
                     self._failure = ()
                     while True:
                         for packet in await log.receive():
-                            self.add(packet)
+                            with supervision.contained("a denied packet"):
+                                self.add(packet)
             except UserError as error:
                 self._failure = (f"`weavemesh policy watch` shows nothing: {error}",)
                 await asyncio.sleep(RETRY_S)

@@ -295,7 +295,12 @@ class StreamConnection(asyncio.BufferedProtocol):
             return
         transport.write(rest)
         transport.resume_reading()
-        transport.write_eof()
+        try:
+            transport.write_eof()
+        except OSError:
+            # The other end has closed its socket first, and has answered the goodbye with a reset.
+            transport.abort()
+            return
         self._timer = asyncio.get_running_loop().call_later(LINGER_S, transport.abort)
 
     def _write(self, plaintext: bytes) -> None:

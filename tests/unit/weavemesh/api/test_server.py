@@ -17,6 +17,7 @@ from weavemesh.api import http_server, server
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.api.server import ApiServer
 from weavemesh.base.errors import UserError
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.status.report import StatusReport
 
 
@@ -169,7 +170,7 @@ def test_stop_request_is_answered_before_the_agent_stops(tmp_path: Path) -> None
     served(tmp_path / SOCKET_NAME, scenario)
 
 
-def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
     class Broken(SampleAgent):
         async def status(self) -> StatusReport:
             raise KeyError("bug")
@@ -181,7 +182,7 @@ def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, caplog: pytes
         assert (await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/ready")))[0] == 200
 
     served(tmp_path / SOCKET_NAME, scenario, Broken())
-    assert "KeyError" in caplog.text
+    assert internal_errors.count == 1
 
 
 def test_too_many_clients_are_refused(tmp_path: Path) -> None:

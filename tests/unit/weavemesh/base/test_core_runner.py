@@ -1,4 +1,4 @@
-"""The runner performs a core's outputs, keeps its timer set, and raises the errors of the timer."""
+"""The runner performs a core's outputs, keeps its timer set, and survives exceptions."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,7 +6,9 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from tests.toolkit.waiting import until
 from weavemesh.base.core_runner import CoreRunner
+from weavemesh.base.supervision import InternalErrors
 
 
 @dataclass
@@ -96,14 +98,26 @@ def test_unchanged_deadline_sets_no_new_timer(monkeypatch: pytest.MonkeyPatch) -
     assert asyncio.run(scenario()) == 1
 
 
-def test_error_in_the_timer_is_raised_by_run() -> None:
+def test_timer_works_again_after_an_error(internal_errors: InternalErrors) -> None:
     async def scenario() -> None:
-        runner = CoreRunner(Echo(), lambda _: None)
+        performed: list[str] = []
+        runner = CoreRunner(Echo(), performed.append)
         runner.feed("fail")
-        await runner.run()
+        await until(lambda: internal_errors.count == 1)
+        runner.feed("one")
+        await until(lambda: "one again" in performed)
 
-    with pytest.raises(ValueError, match="under the timer"):
-        asyncio.run(scenario())
+    asyncio.run(scenario())
+
+
+def test_error_in_one_output_loses_no_other(internal_errors: InternalErrors) -> None:
+    async def scenario() -> list[int]:
+        performed: list[int] = []
+        CoreRunner(Echo(said=["1", "no number", "2"]), lambda word: performed.append(int(word))).feed("3")
+        return performed
+
+    assert asyncio.run(scenario()) == [1, 2, 3]
+    assert internal_errors.count == 1
 
 
 def test_input_from_an_output_waits_for_the_other_outputs() -> None:

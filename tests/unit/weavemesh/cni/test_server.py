@@ -11,6 +11,7 @@ import pytest
 
 from tests.unit.weavemesh.cni.fakes import FakeAddresses, FakeHost, config, encode_call, environment, netns
 from weavemesh.base.errors import UserError
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.cni.deferred_deletes import SUFFIX
 from weavemesh.cni.frame import ANSWER_HEADER
 from weavemesh.cni.server import CALLS_MAX, CniServer
@@ -176,7 +177,7 @@ def test_more_calls_than_the_limit_wait(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path: Path) -> None:
+def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
     def bug() -> None:
         raise ZeroDivisionError
 
@@ -186,6 +187,7 @@ def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path: Path) -> None:
             host.wiring.before_attach = bug
             status, body = await ask(path, "ADD")
             assert (status, json.loads(body)["code"]) == (1, 999)
+            assert internal_errors.count == 1
             assert host.is_empty()
             host.wiring.before_attach = None
             assert (await ask(path, "ADD"))[0] == 0

@@ -1,10 +1,14 @@
 """Links carry the frames of the gossip cores, report their end, and keep the reason of a failed dial."""
 
 import asyncio
+from typing import Any
+
+import pytest
 
 from gossip import Target
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import LinkedPeer, running
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.control.transport.failure import Failure
 
 
@@ -77,3 +81,23 @@ def test_stopped_peer_is_unreachable_at_once() -> None:
             await one.until(lambda: one.reachable() == {one.identity.name})
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("step", ["_receive", "dial"])
+def test_error_ends_one_link_and_the_peer_is_dialled_again(step: str, internal_errors: InternalErrors) -> None:
+    async def scenario() -> None:
+        network = MemoryNetwork()
+        one, other = LinkedPeer(network, "one"), LinkedPeer(network, "other")
+        broken = one.links if step == "_receive" else one.links._transport
+
+        def fail_once(*_: Any, **__: Any) -> None:
+            delattr(broken, step)
+            raise KeyError
+
+        setattr(broken, step, fail_once)
+        async with running(one, other):
+            one.connect("other")
+            await one.until(lambda: len(one.reachable()) == 2)
+
+    asyncio.run(scenario())
+    assert internal_errors.count == 1

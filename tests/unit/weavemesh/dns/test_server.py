@@ -21,6 +21,7 @@ from dns.message import Message, make_query, make_response
 
 from tests.unit.weavemesh.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.dns import server as limits
 from weavemesh.dns.forwarder import Forwarder
 from weavemesh.dns.server import Budget, Server
@@ -203,12 +204,12 @@ def test_garbage_does_not_stop_the_server(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_bug_in_one_answer_does_not_end_the_agent(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_bug_in_one_answer_does_not_end_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
     async def scenario(client: Client) -> None:
         found, client.names.entries = client.names.entries, None  # type: ignore[assignment]
         await client.send(make_query("db.mesh.internal", "A").to_wire())
         assert addresses(await client.ask("example.com")) == ["192.0.2.80"], "it comes after the other one"
-        assert "a DNS question failed" in caplog.text
+        assert internal_errors.count == 1
         client.names.entries = found
         assert addresses(await client.ask("db.mesh.internal")) == ["10.32.0.10"]
 

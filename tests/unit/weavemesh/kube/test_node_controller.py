@@ -1,6 +1,5 @@
 """The node controller with a simulated agent and a simulated API server, and failures of both."""
 
-import logging
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -24,6 +23,7 @@ from weavemesh.api.messages import (
     StopRequest,
 )
 from weavemesh.base.errors import UserError
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.kube import informer, node_controller
 from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES
 from weavemesh.kube.founder_election import FounderWatch
@@ -284,7 +284,7 @@ def test_the_controller_waits_for_the_agent(begin: Callable[..., Setup]) -> None
 
 
 def test_a_bug_is_logged_and_the_thread_goes_on(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    monkeypatch: pytest.MonkeyPatch, internal_errors: InternalErrors
 ) -> None:
     monkeypatch.setattr(node_controller, "RETRY_S_MAX", 0.0)
     tries = list[int]()
@@ -296,5 +296,4 @@ def test_a_bug_is_logged_and_the_thread_goes_on(
 
     node_controller._keep_running(work)
     assert len(tries) == 3
-    bugs = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert bugs == ["cluster-failed"] * 2
+    assert internal_errors.count == 2

@@ -14,6 +14,7 @@ from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.api import http_server
 from weavemesh.api.http_server import CONNECTIONS_MAX, HEAD_BYTES_MAX
 from weavemesh.base.errors import UserError
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.base.types import Endpoint
 from weavemesh.metrics import server
 from weavemesh.metrics.server import MetricsServer
@@ -98,11 +99,11 @@ def test_other_requests_are_refused_without_asking_the_agent(raw: bytes, code: b
     served(scenario)
 
 
-def test_a_bug_in_one_answer_does_not_end_the_agent(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors: InternalErrors) -> None:
     async def scenario(port: int, agent: Asked) -> None:
         healthy, agent.report = agent.report, Mock(side_effect=KeyError)
         assert b" 500 " in await ask(port, GET)
-        assert "answer_failed path=/metrics" in caplog.text
+        assert internal_errors.count == 1
         agent.report = healthy
         assert b" 200 " in await ask(port, GET)
 

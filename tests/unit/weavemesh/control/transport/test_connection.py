@@ -1,6 +1,8 @@
 """Open links over real sockets: the order of frames, goodbyes, slow readers, and members that violate the protocol."""
 
 import asyncio
+import os
+import socket
 import ssl
 from contextlib import suppress
 
@@ -237,5 +239,21 @@ def test_reading_can_be_cancelled_and_continued() -> None:
                     await received(far)
             near.send(b"one")
             assert await received(far, 1) == [b"one"]
+
+    asyncio.run(scenario())
+
+
+def test_link_can_be_closed_after_the_other_end_has_closed_its_socket() -> None:
+    async def scenario() -> None:
+        async with linked() as (near, far):
+            assert far._transport is not None
+            with socket.socket() as unused:
+                # This closes the socket at once, so the event loop cannot tell `near` before it writes.
+                far._transport.pause_reading()
+                os.dup2(unused.fileno(), far._transport.get_extra_info("socket").fileno())
+            far.abort()
+            near.close("no room")
+            await near.wait_closed()
+            assert ending(near) == (Failure.CLOSED, "no room")
 
     asyncio.run(scenario())

@@ -1,0 +1,76 @@
+"""An unexpected exception is logged and counted, and ends only the work that raised it."""
+
+import asyncio
+
+import pytest
+
+from weavemesh.base import supervision
+from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.logs import LineFormatter
+from weavemesh.base.supervision import InternalErrors, contained, supervise
+
+
+def test_failed_loop_starts_again_and_the_others_continue(internal_errors: InternalErrors) -> None:
+    starts: list[str] = []
+    done = asyncio.Event()
+
+    async def failing() -> None:
+        starts.append("failing")
+        if internal_errors.count < 2:
+            raise ExceptionGroup("of a TaskGroup", [UserError("the port is taken", remedy="free it")])
+        done.set()
+
+    async def steady() -> None:
+        starts.append("steady")
+        await done.wait()
+
+    asyncio.run(supervise(failing, steady))
+    assert starts == ["failing", "steady", "failing", "failing"]
+    assert internal_errors.problems() == (Problem(sentence="the port is taken", remedy="free it"),)
+
+
+def test_only_a_user_error_ends_a_start(internal_errors: InternalErrors) -> None:
+    async def failing() -> None:
+        raise UserError("wrong secret", remedy="copy it") if internal_errors.count else KeyError
+
+    with pytest.raises(ExceptionGroup) as raised:
+        asyncio.run(supervise(failing, asyncio.Event().wait, is_starting=lambda: True))
+    assert raised.group_contains(UserError)
+    assert internal_errors.count == 1
+
+
+def test_error_during_a_stop_does_not_start_the_loop_again(internal_errors: InternalErrors) -> None:
+    runs = asyncio.Event()
+
+    async def fails_at_its_end() -> None:
+        runs.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise KeyError
+
+    async def scenario() -> None:
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(supervise(fails_at_its_end))
+            await runs.wait()
+            task.cancel()
+        assert task.cancelled()
+
+    asyncio.run(scenario())
+    assert internal_errors.count == 1
+
+
+def test_repeated_error_is_counted_but_does_not_fill_the_log(
+    internal_errors: InternalErrors, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(supervision, "LOG_INTERVAL_S", 3600)
+    for _ in range(100):
+        with contained("a packet"):
+            int("only for the log")
+    (line,) = map(LineFormatter().format, caplog.records)
+    assert 'event=internal-error part="a packet" error=ValueError traceback=' in line
+    assert "only for the log" in line
+    (problem,) = internal_errors.problems()
+    assert "only for the log" not in problem.sentence
+    monkeypatch.setattr(supervision, "SHOWN_S", 0)
+    assert (internal_errors.problems(), internal_errors.count) == ((), 100)

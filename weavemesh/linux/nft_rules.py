@@ -143,6 +143,7 @@ Field = Literal[
     "ip6 daddr",
     "ip6 hoplimit",
     "icmpv6 type",
+    "tcp sport",
     "tcp dport",
     "tcp flags",
     "udp sport",
@@ -209,6 +210,7 @@ _UDP: Final = l4proto("udp")
 _TRANSPORT_TOO: Final = {"CSUM_FLAGS": ["NFT_PAYLOAD_L4CSUM_PSEUDOHDR"]}
 _IPV4_SUM: Final = {"CSUM_TYPE": 1, "CSUM_OFFSET": 10, **_TRANSPORT_TOO}
 _UDP_SUM: Final = {"CSUM_TYPE": 1, "CSUM_OFFSET": 6}
+_TCP_SUM: Final = {"CSUM_TYPE": 1, "CSUM_OFFSET": 16}
 _LOCATIONS: Final[Mapping[Field, _FieldLocation]] = {
     "ip saddr": _FieldLocation(_IPV4, 1, 12, 4, _IPV4_SUM),
     "ip daddr": _FieldLocation(_IPV4, 1, 16, 4, _IPV4_SUM),
@@ -216,7 +218,8 @@ _LOCATIONS: Final[Mapping[Field, _FieldLocation]] = {
     "ip6 daddr": _FieldLocation(_IPV6, 1, 24, 16, _TRANSPORT_TOO),
     "ip6 hoplimit": _FieldLocation(_IPV6, 1, 7, 1),
     "icmpv6 type": _FieldLocation((*_IPV6, *l4proto("icmpv6")), 2, 0, 1),
-    "tcp dport": _FieldLocation(_TCP, 2, 2, 2),
+    "tcp sport": _FieldLocation(_TCP, 2, 0, 2, _TCP_SUM),
+    "tcp dport": _FieldLocation(_TCP, 2, 2, 2, _TCP_SUM),
     "tcp flags": _FieldLocation(_TCP, 2, 13, 1),
     "udp sport": _FieldLocation(_UDP, 2, 0, 2, _UDP_SUM),
     "udp dport": _FieldLocation(_UDP, 2, 2, 2, _UDP_SUM),
@@ -347,10 +350,19 @@ def set_mark_by(name: str, *fields: Field) -> Part:
 
 def set_by_mark(field: Field, name: str) -> Part:
     """`FIELD set meta mark map @NAME`. If the map has no such key, the rule ends."""
+    return *_LOCATIONS[field].protocol, _load("meta", Meta.NFT_META_MARK), _lookup(name), _write(field)
+
+
+def rewrite(field: Field, old: int, new: int) -> Part:
+    """`FIELD OLD FIELD set NEW`"""
+    load = Expression("immediate", {"DREG": _REGISTERS, "DATA": _data(new.to_bytes(_LOCATIONS[field].size))})
+    return *match(field, old), load, _write(field)
+
+
+def _write(field: Field) -> Expression:
     location = _LOCATIONS[field]
     where = {"SREG": _REGISTERS, "BASE": location.base, "OFFSET": location.offset, "LEN": location.size}
-    write = Expression("payload", {**where, **location.checksum})
-    return *location.protocol, _load("meta", Meta.NFT_META_MARK), _lookup(name), write
+    return Expression("payload", {**where, **location.checksum})
 
 
 def _lookup(name: str, *, is_map: bool = True, register: int = _REGISTERS) -> Expression:
@@ -374,9 +386,18 @@ def limit(per_second: int) -> Part:
 
 def snat(address: IPv4Address | IPv6Address) -> Part:
     """`snat to ADDRESS`"""
+    return _nat(address, kind=0)
+
+
+def dnat(address: IPv4Address | IPv6Address) -> Part:
+    """`dnat to ADDRESS`"""
+    return _nat(address, kind=1)
+
+
+def _nat(address: IPv4Address | IPv6Address, *, kind: int) -> Part:
     family = NFPROTO_IPV4 if address.version == 4 else NFPROTO_IPV6
     load = Expression("immediate", {"DREG": _REGISTERS, "DATA": _data(address.packed)})
-    return load, Expression("nat", {"TYPE": 0, "FAMILY": family, "REG_ADDR_MIN": _REGISTERS})
+    return load, Expression("nat", {"TYPE": kind, "FAMILY": family, "REG_ADDR_MIN": _REGISTERS})
 
 
 def dup(index: int) -> Part:
@@ -429,5 +450,7 @@ MAXSEG_SIZE_SET_RT_MTU: Final = (
 )
 REJECT_ADMIN_PROHIBITED: Final[Part] = (Expression("reject", {"TYPE": 2, "ICMP_CODE": 3}),)
 REJECT_WITH_TCP_RESET: Final[Part] = (Expression("reject", {"TYPE": 1, "ICMP_CODE": 0}),)
+SOCKET_TRANSPARENT_0: Final = (_load("socket", 0), _compare(b"\0"))
+"""An ordinary socket of this host would receive the packet."""
 TCP_FLAGS_SYN: Final = match("tcp flags", 0x02, mask=0x02 | 0x04)
 """SYN without RST."""

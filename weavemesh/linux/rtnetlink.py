@@ -18,6 +18,7 @@ from pyroute2.netlink.rtnl import (
     RTM_DELADDR,
     RTM_DELLINK,
     RTM_DELROUTE,
+    RTM_DELRULE,
     RTM_GETADDR,
     RTM_GETLINK,
     RTM_GETNEIGH,
@@ -158,6 +159,12 @@ class VethPeer(Struct, frozen=True):
     netns_fd: int
 
 
+class _AddressesInNetns(ifaddrmsg):  # type: ignore[misc]
+    """pyroute2 (0.9.7) encodes this attribute as text."""
+
+    nla_map = ((10, "IFA_TARGET_NETNSID", "int32"),)
+
+
 async def in_thread(work: Callable[["RouteSocket"], T]) -> T:
     """Run `work` in a thread, with a socket in the network namespace of the event loop. OSError."""
 
@@ -195,6 +202,21 @@ class RouteSocket(NetlinkSocket):
             raise
         values = attributes(answer, "IFLA_ADDRESS", "IFLA_AF_SPEC")
         return values["IFLA_ADDRESS"], _has_ipv6(values.get("IFLA_AF_SPEC"))
+
+    def peer_has_address(self, link: Link, address: IPAddress) -> bool | None:
+        """Whether the other end of a veth has this address. None if that end is in no other namespace."""
+        if link.peer_netns is None:
+            return None
+        question = _AddressesInNetns()
+        question["family"], question["index"] = _family(address), link.peer_index
+        question["attrs"] = [("IFA_TARGET_NETNSID", link.peer_netns)]
+        try:
+            held = self._dump_if_any(request(f"list the addresses behind {link.name}", question, RTM_GETADDR))
+        except KernelError as error:
+            if error.errno in (errno.ENODEV, errno.EINVAL):
+                return None
+            raise
+        return any(raw_attribute(one.content, _ADDRESS_HEADER.size, _IFA_ADDRESS) == address.packed for one in held)
 
     def pod_routes_and_neighbours(self) -> tuple[set[tuple[int, bytes]], set[tuple[int, bytes]]]:
         """Our routes through interfaces, and all permanent neighbour entries, each as interface index and destination.
@@ -429,6 +451,24 @@ def add_source_rule(source: IPAddress, table: int) -> Request:
         ("FRA_PROTOCOL", PROTOCOL),
     ]
     return request(f"add the rule for packets from {source}", message, RTM_NEWRULE, flags=_NEW)
+
+
+def add_first_udp_rule(destination: IPAddress, table: int) -> tuple[Request, ...]:
+    """Add a rule before that of the local table: UDP to this address uses this table. EEXIST, ENOENT if repeated."""
+
+    def rule(priority: int, lookup: int, *selectors: tuple[str, object]) -> Message:
+        message = fibmsg()
+        message["family"], message["action"] = _family(destination), FR_ACT_TO_TBL
+        message["dst_len"] = destination.max_prefixlen if selectors else 0
+        message["attrs"] = [("FRA_PRIORITY", priority), ("FRA_TABLE", lookup), *selectors]
+        return message
+
+    udp = rule(0, table, ("FRA_DST", str(destination)), ("FRA_IP_PROTO", socket.IPPROTO_UDP))
+    return (
+        request(f"add the rule for UDP to {destination}", udp, RTM_NEWRULE, flags=_NEW),
+        request("add the rule for the local table", rule(1, _LOCAL_TABLE), RTM_NEWRULE, flags=_NEW),
+        request("remove the first rule for the local table", rule(0, _LOCAL_TABLE), RTM_DELRULE),
+    )
 
 
 def host_route(destination: IPAddress, index: int) -> KernelRoute:

@@ -1,4 +1,4 @@
-"""A resolver for tests: `python dns_upstream.py ADDRESS`. It knows example.com, and no other name."""
+"""A resolver for tests: `python dns_upstream.py ADDRESS`. It knows example.com and the top-level domain ai."""
 
 import socket
 import sys
@@ -8,6 +8,7 @@ import dns.rcode
 import dns.rrset
 
 RECORDS = {
+    "ai.": "ai. 300 IN A 192.0.2.66",
     "example.com.": "example.com. 300 IN A 192.0.2.80",
     "80.2.0.192.in-addr.arpa.": "80.2.0.192.in-addr.arpa. 300 IN PTR example.com.",
 }

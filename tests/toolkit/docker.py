@@ -14,7 +14,7 @@ from tests.toolkit.lab import Machine, running, wait_until
 
 IMAGE = "box"
 _ROOT = "/run/docker-data"
-_DAEMON = f"exec dockerd --data-root {_ROOT} --storage-driver vfs --debug >>/run/dockerd.log 2>&1"
+_DAEMON = f'exec dockerd --data-root {_ROOT} --storage-driver vfs --debug "$@" >>/run/dockerd.log 2>&1'
 
 
 def missing_programs() -> str | None:
@@ -41,6 +41,10 @@ class Docker:
     def networks(self) -> list[str]:
         return self("network", "ls", "--format", "{{.Name}}").stdout.split()
 
+    def wait_for_network(self) -> None:
+        """Wait until the agent has created its network."""
+        wait_until(lambda: "weavemesh" in self.networks(), what="Docker's network")
+
     def start(self, name: str, *options: str, network: str = "weavemesh") -> None:
         """Start a container that keeps running."""
         # Its command is process 1, which ignores SIGTERM.
@@ -61,11 +65,12 @@ class Docker:
 
 
 @contextmanager
-def dockerd(machine: Machine) -> Iterator[Docker]:
+def dockerd(machine: Machine, *options: str) -> Iterator[Docker]:
     """A running dockerd. A later one on the same machine finds the same data."""
-    with running(machine.start("sh", "-c", _DAEMON)):
+    with running(machine.start("sh", "-c", _DAEMON, "sh", *options)):
         docker = Docker(machine)
-        wait_until(lambda: docker("info", check=False).returncode == 0, what="dockerd")
+        # It waits for missing plugins for minutes before it answers.
+        wait_until(lambda: docker("info", check=False, timeout_s=600).returncode == 0, what="dockerd")
         if not docker("images", "-q", IMAGE).stdout:
             Path(f"/proc/{machine.init_pid}/root/run/image.tar").write_bytes(build_root())
             docker("import", "/run/image.tar", IMAGE)

@@ -1,0 +1,33 @@
+"""Clients with the real resolvers of musl and glibc, for containers."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+_SOURCE = r"""
+#include <netdb.h>
+#include <stdio.h>
+
+int main(int count, char **words) {
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM}, *found;
+    char text[64];
+    if (count != 2 || getaddrinfo(words[1], "80", &hints, &found)) return 0;
+    for (; found; found = found->ai_next)
+        if (!getnameinfo(found->ai_addr, found->ai_addrlen, text, sizeof text, 0, 0, NI_NUMERICHOST)) puts(text);
+}
+"""
+_COMPILERS = {"musl": "musl-gcc", "glibc": "gcc"}
+CLIENTS = tuple(f"/clients/{name}" for name in _COMPILERS)
+"""Each prints the addresses of its argument, in the order in which programs try them."""
+
+
+def build_clients(folder: Path) -> str:
+    """Compile them. Returns the option of `docker run` that puts them into a container."""
+    for name, compiler in _COMPILERS.items():
+        if shutil.which(compiler) is None:
+            pytest.skip(f"needs {compiler}: apt-get install gcc musl-tools")
+        command = [compiler, "-static", "-x", "c", "-", "-o", str(folder / name)]
+        subprocess.run(command, input=_SOURCE, text=True, capture_output=True, check=True)
+    return f"--volume={folder}:/clients:ro"

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import TypeVar
 
 import msgspec
-from msgspec import Struct, field
+from msgspec import UNSET, Struct, field
 from msgspec.structs import replace
 
 from weavemesh.base.types import IPAddress
@@ -146,7 +146,9 @@ class _Config(msgspec.Struct):
     interfacename: str | None = None
     defaultroute: bool | None = None
     ipam: object = None
-    attachments: object = msgspec.field(default=None, name="cni.dev/valid-attachments")
+    attachments: object = msgspec.field(default=UNSET, name="cni.dev/valid-attachments")
+    misnamed_attachments: object = msgspec.field(default=UNSET, name="cni.dev/attachments")
+    """The name in the first text of SPEC 1.1.0."""
 
 
 class _Attachment(msgspec.Struct):
@@ -192,7 +194,7 @@ def decode(call: Call) -> Request:
         case Command.CHECK:
             return replace(request, previous=_addresses_of(config.prevresult))
         case Command.GC:
-            return replace(request, valid=_valid_idents(request, config.attachments))
+            return replace(request, valid=_valid_idents(request, config))
         case _:
             return request
 
@@ -231,10 +233,12 @@ def _chained(stdin: bytes) -> Mapping[str, object] | None:
     return next((value for key, value in whole.items() if str(key).lower() == "prevresult"), None)
 
 
-def _valid_idents(request: Request, attachments: object) -> frozenset[str] | None:
-    if attachments is None:
+def _valid_idents(request: Request, config: _Config) -> frozenset[str] | None:
+    attachments = config.misnamed_attachments if config.attachments is UNSET else config.attachments
+    if attachments is UNSET:
         return None
-    valid = _convert(attachments, list[_Attachment])
+    # Go encodes a list to which nothing was added as null.
+    valid = [] if attachments is None else _convert(attachments, list[_Attachment])
     return frozenset(make_ident(request.network, one.containerid, one.ifname, is_ipam=request.is_ipam) for one in valid)
 
 

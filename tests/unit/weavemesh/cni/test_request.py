@@ -231,6 +231,11 @@ def test_gc_reads_the_list_of_valid_attachments() -> None:
     assert refusal("GC", config(cniVersion="1.1.0", **{"cni.dev/valid-attachments": [{}]})).code == 6
 
 
+@pytest.mark.parametrize("key", ["cni.dev/valid-attachments", "cni.dev/attachments"])
+def test_gc_with_null_means_that_nothing_is_valid(key: str) -> None:
+    assert decode(call("GC", config(cniVersion="1.1.0", **{key: None}))).valid == frozenset()
+
+
 def test_ipam_add_reads_the_ipam_section() -> None:
     ipam = {"type": "weavemesh-ipam", "gateway": "10.32.0.9", "routes": [{"dst": "192.0.2.0/24"}]}
     request = decode(call("ADD", config(ipam=ipam), is_ipam=True))

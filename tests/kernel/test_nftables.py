@@ -52,3 +52,9 @@ def test_removal_deletes_only_our_tables_and_returns_their_names(machine: Machin
     assert machine.call_async(nftables.remove_all) == [NAME]
     assert machine.call_async(nftables.remove_all) == []
     assert machine.nft("list tables") == "table inet others\n"
+
+
+def test_a_map_without_counters_has_counted_nothing(machine: Machine) -> None:
+    """Before Linux 5.7, no map has counters."""
+    machine.call_async(lambda: nftables.apply(OTHER))
+    assert machine.call_async(lambda: nftables.counters(OTHER, "ports")) == {(7,): (0, 0)}

@@ -40,7 +40,7 @@ from weavemesh.linux.nft_rules import (
     Value,
 )
 
-_REMEDY: Final = "see that the kernel has the module nf_tables and the modules nft_*"
+_REMEDY: Final = "see that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
 
 _BATCH: Final = (0x10, 0x11)
 """NFNL_MSG_BATCH_BEGIN and _END of linux/netfilter/nfnetlink.h"""
@@ -145,7 +145,10 @@ def dump(
 
 
 async def counters(table: Table, name: str) -> dict[tuple[Value, ...], tuple[int, int]]:
-    """The packets and bytes that matched each element of this map. NftablesError."""
+    """The packets and bytes that matched each element of this map. NftablesError.
+
+    All are 0 before Linux 5.7, which accepts a map with counters but makes it without them.
+    """
     wanted = next(one for one in table.maps if one.name == name)
     found: dict[bytes, tuple[int, int]] = {}
     which = {"TABLE": table.name, "SET": name}
@@ -153,7 +156,8 @@ async def counters(table: Table, name: str) -> dict[tuple[Value, ...], tuple[int
         for element in message.get_attr("NFTA_SET_ELEM_LIST_ELEMENTS") or ():
             counter = element.get_nested("NFTA_SET_ELEM_EXPR", "NFTA_EXPR_DATA")
             key = element.get_nested("NFTA_SET_ELEM_KEY", "NFTA_DATA_VALUE")
-            found[key] = (counter.get_attr("NFTA_COUNTER_PACKETS"), counter.get_attr("NFTA_COUNTER_BYTES"))
+            if counter is not None:
+                found[key] = (counter.get_attr("NFTA_COUNTER_PACKETS"), counter.get_attr("NFTA_COUNTER_BYTES"))
     return {key: found.get(map_key(wanted, key), (0, 0)) for key in wanted.elements}
 
 

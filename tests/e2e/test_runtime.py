@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.toolkit.containerd import Containerd, add_portmap, containerd, missing_programs, prepare_plugins
+from tests.toolkit.containerd import Containerd, containerd, missing_programs, prepare_plugins
 from tests.toolkit.containerimage import NAME, build_image
 from tests.toolkit.cri import Cri
 from tests.toolkit.lab import BIN, Lab, Machine, running, wait_until
@@ -109,9 +109,8 @@ def test_containerd_notices_the_installed_configuration(one: Machine, runtime: C
 
 
 def test_a_host_port_is_reached_from_outside(one: Machine, runtime: Containerd, outside: Machine) -> None:
-    add_portmap(one)
     with Cri(runtime.socket) as cri:
-        wait_until(lambda: cri.network_is_ready()[0], what="containerd to read the configuration anew")
+        wait_until(lambda: cri.network_is_ready()[0], what="containerd to read the configuration")
         web = cri.run_sandbox("web", ports={HOST_PORT: POD_PORT})
         server = cri.run_container(web, NAME, "httpd", "-f", "-p", str(POD_PORT), "-h", "/www")
         # Not busybox's wget: it is a static program that uses the host's resolver library, and crashes with Debian's.

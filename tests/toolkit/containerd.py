@@ -61,20 +61,15 @@ class Containerd:
 
 def prepare_plugins(machine: Machine) -> None:
     """Give the machine its own folders for CNI plugins and configurations, with Debian's plugins in them."""
-    machine.run(
-        "sh", "-c", f"mount -t tmpfs wm /opt && mkdir -p /opt/cni/bin && cp {PLUGINS}/* /opt/cni/bin; rm -rf /etc/cni"
-    )
-
-
-def add_portmap(machine: Machine) -> None:
-    """Add Debian's portmap after our plugin in the installed configuration."""
-    script = (
-        "import json, pathlib; path = pathlib.Path('/etc/cni/net.d/10-weavemesh.conflist');"
-        "config = json.loads(path.read_text());"
-        "config['plugins'].append({'type': 'portmap', 'capabilities': {'portMappings': True}});"
-        "path.write_text(json.dumps(config))"
-    )
-    machine.run("python3", "-c", script)
+    script = f"""
+        mkdir -p /run/opt/upper /run/opt/work
+        mount -t overlay wm -o lowerdir=/opt,upperdir=/run/opt/upper,workdir=/run/opt/work /opt
+        rm -rf /opt/cni /etc/cni
+        mkdir -p /opt/cni/bin
+        [ ! -d {PLUGINS} ] || cp {PLUGINS}/* /opt/cni/bin
+    """
+    # An overlay, because Python or the project may be in /opt.
+    machine.run("sh", "-ec", script)
 
 
 @contextmanager

@@ -7,6 +7,9 @@ Container runtimes may run while this happens, so the order and the method matte
 - The configuration is renamed inside its folder. containerd notices neither a link nor a file from another folder.
 
 Files of other programs, and files that a user has changed, are not touched.
+
+The configuration names only CNI 0.4.0, because the runtime and each plugin in it must know that version. See
+docs/guides/container-runtimes.md.
 """
 
 import argparse
@@ -14,12 +17,13 @@ import json
 import os
 import secrets
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import combinations
 from pathlib import Path
 
 import weavemesh
 from weavemesh.base.errors import UserError
-from weavemesh.cli.output import print_sentences
+from weavemesh.cli.output import print_note, print_sentences
 
 PACKAGE = Path(weavemesh.__file__).parent
 EXECUTABLES = (PACKAGE / "share" / "cni" / "weavemesh", PACKAGE.parent / "build" / "cni" / "weavemesh")
@@ -32,14 +36,20 @@ NAME, IPAM_NAME = "weavemesh", "weavemesh-ipam"
 MAGIC = b"WMC1"
 """Every release of our executable contains these bytes. They begin its messages to the agent."""
 CHAINED_PLUGINS = {
-    "portmap": ("portMappings", "hostPort of pods has no effect"),
+    "portmap": ("portMappings", "published ports (hostPort, -p) have no effect"),
     "bandwidth": ("bandwidth", "bandwidth annotations of pods have no effect"),
 }
-"""Standard plugins that Kubernetes needs after ours: the capability of each, and the effect if it is missing."""
+"""Standard plugins that runtimes need after ours: the capability of each, and the effect if it is missing."""
 RESULTS = Path("/var/lib/cni/results")
 """The cache folder of libcni, unless the runtime sets another one."""
 RETIRED = "99-weavemesh.conflist"
 """Name of the configuration during an uninstallation. Runtimes use the first file by name."""
+_FORMER = {
+    "cniVersion": "1.0.0",
+    "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"],
+    "name": NAME,
+}
+"""The configuration that weavemesh 0.1.0 installs, without its plugins."""
 _TEMPORARY = ".weavemesh-new-"
 """Prefix of unfinished files. Runtimes do not load them, because their names have no known suffix."""
 _STALE_S = 60.0
@@ -49,8 +59,11 @@ def install(arguments: argparse.Namespace) -> int:
     """Install everything that is missing or outdated."""
     bin_dir, conf_dir = Path(arguments.bin_dir), Path(arguments.conf_dir)
     _first(CONFIGURATIONS)  # fail before the executables are installed
-    sentences = install_executables(bin_dir) + install_configuration(conf_dir, force=arguments.force)
+    chain, missing = chained_plugins(bin_dir)
+    sentences = install_executables(bin_dir) + install_configuration(conf_dir, force=arguments.force, chain=chain)
     print_sentences(sentences, as_json=arguments.json)
+    for sentence in missing:
+        print_note(sentence)
     return 0
 
 
@@ -71,19 +84,14 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
     A configuration that a user has changed is replaced only with `force`. Returns sentences that say what was done.
     UserError.
     """
-    content = _first(CONFIGURATIONS).read_bytes()
-    if chain:
-        parsed = json.loads(content)
-        parsed["plugins"] += chain
-        content = json.dumps(parsed, indent=2).encode() + b"\n"
     config = conf_dir / _first(CONFIGURATIONS).name
     try:
         conf_dir.mkdir(parents=True, exist_ok=True)
         _remove_unfinished(conf_dir)
-        if config.exists() and config.read_bytes() != content and not force:
-            sentences = [f"kept {config}, which was changed (--force replaces it)"]
+        if config.exists() and not force and not _is_unchanged(config, chain):
+            sentences = [f"kept {config}, which was changed (--force replaces it)", *_version_advice(config)]
         else:
-            sentences = [_install_file(config, content, mode=0o644)]
+            sentences = [_install_file(config, _content(chain), mode=0o644)]
         (conf_dir / RETIRED).unlink(missing_ok=True)
         others = [one.name for one in _configurations(conf_dir) if one.name < config.name]
     except OSError as error:
@@ -95,18 +103,53 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
 
 def chained_plugins(bin_dir: Path) -> tuple[list[Mapping[str, object]], list[str]]:
     """The configurations of the standard plugins that this node has, and a sentence for each that is missing."""
-    has = {kind: (bin_dir / kind).is_file() for kind in CHAINED_PLUGINS}
-    chain: list[Mapping[str, object]] = [
-        {"type": kind, "capabilities": {capability: True}}
-        for kind, (capability, _) in CHAINED_PLUGINS.items()
-        if has[kind]
-    ]
+    present = [kind for kind in CHAINED_PLUGINS if (bin_dir / kind).is_file()]
     missing = [
-        f"{bin_dir} has no {kind}, so {effect}; install the package containernetworking-plugins or kubernetes-cni"
+        f"{bin_dir} has no {kind}, so {effect}; copy it there from the package containernetworking-plugins or "
+        "kubernetes-cni, then run `weavemesh cni install` (in Kubernetes: restart the agent's pod)"
         for kind, (_, effect) in CHAINED_PLUGINS.items()
-        if not has[kind]
+        if kind not in present
     ]
-    return chain, missing
+    return _chain(present), missing
+
+
+def _chain(kinds: Iterable[str]) -> list[Mapping[str, object]]:
+    return [{"type": kind, "capabilities": {CHAINED_PLUGINS[kind][0]: True}} for kind in kinds]
+
+
+def _content(chain: Sequence[Mapping[str, object]]) -> bytes:
+    """The configuration with these plugins after ours."""
+    plain = _first(CONFIGURATIONS).read_bytes()
+    if not chain:
+        return plain
+    parsed = json.loads(plain)
+    # CRI-O starts a pod only if CHECK succeeds. That of bandwidth 1.3 crashes for a pod without limits, and that of
+    # portmap 1.1 fails for a pod with IPv6.
+    parsed |= {"disableCheck": True, "plugins": [*parsed.get("plugins", ()), *chain]}
+    return json.dumps(parsed, indent=2).encode() + b"\n"
+
+
+def _is_unchanged(config: Path, installed: Sequence[Mapping[str, object]]) -> bool:
+    """Whether this or an earlier release has written the configuration.
+
+    A former one may chain only `installed` plugins. A user has added others, which the runtime finds in another folder.
+    """
+    present = [json.loads(_content(chain)) for chain in _selections(_chain(CHAINED_PLUGINS))]
+    former = [{**_FORMER, "plugins": [{"type": NAME}, *chain]} for chain in _selections(installed)]
+    return _read_object(config) in present + former
+
+
+def _selections(chain: Sequence[Mapping[str, object]]) -> list[Sequence[Mapping[str, object]]]:
+    return [selection for count in range(len(chain) + 1) for selection in combinations(chain, count)]
+
+
+def _version_advice(config: Path) -> list[str]:
+    """A sentence if a user's configuration names a version of CNI that some runtimes and plugins refuse."""
+    content = _read_object(config) or {}
+    if "cniVersions" not in content and not str(content.get("cniVersion")).startswith("1."):
+        return []
+    remedy = 'set "cniVersion" to "0.4.0" there, and remove "cniVersions"'
+    return [f"it names CNI 1.0.0 or newer, which older runtimes and plugins refuse; {remedy}"]
 
 
 def uninstall(arguments: argparse.Namespace) -> int:
@@ -148,7 +191,7 @@ def remove_configuration(conf_dir: Path, *, force: bool) -> list[str]:
             return [f"removed {retired}"]
         if not config.exists():
             return []
-        if config.read_bytes() != plain.read_bytes() and not force:
+        if not force and not _is_unchanged(config, _chain(CHAINED_PLUGINS)):
             raise UserError(f"{config} was changed, so nothing was removed", remedy="remove it, or use --force")
         config.unlink()
         return [f"removed {config}"]
@@ -179,7 +222,7 @@ def remove_results(folder: Path) -> list[str]:
     sentences that say what was done. UserError.
     """
     try:
-        results = [path for path in folder.glob(f"{NAME}-*") if _network_of(path) == NAME]
+        results = [path for path in folder.glob(f"{NAME}-*") if (_read_object(path) or {}).get("networkName") == NAME]
         for path in results:
             path.unlink(missing_ok=True)
     except OSError as error:
@@ -187,13 +230,13 @@ def remove_results(folder: Path) -> list[str]:
     return [f"removed {len(results)} cached results of deleted pods from {folder}"] if results else []
 
 
-def _network_of(result: Path) -> object:
-    """The network that a file in the cache belongs to; None if the file is damaged."""
+def _read_object(path: Path) -> dict[str, object] | None:
+    """The JSON object in a file; None if the file has something else."""
     try:
-        content = json.loads(result.read_bytes())
+        content = json.loads(path.read_bytes())
     except ValueError:
         return None
-    return content.get("networkName") if isinstance(content, dict) else None
+    return content if isinstance(content, dict) else None
 
 
 def _install_file(path: Path, content: bytes, *, mode: int) -> str:

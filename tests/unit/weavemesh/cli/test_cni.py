@@ -1,5 +1,6 @@
 """`weavemesh cni install` and `uninstall`."""
 
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -139,3 +140,54 @@ def test_only_cached_results_of_our_network_are_removed(tmp_path: Path) -> None:
     assert cni.remove_results(tmp_path) == [f"removed 2 cached results of deleted pods from {tmp_path}"]
     assert listing(tmp_path) == ["bridge-1-eth0", "weavemesh-blue-1-eth0", "weavemesh-broken", "weavemesh-list"]
     assert cni.remove_results(tmp_path) == [] == cni.remove_results(tmp_path / "missing")
+
+
+OURS = {"type": "weavemesh"}
+PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}}
+BANDWIDTH = {"type": "bandwidth", "capabilities": {"bandwidth": True}}
+PLAIN = {"cniVersion": "0.4.0", "name": "weavemesh", "plugins": [OURS]}
+RELEASED = {**PLAIN, "cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"]}
+
+
+@pytest.fixture
+def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The real configuration after `cni install`."""
+    (tmp_path / "plugin").write_bytes(FIRST)
+    monkeypatch.setattr(cni, "EXECUTABLES", (tmp_path / "plugin",))
+    assert run("install", tmp_path) == 0
+    return tmp_path / "conf" / "10-weavemesh.conflist"
+
+
+def test_the_list_has_one_old_version_and_follows_the_plugins_of_the_host(
+    installed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert json.loads(installed.read_text()) == PLAIN
+    for name in ("portmap", "bandwidth"):
+        (tmp_path / "bin" / name).touch()
+    run("install", tmp_path)
+    assert json.loads(installed.read_text()) == {**PLAIN, "disableCheck": True, "plugins": [OURS, PORTMAP, BANDWIDTH]}
+    (tmp_path / "bin" / "portmap").unlink()
+    capsys.readouterr()
+    run("install", tmp_path)
+    assert json.loads(installed.read_text())["plugins"] == [OURS, BANDWIDTH]
+    assert "has no portmap" in capsys.readouterr().err
+    assert run("uninstall", tmp_path) == 0
+
+
+def test_the_list_of_an_earlier_release_is_replaced_and_removed_without_force(installed: Path, tmp_path: Path) -> None:
+    installed.write_text(json.dumps(RELEASED))
+    run("install", tmp_path)
+    assert json.loads(installed.read_text()) == PLAIN
+    installed.write_text(json.dumps(RELEASED))
+    assert run("uninstall", tmp_path) == 0
+    assert not installed.exists()
+
+
+def test_a_changed_list_of_an_earlier_release_is_kept_with_advice(
+    installed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    changed = json.dumps({**RELEASED, "plugins": [OURS, PORTMAP]})
+    installed.write_text(changed)
+    run("install", tmp_path)
+    assert installed.read_text() == changed
+    assert 'set "cniVersion" to "0.4.0"' in capsys.readouterr().out

@@ -29,8 +29,27 @@ OPTIONS = """\
 These are the options of `weavemesh up`. Each can also be set as an environment variable: on Kubernetes in the agent's
 container, and for the systemd service in `/etc/weavemesh/options`. Set a variable to `yes` if its option has no value.
 
-The agent saves its options, and `weavemesh up` without options uses them again. To change an option of a running
-agent, run `weavemesh stop` first. Pods stay connected.
+To change an option of a running agent, run `weavemesh stop` first. Pods stay connected, except for some seconds after a
+change of port, interface or data path. Pods that exist keep their MTU.
+
+## What is kept
+
+An option counts only if it is given for this start. `weavemesh up` names those that the last start had and this one
+lacks. Only what a host needs to find its mesh again is kept until you give another value:
+
+- the hosts to connect to, with the changes by `weavemesh connect` and `weavemesh forget`
+- `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
+- `--port`, `--interface` and `--secret-file`
+- `--state-dir`. A `--run-dir` says which agent you mean, so each command needs it. With a run folder of your own, the
+  state folder is kept as long as that folder exists.
+
+`weavemesh status` shows what was kept. `weavemesh up --no-resume` uses none of it but the state folder. On Kubernetes
+nothing is kept: the DaemonSet has all options.
+
+Options are kept when the agent is ready, so a start that fails keeps nothing. If the very first start is stopped while
+it still waits for its hosts, `weavemesh up` without hosts continues it.
+
+## All options
 """
 METRICS = """\
 # Metrics

@@ -32,7 +32,7 @@ def test_a_host_with_another_ipv6_range_cannot_join(
     wait_until_well(one)
 
     other.weavemesh("stop")
-    changed = other.weavemesh("up", "192.0.2.1", check=False)
+    changed = other.weavemesh("up", "192.0.2.1", "--no-resume", check=False)
     assert changed.returncode == 1 and "start it with --ipalloc-range6 fd00:10:32::/96" in changed.stderr
     other.weavemesh("up")  # as before
     assert b.answers(str(a.ipv6))

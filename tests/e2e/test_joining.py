@@ -94,13 +94,13 @@ def test_agents_killed_while_two_meshes_merge_continue(pair: tuple[Machine, Mach
     assert_connected(one.add_pod("pod1"), other.add_pod("pod1"))
 
 
-def test_up_remembers_the_hosts_of_a_failed_up(pair: tuple[Machine, Machine]) -> None:
+def test_a_host_joins_after_its_secret_was_corrected(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.weavemesh("up")
     other.write_file(SECRET_FILE, ClusterSecret.generate().text())
     assert "another cluster secret" in other.weavemesh("up", "192.0.2.1", check=False).stderr
     other.write_file(SECRET_FILE, one.run("cat", SECRET_FILE).stdout)
-    other.weavemesh("up")
+    assert "kept" not in other.weavemesh("up", "192.0.2.1").stderr
     assert ring(one) == ring(other)
     wait_until_well(*pair)
 

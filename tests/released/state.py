@@ -167,7 +167,8 @@ def start(lab: Lab, folder: Path) -> tuple[Machine, Machine]:
     one, other = hosts(lab)
     for machine in (one, other):
         restore(folder, machine)
-        machine.weavemesh("up")
+        # The range and the hosts are kept. Other options count only if they are given.
+        machine.weavemesh("up", *(OPTIONS[1:] if machine is one else ()))
     wait_until_well(one, other)
     return one, other
 

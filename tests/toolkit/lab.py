@@ -32,7 +32,7 @@ BIN = Path(sys.executable).parent
 CNI_PLUGIN = PROJECT / "build" / "cni" / "weavemesh"
 CNI_CONFIG = {"cniVersion": "1.0.0", "name": "weavemesh", "type": "weavemesh"}
 
-_PRIVATE_FOLDERS = """
+PRIVATE_FOLDERS = """
 set -e
 mount -t tmpfs wm /run
 private=/run/wm-private
@@ -315,7 +315,7 @@ class Lab:
         self._stack.close()
 
     def machine(
-        self, name: str, *, forwarding: bool = False, folders: str = _PRIVATE_FOLDERS, arguments: Sequence[str] = ()
+        self, name: str, *, forwarding: bool = False, folders: str = PRIVATE_FOLDERS, arguments: Sequence[str] = ()
     ) -> Machine:
         """A new machine without network interfaces.
 

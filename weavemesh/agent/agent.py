@@ -48,6 +48,7 @@ from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.directory.service import Directory
 from weavemesh.dns.service import DnsService
 from weavemesh.flows.service import FlowService
+from weavemesh.linux import original_settings
 from weavemesh.metrics.server import MetricsServer
 from weavemesh.mirror.service import MirrorService
 from weavemesh.peers.table import PeerTable
@@ -219,7 +220,9 @@ class Agent:
     async def assemble(cls, config: AgentConfig, stack: AsyncExitStack, on_ready: Callable[[str], None]) -> "Agent":
         """Open everything that an agent needs; `stack` closes it. UserError if something is wrong."""
         secrets = AcceptedSecrets.load(config.secret_file or DEFAULT_FILE, force=config.force_weak_secret)
-        kernel = await Kernel.open(interface=config.interface, datapath=config.datapath)
+        # A node of Kubernetes needs forwarding with any network, so nothing is restored there.
+        record = partial(original_settings.record, config.run_dir) if config.node is None else None
+        kernel = await Kernel.open(interface=config.interface, datapath=config.datapath, record_settings=record)
         stack.push_async_callback(kernel.close)
         for network in (config.ipalloc_range, config.ipalloc_range6):
             if network is not None:

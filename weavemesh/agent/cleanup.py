@@ -8,11 +8,13 @@ import asyncio
 import errno
 import socket
 from collections.abc import Sequence
+from pathlib import Path
 
 from weavemesh.base.errors import UserError
-from weavemesh.linux import nftables, other_firewalls, rtnetlink
+from weavemesh.connectivity.relay_nftables import RELAY_PORTS
+from weavemesh.linux import nftables, original_settings, other_firewalls, rtnetlink
 from weavemesh.linux.failures import describe_failure
-from weavemesh.linux.host import tunnel_device
+from weavemesh.linux.host import alias_of_device, tunnel_device
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.rtnetlink import Link, RouteSocket
 from weavemesh.linux.wireguard.device import DeviceError
@@ -36,6 +38,25 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         return removed + [f"removed the nftables table {name}" for name in await nftables.remove_all()]
     except (OSError, DeviceError) as error:
         raise UserError(describe_failure("removing the network", error), remedy="run it as root, and again") from error
+
+
+async def remove_tunnel_device(interface: str) -> list[str]:
+    """Remove only this device, if it is ours. Returns what was removed, as sentences. UserError."""
+    try:
+        link = await rtnetlink.in_thread(lambda netlink: tunnel_device(netlink, interface))
+        return await _remove_device(interface) if link and link.alias == alias_of_device(interface) else []
+    except (OSError, DeviceError) as error:
+        raise UserError(describe_failure(f"removing {interface}", error), remedy="run `weavemesh down`") from error
+
+
+def restore_settings(run_dir: Path) -> list[str]:
+    """Restore the host's settings that the agents of this run folder have changed. Returns sentences. UserError."""
+    try:
+        return original_settings.restore(run_dir, reserved_ports=RELAY_PORTS)
+    except OSError as error:
+        raise UserError(
+            describe_failure("restoring the settings", error), remedy="run it as root, and again"
+        ) from error
 
 
 async def pods_left() -> int:

@@ -13,18 +13,23 @@ from typing import Protocol
 
 import msgspec
 
+from weavemesh.agent import systemd_service
 from weavemesh.api.agent_process import AgentLock
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import LOCK_FILE, StateFolder
-from weavemesh.config.agent_config import AgentConfig
-from weavemesh.config.options import Options, save_options, saved_options
-from weavemesh.credentials.identity import IDENTITY_FILE
+from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig
+from weavemesh.config.folders import keep_state_dir
+from weavemesh.config.options import LastStart, Options, confirm_start, last_start, save_start
 
 REPORT_ENV = "WEAVEMESH_REPORT_FD"
 """Number of the file descriptor for the `StartReport`."""
 
 NOTIFY_ENV = "NOTIFY_SOCKET"
 """See sd_notify(3)."""
+
+BOOT_DELAY_S_MAX = 30.0
+"""Docker and the rest of the boot wait for the service. They continue after this time if the agent still waits for
+another host."""
 
 
 class StartReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,16 +79,41 @@ def _run(
         with _SavedOptions(config.state_dir, options) as saved:
 
             def on_ready(sentence: str) -> None:
-                saved.keep = True
+                try:
+                    saved.confirm()
+                    if config.node is None:
+                        keep_state_dir(config.run_dir, state_dir=config.state_dir)
+                except UserError as error:
+                    say(f"the next start needs all options again: {error}")
+                systemd_service.forget_start(config.run_dir)
                 reporter.report(StartReport(sentence=sentence))
                 reporter.notify(f"READY=1\nSTATUS={sentence}")
                 say(sentence)
 
+            async def run() -> None:
+                asyncio.get_running_loop().call_later(BOOT_DELAY_S_MAX, reporter.notify, "READY=1")
+                ours = config if saved.last is None else await _give_up_device(config, saved.last.options, say)
+                await _run_and_unwrap(run_agent, ours, on_ready)
+
             reporter.notify("STATUS=starting")
-            asyncio.run(_run_and_unwrap(run_agent, config, on_ready))
-            saved.keep = True
+            asyncio.run(run())
     finally:
         lock.release()
+
+
+async def _give_up_device(config: AgentConfig, last: Options, say: Callable[[str], None]) -> AgentConfig:
+    """See that the tunnel device does not stay as options of the last start have made it. Returns the configuration."""
+    from weavemesh.agent.cleanup import remove_tunnel_device
+    from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
+
+    interface = last.interface or DEFAULT_INTERFACE
+    if interface != config.interface:
+        for sentence in await remove_tunnel_device(interface):
+            say(sentence)
+    # `auto` would continue with the existing device.
+    if last.datapath == "userspace" and config.written.datapath is None and await kernel_has_wireguard():
+        return msgspec.structs.replace(config, datapath="kernel")
+    return config
 
 
 async def _run_and_unwrap(run_agent: RunAgent, config: AgentConfig, on_ready: Callable[[str], None]) -> None:
@@ -102,37 +132,39 @@ async def _run_and_unwrap(run_agent: RunAgent, config: AgentConfig, on_ready: Ca
 class _SavedOptions:
     """Saves the options during the start, and restores the old ones if the start fails.
 
-    They are saved before the start, because an agent that waits for its first peer must find its targets after a
-    reboot. The new options are kept if there were none before and this host already has an identity. Otherwise the next
-    `weavemesh up` would create a mesh of its own if the first one had the wrong secret. UserError if another agent uses
-    the state folder.
+    Until the agent is ready, the file contains the old options, too. So they also count after the agent was killed.
+    UserError if another agent uses the state folder.
     """
 
     def __init__(self, state_dir: Path, options: Options) -> None:
         self._state_dir = state_dir
         self._options = options
-        self.keep = False
+        self._was_ready = False
+        self.last: LastStart | None = None
 
     def __enter__(self) -> "_SavedOptions":
         self._was_there = self._state_dir.exists()
-        self._before: Options | None = None
         with StateFolder.open(self._state_dir):
             with suppress(UserError):  # unreadable options are replaced, because the user has given new ones
-                self._before = saved_options(self._state_dir)
+                self.last = last_start(self._state_dir)
+            before = None if self.last is None else self.last.succeeded
             try:
-                save_options(self._state_dir, self._options)
+                save_start(self._state_dir, LastStart(options=self._options, was_ready=False, before=before))
             except UserError:
                 self._remove_if_empty()
                 raise
         return self
 
+    def confirm(self) -> None:
+        """The agent is ready. UserError."""
+        self._was_ready = True
+        confirm_start(self._state_dir)
+
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        if self.keep or failure is None or not issubclass(failure, UserError):
-            return
-        if self._before is None and (self._state_dir / IDENTITY_FILE).exists():
+        if self._was_ready or failure is None:
             return
         with suppress(UserError), StateFolder.open(self._state_dir):
-            save_options(self._state_dir, self._before)
+            save_start(self._state_dir, self.last)
             self._remove_if_empty()
 
     def _remove_if_empty(self) -> None:

@@ -41,6 +41,7 @@ from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.types import IPNetwork, PublicKey
 from weavemesh.check.service import PacketCheck
 from weavemesh.cni.pod_options import decode_ip
+from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, parse_target
 from weavemesh.config.options import save_targets
 from weavemesh.connectivity.probe_service import TunnelProbes
@@ -193,6 +194,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             findings=(
                 *self._clone_problems(known.now),
                 *supervision.errors.problems(),
+                *options_file.problems(self.config.options_file),
                 *self.pod_services.other_filters.problems,
                 *await self.mirror_api.problems(),
                 *collect.problems_of(findings),
@@ -393,6 +395,8 @@ class Handlers(Struct, frozen=True, kw_only=True):
             mtu=self.probes.mtus.device_mtu,
             state_dir=str(self.config.state_dir),
             run_dir=str(self.config.run_dir),
+            options=tuple(self.config.options.arguments()),
+            kept_options=tuple(self.config.kept_arguments()),
             conntrack_count=conntrack_count,
             conntrack_max=conntrack_max,
             internal_errors=supervision.errors.count,

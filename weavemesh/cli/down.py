@@ -2,15 +2,18 @@
 
 All but `--leave` also work if the agent was killed, hangs, or never ran. They find the process by its lock
 (`weavemesh.api.agent_process`), and devices, routes and rules by their names and marks (`weavemesh.agent.cleanup`).
+If a systemd service is in charge of the agent, they stop that (`weavemesh.agent.systemd_service`).
 """
 
 import argparse
 import asyncio
 import os
 import shutil
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
+from weavemesh.agent import systemd_service
+from weavemesh.agent.systemd_service import Service
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
@@ -18,7 +21,9 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
 from weavemesh.base.state_folder import LOCK_FILE, StateFolder
 from weavemesh.cli.output import print_sentences, run_dir, state_dir
-from weavemesh.config.options import OPTIONS_FILE, environment_options, saved_options
+from weavemesh.config.folders import forget_state_dir
+from weavemesh.config.kept import last_options
+from weavemesh.config.options import OPTIONS_FILE, environment_options
 
 SEALED_HEAD = b"weavemesh-state "
 """First bytes of the files that `weavemesh.base.state_folder` writes."""
@@ -29,7 +34,10 @@ KEY_HEAD = b"weavemesh "
 OWN_STATE_FOLDERS = ("cni",)
 """Folders that the agent makes in the state folder."""
 
-RUN_FILES = ("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new")
+RUN_FILES = (
+    *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
+    *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
+)
 """All files that the agent makes in the run folder."""
 
 _SOCKETS = ("agent.sock", "agent.sock.new", "cni.sock", "cni.sock.new")
@@ -37,7 +45,7 @@ _SOCKETS = ("agent.sock", "agent.sock.new", "cni.sock", "cni.sock.new")
 
 def stop(arguments: argparse.Namespace) -> int:
     """Stop the agent as SIGTERM does. It is no error if no agent runs."""
-    print_sentences([_stop_agent(run_dir(arguments))], as_json=arguments.json)
+    print_sentences(_stop_agent(run_dir(arguments)), as_json=arguments.json)
     return 0
 
 
@@ -92,28 +100,35 @@ def remove_from_host(arguments: argparse.Namespace) -> list[str]:
         with suppress(OSError):  # in a container the folder is a mount, which cannot be removed
             state.rmdir() if not state.is_symlink() else state.unlink()
         sentences.append(f"removed {state} with {removed} {'file' if removed == 1 else 'files'}")
+    forget_state_dir(run, state_dir=state)
     sentences += _remove_run_files(run)
     return sentences + _remove_deferred_deletes()
 
 
-def _stop_agent(run: Path) -> str:
-    agent = RunningAgent.find(run)
-    if agent is None:
-        return "no agent was running"
-    with agent:
-        return agent.end()
+def _stop_agent(run: Path) -> list[str]:
+    with RunningAgent.find(run) or nullcontext() as agent:
+        service = Service.in_charge(run, agent_pid=agent.pid if agent else None)
+        if service is not None:
+            service.stop()
+        sentences = [agent.end() if agent else "no agent was running"]
+    if service is not None:
+        name = service.unit.name
+        boot = f" or the next boot; `systemctl disable {name}` prevents the start at boot"
+        sentences.append(f"{name} is stopped until `weavemesh up`{boot if service.unit.is_enabled else ''}")
+    return sentences
 
 
 def _down(arguments: argparse.Namespace, *, keep_pods: bool = False) -> list[str]:
-    from weavemesh.agent.cleanup import remove_everything
+    from weavemesh.agent.cleanup import remove_everything, restore_settings
     from weavemesh.docker import service as docker
 
     if os.geteuid() != 0:
         raise UserError("only root can remove tunnels", remedy="try: sudo weavemesh …")
     interface = _interface(arguments)
-    sentences = [_stop_agent(run_dir(arguments))]
+    sentences = _stop_agent(run_dir(arguments))
     removed = asyncio.run(docker.remove_network())
     removed += asyncio.run(remove_everything(interface, keep_pods=keep_pods))
+    removed += restore_settings(run_dir(arguments))
     for name in _SOCKETS:
         (run_dir(arguments) / name).unlink(missing_ok=True)
     return sentences + (removed or ["there were no tunnels, routes or rules to remove"])
@@ -123,12 +138,7 @@ def _interface(arguments: argparse.Namespace) -> str:
     """The name of the WireGuard device at the last start. Unreadable options must not prevent its removal."""
     if arguments.interface:
         return str(arguments.interface)
-    try:
-        saved = saved_options(state_dir(arguments))
-    except UserError:
-        saved = None
-    named = environment_options(os.environ).interface or (saved.interface if saved else None)
-    return named or "wm0"
+    return environment_options(os.environ).interface or last_options(state_dir(arguments)).interface or "wm0"
 
 
 def _foreign_files(state: Path) -> list[str]:
@@ -169,7 +179,7 @@ def _remove_run_files(run: Path) -> list[str]:
         path.unlink()
     if not run.is_dir():
         return []
-    left = sorted(entry.name for entry in run.iterdir())
+    left = sorted(entry.name for entry in run.iterdir() if entry.name != systemd_service.STOPPED_FILE)
     if left:
         return [f"kept {run}, which contains other files: {', '.join(left[:5])}"]
     with suppress(OSError):

@@ -9,24 +9,29 @@ from pathlib import Path
 
 import msgspec
 
-DEFAULT_RUN_DIR = "/run/weavemesh"
-DEFAULT_STATE_DIR = "/var/lib/weavemesh"
+from weavemesh.config import options_file
+from weavemesh.config.options import DEFAULT_RUN_DIR
+
 NEWS_S = 5.0
 """A command that follows news waits so long for each answer, and then checks if somebody reads its output."""
 _STDIN, _STDOUT = 0, 1
 
 
 def run_dir(arguments: argparse.Namespace) -> Path:
-    """The run folder from --run-dir, WEAVEMESH_RUN_DIR or the default, as an absolute path."""
-    return _folder(arguments.run_dir, "WEAVEMESH_RUN_DIR", DEFAULT_RUN_DIR)
+    """The run folder from --run-dir, WEAVEMESH_RUN_DIR (also of the service) or the default, as an absolute path."""
+    return _folder(
+        arguments.run_dir, "WEAVEMESH_RUN_DIR", options_file.variables().get("WEAVEMESH_RUN_DIR") or DEFAULT_RUN_DIR
+    )
 
 
 def state_dir(arguments: argparse.Namespace) -> Path:
-    """The state folder from --state-dir, WEAVEMESH_STATE_DIR or the default, as an absolute path."""
-    return _folder(arguments.state_dir, "WEAVEMESH_STATE_DIR", DEFAULT_STATE_DIR)
+    """The state folder from --state-dir, WEAVEMESH_STATE_DIR, the last start or the default, as an absolute path."""
+    from weavemesh.config.folders import kept_state_dir  # not at the top: it loads hashlib
+
+    return _folder(getattr(arguments, "state_dir", None), "WEAVEMESH_STATE_DIR", kept_state_dir(run_dir(arguments)))
 
 
-def _folder(flag: str | None, variable: str, default: str) -> Path:
+def _folder(flag: str | None, variable: str, default: str | Path) -> Path:
     return Path(os.path.abspath(flag or os.environ.get(variable) or default))
 
 

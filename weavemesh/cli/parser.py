@@ -119,7 +119,9 @@ def _add_up(commands: Commands) -> None:
         "up:up",
         "start the agent and join the mesh, or connect a running agent to more hosts",
         example="weavemesh up host1 host2:7000 --nickname web3",
-        more="Without hosts and options, it uses those of the last start. If there was none, it creates a new mesh. "
+        more="Hosts, address ranges, port, interface, state folder and secret file are kept from the last start. All "
+        "other options count only if they are given again. Where the systemd service is enabled, it starts the "
+        "service, whose options are in /etc/weavemesh/options. A first start without hosts creates a new mesh. "
         "Hosts that name each other create one mesh together. Each option can also be set as an environment variable: "
         "--ipalloc-range as WEAVEMESH_IPALLOC_RANGE.",
     )
@@ -127,7 +129,7 @@ def _add_up(commands: Commands) -> None:
         "targets", nargs="*", metavar="HOST[:PORT]", help="a host of the mesh; the other hosts are found automatically"
     )
     up.add_argument("--foreground", action="store_true", help="run the agent in this process, as in a systemd service")
-    up.add_argument("--no-resume", action="store_true", help="do not use the hosts and options of the last start")
+    up.add_argument("--no-resume", action="store_true", help="do not use the kept hosts and options")
     up.add_argument(
         "--wait",
         type=_seconds,
@@ -681,7 +683,11 @@ def _add_json(command: argparse.ArgumentParser) -> None:
 
 
 def _add_state_dir(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--state-dir", metavar="DIR", help="identity and addresses (default: /var/lib/weavemesh)")
+    command.add_argument(
+        "--state-dir",
+        metavar="DIR",
+        help="identity and addresses; kept for later commands (default: /var/lib/weavemesh)",
+    )
 
 
 def _add_cni_folders(command: argparse.ArgumentParser) -> None:

@@ -10,7 +10,8 @@ from pathlib import Path
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.errors import UserError
-from weavemesh.cli.output import print_json, print_sentences, run_dir
+from weavemesh.cli.output import print_json, print_sentences, run_dir, state_dir
+from weavemesh.config.kept import last_options
 from weavemesh.credentials import accepted_secrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
 
@@ -39,11 +40,16 @@ def secret(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def _file(arguments: argparse.Namespace) -> Path:
+    """The given file, or else the one that the agent uses."""
+    given = arguments.secret_file or os.environ.get("WEAVEMESH_SECRET_FILE")
+    return Path(given or last_options(state_dir(arguments)).secret_file or DEFAULT_FILE)
+
+
 def _rotate(arguments: argparse.Namespace) -> int:
     if arguments.write is not None:
         raise UserError("'secret rotate' takes no --write", remedy="leave out --write", exit_status=2)
-    given = arguments.secret_file or os.environ.get("WEAVEMESH_SECRET_FILE")
-    path = Path(given) if given else DEFAULT_FILE
+    path = _file(arguments)
     if "WEAVEMESH_POD_NAMESPACE" in os.environ:
         raise UserError(
             "on Kubernetes the cluster secret is in the Secret `weavemesh`",
@@ -61,9 +67,8 @@ def _rotate(arguments: argparse.Namespace) -> int:
 def _fingerprint(arguments: argparse.Namespace) -> int:
     if arguments.write is not None:
         raise UserError("'secret fingerprint' writes nothing", remedy="leave out --write", exit_status=2)
-    given = arguments.secret_file or os.environ.get("WEAVEMESH_SECRET_FILE")
     environment = dict(os.environ) if arguments.secret_file is None else {}
-    path = Path(given) if given else DEFAULT_FILE
+    path = _file(arguments)
     fingerprint = ClusterSecret.load(path, environment=environment, force=True).fingerprint()
     if arguments.json:
         print_json({"fingerprint": fingerprint})

@@ -1,7 +1,8 @@
 """`weavemesh up`: starts the agent, or connects a running one to more hosts.
 
 It checks all options before it starts anything. To run the agent in the background, it starts itself again with
-`--foreground` (`weavemesh.agent.background`) and waits until that process is ready.
+`--foreground` (`weavemesh.agent.background`) and waits until that process is ready. If a systemd service is in charge
+of the agent, it starts that instead (`weavemesh.agent.systemd_service`).
 """
 
 import argparse
@@ -10,19 +11,25 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
-import msgspec
+from msgspec.structs import replace
 
+from weavemesh.agent import systemd_service
+from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
-from weavemesh.api.client import ApiClient
+from weavemesh.api.client import STARTING_S, ApiClient
 from weavemesh.api.messages import SOCKET_NAME, ConnectRequest
 from weavemesh.base.errors import UserError
+from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.cli.connect import normalized
 from weavemesh.cli.output import print_note, print_sentences, run_dir, state_dir
-from weavemesh.config.agent_config import AgentConfig, check
-from weavemesh.config.options import Options, environment_options, merge, parsed_options, saved_options
+from weavemesh.config import options_file
+from weavemesh.config.agent_config import AgentConfig, check, differing
+from weavemesh.config.kept import KEPT, kept_options, last_options
+from weavemesh.config.options import Options, discard_start, environment_options, flag_of, merge, parsed_options
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.status.diagnose import NOT_READY
 
@@ -30,49 +37,61 @@ _CAP_NET_ADMIN = 12
 """The bit of this capability in CapEff; see capabilities(7)."""
 
 _POLL_S = 5.0
+_SERVICE_POLL_S = 0.2
+
+_NO_RESTART_STATUS = 2
+"""systemd does not restart the service after this exit status, which wrong options also have."""
 
 
 def up(arguments: argparse.Namespace) -> int:
     """Start the agent and wait until it is ready."""
-    state, run = state_dir(arguments), run_dir(arguments)
-    given = _given(arguments)
+    from weavemesh.agent.foreground import REPORT_ENV
+
     _check_rights()
-    running = RunningAgent.find(run)
-    if running is not None and not arguments.foreground:
-        with running:
-            return _connect_running(arguments, given, running.pid)
-    options = _complete(arguments, given, state)
-    config = check(options, state_dir=state, run_dir=run, environment=os.environ)
-    ClusterSecret.load(config.secret_file, environment=dict(os.environ), force=config.force_weak_secret)
+    written = merge(parsed_options(arguments), environment_options(os.environ))
+    if written.secret_file:
+        # The agent changes to the root folder, and a later start may come from any folder.
+        written = replace(written, secret_file=os.path.abspath(written.secret_file))
+    if arguments.foreground:
+        if REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ):
+            return _be_service(arguments, written)
+        return _foreground(_prepare(arguments, written, os.environ))
+    with RunningAgent.find(run_dir(arguments)) or nullcontext() as running:
+        service = Service.in_charge(run_dir(arguments), agent_pid=running.pid if running else None)
+        if running is not None and not (service and service.is_failing):
+            is_service = service is not None and service.unit.main_pid == running.pid
+            _compare_with_running(arguments, written, running.pid, service if is_service else None)
+            return _connect_running(arguments, parsed_options(arguments), running.pid)
+    if service is not None:
+        return _start_service(arguments, written, service)
+    if options_file.variables():
+        print_note(f"{options_file.PATH} is not used: it is for the systemd service, which does not run this agent")
+    return _background(arguments, _prepare(arguments, written, os.environ))
+
+
+def _configure(arguments: argparse.Namespace, written: Options, environment: Mapping[str, str]) -> AgentConfig:
+    """The configuration of this start. It prints what is kept of the last start, and what is not. UserError."""
+    state = state_dir(arguments)
+    kept = Options() if arguments.no_resume else kept_options(written, state_dir=state, environment=environment)
+    is_state_dir_kept = state != DEFAULT_FOLDER and not (arguments.state_dir or environment.get("WEAVEMESH_STATE_DIR"))
+    if is_state_dir_kept:
+        print_note(f"using the state folder of the last start, {state}")
+    if kept.given():
+        print_note(f"kept from the last start: {shlex.join(kept.arguments())}")
+    last = last_options(state)
+    if dropped := last.only(last.given().keys() - written.given().keys() - KEPT).arguments():
+        print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
+    config = check(merge(written, kept), state_dir=state, run_dir=run_dir(arguments), environment=environment)
+    return replace(config, written=written, kept=kept, is_state_dir_kept=is_state_dir_kept)
+
+
+def _prepare(arguments: argparse.Namespace, written: Options, environment: Mapping[str, str]) -> AgentConfig:
+    """The same after a check of the secret, and a warning if the tunnels will be interrupted."""
+    config = _configure(arguments, written, environment)
+    ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
     if config.datapath != "auto" and (sentence := _data_path_change(config)):
         print_note(sentence)
-    if arguments.foreground:
-        return _foreground(config, options)
-    return _background(arguments, config, options)
-
-
-def _given(arguments: argparse.Namespace) -> Options:
-    """The options on the command line. The path is made absolute, because the agent changes to the root folder."""
-    given = parsed_options(arguments)
-    return (
-        msgspec.structs.replace(given, secret_file=os.path.abspath(given.secret_file)) if given.secret_file else given
-    )
-
-
-def _complete(arguments: argparse.Namespace, given: Options, state: Path) -> Options:
-    """The options of this start.
-
-    The command line takes precedence over environment variables. The options of the last start are used only if the
-    command line has none, and come last.
-    """
-    environment = environment_options(os.environ)
-    saved = None if given.given() or arguments.no_resume else saved_options(state)
-    if saved is None or not saved.given():
-        return merge(given, environment)
-    print_note(f"using the options of the last start: {shlex.join(saved.arguments())}")
-    if ENVIRONMENT in os.environ and environment.secret_file is None:
-        saved = msgspec.structs.replace(saved, secret_file=None)
-    return merge(environment, saved)
+    return config
 
 
 def _check_rights() -> None:
@@ -93,22 +112,26 @@ def _data_path_change(config: AgentConfig) -> str | None:
     return asyncio.run(data_path_change(config.interface, config.datapath))
 
 
-def _foreground(config: AgentConfig, options: Options) -> int:
+def _foreground(config: AgentConfig) -> int:
     from weavemesh.agent.agent import run_agent
     from weavemesh.agent.foreground import run_in_foreground
 
     os.chdir("/")  # otherwise the file system of the current folder could not be unmounted
-    run_in_foreground(config, options, run_agent, environment=os.environ, say=lambda text: print(text, flush=True))
+    run_in_foreground(
+        config, config.options, run_agent, environment=os.environ, say=lambda text: print(text, flush=True)
+    )
     return 0
 
 
-def _background(arguments: argparse.Namespace, config: AgentConfig, options: Options) -> int:
+def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
     from weavemesh.agent.background import NotYet, Refused, StartingAgent, agent_command, agent_environment
 
-    folders = ["--state-dir", str(config.state_dir), "--run-dir", str(config.run_dir)]
+    folders = ["--run-dir", str(config.run_dir)]
+    if not config.is_state_dir_kept:
+        folders += ["--state-dir", str(config.state_dir)]
     resume = ["--no-resume"] if arguments.no_resume else []
     starting = StartingAgent.start(
-        agent_command([*folders, *resume, *options.arguments()]),
+        agent_command([*folders, *resume, *config.written.arguments()]),
         run_dir=config.run_dir,
         environment=agent_environment(os.environ),
     )
@@ -116,7 +139,7 @@ def _background(arguments: argparse.Namespace, config: AgentConfig, options: Opt
         outcome = starting.wait(timeout_s=arguments.wait, on_progress=_progress())
     except KeyboardInterrupt:
         starting.give_up()
-        print_note("stopped the agent again, before it was ready")
+        _interrupted(config)
         raise
     starting.leave()
     if isinstance(outcome, Refused):
@@ -127,16 +150,139 @@ def _background(arguments: argparse.Namespace, config: AgentConfig, options: Opt
     return 0
 
 
-def _connect_running(arguments: argparse.Namespace, given: Options, pid: int) -> int:
-    """Connect the running agent to more hosts, and wait until it is ready. UserError if other options have changed."""
-    fixed = {name: value for name, value in given.given().items() if name != "targets"}
-    last = (saved_options(state_dir(arguments)) or Options()).given() if fixed else {}
-    for name, value in fixed.items():
-        if last.get(name) != value:
+def _interrupted(config: AgentConfig) -> None:
+    with suppress(UserError):
+        discard_start(config.state_dir)
+    print_note("stopped the agent again, before it was ready")
+
+
+# With systemd
+
+
+def _start_service(arguments: argparse.Namespace, written: Options, service: Service) -> int:
+    """Start the service, and wait until its agent is ready. If that start fails, the service stays stopped."""
+    state = service.folder("state") or state_dir(arguments)
+    if arguments.state_dir and state != state_dir(arguments):
+        raise UserError(f"{service.unit.name} has the state folder {state}", remedy="leave out --state-dir")
+    arguments.state_dir = str(state)
+    options = _service_options(written, service)
+    config = _prepare(arguments, options, service.environment)
+    if arguments.no_resume and options.targets != written.targets:
+        print_note(f"the hosts in {service.options_place} count in spite of --no-resume; remove them there")
+    print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
+    service.start(StartRequest(options=written.only(KEPT), no_resume=arguments.no_resume, state_dir=str(state)))
+    try:
+        _await_service(arguments, service)
+    except KeyboardInterrupt:
+        service.stop()
+        _interrupted(config)
+        raise
+    client = ApiClient(config.run_dir / SOCKET_NAME)
+    return _await_running(arguments, client, client.status().agent.pid, (), wait_s=0)
+
+
+def _service_options(written: Options, service: Service) -> Options:
+    """The options that the service gets. UserError for a written one that the next boot would lose."""
+    from weavemesh.cli.parser import parser
+
+    own = environment_options(service.environment)
+    if "--foreground" in (command := service.unit.command):
+        with suppress(UserError, ValueError):
+            # systemd shows variables in the command without their values.
+            words = [word for word in command[command.index("up") :] if "$" not in word]
+            own = merge(parsed_options(parser().parse_args(words)), own)
+    options = _with_request(own, written.only(KEPT))
+    if names := set(differing(options, wanted=merge(written, options))) - {"targets"}:
+        raise UserError(
+            f"{service.unit.name} is in charge of the agent, and takes its options from {service.options_place}",
+            remedy=f"write {' and '.join(options_file.lines(written.only(names)))} there, then run `weavemesh stop` "
+            "and `weavemesh up`",
+        )
+    if os.environ.get(ENVIRONMENT) not in (None, service.environment.get(ENVIRONMENT)):
+        raise UserError(
+            f"{service.unit.name} is in charge of the agent, and does not get the variable {ENVIRONMENT}",
+            remedy="write the secret to a file that only root can read, name it with --secret-file, and unset the "
+            "variable",
+        )
+    return options
+
+
+def _with_request(own: Options, requested: Options) -> Options:
+    """The options of the service take precedence over those of the command. The hosts of both count."""
+    targets = tuple(dict.fromkeys((*(own.targets or ()), *(requested.targets or ()))))
+    return replace(merge(own, requested), targets=targets or None)
+
+
+def _await_service(arguments: argparse.Namespace, service: Service) -> None:
+    """Return when the agent is ready or will never be, or when the time is over. UserError if it does not answer."""
+    client, began = ApiClient(run_dir(arguments) / SOCKET_NAME, timeout_s=0), time.monotonic()
+    known, on_progress = 0, _progress()
+    while (failure := service.failure()) is None:
+        waited_s = time.monotonic() - began
+        with suppress(UserError):
+            readiness = client.ready(known=known, wait_s=0.0)
+            if readiness.ready or readiness.refusal is not None or waited_s >= arguments.wait:
+                return
+            known = readiness.known
+            if on_progress is not None and readiness.steps:
+                on_progress(readiness.steps[-1])
+        if waited_s > max(arguments.wait, STARTING_S):
             raise UserError(
-                f"an agent already runs (process {pid}), with another --{name.replace('_', '-')}",
-                remedy="stop it first with `weavemesh stop`, which keeps the tunnels",
+                f"systemd has not started the agent after {waited_s:.0f} s",
+                remedy="`systemctl list-jobs` shows what it waits for",
             )
+        time.sleep(_SERVICE_POLL_S)
+    service.stop()
+    raise failure
+
+
+def _be_service(arguments: argparse.Namespace, written: Options) -> int:
+    """Run the agent as the process of the service, in place of one that was started by hand."""
+    run = run_dir(arguments)
+    request = systemd_service.start_request(run)
+    arguments.no_resume |= request.no_resume
+    arguments.state_dir = arguments.state_dir or request.state_dir
+    try:
+        config = _configure(arguments, _with_request(written, request.options), os.environ)
+        if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):
+            raise UserError(
+                f"the service finds no cluster secret in {config.secret_file}",
+                remedy="copy it there from another host, or make the first one with `weavemesh secret --write`, then "
+                "run `weavemesh up` (the service sees no files in home folders and in /tmp)",
+                exit_status=_NO_RESTART_STATUS,
+            )
+        ClusterSecret.load(config.secret_file, environment=dict(os.environ), force=config.force_weak_secret)
+        with RunningAgent.find(run) or nullcontext() as running:
+            if running is not None and Service.in_charge(run, agent_pid=running.pid) is None:
+                print_note(f"the service takes over: {running.end()}")
+        return _foreground(replace(config, options_file=environment_options(options_file.variables())))
+    except UserError as error:
+        systemd_service.report_failure(run, error=error)
+        raise
+
+
+# With a running agent
+
+
+def _compare_with_running(arguments: argparse.Namespace, written: Options, pid: int, service: Service | None) -> None:
+    """UserError if an option needs a restart. One that is only left out is no error, because `up HOST` adds a host."""
+    wanted = written if service is None else _service_options(written, service)
+    running = last_options(state_dir(arguments))
+    names = [name for name in differing(running, wanted=merge(wanted, running.only(KEPT))) if name != "targets"]
+    if changed := [flag_of(name) for name in names if name in wanted.given()]:
+        raise UserError(
+            f"an agent already runs (process {pid}), with another {' and '.join(changed)}",
+            remedy="stop it first with `weavemesh stop`, which keeps the tunnels",
+        )
+    if names:
+        print_note(
+            f"the agent still runs with {shlex.join(running.only(names).arguments())}; to change that, restart it "
+            "with `weavemesh stop` and `weavemesh up`"
+        )
+
+
+def _connect_running(arguments: argparse.Namespace, given: Options, pid: int) -> int:
+    """Connect the running agent to more hosts, and wait until it is ready."""
     client = ApiClient(run_dir(arguments) / SOCKET_NAME)
     if given.targets:
         targets = normalized(list(given.targets), client)
@@ -144,11 +290,13 @@ def _connect_running(arguments: argparse.Namespace, given: Options, pid: int) ->
         sentences = changed.sentences or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
     else:
         sentences = (f"the agent already runs (process {pid})",)
-    return _await_running(arguments, client, pid, sentences)
+    return _await_running(arguments, client, pid, sentences, wait_s=arguments.wait)
 
 
-def _await_running(arguments: argparse.Namespace, client: ApiClient, pid: int, sentences: tuple[str, ...]) -> int:
-    until, known, last = time.monotonic() + arguments.wait, 0, "it is starting"
+def _await_running(
+    arguments: argparse.Namespace, client: ApiClient, pid: int, sentences: tuple[str, ...], *, wait_s: float
+) -> int:
+    until, known, last = time.monotonic() + wait_s, 0, "it is starting"
     while True:
         left = max(0.0, until - time.monotonic())
         readiness = client.ready(known=known, wait_s=min(left, _POLL_S))
@@ -160,7 +308,8 @@ def _await_running(arguments: argparse.Namespace, client: ApiClient, pid: int, s
             print_sentences([*sentences, _ready(last)], as_json=arguments.json)
             return 0
         if left == 0.0:
-            print_sentences(sentences, as_json=arguments.json)
+            if sentences:
+                print_sentences(sentences, as_json=arguments.json)
             return _not_ready(arguments, pid, last)
 
 

@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import Literal, TypeVar, get_args
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ipam_crdt.block import Block
 from ipam_crdt.ring import smallest_length
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import Endpoint
-from weavemesh.config.options import Options, variable
+from weavemesh.config.options import Options, merge, variable
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
 
 Datapath = Literal["auto", "kernel", "userspace", "held"]
@@ -120,6 +121,23 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """On Kubernetes, the cluster and the node of this peer in the form of `weavemesh.kube.decisions.node_id`."""
     place: str | None = None
     """On Kubernetes, the region and the zone of the node, if its cloud has told them."""
+    written: Options = Options()
+    """The options that were given for this start."""
+    kept: Options = Options()
+    """The options that come from earlier starts."""
+    options_file: Options | None = None
+    """What the options file of the service contained at the start. None: this agent is no service."""
+    is_state_dir_kept: bool = False
+    """Whether the state folder is neither given nor the default."""
+
+    @property
+    def options(self) -> Options:
+        """All options that are in effect."""
+        return merge(self.written, self.kept)
+
+    def kept_arguments(self) -> list[str]:
+        """What comes from earlier starts, as on a command line."""
+        return [f"--state-dir={self.state_dir}"] * self.is_state_dir_kept + self.kept.arguments()
 
 
 def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapping[str, str]) -> AgentConfig:
@@ -162,7 +180,24 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         dns_domain=None if options.no_dns else _dns_domain(options.dns_domain or DEFAULT_DNS_DOMAIN),
         policy=_one_of("policy", options.policy or "enforce", get_args(PolicyMode)),
         policy_from=_policy_from(options.policy_from or ()),
+        written=options,
     )
+
+
+def differing(running: Options, *, wanted: Options) -> list[str]:
+    """The names of the options that mean something else in `wanted`. A default that is written out is no difference."""
+
+    def meaning(options: Options) -> AgentConfig | str:
+        try:
+            return replace(check(options, state_dir=Path(), run_dir=Path(), environment={}), written=Options())
+        except UserError as error:
+            return error.sentence
+
+    return [
+        name
+        for name in Options.__struct_fields__
+        if meaning(replace(running, **{name: getattr(wanted, name)})) != meaning(running)
+    ]
 
 
 _LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")

@@ -5,7 +5,8 @@ cluster secret is not an option, so it is never saved.
 """
 
 import argparse
-from collections.abc import Iterable, Mapping
+import threading
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Annotated, Final, get_args, get_type_hints
 
@@ -14,11 +15,16 @@ import msgspec
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import read_private, write_private
 
+DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
+
 OPTIONS_FILE = "last-options.json"
 """The file in the state folder with the options of the last start. It contains no secret."""
 
 _OPTIONS_BYTES_MAX = 1024 * 1024
 """Enough for a thousand host names with 253 characters each, the longest possible ones."""
+
+_CHANGING: Final = threading.Lock()
+"""The agent may become ready while a thread saves its targets."""
 
 
 class Flag(msgspec.Struct, frozen=True):
@@ -159,6 +165,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         values = ((name, getattr(self, name)) for name in self.__struct_fields__)
         return {name: value for name, value in values if value is not None}
 
+    def only(self, names: Container[str]) -> "Options":
+        """The options that have one of these names."""
+        return msgspec.convert({name: value for name, value in self.given().items() if name in names}, Options)
+
     def arguments(self) -> list[str]:
         """The command-line arguments for these options."""
         words: list[str] = []
@@ -204,11 +214,19 @@ def parsed_options(arguments: argparse.Namespace) -> Options:
     return msgspec.convert(values, Options)
 
 
-class _Saved(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of the options file."""
+class LastStart(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of OPTIONS_FILE. `weavemesh.config.kept` says what the next start uses of it."""
 
     options: Options
     format: int = 1
+    was_ready: bool = True
+    before: Options | None = None
+    """Until the agent is ready: the options of the last agent that was."""
+
+    @property
+    def succeeded(self) -> Options | None:
+        """The options of the last agent that was ready. None if there was none."""
+        return self.options if self.was_ready else self.before
 
 
 def environment_options(environment: Mapping[str, str]) -> Options:
@@ -254,12 +272,18 @@ def _switch(text: str, where: str) -> bool:
 
 def saved_options(state_dir: Path) -> Options | None:
     """The options of the last start; None if there was none. UserError if the file is damaged."""
+    last = last_start(state_dir)
+    return None if last is None else last.options
+
+
+def last_start(state_dir: Path) -> LastStart | None:
+    """None if there was no start. UserError if the file is damaged."""
     path = state_dir / OPTIONS_FILE
     content = read_private(path, what="the options of the last start", bytes_max=_OPTIONS_BYTES_MAX)
     if content is None:
         return None
     try:
-        return msgspec.json.decode(content, type=_Saved).options
+        return msgspec.json.decode(content, type=LastStart)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise UserError(
             f"the options of the last start in {path} cannot be read: {error}",
@@ -268,16 +292,35 @@ def saved_options(state_dir: Path) -> Options | None:
 
 
 def save_options(state_dir: Path, options: Options | None) -> None:
-    """Save the options for the next `weavemesh up` without options; None deletes them. UserError."""
+    """Save the options as those of a start that has succeeded; None deletes them. UserError."""
+    save_start(state_dir, None if options is None else LastStart(options=options))
+
+
+def save_start(state_dir: Path, start: LastStart | None) -> None:
+    """Replace the file; None deletes it. UserError."""
     path = state_dir / OPTIONS_FILE
-    if options is None:
+    if start is None:
         path.unlink(missing_ok=True)
         return
-    content = msgspec.json.format(msgspec.json.encode(_Saved(options=options)), indent=2)
-    write_private(path, content + b"\n", overwrite=True)
+    write_private(path, msgspec.json.format(msgspec.json.encode(start), indent=2) + b"\n", overwrite=True)
+
+
+def confirm_start(state_dir: Path) -> None:
+    """Save that the agent is ready. UserError."""
+    with _CHANGING:
+        if (last := last_start(state_dir)) is not None and not last.was_ready:
+            save_options(state_dir, last.options)
+
+
+def discard_start(state_dir: Path) -> None:
+    """Forget the last start, unless its agent was ready. UserError."""
+    if (last := last_start(state_dir)) is not None and not last.was_ready:
+        save_options(state_dir, last.before)
 
 
 def save_targets(state_dir: Path, targets: Iterable[str]) -> None:
     """Replace only the targets in the saved options, so that `connect` and `forget` have an effect after a restart."""
-    options = saved_options(state_dir) or Options()
-    save_options(state_dir, msgspec.structs.replace(options, targets=tuple(targets) or None))
+    with _CHANGING:
+        last = last_start(state_dir) or LastStart(options=Options())
+        options = msgspec.structs.replace(last.options, targets=tuple(targets) or None)
+        save_start(state_dir, msgspec.structs.replace(last, options=options))

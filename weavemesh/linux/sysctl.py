@@ -5,6 +5,7 @@ right. A wrong setting that cannot be written is reported with its remedy.
 """
 
 import os
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +14,13 @@ from msgspec import Struct, field
 PROC_SYS: Final = Path(os.environ.get("WEAVEMESH_PROC_SYS") or "/proc/sys")
 """In an unprivileged container, /proc/sys is read-only, so the host's /proc/sys is mounted at another path. Its folder
 `net` shows the network namespace of the thread that reads it, wherever it is mounted."""
+
+FORWARDING: Final = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
+"""The switch for all interfaces, by version of IP."""
+_ACCEPT_REDIRECTS: Final = "net/ipv4/conf/all/accept_redirects"
+
+Recorder = Callable[[Mapping[str, str]], None]
+"""Gets the values of the host's settings before they change."""
 
 _STRICT, _LOOSE = "1", "2"  # rp_filter (Linux Documentation/networking/ip-sysctl.rst)
 _ACCEPT_UNLESS_FORWARDING, _ACCEPT_ALWAYS = "1", "2"  # accept_ra
@@ -27,6 +35,7 @@ class Settings(Struct):
     """The changes, as sentences."""
     failures: list[str] = field(default_factory=list)
     """Wrong settings that could not be changed, as sentences with a remedy."""
+    record: Recorder | None = None
 
     def ensure(self, key: str, value: str) -> bool:
         """Set `key` (`net/ipv4/ip_forward`) to this value. Return True if it has the value now, or does not exist."""
@@ -35,13 +44,13 @@ class Settings(Struct):
             return True
         name = key.replace("/", ".")
         try:
-            (self.root / key).write_text(value, encoding="ascii")
+            (self.root / key).write_text(value or "\n", encoding="ascii")
         except OSError as error:
             reason = error.strerror or "unknown"
             remedy = f"run `sysctl -w {name}={value}` on the host"
             self.failures.append(f"{name} is {before} and cannot be set to {value} ({reason}): {remedy}")
             return False
-        self.changed.append(f"{name} set from {before} to {value}")
+        self.changed.append(f"{name} set from {before} to {value or 'none'}")
         return True
 
     def read(self, key: str) -> str | None:
@@ -53,14 +62,25 @@ class Settings(Struct):
 
     def prepare_host(self) -> None:
         """Enable forwarding of IPv4 and IPv6, and keep accepting router advertisements."""
-        self.ensure("net/ipv4/ip_forward", "1")
-        if self.read("net/ipv6/conf/all/forwarding") != "0":
+        if self.record is not None:
+            self.record(self._about_to_change())
+        self.ensure(FORWARDING[4], "1")
+        if self.read(FORWARDING[6]) != "0":
             return
         # By default, a host that forwards ignores router advertisements. It would then lose an IPv6 default route
         # that came from one.
         kept = [self._keep_advertisements(folder.name) for folder in self._ipv6_interfaces()]
         if all(kept):
-            self.ensure("net/ipv6/conf/all/forwarding", "1")
+            self.ensure(FORWARDING[6], "1")
+
+    def restore(self, switch: str, values: Mapping[str, str]) -> bool:
+        """Set a switch of forwarding, and then the other recorded values. False if one of them cannot be set."""
+        if switch in values and not self.ensure(switch, values[switch]):
+            return False
+        # If accept_ra does not have our value any more, somebody else has chosen it.
+        ours = [key for key in values if not key.endswith("/accept_ra") or self.read(key) == _ACCEPT_ALWAYS]
+        restored = [self.ensure(key, values[key]) for key in ours]
+        return all(restored)
 
     def enable_ipv6(self, interface: str) -> bool:
         """Enable IPv6 on an interface, which otherwise takes no IPv6 address or route. False if it stays disabled."""
@@ -89,6 +109,24 @@ class Settings(Struct):
     def has_ipv6(self) -> bool:
         """False on a kernel without IPv6, or booted with ipv6.disable=1."""
         return (self.root / "net/ipv6").is_dir()
+
+    def _about_to_change(self) -> dict[str, str]:
+        """The values that `prepare_host` changes, and those that the kernel overwrites with a switch of forwarding."""
+        keys = []
+        for version, switch in FORWARDING.items():
+            if self.read(switch) != "0":
+                continue
+            others = [
+                str(path.relative_to(self.root))
+                for name in ("forwarding", "force_forwarding")
+                for path in self.root.glob(f"net/ipv{version}/conf/*/{name}")
+            ]
+            if version == 4:
+                keys.append(_ACCEPT_REDIRECTS)
+            else:
+                others += [f"net/ipv6/conf/{folder.name}/accept_ra" for folder in self._ipv6_interfaces()]
+            keys += [switch, *(key for key in others if self.read(key) == "1")]
+        return {key: value for key in keys if (value := self.read(key)) is not None}
 
     def _ipv6_interfaces(self) -> list[Path]:
         folder = self.root / "net/ipv6/conf"

@@ -193,7 +193,7 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
     if not peer.addresses:
         return "run `weavemesh status` on that host"
     if peer.endpoint is None:
-        return "run `weavemesh up --advertise ADDRESS` on that host, with an address that others can reach"
+        return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
     return f"check that UDP port {port} is open between the hosts"
 
 

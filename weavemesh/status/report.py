@@ -51,6 +51,10 @@ class AgentStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The largest number of tracked connections, or 0 for no limit. The kernel drops packets of further connections."""
     device_is_up: bool = True
     """The tunnel device exists and is up."""
+    options: tuple[str, ...] = ()
+    """The options and hosts with which the agent has started, as on a command line."""
+    kept_options: tuple[str, ...] = ()
+    """What was not given for this start, but kept from earlier ones."""
     internal_errors: int = 0
     """Unexpected exceptions since the start. Each has ended only one link, request or event."""
 

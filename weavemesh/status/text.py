@@ -11,6 +11,7 @@ from weavemesh.base.formatting import duration, printable, round_trip, size
 from weavemesh.control.this_host import LEFT
 from weavemesh.status.diagnose import title
 from weavemesh.status.report import (
+    AgentStatus,
     ConnectionStatus,
     IpamEntry,
     IpamStatus,
@@ -90,6 +91,14 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield "PID", str(agent.pid)
     yield "Uptime", duration(agent.uptime_s)
     yield "Memory", size(agent.memory_bytes)
+    yield from _options(agent)
+
+
+def _options(agent: AgentStatus) -> Iterator[Line]:
+    if given := [word for word in agent.options if word not in agent.kept_options]:
+        yield "Options", " ".join(given)
+    if agent.kept_options:
+        yield "Kept", f"{' '.join(agent.kept_options)} (from earlier starts)"
 
 
 def _policies(policy: PolicyStatus) -> str:

@@ -28,7 +28,7 @@ from weavemesh.linux import host, rtnetlink
 from weavemesh.linux.failures import FAILURES, bounded, describe_failure, reason
 from weavemesh.linux.netlink import KernelError, Request
 from weavemesh.linux.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
-from weavemesh.linux.sysctl import Settings
+from weavemesh.linux.sysctl import Recorder, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, DeviceError, SetPeer
 from weavemesh.linux.wireguard.userspace import Userspace
@@ -79,7 +79,8 @@ def read_interval_s(read_took_s: float) -> float:
 class Kernel:
     """The `Tunnel` of a real host, in the network namespace in which it was opened."""
 
-    def __init__(self, interface: str, device: Device) -> None:
+    def __init__(self, interface: str, device: Device, *, record_settings: Recorder | None = None) -> None:
+        self._record_settings = record_settings
         self._interface = interface
         self._device = device
         self._applying = asyncio.Lock()
@@ -96,7 +97,7 @@ class Kernel:
         """How often `apply` has read the kernel's state."""
 
     @classmethod
-    async def open(cls, *, interface: str, datapath: Datapath) -> Self:
+    async def open(cls, *, interface: str, datapath: Datapath, record_settings: Recorder | None = None) -> Self:
         """Choose the WireGuard implementation. If somebody has renamed the device, give its name back.
 
         With `auto`, an existing device decides. Otherwise the kernel's WireGuard is preferred. UserError without the
@@ -105,7 +106,7 @@ class Kernel:
         try:
             with suppress(KernelError):  # without permission, `choose` reports it
                 await in_thread(lambda netlink: _restore_name(netlink, interface))
-            return cls(interface, await choose(interface, datapath))
+            return cls(interface, await choose(interface, datapath), record_settings=record_settings)
         except OSError as error:
             raise UserError(
                 f"the kernel's netlink interface cannot be used ({error.strerror})",
@@ -182,7 +183,7 @@ class Kernel:
 
     async def _read_and_apply(self, desired: DesiredState) -> ApplyReport:
         self._is_invalid = False
-        settings = Settings()
+        settings = Settings(record=self._record_settings)
         settings.prepare_host()
         settings.enable_ipv6(self._interface)
         done: list[Action] = []

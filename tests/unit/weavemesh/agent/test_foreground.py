@@ -14,6 +14,7 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig, check
+from weavemesh.config.kept import kept_options
 from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
 from weavemesh.credentials.identity import Identity
 
@@ -72,23 +73,38 @@ def test_failed_first_start_leaves_no_state(tmp_path: Path) -> None:
     assert RunningAgent.find(tmp_path / "run") is None
 
 
-def test_options_are_kept_if_the_mesh_refused_the_first_start(tmp_path: Path) -> None:
+def test_no_options_are_kept_if_the_mesh_refused_the_first_start(tmp_path: Path) -> None:
     async def is_refused(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
         Identity.load_or_create(config.state_dir, nickname="host")
         await fails(config, on_ready=on_ready)
 
     with pytest.raises(UserError):
         run(tmp_path, is_refused)
-    assert saved_options(tmp_path / "state") == OPTIONS
+    assert saved_options(tmp_path / "state") is None
 
 
-def test_failed_start_restores_the_old_options(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("agent", "error"), [(fails, UserError), (breaks, ExceptionGroup)])
+def test_failed_start_restores_the_old_options(tmp_path: Path, agent: RunAgent, error: type[Exception]) -> None:
     before = Options(targets=("host0",))
     (tmp_path / "state").mkdir(mode=0o700)
     save_options(tmp_path / "state", before)
-    with pytest.raises(UserError):
-        run(tmp_path, fails)
+    with pytest.raises(error):
+        run(tmp_path, agent)
     assert saved_options(tmp_path / "state") == before
+
+
+def test_old_options_count_until_the_agent_is_ready(tmp_path: Path) -> None:
+    """So it does not matter when it is killed."""
+    before = Options(targets=("host0",))
+    (tmp_path / "state").mkdir(mode=0o700)
+    save_options(tmp_path / "state", before)
+
+    async def starts(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+        assert kept_options(Options(), state_dir=config.state_dir, environment={}) == before
+        on_ready("ready")
+        assert kept_options(Options(), state_dir=config.state_dir, environment={}) == OPTIONS
+
+    run(tmp_path, starts)
 
 
 def test_failure_after_the_start_keeps_the_options(tmp_path: Path) -> None:

@@ -6,10 +6,10 @@ import re
 import pytest
 
 from tests.unit.weavemesh.cli.commands import commands
-from weavemesh.cli.output import DEFAULT_RUN_DIR, DEFAULT_STATE_DIR
+from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.cli.parser import UsageError, parser
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, DEFAULT_IPALLOC_RANGE, DEFAULT_PORT
-from weavemesh.config.options import Options, parsed_options
+from weavemesh.config.options import DEFAULT_RUN_DIR, Options, parsed_options
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 
 
@@ -45,8 +45,8 @@ def test_the_help_shows_the_right_defaults() -> None:
         DEFAULT_IPALLOC_RANGE,
         DEFAULT_PORT,
         DEFAULT_INTERFACE,
-        DEFAULT_RUN_DIR,
-        DEFAULT_STATE_DIR,
+        str(DEFAULT_RUN_DIR),
+        str(DEFAULT_FOLDER),
         DEFAULT_FILE,
     ):
         assert f"(default:{default})" in text

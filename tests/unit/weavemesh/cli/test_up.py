@@ -66,26 +66,37 @@ def test_a_weak_secret_is_refused(
     assert os.environ["WEAVEMESH_SECRET"] == "password", "the agent needs it"
 
 
-def test_the_options_of_the_last_start_are_used_and_shown(
+def test_up_says_which_options_of_an_older_release_are_kept_and_which_are_not(
     where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "state").mkdir(mode=0o700)
-    save_options(tmp_path / "state", Options(targets=("host1",), port="0"))
-    assert main(["up", *where]) == 2
-    err = capsys.readouterr().err
-    assert err.startswith("using the options of the last start: --port=0 host1\nweavemesh: --port ")
+    saved = tmp_path / "state" / "last-options.json"
+    saved.touch(mode=0o600)
+    saved.write_text('{"options": {"targets": ["host1"], "port": "0", "policy": "observe"}, "format": 1}')
+    for words in ([], ["--mtu", "1400"]):
+        assert main(["up", *words, *where]) == 2
+        assert capsys.readouterr().err.startswith(
+            "kept from the last start: --port=0 host1\n"
+            "not given again, so no longer in effect: --policy=observe\nweavemesh: --port "
+        )
 
 
-def test_new_options_are_not_mixed_with_those_of_the_last_start(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_no_resume_keeps_nothing(where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "state").mkdir(mode=0o700)
     save_options(tmp_path / "state", Options(port="0"))
-    for words in (["--mtu", "1"], ["--no-resume", "--mtu", "1"]):
-        assert main(["up", *words, *where]) == 2
-        err = capsys.readouterr().err
-        assert "last start" not in err
-        assert "--mtu" in err
+    assert main(["up", "--no-resume", "--mtu", "1", *where]) == 2
+    assert capsys.readouterr().err.startswith("weavemesh: --mtu")
+
+
+def test_up_with_a_running_agent_says_which_options_need_a_restart(
+    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with program.running(tmp_path):
+        assert main(["up", "--policy=enforce", "--port=6783", *where]) == 0, "these are the defaults"
+        assert "still runs with --nickname=n1" in capsys.readouterr().err
+        monkeypatch.setenv("WEAVEMESH_POLICY", "observe")
+        assert main(["up", *where]) == 1
+        assert "with another --policy" in capsys.readouterr().err
 
 
 def test_up_with_a_running_agent_connects_it_to_more_hosts(
@@ -120,7 +131,7 @@ def test_up_says_at_once_that_the_peer_was_removed(
 ) -> None:
     with program.starting("removed", tmp_path) as agent:
         agent.wait(timeout_s=15.0, on_progress=None)
-        assert main(["up", *where]) == 1
+        assert main(["up", "--nickname=n1", *where]) == 1
         assert capsys.readouterr().err == "weavemesh: this peer was removed; begin as a new peer\n"
 
 

@@ -1,0 +1,140 @@
+"""Where a systemd service is in charge of the agent, the commands work through it."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, undisturbed, wait_until_well
+from tests.toolkit.lab import BIN, Lab, Machine, wait_until
+from tests.toolkit.systemd import LOG, OPTIONS_FILE, shown, systemd_machine
+from weavemesh.credentials.cluster_secret import ClusterSecret
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+PEER = "192.0.2.2"
+
+
+@pytest.fixture
+def host() -> Iterator[Machine]:
+    with systemd_machine("host") as machine:
+        machine.write_file(SECRET_FILE, ClusterSecret.generate().text())
+        yield machine
+
+
+@pytest.fixture
+def peer(lab: Lab, host: Machine) -> Machine:
+    machine = lab.machine("peer")
+    lab.wire(host, "eth0=192.0.2.1/24", machine, f"eth0={PEER}/24")
+    machine.write_file(SECRET_FILE, host.run("cat", SECRET_FILE).stdout)
+    machine.weavemesh("up")
+    return machine
+
+
+def assert_service_runs_the_agent(host: Machine, *, unit: str = "weavemesh") -> None:
+    assert shown(host, "MainPID", unit=unit) == str(host.status()["agent"]["pid"])
+
+
+def assert_stopped(host: Machine, *, unit: str = "weavemesh") -> None:
+    assert shown(host, "ActiveState", unit=unit) in ("inactive", "failed")
+    assert host.weavemesh("status", check=False).returncode == 3
+
+
+def test_all_commands_that_start_or_end_the_agent(host: Machine, peer: Machine) -> None:
+    host.run("systemctl", "enable", "weavemesh")
+    host.weavemesh("up", PEER)
+    pods = host.add_pod("web"), peer.add_pod("db")
+    wait_until_well(host, peer)
+    with undisturbed(*pods):
+        assert "until `weavemesh up` or the next boot" in host.weavemesh("stop").stdout
+        assert_stopped(host)
+        host.weavemesh("up")
+    pods[0].cni("DEL")
+    for command, hosts in ((["down"], []), (["down", "--leave"], [PEER]), (["reset"], [PEER])):
+        assert_service_runs_the_agent(host)
+        host.weavemesh(*command)
+        assert_stopped(host)
+        assert leftovers(host) == []
+        assert host.run("cat", "/proc/sys/net/ipv4/ip_forward").stdout == "0\n"
+        assert host.weavemesh("up", *hosts).stdout.startswith("ready")
+        assert PEER in host.weavemesh("status", "targets", check=False).stdout
+    kill_agent(host)
+    host.weavemesh("stop")
+    assert_stopped(host)
+
+
+def test_the_service_replaces_an_agent_that_was_started_by_hand(host: Machine) -> None:
+    host.weavemesh("up", "--policy=observe", "--port=7000")
+    assert shown(host, "ActiveState") == "inactive", "it is only installed"
+    host.run("systemctl", "start", "weavemesh")
+    assert_service_runs_the_agent(host)
+    assert host.status()["agent"]["options"] == ["--port=7000"]
+    host.weavemesh("reset")
+    host.weavemesh("up")
+    assert_service_runs_the_agent(host)
+    host.run("systemctl", "stop", "weavemesh")
+    host.weavemesh("up")
+    assert shown(host, "ActiveState") == "inactive"
+
+
+def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host: Machine) -> None:
+    host.run("systemctl", "enable", "weavemesh")
+    refused = host.weavemesh("up", "--policy=observe", check=False)
+    assert f"{OPTIONS_FILE}; write WEAVEMESH_POLICY=observe there" in refused.stderr
+    assert_stopped(host)
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_POLICY=observe\n")
+    host.weavemesh("up", "--policy=observe")
+    wait_until_well(host)
+    host.write_file(OPTIONS_FILE, "#WEAVEMESH_POLICY=observe\n")
+    assert any("WEAVEMESH_POLICY" in problem["sentence"] for problem in host.status()["problems"])
+    assert "still runs with --policy=observe" in host.weavemesh("up").stderr
+
+
+def test_up_tells_why_the_service_fails_and_keeps_nothing(host: Machine, peer: Machine) -> None:
+    del peer
+    host.run("systemctl", "enable", "weavemesh")
+    host.write_file(SECRET_FILE, ClusterSecret.generate().text())
+    assert "another cluster secret" in host.weavemesh("up", PEER, check=False).stderr
+    assert_stopped(host)
+    host.run("systemctl", "start", "weavemesh")
+    assert host.status()["agent"]["options"] == []
+
+
+def test_systemd_tries_again_as_long_as_that_can_help(host: Machine) -> None:
+    host.run("mv", SECRET_FILE, "/etc/elsewhere")
+    host.run("systemctl", "start", "weavemesh", check=False)
+    assert_stopped(host)
+    assert "no cluster secret" in host.run("cat", LOG).stdout
+
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_SECRET_FILE=/etc/elsewhere\nWEAVEMESH_RUN_DIR=/run/weavemesh/other\n")
+    host.run("chmod", "644", "/etc/elsewhere")
+    host.run("systemctl", "start", "weavemesh", check=False)
+    wait_until(lambda: int(shown(host, "NRestarts")) > 5, what="more attempts than systemd makes by default")
+    host.run("chmod", "600", "/etc/elsewhere")
+    wait_until_well(host)
+    host.weavemesh("secret", "fingerprint")
+
+
+def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host: Machine) -> None:
+    docker = "[Service]\nType=oneshot\nExecStart=/bin/test -S /run/weavemesh/agent.sock\n"
+    host.write_file("/etc/systemd/system/docker.service", docker)
+    host.run("systemctl", "add-wants", "docker", "weavemesh")
+    host.run("systemctl", "enable", "weavemesh")
+    host.weavemesh("up", PEER, "--wait=0")
+    host.weavemesh("stop")
+    host.run("systemctl", "start", "docker", timeout_s=200)
+    assert not host.status()["agent"]["ready"]
+
+    # What the status recommends now.
+    host.weavemesh("stop")
+    host.weavemesh("up", "--no-resume")
+    assert_service_runs_the_agent(host)
+
+
+def test_a_unit_that_the_operator_has_written(host: Machine) -> None:
+    commands = f"ExecStart={BIN}/weavemesh up --foreground --nickname mine\nExecStop={BIN}/weavemesh stop\n"
+    host.write_file("/etc/systemd/system/mesh.service", f"[Service]\nType=notify\nRestart=always\n{commands}")
+    host.run("systemctl", "start", "mesh")
+    host.weavemesh("stop")
+    assert_stopped(host, unit="mesh")
+    assert "no longer in effect" not in host.weavemesh("up").stderr
+    assert_service_runs_the_agent(host, unit="mesh")

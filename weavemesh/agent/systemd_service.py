@@ -1,0 +1,149 @@
+"""Starts and stops the agent through systemd, where a service is in charge of it.
+
+systemd passes nothing between a command and the agent. So they use files in the run folder.
+"""
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Final, Self, TypeVar
+
+import msgspec
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder, write_private
+from weavemesh.config import options_file
+from weavemesh.config.options import DEFAULT_RUN_DIR, Options
+from weavemesh.linux.systemd import Unit, service_of
+
+UNIT: Final = "weavemesh.service"
+
+REQUEST_FILE: Final = "start-request"
+"""What `weavemesh up` was given. It stays until the agent is ready, because systemd may have to start it again."""
+FAILURE_FILE: Final = "start-failure"
+"""Why the agent has not started."""
+STOPPED_FILE: Final = "stopped-service"
+"""The name of a service that a command has stopped, if `weavemesh up` could not tell otherwise that it is in charge."""
+
+_T = TypeVar("_T")
+
+
+class StartRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """What `weavemesh up` adds to the options of the service. These are only options that are kept."""
+
+    options: Options = Options()
+    no_resume: bool = False
+    state_dir: str | None = None
+
+
+class _Failure(msgspec.Struct, frozen=True):
+    sentence: str
+    remedy: str
+    exit_status: int
+
+
+class Service:
+    """The service that is in charge of the agent of a run folder."""
+
+    def __init__(self, unit: Unit, *, run_dir: Path) -> None:
+        self.unit, self._run_dir = unit, run_dir
+        self.environment = dict(unit.variables)
+        """The variables with which systemd would start the agent now."""
+        for path in unit.variable_files:
+            self.environment |= options_file.variables(path)
+
+    @classmethod
+    def in_charge(cls, run_dir: Path, *, agent_pid: int | None) -> Self | None:
+        """The service that runs this agent, is started or enabled, or was stopped by a command. None if there is none.
+
+        For a command that the service itself runs, there is none: systemd and the command would wait for each other.
+        """
+        stopped = _read(run_dir / STOPPED_FILE, str)
+        for name in dict.fromkeys((agent_pid and service_of(agent_pid), stopped, UNIT)):
+            if not name or name == service_of(os.getpid()) or (unit := Unit.named(name)) is None:
+                continue
+            service = cls(unit, run_dir=run_dir)
+            if unit.main_pid == agent_pid or name == stopped:
+                return service
+            is_ours = name == UNIT and "--foreground" in unit.command and service.folder("run") == run_dir
+            if is_ours and (unit.is_started or unit.is_enabled):
+                return service
+        return None
+
+    @property
+    def options_place(self) -> str:
+        """Where its options are written."""
+        return str(self.unit.variable_files[-1]) if self.unit.variable_files else f"the unit {self.unit.name}"
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether its agent has failed, and has not been ready since."""
+        return self.unit.is_started and (self._run_dir / FAILURE_FILE).exists()
+
+    def folder(self, kind: str) -> Path | None:
+        """Its folder `run` or `state`. None for a state folder that it does not name."""
+        words = [part for word in self.unit.command for part in word.split("=", 1)]
+        named = dict(pairwise(words)).get(f"--{kind}-dir")
+        named = named or self.environment.get(f"WEAVEMESH_{kind.upper()}_DIR")
+        return Path("/", named) if named else DEFAULT_RUN_DIR if kind == "run" else None
+
+    def start(self, request: StartRequest) -> None:
+        """Start it without waiting. UserError."""
+        self.stop()  # it may be between two attempts
+        _write(self._run_dir / REQUEST_FILE, request)
+        self.unit.start()
+
+    def stop(self) -> None:
+        """Stop it until the next `weavemesh up` or the next boot. UserError."""
+        self.unit.stop()
+        forget_start(self._run_dir)
+        if self.unit.name != UNIT or not self.unit.is_enabled:
+            _write(self._run_dir / STOPPED_FILE, self.unit.name)
+
+    def failure(self) -> UserError | None:
+        """Why the agent has ended since `start`. None if it has not."""
+        unit = Unit.named(self.unit.name)
+        if (failure := _read(self._run_dir / FAILURE_FILE, _Failure)) is not None:
+            return UserError(failure.sentence, remedy=failure.remedy, exit_status=failure.exit_status)
+        if unit is not None and unit.is_started and not unit.awaits_restart:
+            return None
+        return UserError(
+            f"{self.unit.name} has ended before the agent was ready", remedy=f"see `journalctl -u {self.unit.name}`"
+        )
+
+
+def is_this_process(environment: Mapping[str, str]) -> bool:
+    """Whether systemd has started this process as a service."""
+    return "INVOCATION_ID" in environment and os.getppid() == 1 and os.getsid(0) == os.getpid()
+
+
+def start_request(run_dir: Path) -> StartRequest:
+    """What `weavemesh up` asks of this start. Empty if systemd starts the agent for another reason."""
+    return _read(run_dir / REQUEST_FILE, StartRequest) or StartRequest()
+
+
+def report_failure(run_dir: Path, *, error: UserError) -> None:
+    """Tell a waiting `weavemesh up` why the agent ends."""
+    with suppress(UserError):
+        _write(run_dir / FAILURE_FILE, _Failure(error.sentence, error.remedy, error.exit_status))
+
+
+def forget_start(run_dir: Path) -> None:
+    """Remove the files, after a start has succeeded or was given up."""
+    for name in (REQUEST_FILE, FAILURE_FILE, STOPPED_FILE):
+        with suppress(OSError):
+            (run_dir / name).unlink()
+
+
+def _read(path: Path, kind: type[_T]) -> _T | None:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+def _write(path: Path, content: object) -> None:
+    make_folder(path.parent, mode=PRIVATE_FOLDER_MODE)
+    write_private(path, msgspec.json.encode(content), overwrite=True)

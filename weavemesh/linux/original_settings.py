@@ -1,0 +1,147 @@
+"""Records the host's settings (sysctl) before the agent changes them, and restores them. Blocking.
+
+The record is a file in the run folder. Like the settings, it outlives the agent and ends with a reboot.
+
+Forwarding is one switch for all programs. A program that finds it on does not say that it needs it, so `restore` looks
+for signs of such programs, and then leaves it on.
+"""
+
+import re
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import write_private
+from weavemesh.linux.interface_names import POD_LINK
+from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.sysctl import FORWARDING, Settings
+
+FILE: Final = "original-settings"
+"""In the run folder."""
+
+_RESERVED_PORTS: Final = "net/ipv4/ip_local_reserved_ports"
+_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+_FORWARDED_KINDS: Final = ("bridge", "veth", "tun", "wireguard", "vxlan", "openvswitch", "xfrm", "ovpn", "ovpn-dco")
+"""Interfaces of containers, virtual machines and VPNs."""
+_DOCKER_BRIDGE: Final = "docker0"
+"""It stays when dockerd ends, so it may be older than the dockerd that runs now."""
+_CONFIGURATION: Final = ("/usr/lib/sysctl.d", "/usr/local/lib/sysctl.d", "/run/sysctl.d", "/etc/sysctl.d")
+"""A file hides one of the same name in an earlier folder (sysctl.d(5))."""
+
+
+class _Record(msgspec.Struct, kw_only=True):
+    boot: str
+    interfaces: list[int]
+    """The indexes of those that were there before the agent."""
+    configured: list[int]
+    """The versions of IP whose forwarding the host's files had enabled before the agent."""
+    reserved_ports: str
+    values: dict[str, str] = {}
+
+
+def record(run_dir: Path, values: Mapping[str, str]) -> None:
+    """Store the values of settings that are about to change, unless earlier ones are stored."""
+    stored = _read(run_dir)
+    if stored is not None and values.keys() <= stored.values.keys():
+        return
+    stored = stored or _Record(
+        boot=_text(_BOOT_ID),
+        interfaces=[index for index, _ in socket.if_nameindex()],
+        configured=[version for version in FORWARDING if _enabling_file(version)],
+        reserved_ports=Settings().read(_RESERVED_PORTS) or "",
+    )
+    stored.values = {**values, **stored.values}
+    _write(run_dir, stored)
+
+
+def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
+    """Restore the settings, after the agent's devices are removed. Returns what was done, as sentences. OSError.
+
+    `reserved_ports` are those that the agent may have reserved. What is not restored now stays in the record.
+    """
+    stored = _read(run_dir)
+    if stored is None:
+        return []
+    settings = Settings()
+    _release_ports(settings, set(reserved_ports) - _ports(stored.reserved_ports))
+    sentences = []
+    for version, switch in FORWARDING.items():
+        values = {key: value for key, value in stored.values.items() if key.startswith(f"net/ipv{version}/")}
+        if switch in values and settings.read(switch) != "0" and (user := next(_users(version, stored), None)):
+            name = switch.replace("/", ".")
+            sentences.append(f"left {name} on because of {user}; if nothing needs it, run `sysctl -w {name}=0`")
+        elif settings.restore(switch, values):
+            stored.values = {key: value for key, value in stored.values.items() if key not in values}
+    if stored.values:
+        _write(run_dir, stored)
+    else:
+        (run_dir / FILE).unlink()
+    return [*settings.changed, *sentences, *settings.failures]
+
+
+def _users(version: int, stored: _Record) -> Iterator[str]:
+    """Signs that another program has begun to rely on forwarding."""
+    if version not in stored.configured and (path := _enabling_file(version)):
+        yield str(path)
+    with RouteSocket() as netlink:
+        routed = {
+            route.index
+            for route in netlink.routes(protocol=None)
+            if route.destination.version == version
+            and not (route.destination.is_link_local or route.destination.is_multicast)
+        }
+        for index, name in socket.if_nameindex():
+            is_new = index not in stored.interfaces or name == _DOCKER_BRIDGE
+            link = netlink.link(name) if is_new and index in routed and not POD_LINK.fullmatch(name) else None
+            if link is not None and link.up and link.kind in _FORWARDED_KINDS:
+                yield f"the interface {name}"
+
+
+def _enabling_file(version: int) -> Path | None:
+    """The file by which this host enables forwarding when it boots."""
+    files = {path.name: path for folder in _CONFIGURATION for path in Path(folder).glob("*.conf")}
+    line = re.compile(rf"^\s*-?net.ipv{version}.(?:ip_forward|conf.all.forwarding)\s*=\s*(\d+)", re.MULTILINE)
+    enabling = None
+    for path in (*(files[name] for name in sorted(files)), Path("/etc/sysctl.conf")):
+        for value in line.findall(_text(path)):
+            enabling = path if int(value) else None
+    return enabling
+
+
+def _release_ports(settings: Settings, ours: set[int]) -> None:
+    reserved = _ports(settings.read(_RESERVED_PORTS) or "")
+    if ours and ours <= reserved:
+        left = reserved - ours
+        firsts, lasts = (sorted(port for port in left if port + step not in left) for step in (-1, 1))
+        settings.ensure(_RESERVED_PORTS, ",".join(map("{}-{}".format, firsts, lasts)))
+
+
+def _ports(text: str) -> set[int]:
+    """The ports in a list such as `80,8000-8099`."""
+    spans = re.findall(r"(\d+)(?:-(\d+))?", text)
+    return {port for first, last in spans for port in range(int(first), int(last or first) + 1)}
+
+
+def _read(run_dir: Path) -> _Record | None:
+    try:
+        stored = msgspec.json.decode(_text(run_dir / FILE), type=_Record)
+    except msgspec.DecodeError:
+        return None
+    return stored if stored.boot == _text(_BOOT_ID) else None
+
+
+def _write(run_dir: Path, stored: _Record) -> None:
+    with suppress(UserError):  # pods need the settings even if the run folder is full
+        write_private(run_dir / FILE, msgspec.json.encode(stored), overwrite=True)
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace")
+    except OSError:
+        return ""

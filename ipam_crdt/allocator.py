@@ -9,7 +9,7 @@ Modules
     statements.py          whose statements count for the blocks of an owner
     reclaim.py             renew our lease; reclaim the addresses of peers that are gone
     state.py               the ring, our statement and our addresses, with their snapshot
-    space.py               which address a pod gets; which block another peer gets
+    space.py               which address a pod gets; which block another peer gets; block_size.py: how large
     pending_requests.py    requests of our own pods that wait for an address
     space_requests.py      ask other peers for a block; donor_selection.py chooses the peer
     joining.py             which ring a new peer copies
@@ -412,7 +412,7 @@ class Allocator:
         if isinstance(message, Deny):
             self._space_requests.take_denial(source, ring, message, self._now)
         elif isinstance(message, Request) and not self._state.is_paused:
-            block = self._space_requests.answer(source, message)
+            block = self._space_requests.answer(source, ring, message)
             if block is not None:
                 self._transfer(block, source)
 

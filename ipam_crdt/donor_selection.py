@@ -6,6 +6,9 @@ to `DENIED_BACKOFF_MAX_S`: an address may become free at any moment.
 
 The choice is random, weighted by the number of addresses that each peer owns. Peers that we were told to join come
 first. Others may be invented by an attacker that gives one block to two peers.
+
+When many peers start at once, the peer that they join answers late. So a peer without a block repeats its request to
+that peer before it asks others. Otherwise it would get a block from each of them.
 """
 
 from collections.abc import Iterable
@@ -20,6 +23,8 @@ from ipam_crdt.types import Owner
 
 ANSWER_S = 1.0
 """An answer takes a round trip over a few hops, and two writes to disk."""
+REPEAT_AFTER_S = (1.0, 2.0, 4.0)
+"""How long a peer without a block waits after each repetition of its request."""
 DENIED_BACKOFF_S = 1.0
 DENIED_BACKOFF_MAX_S = 4.0
 """Shorter than the timeout of any caller, so that each owner is asked more than once."""
@@ -48,6 +53,7 @@ class DonorSelection:
         self._silent: set[Owner] = set()
         self._asked: Owner | None = None
         self._answer_by = 0.0
+        self._repeats = 0
         self.request_number = rng.getrandbits(40)
         """The number of the latest request. An answer with another number is late, and does not allow another request.
         Otherwise two peers could send requests and late answers for ever.
@@ -100,6 +106,10 @@ class DonorSelection:
         if self._asked is not None:
             if now < self._answer_by:
                 return None
+            if self._asked in self.targets and self._repeats < len(REPEAT_AFTER_S) and not ring.blocks_of(self._owner):
+                self._answer_by = now + REPEAT_AFTER_S[self._repeats]
+                self._repeats += 1
+                return self._asked
             self._silent.add(self._asked)
             self._asked = None
         candidates = [owner for owner in self._others(ring) if self._may_be_asked(owner, now)]
@@ -110,9 +120,9 @@ class DonorSelection:
         if not fresh:
             return None
         fresh = [owner for owner in fresh if owner in self.targets] or fresh
-        weights = [sum(block.size for block in ring.blocks_of(owner)) for owner in fresh]
+        weights = [ring.size_of(owner) for owner in fresh]
         self._asked = self._rng.choices(fresh, weights)[0]
-        self._answer_by = now + ANSWER_S
+        self._answer_by, self._repeats = now + ANSWER_S, 0
         self.request_number += 1
         return self._asked
 

@@ -59,7 +59,6 @@ class Reclaim:
         self._statements = statements
         self._rng = rng
         self._delay_s = rng.uniform(*ANY_PEER_DELAY_S)
-        self._reachable: frozenset[Owner] = frozenset()
         self._reviewed_at = statements.now
         self.review_at = self._reviewed_at + ALONE_S
         self.is_listening = self._has_lease_expired()
@@ -69,7 +68,7 @@ class Reclaim:
 
     def set_reachable(self, owners: tuple[Owner, ...]) -> None:
         """Exactly these peers can be reached. If there were none before, listen first."""
-        is_first, self._reachable = bool(owners) and not self._reachable, frozenset(owners)
+        is_first, self._state.reachable = bool(owners) and not self._state.reachable, frozenset(owners)
         if is_first:
             self._statements.since = int(self._statements.unix)
             self.review_at = min(self._statements.now, self._reviewed_at + ALONE_S) + REVIEW_S
@@ -95,7 +94,7 @@ class Reclaim:
     @property
     def is_heard(self) -> bool:
         """Whether a statement that we publish now reaches others."""
-        return bool(self._reachable) and not self.is_listening and not self._state.has_left
+        return bool(self._state.reachable) and not self.is_listening and not self._state.has_left
 
     def leave(self) -> None:
         """Give up all blocks, as if we had been silent for long. So the others reclaim them at once."""
@@ -120,7 +119,7 @@ class Reclaim:
         """Return some of the peers that we were told to join, if possible the same ones as before. Others may be
         invented.
         """
-        reachable, named = sorted(self._reachable & self._state.targets), self._state.successors
+        reachable, named = sorted(self._state.reachable & self._state.targets), self._state.successors
         reachable = sorted(self._rng.sample(reachable, len(reachable)), key=lambda owner: owner not in named)
         return tuple(reachable or self._first_receivers() or named)[:SUCCESSORS_MAX]
 
@@ -158,7 +157,7 @@ class Reclaim:
                 non_members |= stated.are_non_members_gone
         if non_members:
             gone.update(self._statements.non_members())
-        gone -= {self._state.owner, *self._reachable}
+        gone -= {self._state.owner, *self._state.reachable}
         return tuple(sorted(owner for owner in gone | left if self._ring.blocks_of(owner)))
 
     def is_left_to_us(self, owner: Owner) -> bool:
@@ -173,7 +172,7 @@ class Reclaim:
     def free_in_s(self, owner: Owner) -> float:
         """Return the least time until others use the addresses of a peer that is gone."""
         stated, unix = self._statements.of(owner), self._statements.unix
-        has_successor = not {self._state.owner, *self._reachable}.isdisjoint(stated.successors)
+        has_successor = not {self._state.owner, *self._state.reachable}.isdisjoint(stated.successors)
         leases = RECLAIM_LEASES * (1 if has_successor else self._statements.orphaned_leases(owner))
         return _used_at(stated, max(unix, stated.written_at + leases * stated.lease_s)) - unix
 
@@ -183,7 +182,7 @@ class Reclaim:
         Leave a block that a reachable peer states as its own: we may have missed the transfer. If we have not, the ring
         follows that peer when the block is orphaned.
         """
-        claimed = [part for source, part in self._statements.claims() if source in self._reachable]
+        claimed = [part for source, part in self._statements.claims() if source in self._state.reachable]
         due = [
             (owner, block)
             for owner in self.gone()

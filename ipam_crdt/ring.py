@@ -110,6 +110,10 @@ class Ring:
         """Return what a peer owns, in the fewest blocks."""
         return tuple(block for block, _ in self._blocks.get(owner, ()))
 
+    def size_of(self, owner: Owner) -> int:
+        """Return how many addresses a peer owns."""
+        return sum(block.size for block, _ in self._blocks.get(owner, ()))
+
     @property
     def owner_count(self) -> int:
         """How many peers own a block."""

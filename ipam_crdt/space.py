@@ -9,12 +9,11 @@ An address of ours is in one of four states:
   its second (by custom the gateway), and its last.
 
 **The next address for a pod** is the lowest fresh one of the subnet. If there is none, it is the one that was freed
-longest ago. So an address is not reused before `FREED_MAX` others were released, if any others are left. The upper half
-of our space stays free as long as possible, and can be given away in one piece.
+longest ago. So an address is not reused before `FREED_MAX` others were released, if any others are left.
 
-**The block for another peer** is the largest one without taken addresses, and of equal ones the highest. If it has more
-than two thirds of our free addresses, only its upper half is given. A host always keeps enough addresses for its own
-pods (`KEPT_BACK_MAX`).
+**The block for another peer** is the highest one of the wanted size (`block_size.py`) without taken addresses. If there
+is none, it is the largest one. If it has more than two thirds of our free addresses, only its upper half is given. A
+host always keeps enough addresses for its own pods (`KEPT_BACK_MAX`).
 """
 
 from bisect import bisect_left
@@ -165,14 +164,15 @@ class Space:
         self._owned = owned
         self._blocks = tuple(blocks)
 
-    def donation(self, within: Block, smallest: int = ADDRESS_BITS) -> Block | None:
+    def donation(self, within: Block, smallest: int = ADDRESS_BITS, *, size: int = 2**ADDRESS_BITS) -> Block | None:
         """Return the block for a peer that asks for space within a range; None if there is none to spare.
 
-        `smallest` is the prefix length of the smallest block that can be given. This changes nothing.
+        `smallest` is the prefix length of the smallest block that can be given. `size` is the wanted number of
+        addresses. This changes nothing.
         """
-        block = self._largest_free_block(within, smallest)
+        block = self._free_block(within, smallest, size)
         spare = self._owned.total - self._kept_back
-        while block is not None and (block.size > spare or 3 * self._usable(block) > 2 * self.free_count):
+        while block is not None and (block.size > min(size, spare) or 3 * self._usable(block) > 2 * self.free_count):
             if block.length >= smallest:
                 return block if block.size <= spare else None
             lower, upper = block.halves()
@@ -197,16 +197,16 @@ class Space:
     def _usable(self, block: Block) -> int:
         return block.size - sum(1 for address in self._reserved if block.holds(address))
 
-    def _largest_free_block(self, within: Block, smallest: int) -> Block | None:
-        """Return the largest block within a range that has a usable address and no taken one. Of equal ones, return the
-        highest.
+    def _free_block(self, within: Block, smallest: int, size: int) -> Block | None:
+        """Return the highest block within a range that has at least this size, a usable address and no taken one. If
+        all are smaller, return the largest.
         """
         taken = sorted(self._taken)
         best: Block | None = None
         within = within.widened(smallest)
         ours = [within if block.covers(within) else block for block in self._blocks]
         stack = [(block, 0, len(taken)) for block in ours if within.covers(block)]
-        while stack:
+        while stack and (best is None or best.size < size):
             block, low, high = stack.pop()
             if best is not None and block.size <= best.size:
                 continue

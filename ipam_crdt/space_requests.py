@@ -26,6 +26,8 @@ class SpaceRequests:
         self._state = state
         self._donors = donors
         self._pending = pending
+        self._served: dict[Owner, int] = {}
+        """For each owner, the number of its last request that got a block."""
 
     def ask(self, ring: Ring, now: float, unix: int) -> None:
         """Ask for blocks if requests of our pods wait and it is time."""
@@ -48,11 +50,19 @@ class SpaceRequests:
         number = self._donors.request_number
         self._send(owner, Request(ring.ring_id, address, *self._state.subnet, number))
 
-    def answer(self, source: Owner, request: Request) -> Block | None:
-        """Return the block to transfer to this peer. If there is none, deny the request."""
-        block, reason = self._state.donation(request.address, request.subnet)
+    def answer(self, source: Owner, ring: Ring, request: Request) -> Block | None:
+        """Return the block to transfer to this peer. If there is none, deny the request.
+
+        A repeated request gets no second block: our statement is on its way.
+        """
+        if request.address is None and self._served.get(source) == request.number:
+            return None
+        block, reason = self._state.donation(request.address, request.subnet, source)
         if block is None:
             self._send(source, Deny(request.ring_id, request.address, reason, request.number))
+        elif request.address is None:
+            self._served = {owner: number for owner, number in self._served.items() if ring.blocks_of(owner)}
+            self._served[source] = request.number
         return block
 
     def take_denial(self, source: Owner, ring: Ring, denial: Deny, now: float) -> None:

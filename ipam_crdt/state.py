@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.block_map import BlockMap
+from ipam_crdt.block_size import block_size
 from ipam_crdt.errors import SnapshotForeign, UniverseMismatch
 from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring, smallest_length
 from ipam_crdt.snapshot import Snapshot, read_snapshot, write_snapshot, write_votes
@@ -24,8 +25,12 @@ ASKED_S = 3_600
 """How long a block from a peer that we asked is accepted. An answer takes seconds, or hours if the peer is cut off."""
 BLOCKS_MAX = STATEMENT_BLOCKS_MAX // 2
 """A peer accepts no more blocks than this, so that they always fit into its statement."""
+TRANSFERS_MAX = STATEMENT_BLOCKS_MAX - ADDRESS_BITS
+"""With more entries in our statement, we split no block: that can add an entry for each bit of an address."""
+TRANSFERS_PLANNED = TRANSFERS_MAX - ADDRESS_BITS
+"""We spread our free addresses over this many entries. The rest is only for peers that take any block."""
 SMALL_TRANSFERS_MAX = STATEMENT_BLOCKS_MAX // 2
-"""A peer that asks for single addresses could fill our statement. Above this many entries, it gets none."""
+"""A peer that asks for single addresses could fill our statement. Above this many smallest blocks, it gets none."""
 
 
 class AllocatorState:
@@ -50,6 +55,8 @@ class AllocatorState:
         """Whether all peers that do not prove that they are members were declared gone."""
         self.targets: frozenset[Owner] = frozenset()
         """The peers that we were accepted to join."""
+        self.reachable: frozenset[Owner] = frozenset()
+        """The other peers that can get a message now."""
         self.reclaimed: Mapping[Block, tuple[Owner, int]] = {}
         """The blocks that we have reclaimed and do not use yet: the former owner, and until when, in seconds since
         1970.
@@ -235,16 +242,28 @@ class AllocatorState:
         """Take back the address of an ident, if it has one."""
         self._must_persist |= self.space.release(ident) is not None
 
-    def donation(self, address: int | None, subnet: Block) -> tuple[Block | None, DenyReason]:
+    def donation(self, address: int | None, subnet: Block, to: Owner) -> tuple[Block | None, DenyReason]:
         """Return the block to transfer to a peer that asks for this address, or for any part of a subnet. If there is
         none, return the reason. This changes nothing.
         """
+        assert self.ring is not None
         smallest = smallest_length(self.universe)
         is_small = address is not None or subnet != self.universe
-        if len(self._stated) > (SMALL_TRANSFERS_MAX if is_small else STATEMENT_BLOCKS_MAX - ADDRESS_BITS):
+        if is_small and sum(block.length == smallest for block, _ in self._stated) > SMALL_TRANSFERS_MAX:
+            return None, DenyReason.FULL
+        if len(self._stated) > (TRANSFERS_PLANNED if is_small else TRANSFERS_MAX):
             return None, DenyReason.FULL
         if address is None:
-            return self.space.donation(subnet, smallest), DenyReason.FULL
+            present = self.reachable | {self.owner}
+            size = block_size(
+                range_size=subnet.size,
+                reachable=sum(part.size for part, (_, owner) in self.ring.within(subnet) if owner in present),
+                owner_count=self.ring.owner_count,
+                owned=self.ring.size_of(to),
+                free=self.space.free_count,
+                entries_left=TRANSFERS_PLANNED - len(self._stated),
+            )
+            return self.space.donation(subnet, smallest, size=size), DenyReason.FULL
         if address not in self.space:
             return None, DenyReason.NOT_MINE
         block = Block(address, ADDRESS_BITS).widened(smallest)

@@ -55,7 +55,7 @@ class LyingSimulator(IpamSimulator):
                 self.state(liar, self.invented_blocks(victim), audience)
             case "ask":
                 subnet = Block.of(self.universe)
-                request = Request(self.ring_id, None, *subnet, 0)
+                request = Request(self.ring_id, None, *subnet, self.steps)
                 super().feed(victim, MessageReceived(liar, encode_message(request)))
             case "show":
                 ring = Ring(self.ring_id, Block.of(self.universe), [(Block.of(self.universe), Ownership(9, liar))])

@@ -32,7 +32,7 @@ def transfer_without_a_newer_version(state: AllocatorState, block: Block, to: Ow
     return state.set_ownership(block, Ownership(state.ring.version(block), to))
 
 
-def give_what_is_in_use(space: Space, _: Block, __: int) -> Block | None:
+def give_what_is_in_use(space: Space, *_: object, **__: object) -> Block | None:
     return max(space.blocks, default=None)
 
 

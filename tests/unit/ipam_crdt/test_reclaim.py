@@ -221,7 +221,9 @@ def test_blocks_of_a_non_member_are_free_after_one_lease() -> None:
 
 
 def test_blocks_of_all_non_members_can_be_reclaimed_together() -> None:
-    mesh, network = mesh_of_three()
+    mesh = Mesh(ANNE, BERT, CARL, universe=IPv4Network("10.0.0.0/21"))
+    network = mesh.give_space(BERT)
+    mesh.give_space(CARL)
     invented = [Owner(f"x{number}") for number in range(network.num_addresses)]
     for address, owner in zip(network, invented, strict=True):
         mesh.tell(BERT, Yield(IPv4Network(address), owner))

@@ -11,12 +11,44 @@ from tests.unit.ipam_crdt.peers import ANNE, BERT, CARL, FAR, UNIVERSE, Mesh, an
 TINY = IPv4Network("10.0.0.0/30")
 
 
-def test_peer_without_addresses_gets_half_of_a_block() -> None:
-    mesh = Mesh(ANNE, BERT)
+def test_peer_without_addresses_gets_a_small_part_of_the_range() -> None:
+    mesh = Mesh(ANNE, BERT, universe=IPv4Network("10.32.0.0/12"))
     mesh.tell(BERT, Allocate("pod", FAR))
-    assert mesh[BERT].allocations() == {"pod": IPv4Address("10.0.0.128")}
-    assert mesh[ANNE].owned(BERT) == mesh[BERT].owned(BERT) == (IPv4Network("10.0.0.128/25"),)
-    assert mesh[ANNE].owned(ANNE) == mesh[ANNE].usable() == (IPv4Network("10.0.0.0/25"),)
+    assert mesh[BERT].allocations() == {"pod": IPv4Address("10.47.240.0")}
+    assert mesh[ANNE].owned(BERT) == mesh[BERT].owned(BERT) == (IPv4Network("10.47.240.0/20"),)
+    assert mesh[ANNE].owned(ANNE) == mesh[ANNE].usable()
+
+
+def test_peer_that_asks_again_doubles_its_addresses() -> None:
+    mesh, sizes = Mesh(ANNE, BERT), set()
+    for number in range(100):
+        mesh.tell(BERT, Allocate(f"pod{number}", FAR))
+        sizes.add(sum(network.num_addresses for network in mesh[BERT].usable()))
+    assert sizes == {16, 32, 64, 128}
+
+
+def test_peers_can_join_while_the_first_one_is_away() -> None:
+    mesh = Mesh(ANNE, BERT, universe=IPv4Network("10.32.0.0/12"))
+    mesh.give_space(BERT)
+    names = [Owner(f"new{number}") for number in range(15)]
+    for name in names:
+        mesh.start(name)
+    mesh.stop(ANNE)
+    assert all(mesh.give_space(name).num_addresses >= 256 for name in names)
+
+
+def test_new_peer_gets_one_block_although_the_answer_is_late() -> None:
+    mesh = Mesh(ANNE, BERT, CARL)
+    first = mesh.give_space(CARL)
+    outputs = tell(mesh[BERT], Allocate("pod", FAR), now=mesh.now)
+    for second in range(1, 8):
+        mesh[BERT].tick(mesh.now + second)
+        outputs += mesh[BERT].outputs()
+    requests = [output for output in outputs if isinstance(output, Send)]
+    assert [request.destination for request in requests] == [ANNE] * 4
+    mesh.now += 7
+    mesh.tell(ANNE, *(MessageReceived(BERT, request.payload) for request in requests))
+    assert [network.prefixlen for network in mesh[BERT].usable()] == [first.prefixlen]
 
 
 def test_transfer_is_persisted_before_it_is_published() -> None:

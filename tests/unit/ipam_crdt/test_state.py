@@ -97,10 +97,10 @@ def test_statement_length_is_limited() -> None:
 
 def test_requests_for_single_addresses_cannot_fill_the_statement() -> None:
     state = state_of(ANNE)
-    while (block := state.donation(state.space.blocks[-1].start, UNIVERSE)[0]) is not None:
+    while (block := state.donation(state.space.blocks[-1].start, UNIVERSE, BERT)[0]) is not None:
         state.apply(state.transfer(block, Owner(f"liar{block.start}"), NOW), NOW)
     assert len(stated(state)) <= STATEMENT_BLOCKS_MAX // 2 + 32
-    assert state.donation(None, UNIVERSE)[0] is not None
+    assert state.donation(None, UNIVERSE, BERT)[0] is not None
 
 
 def test_restored_backup_merges_the_last_statement() -> None:
@@ -132,9 +132,9 @@ def test_unusable_snapshot_is_rejected() -> None:
 
 def test_donation_is_a_free_block_of_ours_or_a_reason() -> None:
     state = state_of(ANNE)
-    assert state.donation(None, UNIVERSE) == (UPPER, DenyReason.FULL)
-    assert state.donation(UPPER.start, UNIVERSE)[0] == Block(UPPER.start, 32)
+    assert state.donation(None, UNIVERSE, BERT) == (Block(UNIVERSE.end - 256, 24), DenyReason.FULL)
+    assert state.donation(UPPER.start, UNIVERSE, BERT)[0] == Block(UPPER.start, 32)
     state.claim("pod", UPPER.start)
-    assert state.donation(UPPER.start, UNIVERSE) == (None, DenyReason.TAKEN)
+    assert state.donation(UPPER.start, UNIVERSE, BERT) == (None, DenyReason.TAKEN)
     state.apply(state.transfer(LOWER, BERT, NOW), NOW)
-    assert state.donation(LOWER.start + 7, UNIVERSE) == (None, DenyReason.NOT_MINE)
+    assert state.donation(LOWER.start + 7, UNIVERSE, BERT) == (None, DenyReason.NOT_MINE)

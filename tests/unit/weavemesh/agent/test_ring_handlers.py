@@ -94,7 +94,7 @@ def test_removal_says_when_the_addresses_are_free_and_can_be_repeated() -> None:
             name = f"{two.identity.name}(h2)"
             for word in ("h2", two.identity.name):
                 changed = await one.handlers.remove(RemoveRequest(peer=word))
-                assert changed.sentences[0].startswith(f"{name} is removed; other hosts can use its 128 addresses in ")
+                assert changed.sentences[0].startswith(f"{name} is removed; other hosts can use its 16 addresses in ")
                 assert changed.sentences[0].endswith(("2 d", "1 d 23 h"))
             assert list(one.pool.allocator.status().gone) == [Owner(two.identity.name)]
             again = RingPeer(network, "h2", "h1", electorate=None, identity=two.identity, snapshot=two.snapshot)
@@ -160,7 +160,7 @@ def test_host_that_is_alone_cannot_leave() -> None:
 
 def test_range_can_be_left_to_another_host() -> None:
     async def scenario(one: RingPeer, two: RingPeer) -> None:
-        (network,) = one.pool.allocator.owned(Owner(one.identity.name))
+        network = one.pool.allocator.universe
         error = await refused(one.handlers.yield_range(YieldRequest(range=str(network))))
         assert error.sentence.startswith("no other host claims addresses in") and "NAME" in error.remedy
         changed = await one.handlers.yield_range(YieldRequest(range=str(network), peer="h2"))

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from dns.message import from_wire, make_query
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, kill_agent
+from tests.toolkit.agent import SECRET_FILE, addresses_of, kill_agent, wait_until_well
 from tests.toolkit.docker import dockerd, missing_programs
 from tests.toolkit.lab import PROJECT, Lab, LabError, Machine, Pod, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -29,7 +29,7 @@ SERVER = "169.254.1.1"
 IP_UNICAST_IF = 50
 RESOLVED = Path("/lib/systemd/systemd-resolved")
 UPSTREAM = "192.0.2.2"
-"""On `other`. It knows example.com and 192.0.2.80, and no other name."""
+"""On `other`. It knows example.com, ai and 192.0.2.80, and no other name."""
 
 
 def dig(where: Machine | Pod, *words: str, server: str = SERVER) -> list[str]:
@@ -75,7 +75,7 @@ def test_200_names_on_one_host(mesh: tuple[Machine, Machine], client: Pod) -> No
     assert dig(mesh[0], "near.mesh.internal") == [str(near.ipv4)]
     assert outcome(client, "near.mesh.internal", "MX") == "NOERROR 0"
     result = json.loads(near.cni("ADD", CNI_IFNAME="eth1").stdout)
-    assert result["dns"] == {"nameservers": [SERVER], "search": ["mesh.internal"]}
+    assert result["dns"] == {"nameservers": [SERVER], "search": ["mesh.internal"], "options": ["ndots:2"]}
 
 
 def test_210_names_on_other_hosts(mesh: tuple[Machine, Machine], client: Pod) -> None:
@@ -91,7 +91,7 @@ def test_210_names_on_other_hosts(mesh: tuple[Machine, Machine], client: Pod) ->
 
 def test_230_names_without_domain(mesh: tuple[Machine, Machine], client: Pod) -> None:
     arguments = mesh[0].weavemesh("dns-args").stdout
-    assert arguments == f"--dns={SERVER} --dns-search=mesh.internal\n"
+    assert arguments == f"--dns={SERVER} --dns-search=mesh.internal --dns-option=ndots:2\n"
     assert dig(client, "+search", "+domain=mesh.internal", "client") == [str(client.ipv4)]
 
 
@@ -214,9 +214,35 @@ def test_pods_may_ask_a_host_that_drops_what_it_gets(pair: tuple[Machine, Machin
     assert one.run(program, "-S", "INPUT").stdout == "-P INPUT DROP\n"
 
 
+@pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="needs dnsmasq: apt-get install dnsmasq-base")
+def test_another_name_server_starts_before_or_after_the_agent(pair: tuple[Machine, Machine]) -> None:
+    one, other = pair
+    dnsmasq = ("dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--address=/nas.lan/192.0.2.9")
+    for order, options in (("before", ()), ("after", ()), ("bound", ("--bind-interfaces",))):
+        with running(one.start(*dnsmasq, *options)):
+            wait_until(lambda: "dnsmasq" in one.run("ss", "-Hltnp", "sport = :53").stdout, what="dnsmasq")
+            one.weavemesh("up")
+            pod = one.add_pod(order)
+            for transport in ("+notcp", "+tcp"):
+                assert dig(other, transport, "nas.lan", server="192.0.2.1") == ["192.0.2.9"]
+                assert dig(pod, transport, f"{order}.mesh.internal") == [str(pod.ipv4)]
+                assert dig(one, transport, f"{order}.mesh.internal", server=addresses_of(one)[0]) == [str(pod.ipv4)]
+            wait_until_well(one)
+    one.nft("flush ruleset")
+    wait_until(lambda: "weavemesh-dns" in one.nft("list tables"), what="the table")
+    finds(pod, "bound.mesh.internal", pod.ipv4)
+    kill_agent(one)
+    with running(one.start(*dnsmasq)):
+        wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="dnsmasq")
+        assert dig(pod, "nas.lan") == ["192.0.2.9"], "an agent of an older release would listen at port 53"
+
+
 def test_status_names_the_program_that_has_the_port(pair: tuple[Machine, Machine]) -> None:
+    """On a kernel that refuses the table, here because another program owns one of this name."""
     one, _ = pair
-    with running(one.start("busybox", "nc", "-l", "-p", "53")):
+    owner = one.start("sh", "-c", "(echo 'add table inet weavemesh-dns { flags owner; }'; sleep 600) | nft -i")
+    with running(owner), running(one.start("busybox", "nc", "-l", "-p", "53")):
+        wait_until(lambda: "weavemesh-dns" in one.nft("list tables"), what="the table")
         wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="the other program")
         one.weavemesh("up")
         assert "busybox has port 53" in one.weavemesh("status", check=False).stdout

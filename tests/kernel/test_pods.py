@@ -78,7 +78,7 @@ def test_the_result_describes_the_interfaces(host: Machine) -> None:
             {"interface": 1, "address": f"{pod.ipv6}/128", "gateway": "fe80::1"},
         ],
         "routes": [{"dst": "0.0.0.0/0", "gw": "169.254.1.1"}, {"dst": "::/0", "gw": "fe80::1"}],
-        "dns": {"nameservers": ["169.254.1.1"], "search": ["mesh.internal"]},
+        "dns": {"nameservers": ["169.254.1.1"], "search": ["mesh.internal"], "options": ["ndots:2"]},
     }
     (tunnel,) = json.loads(host.ip("-json", "link", "show", "wm0"))
     link = link_in(pod)

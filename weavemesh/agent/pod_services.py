@@ -23,6 +23,7 @@ from weavemesh.cni.server import CniServer
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.this_host import EXPOSED_IDENT
 from weavemesh.directory.service import Directory
+from weavemesh.dns.client_options import NDOTS
 from weavemesh.docker.plugin import Plugin as DockerPlugin
 from weavemesh.docker.reattachment import Reattachment
 from weavemesh.docker.service import DockerNetwork
@@ -69,7 +70,7 @@ class PodServices:
         self.wiring = PodWiring()
         self.addresses = PodAddresses(pool, directory, policy)
         lock = KeyedLock()
-        dns = Dns(nameservers=[str(GATEWAY_IPV4)], search=[dns_domain]) if dns_domain else Dns()
+        dns = Dns(nameservers=[str(GATEWAY_IPV4)], search=[dns_domain], options=[NDOTS]) if dns_domain else Dns()
         self._plugin = Plugin(addresses=self.addresses, wiring=self.wiring, mtu=mtu, lock=lock, dns=dns)
         docker = DockerPlugin(addresses=self.addresses, wiring=self.wiring, mtu=mtu, lock=lock)
         self._recovery = PodRecovery(self.addresses, self.wiring)

@@ -8,6 +8,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME, NameRequest
 from weavemesh.base.formatting import printable
 from weavemesh.cli.output import print_json, print_sentences, run_dir
+from weavemesh.dns.client_options import NDOTS
 from weavemesh.pods.model import GATEWAY_IPV4
 
 
@@ -45,6 +46,6 @@ def list_names(arguments: argparse.Namespace) -> int:
 def dns_args(arguments: argparse.Namespace) -> int:
     """Print the options with which a container looks up names at this host. Nothing if the host does not answer."""
     dns = ApiClient(run_dir(arguments) / SOCKET_NAME).status().dns
-    options = [] if dns is None else [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}"]
+    options = [] if dns is None else [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}", f"--dns-option={NDOTS}"]
     print_json(options) if arguments.json else print(*options)
     return 0

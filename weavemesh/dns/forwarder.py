@@ -3,18 +3,21 @@
 import os
 import time
 from collections.abc import Callable, Collection
+from ipaddress import ip_address, ip_network
 from typing import Final
 
 import dns.asyncresolver
 import dns.exception
 import dns.flags
 import dns.rcode
+import dns.rdataclass
 import dns.rdatatype
 import dns.resolver
 import dns.rrset
 from dns.message import Message, make_response
 
 from weavemesh.base.types import IPAddress
+from weavemesh.dns.zone import is_short
 
 RESOLV_CONF: Final = "/etc/resolv.conf"
 CACHED_MAX: Final = 1000
@@ -23,6 +26,12 @@ PAYLOAD_BYTES: Final = 1232
 """The largest answer over UDP that needs no fragments on usual paths (DNS flag day 2020). Others come over TCP."""
 DEADLINE_S: Final = 4.5
 """Clients ask again after 5 s (resolv.conf(5))."""
+
+_PRIVATE: Final = tuple(
+    map(
+        ip_network, ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
+    )
+)
 
 
 class Forwarder:
@@ -59,6 +68,9 @@ class Forwarder:
             found, ttl_s = error.response(question.name), 0  # type: ignore[no-untyped-call]
         except (dns.exception.DNSException, OSError):
             return refusal(query, dns.rcode.SERVFAIL)
+        # Some top-level domains have addresses. A client that asks for the stopped container `ai` must not get them.
+        if is_short(query) and not _is_private(found):
+            return response
         response.set_rcode(found.rcode())
         for ours, theirs in ((response.answer, found.answer), (response.authority, found.authority)):
             for rrset in theirs:
@@ -89,6 +101,16 @@ class Forwarder:
         resolver.cache = self._cache
         resolver.use_edns(0, 0, PAYLOAD_BYTES)
         return resolver
+
+
+def _is_private(response: Message) -> bool:
+    """Whether all addresses in the answer are of private networks, as those of a router's names for its LAN are."""
+    return all(
+        any(ip_address(record.address) in network for network in _PRIVATE)
+        for rrset in response.answer
+        if rrset.rdclass == dns.rdataclass.IN and rrset.rdtype in (dns.rdatatype.A, dns.rdatatype.AAAA)
+        for record in rrset
+    )
 
 
 def refusal(query: Message, rcode: dns.rcode.Rcode) -> Message:

@@ -13,9 +13,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.service import Directory
-from weavemesh.dns import systemd_resolved
+from weavemesh.dns import redirect, systemd_resolved
 from weavemesh.dns.host_names import HostNames
-from weavemesh.dns.sockets import open_sockets
+from weavemesh.dns.sockets import PORT, open_first_free
+from weavemesh.linux import nftables
+from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.nftables import NftablesError
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods import exposed_address
 from weavemesh.pods.addresses import PodAddresses
@@ -51,6 +54,11 @@ class DnsService:
         self._hosts = HostNames(mesh)
         self._server: Server | None = None
         self._failures: dict[IPv4Address, str] = {}
+        self._table = NftTableGuard(redirect.NAME)
+        self._can_redirect: bool | None = None
+        """Whether the kernel accepts the table. None until that is tried."""
+        self._served: dict[IPv4Address, tuple[int, asyncio.Task[None]]] = {}
+        """The port of the sockets at each address, and the task that answers there."""
         self._informed: tuple[IPv4Address, int] | None = None
         """The address and the device that systemd-resolved knows."""
         self._changed = asyncio.Event()
@@ -59,7 +67,7 @@ class DnsService:
     @property
     def failures(self) -> tuple[str, ...]:
         """Problems as sentences with remedies."""
-        return tuple(self._failures.values())
+        return (*self._failures.values(), *self._table.failures)
 
     def status(self) -> DnsStatus | None:
         """None if this host does not answer."""
@@ -85,21 +93,17 @@ class DnsService:
     async def run(self) -> None:
         """Answer until cancelled, as soon as this host has an address in the mesh: a start can still fail before."""
         if self.domain is None:
-            await asyncio.Event().wait()
+            self._table.declare(None)
+            await self._table.run()
             return
         server = self._server = self._open_server(self.domain)
-        served: dict[IPv4Address, asyncio.Task[None]] = {}
+        self._served = {}
         try:
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._table.run())
                 while True:
                     self._changed.clear()
-                    if self._addresses():
-                        await self._take_gateway()
-                    for address in served.keys() - self._addresses():
-                        served.pop(address).cancel()
-                    for address in self._addresses() - served.keys():
-                        if (sockets := await self._open(address)) is not None:
-                            served[address] = group.create_task(server.serve(*sockets))
+                    await self._listen(server, group)
                     await self._inform_resolved(self.domain)
                     with suppress(TimeoutError):
                         async with asyncio.timeout(CHECK_INTERVAL_S):
@@ -107,6 +111,20 @@ class DnsService:
         finally:
             self._server = None
             await asyncio.to_thread(systemd_resolved.withdraw, self._interface)
+
+    async def _listen(self, server: "Server", group: asyncio.TaskGroup) -> None:
+        """Answer at the present addresses, and at no others."""
+        if self._addresses():
+            await self._take_gateway()
+            if self._can_redirect is None:
+                self._can_redirect = await _try_table(self._addresses())
+        for address in self._served.keys() - self._addresses():
+            self._served.pop(address)[1].cancel()
+        for address in self._addresses() - self._served.keys():
+            if (sockets := await self._open(address)) is not None:
+                self._served[address] = sockets[0].getsockname()[1], group.create_task(server.serve(*sockets))
+        if self._can_redirect:
+            self._table.declare(redirect.table({address: port for address, (port, _) in self._served.items()}))
 
     def _open_server(self, domain: str) -> "Server":
         from weavemesh.dns.forwarder import Forwarder  # not at the top: they load dnspython
@@ -132,8 +150,9 @@ class DnsService:
             log(WARNING, Event.KERNEL_FAILED, reason=f"{GATEWAY_IPV4}: {error.reason}")
 
     async def _open(self, address: IPv4Address) -> tuple[socket.socket, socket.socket] | None:
+        ports = redirect.SOCKET_PORTS if self._can_redirect else (PORT,)
         try:
-            sockets = await asyncio.to_thread(open_sockets, address)
+            sockets = await asyncio.to_thread(open_first_free, address, ports)
         except UserError as error:
             failure = f"{error.sentence}; {error.remedy}"
             if self._failures.get(address) != failure:
@@ -163,3 +182,13 @@ class DnsService:
     def _on_peers_changed(self) -> None:
         self._hosts.update()
         self._changed.set()
+
+
+async def _try_table(addresses: set[IPv4Address]) -> bool:
+    """Whether the kernel accepts the table. Small kernels lack the module nft_socket."""
+    try:
+        await nftables.apply(redirect.table(dict.fromkeys(addresses, redirect.SOCKET_PORTS[0])))
+    except NftablesError as error:
+        log(WARNING, Event.KERNEL_FAILED, reason=f"no other name server can share port {PORT} with the agent: {error}")
+        return False
+    return True

@@ -3,6 +3,7 @@
 import errno
 import os
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -38,6 +39,14 @@ def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.sock
             remedy="let it listen only at its own addresses, or start the agent with --no-dns",
         ) from error
     return opened[0], opened[1]
+
+
+def open_first_free(address: IPv4Address, ports: Sequence[int]) -> tuple[socket.socket, socket.socket]:
+    """The same at the first of these ports that is free."""
+    for port in ports[:-1]:
+        with suppress(UserError):
+            return open_sockets(address, port=port)
+    return open_sockets(address, port=ports[-1])
 
 
 def program_at(port: int) -> str | None:

@@ -1,6 +1,7 @@
 """Answers questions about names and addresses of the mesh from the directory. Pure.
 
 `NAME.mesh.internal` has the addresses of everything of this name, and `NAME.HOST.mesh.internal` only those on one host.
+`NAME` alone has them, too, for clients that do not try the search domain first.
 """
 
 import random
@@ -30,6 +31,8 @@ ADDRESSES_MAX: Final = 100
 
 _VERSIONS: Final = {RdataType.A: 4, RdataType.AAAA: 6}
 """The version of IP for which a type of records is."""
+_LOCALHOST: Final = dns.name.from_text("localhost")
+"""Some hosts have this as their name."""
 
 Found = tuple[PeerName, Entry]
 
@@ -71,6 +74,11 @@ class Zone:
             entries = self._entries(question.name.relativize(self._domain))
             exists = bool(entries) or question.name == self._domain
             records = self._addresses(entries, question.rdtype)
+        elif is_short(query):
+            entries = self._entries(question.name.relativize(dns.name.root))
+            if not entries or question.name == _LOCALHOST:
+                return None
+            exists, records = True, self._addresses(entries, question.rdtype)
         else:
             address = _address_of(question.name)
             if address is None:
@@ -114,6 +122,12 @@ class Zone:
             return dns.name.from_text(name.rstrip("."), self._domain)
         except (dns.exception.DNSException, UnicodeError):
             return None
+
+
+def is_short(query: Message) -> bool:
+    """Whether the query asks for the addresses of a name without a dot."""
+    question = query.question[0]
+    return question.rdtype in _VERSIONS and len(question.name.relativize(dns.name.root)) == 1
 
 
 def _address_of(name: dns.name.Name) -> IPAddress | None:

@@ -247,3 +247,14 @@ def test_silent_connections_do_not_keep_others_out(tmp_path: Path) -> None:
             writer.close()
 
     play(tmp_path, scenario)
+
+
+def test_name_without_a_dot_is_of_the_mesh_or_the_lan_but_not_of_the_internet(tmp_path: Path) -> None:
+    async def scenario(client: Client) -> None:
+        upstream = {"db.": "192.168.1.8", "nas.": "192.168.1.9", "ai.": "192.0.2.66", "localhost.": "127.0.0.1"}
+        client.upstream.records = {name: [f"{name} 300 IN A {address}"] for name, address in upstream.items()}
+        client.names.add("localhost", "10.32.0.11")
+        answers = [addresses(await client.ask(name)) for name in upstream]
+        assert answers == [["10.32.0.10"], ["192.168.1.9"], [], ["127.0.0.1"]]
+
+    play(tmp_path, scenario)

@@ -55,8 +55,13 @@ def test_a_container_has_ipv4_and_ipv6_until_one_address_is_released(machine: Ma
         assert (await request_address(ask, address="10.32.0.7"))["Address"] == "10.32.0.7/32"
         assert (await request_address(ask, "ipv6"))["Address"] == "fd57::a20:7/128"
         assert "--ip" in (await request_address(ask, "ipv6", "fd57::a20:8"))["Err"]
-        assert "has the MAC address" in (await request_address(ask))["Err"]
-        await ask("NetworkDriver.CreateEndpoint", EndpointID="e", Interface={"MacAddress": MAC})
+        assert "choose another --ip" in (await request_address(ask, address="10.32.0.7"))["Err"]
+        assert (await request_address(ask, address="10.32.0.9"))["Address"] == "10.32.0.9/32", "the same MAC address"
+        assert (await request_address(ask, "ipv6"))["Address"] == "fd57::a20:9/128"
+        await ask("IpamDriver.ReleaseAddress", PoolID="ipv4", Address="10.32.0.9")
+        await ask(
+            "NetworkDriver.CreateEndpoint", EndpointID="e", Interface={"MacAddress": MAC, "Address": "10.32.0.7/32"}
+        )
         joined = await ask("NetworkDriver.Join", EndpointID="e")
         assert joined["InterfaceName"]["SrcName"] == CONTAINERS_END
         assert not [route for route in joined["StaticRoutes"] if ":" in route["Destination"]]
@@ -87,6 +92,7 @@ def test_a_network_must_have_the_address_range_of_the_mesh(machine: Machine) -> 
             assert f"--subnet {UNIVERSE}" in (await ask("IpamDriver.RequestPool", **options))["Err"]
         others = [{"AddressSpace": "LocalDefault"}]
         assert "--ipam-driver" in (await ask("NetworkDriver.CreateNetwork", IPv4Data=others))["Err"]
+        assert "--ipv4" in (await ask("NetworkDriver.CreateNetwork", IPv4Data=[]))["Err"]
         assert "Err" in await ask("NetworkDriver.Join", EndpointID=7)
 
     play(machine, scenario)

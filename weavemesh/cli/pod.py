@@ -144,8 +144,8 @@ async def _docker_container(word: str, netns: int | None) -> Container | None:
         named = None if "/" in word else await engine_api.inspect(word)
         if netns is None or (named and _has_netns(named, netns)):
             return named
-        for container_id in await engine_api.running():
-            found = await engine_api.inspect(container_id)
+        for listed in await engine_api.containers():
+            found = await engine_api.inspect(listed.id)
             if found and _has_netns(found, netns):
                 return found
     except (OSError, TimeoutError):

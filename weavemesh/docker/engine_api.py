@@ -1,58 +1,98 @@
 """A client of dockerd's API (HTTP on a unix socket), which also reports when containers start and end.
 
-If dockerd is not running, every call raises OSError. It must not start dockerd: if systemd listens on the socket, a
-connection would do that.
+If dockerd is not running, every call raises OSError. Paths name no version of the API, as each Docker refuses some.
+So all fields that some version omits, or sets to null, are optional here.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
+from ipaddress import ip_network
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 import msgspec
 from msgspec import Struct, field
 
 from weavemesh.base.types import IPNetwork
+from weavemesh.docker import daemon
+
+T = TypeVar("T")
 
 NETWORK = "weavemesh"
 """The name of the network and of its drivers."""
-SOCKET = Path("/run/docker.sock")
-PID_FILE = Path("/run/docker.pid")
 ANSWER_S = 60.0
 """Long, because dockerd may be starting containers."""
 EVENT_BYTES_MAX = 4 * 1024 * 1024
 """The longest line of an event. A usual one has some 10 KB."""
 
 _BAD_REQUEST, _NOT_FOUND = 400, 404
-_EVENTS = quote('{"type":["container"],"event":["start","die","destroy"]}')
 
 
 class EngineError(ConnectionError):
     """dockerd returned an error. The text is its message."""
 
 
-class _State(Struct):
-    pid: int = field(default=0, name="Pid")
+class _State(Struct, rename="pascal"):
+    pid: int = 0
+    error: str = ""
+    """Why the last start failed."""
 
 
-class _HostConfig(Struct):
+class _Named(Struct, rename="pascal"):
+    name: str = ""
+
+
+class _HostConfig(Struct, rename="pascal"):
     network: str = field(default="", name="NetworkMode")
+    restart_policy: _Named = field(default_factory=_Named)
+
+
+class _NetworkSettings(Struct, rename="pascal"):
+    networks: dict[str, dict[str, Any] | None] | None = None
 
 
 class _Config(Struct):
     labels: dict[str, str] | None = field(default=None, name="Labels")
 
 
-class Container(Struct):
+class _ContainerBase(Struct, rename="pascal", kw_only=True):
+    id: str
+    """64 hexadecimal digits."""
+    host_config: _HostConfig = field(default_factory=_HostConfig)
+    network_settings: _NetworkSettings | None = None
+
+    @property
+    def endpoints(self) -> dict[str, dict[str, Any]]:
+        """Its settings in each network, by the name of the network."""
+        networks = self.network_settings.networks if self.network_settings else None
+        return {name: endpoint or {} for name, endpoint in (networks or {}).items()}
+
+
+class ListedContainer(_ContainerBase):
+    """A container as `docker ps` knows it."""
+
+    names: list[str] | None = None
+    labels: dict[str, str] | None = None
+    state: str = ""
+
+    @property
+    def name(self) -> str:
+        """The name for people. `--link` adds others, such as /web/db."""
+        return min(self.names or [self.id], key=lambda name: name.count("/")).removeprefix("/")
+
+
+class Container(_ContainerBase):
     """An existing container, running or not."""
 
-    id: str = field(name="Id")
-    """64 hexadecimal digits."""
     slashed_name: str = field(name="Name")
-    state: _State = field(name="State")
-    host_config: _HostConfig = field(name="HostConfig")
-    config: _Config = field(default_factory=_Config, name="Config")
+    state: _State
+    config: _Config = field(default_factory=_Config)
+
+    @property
+    def has_fixed_address(self) -> bool:
+        """Whether it was created with `--ip`."""
+        return any((endpoint.get("IPAMConfig") or {}).get("IPv4Address") for endpoint in self.endpoints.values())
 
     @property
     def name(self) -> str:
@@ -67,17 +107,51 @@ class Container(Struct):
         return Path(f"/proc/{self.state.pid}/ns/net")
 
 
-def daemon() -> str | None:
-    """The process id of dockerd. None if it is not running."""
-    try:
-        pid = PID_FILE.read_text().strip()
-    except OSError:
-        return None
-    return pid if pid.isdigit() and Path(f"/proc/{pid}").exists() else None
+class _Subnet(Struct, rename="pascal"):
+    subnet: str | None = None
+
+
+class _Ipam(Struct, rename="pascal"):
+    config: list[_Subnet] | None = None
+
+
+class Network(Struct, rename="pascal"):
+    """A network of any driver."""
+
+    id: str
+    name: str
+    driver: str = ""
+    ipam: _Ipam = field(default_factory=_Ipam, name="IPAM")
+    containers: dict[str, _Named] | None = None
+    """The running ones. Only `network` tells them."""
+
+    @property
+    def subnets(self) -> list[IPNetwork]:
+        """Of both IP versions."""
+        return [ip_network(config.subnet, strict=False) for config in self.ipam.config or () if config.subnet]
+
+
+class Pool(Struct, rename="pascal"):
+    """A range from which dockerd takes the subnets of new networks."""
+
+    base: str
+    prefixlen: int = field(name="Size")
+
+
+class _Info(Struct, rename="pascal"):
+    default_address_pools: list[Pool] | None = None
+
+
+class _Actor(Struct):
+    id: str = field(name="ID")
+
+
+class _Event(Struct, rename="pascal"):
+    actor: _Actor
 
 
 async def ask(method: str, path: str, content: object = None) -> Any:
-    """Send a request and return the decoded answer. None if the object does not exist.
+    """Send a request and return the decoded answer. None if the object to get or delete does not exist.
 
     Raises EngineError if dockerd refuses, and OSError if it is starting, ending or hanging.
     """
@@ -87,36 +161,67 @@ async def ask(method: str, path: str, content: object = None) -> Any:
             answer = await reader.read()
         finally:
             writer.close()
-    if status == _NOT_FOUND:
+    if status == _NOT_FOUND and method != "POST":
         return None
-    decoded = msgspec.json.decode(answer) if answer else {}
+    decoded = _decode(answer)
     if status >= _BAD_REQUEST:
         raise EngineError(str(decoded.get("message", status)))
     return decoded
 
 
+def _decode(answer: bytes) -> Any:
+    try:
+        return msgspec.json.decode(answer) if answer else {}
+    except msgspec.DecodeError as error:
+        raise EngineError(f"dockerd answers {answer[:200].decode(errors='replace').strip()!r}") from error
+
+
+def _convert(decoded: object, kind: type[T]) -> T:
+    try:
+        return msgspec.convert(decoded, kind)
+    except msgspec.ValidationError as error:
+        raise EngineError(f"dockerd's answer is not understood: {error}; report this with `docker version`") from error
+
+
 async def inspect(name_or_id: str) -> Container | None:
-    """The container with this name or id. None if there is none. Raises OSError."""
+    """The container with this name or id. None if there is none."""
     found = await ask("GET", f"/containers/{quote(name_or_id, safe='')}/json")
-    return None if found is None else msgspec.convert(found, Container)
+    return None if found is None else _convert(found, Container)
 
 
-async def running() -> list[str]:
-    """The ids of the running containers. Raises OSError."""
-    return [one["Id"] for one in await ask("GET", "/containers/json")]
+async def containers(*, with_stopped: bool = False) -> list[ListedContainer]:
+    """The running containers, or all."""
+    return _convert(await ask("GET", f"/containers/json?all={with_stopped:d}") or [], list[ListedContainer])
 
 
-async def container_events() -> AsyncGenerator[str | None, None]:
-    """The id of each container that starts, ends or is removed, until dockerd ends.
+async def network(name: str) -> Network | None:
+    """The network with this name. None if there is none."""
+    found = await ask("GET", f"/networks/{name}")
+    return None if found is None else _convert(found, Network)
 
-    The first item is None: from then on, no event is missed. Raises OSError.
+
+async def networks() -> list[Network]:
+    """All networks."""
+    return _convert(await ask("GET", "/networks") or [], list[Network])
+
+
+async def address_pools() -> list[Pool]:
+    """The setting `default-address-pools`. Empty if it is not set."""
+    return _convert(await ask("GET", "/info") or {}, _Info).default_address_pools or []
+
+
+async def events(kind: str, *actions: str) -> AsyncGenerator[str | None, None]:
+    """The id of each `container` or `network` to which one of these things happens, until dockerd ends.
+
+    The first item is None: from then on, no event is missed.
     """
+    filters = quote(msgspec.json.encode({"type": {kind: True}, "event": dict.fromkeys(actions, True)}))
     async with asyncio.timeout(ANSWER_S):
-        _, reader, writer = await _request("GET", f"/events?filters={_EVENTS}")
+        _, reader, writer = await _request("GET", f"/events?filters={filters}")
     try:
         yield None
         while line := await reader.readline():
-            yield msgspec.json.decode(line).get("id")
+            yield _convert(_decode(line), _Event).actor.id
     finally:
         writer.close()
 
@@ -128,11 +233,11 @@ async def _request(
 
     With HTTP/1.0, the end of the connection is the end of the answer.
     """
-    if daemon() is None:
+    if daemon.process_id() is None:
         raise ConnectionError("Docker is not running")
     body = b"" if content is None else msgspec.json.encode(content)
     head = f"{method} {path} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
-    reader, writer = await asyncio.open_unix_connection(SOCKET, limit=EVENT_BYTES_MAX)
+    reader, writer = await asyncio.open_unix_connection(daemon.SOCKET, limit=EVENT_BYTES_MAX)
     try:
         writer.write(head.encode() + b"\r\n\r\n" + body)
         first = await reader.readline()
@@ -144,58 +249,3 @@ async def _request(
     except BaseException:
         writer.close()
         raise
-
-
-async def ensure_network(subnets: Sequence[IPNetwork]) -> None:
-    """Create the network with these subnets in Docker, or replace one with other subnets.
-
-    Raises EngineError with the reason and the remedy, or OSError.
-    """
-    wanted = sorted(map(str, subnets))
-    found = await ask("GET", f"/networks/{NETWORK}")
-    if found is not None:
-        if found["Driver"] != NETWORK:
-            raise EngineError(f"a network of another driver has this name; run `docker network rm {NETWORK}`")
-        if sorted(one["Subnet"] for one in found["IPAM"]["Config"] or ()) == wanted:
-            return
-        if found["Containers"]:
-            raise EngineError("it has containers of another mesh; remove them from it with `docker network disconnect`")
-        await ask("DELETE", f"/networks/{found['Id']}")
-    ipam = {"Driver": NETWORK, "Config": [{"Subnet": subnet} for subnet in wanted]}
-    has_ipv6 = any(subnet.version == 6 for subnet in subnets)
-    await ask(
-        "POST",
-        "/networks/create",
-        {"Name": NETWORK, "CheckDuplicate": True, "Driver": NETWORK, "EnableIPv6": has_ipv6, "IPAM": ipam},
-    )
-    for container in await ask("GET", "/containers/json?all=1"):
-        # The container was created with `--network weavemesh`, and `remove_network` disconnected it.
-        networks = container["NetworkSettings"]["Networks"]
-        if container["HostConfig"]["NetworkMode"] == NETWORK and NETWORK not in networks:
-            await ask("POST", f"/networks/{NETWORK}/connect", {"Container": container["Id"]})
-
-
-async def names_by_mac() -> dict[str, tuple[str, dict[str, str]]]:
-    """The names and labels of the containers in Docker networks, by MAC address. Raises EngineError or OSError."""
-    return {
-        attached["MacAddress"]: (container["Names"][0].removeprefix("/"), container["Labels"] or {})
-        for container in await ask("GET", "/containers/json")
-        for attached in container["NetworkSettings"]["Networks"].values()
-        if attached["MacAddress"]
-    }
-
-
-async def remove_network() -> list[str]:
-    """Disconnect the containers from the network and remove it. Returns what was done, as sentences.
-
-    The plugin must answer dockerd meanwhile. Raises EngineError or OSError.
-    """
-    found = await ask("GET", f"/networks/{NETWORK}")
-    if found is None or found["Driver"] != NETWORK:
-        return []
-    sentences = []
-    for container, details in found["Containers"].items():
-        await ask("POST", f"/networks/{found['Id']}/disconnect", {"Container": container, "Force": True})
-        sentences.append(f"disconnected the Docker container {details['Name']} from the mesh")
-    await ask("DELETE", f"/networks/{found['Id']}")
-    return [*sentences, f"removed the Docker network {NETWORK}"]

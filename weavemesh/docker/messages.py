@@ -62,6 +62,8 @@ class NetworkRequest(Struct, frozen=True):
 class Interface(Struct, frozen=True):
     """A container's interface."""
 
+    ipv4: str = field(name="Address", default="")
+    """With its prefix length."""
     mac: str = field(name="MacAddress", default="")
     ipv6: str = field(name="AddressIPv6", default="")
     """Empty in a network without IPv6."""
@@ -72,3 +74,5 @@ class EndpointRequest(Struct, frozen=True):
 
     endpoint: str = field(name="EndpointID")
     interface: Interface | None = field(name="Interface", default=None)
+    sandbox: str = field(name="SandboxKey", default="")
+    """In Join: the path that the container's network namespace has, or will have."""

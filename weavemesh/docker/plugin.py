@@ -12,10 +12,12 @@ published ports.
 import asyncio
 import logging
 import re
+import secrets
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from ipaddress import ip_address
+from functools import partial
+from ipaddress import IPv6Address, ip_address
 from typing import Any
 
 import msgspec
@@ -27,7 +29,8 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.directory.model import usable_labels
-from weavemesh.docker.engine_api import NETWORK
+from weavemesh.docker import daemon
+from weavemesh.docker.engine_api import NETWORK, ListedContainer
 from weavemesh.docker.messages import (
     ADDRESS_SPACE,
     BY_NEXT_HOP,
@@ -41,6 +44,7 @@ from weavemesh.docker.messages import (
     NetworkRequest,
     PoolRequest,
 )
+from weavemesh.pods import localhost
 from weavemesh.pods.addresses import InvalidAddress
 from weavemesh.pods.interface import AddressSource
 from weavemesh.pods.model import (
@@ -90,6 +94,14 @@ class Plugin:
         """Whether the names of some containers may still be unknown."""
         self.joined = asyncio.Event()
         """A container has joined the network, so dockerd will soon tell its name."""
+        self.start_failed = asyncio.Event()
+        """dockerd may have failed to start a container because of this plugin."""
+        self._newest: dict[str, str] = {}
+        """By MAC address: the ident of the last container that has asked for an address."""
+        self._starting: set[str] = set()
+        """The idents that got their address from this agent, and whose containers dockerd does not list yet."""
+        self._with_ipv6: asyncio.Queue[tuple[str, str, IPv6Address]] = asyncio.Queue()
+        """Ident, network namespace and address of containers that have just joined."""
         self._methods: dict[str, Callable[[bytes], Awaitable[object]]] = {
             "/NetworkDriver.CreateNetwork": self._create_network,
             "/NetworkDriver.CreateEndpoint": self._create_endpoint,
@@ -98,6 +110,20 @@ class Plugin:
             "/IpamDriver.RequestAddress": self._request_address,
             "/IpamDriver.ReleaseAddress": self._release_address,
         }
+
+    async def run(self) -> None:
+        """Set up `localhost` in the containers that join, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            while True:
+                ident, sandbox, address = await self._with_ipv6.get()
+                group.create_task(
+                    localhost.prefer_ipv4(
+                        daemon.own_path(sandbox), address, is_starting=partial(self._is_starting, ident)
+                    )
+                )
+
+    def _is_starting(self, ident: str) -> bool:
+        return ident in self._starting
 
     async def answer(self, request: Request) -> Answer:
         """Answer a call of dockerd. Methods that the plugin does not need succeed."""
@@ -108,6 +134,7 @@ class Plugin:
             return Answer(msgspec.json.encode(await method(request.body)))
         except (Refused, msgspec.DecodeError, *_FAILURES) as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, command=request.path, reason=error)
+            self.start_failed.set()
             return Answer(msgspec.json.encode({"Err": str(error)}), 400)
         except Exception as error:  # noqa: BLE001  # a bug in one call must not end the agent
             supervision.errors.add("a call of Docker", error)
@@ -115,19 +142,27 @@ class Plugin:
                 msgspec.json.encode({"Err": "the weavemesh agent has a bug; report it with the agent's log"}), 500
             )
 
-    async def set_names(self, names: Mapping[str, tuple[str, Mapping[str, str]]]) -> None:
-        """Store and publish the containers' names and labels, by MAC address. Raises WiringFailed."""
+    async def set_names(self, containers: Sequence[ListedContainer]) -> None:
+        """Store and publish the names and labels of these running containers. Raises WiringFailed."""
+        by_addresses = {
+            (endpoint.get("IPAddress"), str(endpoint.get("MacAddress")).lower()): container
+            for container in containers
+            for endpoint in container.endpoints.values()
+        }
         self.has_unnamed = False
         for link in await self._wiring.list_pod_links():
-            if link.ident and link.ident.startswith(DOCKER_IDENT) and not link.label:
-                if found := names.get(_mac_of(link.ident)):
-                    name, labels = found
-                    with suppress(WiringFailed):  # the container has just ended
-                        await self._wiring.set_label(link.ident, name)
-                    if self._addresses.address_of(link.ident) is not None:
-                        self._addresses.publish(link.ident, name, usable_labels(labels))
-                else:
-                    self.has_unnamed = True
+            if not link.ident or not link.ident.startswith(DOCKER_IDENT):
+                continue
+            container = by_addresses.get((str(link.ipv4), link.mac or ""))
+            if container is None:
+                self.has_unnamed |= not link.label
+                continue
+            self._starting.discard(link.ident)
+            if link.label != container.name:
+                with suppress(WiringFailed):  # the container has just ended
+                    await self._wiring.set_label(link.ident, container.name)
+            if self._addresses.address_of(link.ident) is not None:
+                self._addresses.publish(link.ident, container.name, usable_labels(container.labels or {}))
 
     async def collect(self) -> None:
         """Release the addresses whose container interface has been in no container for some time.
@@ -136,8 +171,10 @@ class Plugin:
         agent is running. Raises NotDurable or WiringFailed.
         """
         now = asyncio.get_running_loop().time()
-        ends = [name for _, name in socket.if_nameindex() if _END.fullmatch(name)]
-        self._unused = {end: self._unused.get(end, now) for end in ends}
+        held = set(self._addresses.idents())
+        self._starting &= held
+        self._newest = {mac: ident for mac, ident in self._newest.items() if ident in held}
+        self._unused = {end: self._unused.get(end, now) for end in _ends_on_host()}
         for end, since in self._unused.items():
             if now - since > UNUSED_S:
                 await self._release(_ident_of(end.removeprefix(_END_PREFIX)))
@@ -161,6 +198,8 @@ class Plugin:
 
     async def _create_network(self, body: bytes) -> object:
         pools = msgspec.json.decode(body, type=NetworkRequest).pools or ()
+        if not pools:
+            raise Refused("each container needs an IPv4 address; omit --ipv4=false")
         if any(pool.address_space != ADDRESS_SPACE for pool in pools):
             raise Refused(f"the addresses must come from the mesh; add --ipam-driver {NETWORK}")
         return {}
@@ -174,26 +213,43 @@ class Plugin:
             raise Refused("the gateway cannot be chosen; omit --gateway")
         if not (mac := options.get(MAC_OPTION)):
             raise Refused("only containers can have addresses; omit --aux-address")
-        ident = _ident_of(mac)
-        async with self._lock.take(host_ifname(ident)):
-            if request.pool_id == _POOL_IDS[True]:
-                return {"Address": f"{self._ipv6_address(ident, request.address)}/128", "Data": {}}
-            await self._check_mac(ident)
-            try:
-                address = await self._attach(ident, request.address or self._last_released())
-            except AllocationRefused:
-                if request.address:
-                    raise
-                address = await self._attach(ident, "")
+        if request.pool_id == _POOL_IDS[True]:
+            # dockerd connects one container to a network at a time.
+            return {"Address": f"{self._ipv6_address(self._newest.get(mac, ''), request.address)}/128", "Data": {}}
+        await self._free_requested(request.address)
+        async with self._lock.take(mac):
+            ident = _ident_of(mac)
+            if self._addresses.address_of(ident) is not None:
+                # Each container has a link of its own, so several can have one MAC address.
+                ident = _ident_of(secrets.token_hex(6))
+            async with self._lock.take(host_ifname(ident)):
+                try:
+                    address = await self._attach(ident, mac=mac, wanted=request.address or self._last_released())
+                except AllocationRefused:
+                    if request.address:
+                        raise
+                    address = await self._attach(ident, mac=mac, wanted="")
+                self._newest[mac] = ident
         self.has_unnamed = True
         return {"Address": f"{address.ipv4}/32", "Data": {}}
 
-    async def _check_mac(self, ident: str) -> None:
-        """Check that the requested MAC address is free on this host. Matters only if the user chose it."""
-        if self._addresses.address_of(ident) is not None:
-            if any(link.ident == ident for link in await self._wiring.list_pod_links()):
-                raise Refused(f"another container on this host has the MAC address {_mac_of(ident)}")
-            await self._addresses.release(ident)  # that container ended while no agent was running
+    async def _free_requested(self, address: str) -> None:
+        """Release an address if its container has ended while no agent was running. Refused if that still runs."""
+        ident = self._ident_at(address)
+        if ident is None:
+            return
+        if ident not in self._starting and _end_of(ident) in _ends_on_host():
+            await self._release(ident)
+        elif entry := self._addresses.entry_of(ident):
+            raise Refused(f"the container {entry.title} on this host has {address}; stop it, or choose another --ip")
+
+    def _ident_at(self, address: str) -> str | None:
+        """The ident of the container with this IPv4 address."""
+        for ident in self._addresses.idents():
+            held = self._addresses.address_of(ident) if ident.startswith(DOCKER_IDENT) else None
+            if held is not None and str(held.ipv4) == address:
+                return ident
+        return None
 
     def _last_released(self) -> str:
         """The address of a container that is being restarted. Empty if there is none, or if there are several."""
@@ -201,7 +257,7 @@ class Plugin:
         self._released = {one: when for one, when in self._released.items() if when > now - RESTART_S}
         return str(self._released.popitem()[0]) if len(self._released) == 1 else ""
 
-    async def _attach(self, ident: str, wanted: str) -> PodAddress:
+    async def _attach(self, ident: str, *, mac: str, wanted: str) -> PodAddress:
         """Allocate an address and make the veth pair, or undo both."""
         try:
             address = await self._addresses.allocate(
@@ -209,8 +265,8 @@ class Plugin:
             )
             self._addresses.publish(ident, "", None)  # dockerd tells its name and labels after it has started
             await self._addresses.ready(ident)
-            mac = _mac_of(ident)
-            spec = AttachmentSpec(ident=ident, netns_fd=-1, ifname=_end_of(mac), mtu=self._mtu, mac=mac)
+            self._starting.add(ident)
+            spec = AttachmentSpec(ident=ident, netns_fd=-1, ifname=_end_of(ident), mtu=self._mtu, mac=mac)
             await self._wiring.attach_host_end(spec, address)
         except BaseException:
             with suppress(NotDurable):
@@ -230,12 +286,10 @@ class Plugin:
 
     async def _release_address(self, body: bytes) -> object:
         """Release an IPv4 address and the IPv6 address that belongs to it. dockerd sends only the address."""
-        released = ip_address(msgspec.json.decode(body, type=AddressRequest).address)
-        for ident in self._addresses.idents():
-            held = self._addresses.address_of(ident)
-            if ident.startswith(DOCKER_IDENT) and held is not None and held.ipv4 == released:
-                await self._release(ident)
-                self._released[held.ipv4] = asyncio.get_running_loop().time()
+        address = msgspec.json.decode(body, type=AddressRequest).address
+        if (ident := self._ident_at(address)) is not None:
+            await self._release(ident)
+            self._released[ip_address(address)] = asyncio.get_running_loop().time()
         return {}
 
     async def _release(self, ident: str) -> None:
@@ -252,9 +306,13 @@ class Plugin:
 
     async def _join(self, body: bytes) -> object:
         """Tell dockerd which interface to move into the container, and its routes to the mesh."""
-        interface = self._interfaces.pop(msgspec.json.decode(body, type=EndpointRequest).endpoint, None)
-        if interface is None:
+        request = msgspec.json.decode(body, type=EndpointRequest)
+        interface = self._interfaces.pop(request.endpoint, Interface())
+        ident = self._ident_at(interface.ipv4.partition("/")[0]) or self._newest.get(interface.mac)
+        if ident is None:
             raise Refused("the weavemesh agent restarted at the same time; start the container again")
+        if interface.ipv6 and request.sandbox:
+            self._with_ipv6.put_nowait((ident, request.sandbox, IPv6Address(interface.ipv6.partition("/")[0])))
         self.joined.set()
         routes: list[dict[str, Any]] = []
         for network in self._addresses.mesh():
@@ -262,7 +320,7 @@ class Plugin:
                 gateway = gateway_of(network.version)
                 routes.append({"Destination": f"{gateway}/{gateway.max_prefixlen}", "RouteType": CONNECTED})
                 routes.append({"Destination": str(network), "RouteType": BY_NEXT_HOP, "NextHop": str(gateway)})
-        return {"InterfaceName": {"SrcName": _end_of(interface.mac), "DstPrefix": "eth"}, "StaticRoutes": routes}
+        return {"InterfaceName": {"SrcName": _end_of(ident), "DstPrefix": "eth"}, "StaticRoutes": routes}
 
 
 async def fixed_answer(request: Request) -> Answer:
@@ -271,14 +329,14 @@ async def fixed_answer(request: Request) -> Answer:
 
 
 def _ident_of(mac: str) -> str:
-    """The ident of the container with this MAC address."""
+    """The ident of the first container with this MAC address."""
     return f"{DOCKER_IDENT}{mac.lower().replace(':', '')}/eth"
 
 
-def _mac_of(ident: str) -> str:
-    """The MAC address in an ident."""
-    return bytes.fromhex(ident.removeprefix(DOCKER_IDENT).partition("/")[0]).hex(":")
+def _end_of(ident: str) -> str:
+    return _END_PREFIX + ident.removeprefix(DOCKER_IDENT).partition("/")[0]
 
 
-def _end_of(mac: str) -> str:
-    return _END_PREFIX + mac.lower().replace(":", "")
+def _ends_on_host() -> list[str]:
+    """The interfaces for containers that are in no container."""
+    return [name for _, name in socket.if_nameindex() if _END.fullmatch(name)]

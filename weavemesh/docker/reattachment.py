@@ -41,7 +41,7 @@ class Reattachment:
         """Follow events until cancelled. Without Docker, check at intervals whether it runs."""
         while True:
             with suppress(OSError, TimeoutError):
-                async with aclosing(engine_api.container_events()) as events:
+                async with aclosing(engine_api.events("container", "start", "die", "destroy")) as events:
                     async for container_id in events:
                         await self._follow(container_id)
             await asyncio.sleep(RETRY_S)

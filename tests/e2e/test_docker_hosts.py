@@ -1,0 +1,68 @@
+"""Docker as hosts have it: pruned by scripts, started before the agent, and with other settings."""
+
+import pytest
+
+from tests.toolkit.agent import wait_until_well
+from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.lab import Machine, wait_until
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
+]
+
+
+def test_the_network_comes_back_with_its_stopped_containers(pair: tuple[Machine, Machine]) -> None:
+    """This dockerd comes after the agent, and has its pid file elsewhere, as that of the snap."""
+    host, _ = pair
+    host.weavemesh("up")
+    with dockerd(host, "--pidfile=/run/elsewhere.pid") as docker:
+        docker.wait_for_network()
+        assert "weavemesh" in docker("system", "prune", "-f").stdout
+        docker.wait_for_network()
+        docker.start("db", "--ip=10.32.1.7", "--network-alias=store")
+        docker("stop", "db")
+        assert "weavemesh" in docker("network", "prune", "-f").stdout
+        wait_until(lambda: docker("start", "db", check=False).returncode == 0, what="the stopped container")
+        assert host.answers("10.32.1.7")
+        assert "store" in docker.endpoint("db")["Aliases"]
+        host.run("rm", "-r", "/run/docker/plugins")
+        docker.start("web")
+        wait_until_well(host)
+
+
+def test_containers_start_after_docker_has_stopped_waiting_for_the_agent(pair: tuple[Machine, Machine]) -> None:
+    host, _ = pair
+    with dockerd(host) as docker:
+        host.weavemesh("up")
+        docker.wait_for_network()
+        docker.start("web", "--restart=always", "--ip=10.32.1.7")
+        docker.start("sidecar", "--restart=always", network="container:web")
+        docker.start("stopped", "--restart=unless-stopped")
+        docker("stop", "stopped")
+        docker.stop_daemon()
+    host.weavemesh("stop")
+    with dockerd(host) as docker:
+        wait_until(lambda: docker("inspect", "-f", "{{.State.Error}}", "web").stdout.strip(), what="the failure")
+        host.weavemesh("up")
+        names = ("ps", "--format", "{{.Names}}")
+        wait_until(lambda: sorted(docker(*names).stdout.split()) == ["sidecar", "web"], what="the containers")
+        assert host.answers("10.32.1.7")
+        wait_until_well(host)
+
+
+def test_status_names_address_pools_in_the_range_of_the_mesh(pair: tuple[Machine, Machine]) -> None:
+    host, _ = pair
+    run = ("run", "--rm", "--network=weavemesh", IMAGE, "ping", "-c1", "-W10", "192.0.2.2")
+    with dockerd(host, "--bip=172.17.0.1/16", "--default-address-pool=base=10.40.0.0/16,size=24") as docker:
+        host.weavemesh("up")
+        wait_until(lambda: "default-address-pools" in host.weavemesh("status", check=False).stdout, what="the problem")
+        assert docker(*run, check=False).returncode != 0
+        docker.stop_daemon()
+    with dockerd(host, "--default-address-pool=base=10.200.0.0/16,size=24") as docker:
+        remedy = "docker network rm docker_gwbridge"
+        wait_until(lambda: remedy in host.weavemesh("status", check=False).stdout, what="the rest of the problem")
+        host.run(*remedy.split())
+        docker(*run)
+        wait_until_well(host)

@@ -82,7 +82,7 @@ def configuration(machine: Machine) -> dict[str, str]:
 
 def kernel(machine: Machine) -> list[str]:
     """Rules, routes, devices and listening ports."""
-    shown = machine.nft("-s list ruleset") + machine.ip("route", "show", "table", "all")
+    shown = machine.nft("-s", "list ruleset") + machine.ip("route", "show", "table", "all")
     ports = [line.split()[3] for line in machine.run("ss", "-Hltn").stdout.splitlines()]
     return sorted([*shown.splitlines(), *re.findall(r"mtu \d+", machine.ip("link")), *ports])
 
@@ -116,7 +116,9 @@ def test_a_start_that_fails_keeps_nothing(pair: tuple[Machine, Machine]) -> None
     assert one.status()["agent"]["options"] == ["192.0.2.2"]
     one.weavemesh("stop")
 
-    with running(one.start(str(BIN / "weavemesh"), "up", *wrong, "--wait=500"), stop=signal.SIGINT):
+    with running(
+        one.start("env", "--default-signal=INT", str(BIN / "weavemesh"), "up", *wrong, "--wait=500"), stop=signal.SIGINT
+    ):
         wait_until(lambda: one.weavemesh("status", check=False).stdout, what="the agent")
     assert one.weavemesh("up", *wrong, "--metrics-addr=192.0.2.77:1", check=False).returncode == 1
     one.weavemesh("up")

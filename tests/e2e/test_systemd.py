@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, undisturbed, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, pod_leftovers, undisturbed, wait_until_well
 from tests.toolkit.lab import BIN, Lab, Machine, wait_until
 from tests.toolkit.systemd import LOG, OPTIONS_FILE, shown, systemd_machine
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -48,7 +48,10 @@ def test_all_commands_that_start_or_end_the_agent(host: Machine, peer: Machine) 
         assert "until `weavemesh up` or the next boot" in host.weavemesh("stop").stdout
         assert_stopped(host)
         host.weavemesh("up")
+    host.weavemesh("stop")
     pods[0].cni("DEL")
+    host.weavemesh("up")
+    wait_until(lambda: not pod_leftovers(host), what="the removal of the pod")
     for command, hosts in ((["down"], []), (["down", "--leave"], [PEER]), (["reset"], [PEER])):
         assert_service_runs_the_agent(host)
         host.weavemesh(*command)
@@ -117,7 +120,7 @@ def test_systemd_tries_again_as_long_as_that_can_help(host: Machine) -> None:
 def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host: Machine) -> None:
     docker = "[Service]\nType=oneshot\nExecStart=/bin/test -S /run/weavemesh/agent.sock\n"
     host.write_file("/etc/systemd/system/docker.service", docker)
-    host.run("systemctl", "add-wants", "docker", "weavemesh")
+    host.run("systemctl", "add-wants", "docker.service", "weavemesh")
     host.run("systemctl", "enable", "weavemesh")
     host.weavemesh("up", PEER, "--wait=0")
     host.weavemesh("stop")

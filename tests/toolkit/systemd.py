@@ -27,6 +27,7 @@ printf '[Service]\nProtectHome=read-only\nPrivateTmp=no\nStandardOutput=append:%
 # systemd must not change the settings of the real host, nor write to its console.
 mount --bind /proc/sys /proc/sys; mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,ro /proc/sys
 if [ -e /dev/console ]; then mount --bind /dev/null /dev/console; fi
+rm -f /etc/hostname
 ip link set lo up
 echo 0 >"$cgroup/cgroup.procs"
 exec unshare --cgroup sh -ec '

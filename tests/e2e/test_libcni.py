@@ -214,10 +214,9 @@ def ipam_of(main: dict[str, Any]) -> Callable[[Node, Node], None]:
         other = Libcni(far.machine, [WEAVEMESH])
         there = other.add("c2", far.netns("b"))
         assert node.attached() == {"ipam:testnet/c1/eth0"}
-        if main["type"] != "macvlan":  # macvlan connects pods to the network of the host, not through the host
-            for address in addresses(there):
-                assert node.pings("a", address)
-            assert all(far.pings("b", address) for address in addresses(result))
+        for address in addresses(there):
+            assert node.pings("a", address)
+        assert all(far.pings("b", address) for address in addresses(result))
         cni.check("c1")
         cni.delete("c1")
         cni.delete("c1")
@@ -244,7 +243,6 @@ CASES: dict[str, Callable[[Node, Node], None]] = {
 CASES |= {
     "ipam_under_bridge": ipam_of({**BRIDGE, "bridge": "wmbr1"}),
     "ipam_under_ptp": ipam_of({"type": "ptp"}),
-    "ipam_under_macvlan": ipam_of({"type": "macvlan", "master": "eth0"}),
 }
 
 

@@ -52,6 +52,7 @@ from weavemesh.linux import original_settings
 from weavemesh.metrics.server import MetricsServer
 from weavemesh.mirror.service import MirrorService
 from weavemesh.peers.table import PeerTable
+from weavemesh.pods.delegated import stored_gateways
 from weavemesh.policy.denials import Denials
 from weavemesh.policy.rules import PolicyRules
 from weavemesh.policy.service import PolicyService, table_guard
@@ -199,6 +200,7 @@ class Agent:
             mtu=mtus.device_mtu,
             interface=config.interface,
             bridges=kernel.bridges,
+            folder=folder,
             control_port=config.port,
             masquerade=config.masquerade,
             # In Kubernetes, the cluster's own DNS stays in charge of pods.
@@ -224,9 +226,10 @@ class Agent:
         record = partial(original_settings.record, config.run_dir) if config.node is None else None
         kernel = await Kernel.open(interface=config.interface, datapath=config.datapath, record_settings=record)
         stack.push_async_callback(kernel.close)
+        gateways = stored_gateways(config.state_dir)
         for network in (config.ipalloc_range, config.ipalloc_range6):
             if network is not None:
-                startup.refuse_overlap(await kernel.routes_overlapping(network), network)
+                startup.refuse_overlap(await kernel.routes_overlapping(network, gateways=gateways), network)
         if not await kernel.has_interface():
             refuse_taken_port(config.port)
         host_addresses = await kernel.host_addresses()

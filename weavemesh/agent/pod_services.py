@@ -14,6 +14,7 @@ from pathlib import Path
 from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
+from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.cni import deferred_deletes
 from weavemesh.cni.frame import Answer, Call
@@ -33,6 +34,7 @@ from weavemesh.linux.other_firewalls import OtherFilters
 from weavemesh.linux.repair_counter import Repairs
 from weavemesh.pods import exposed_address, packet_filter
 from weavemesh.pods.addresses import PodAddresses
+from weavemesh.pods.delegated import DelegatedPods
 from weavemesh.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
 from weavemesh.pods.packet_filter import PodFilter
 from weavemesh.pods.recovery import PodRecovery
@@ -61,17 +63,22 @@ class PodServices:
         control_port: int,
         masquerade: bool,
         dns_domain: str | None = None,
+        folder: StateFolder | None = None,
     ) -> None:
         """`interface` is the tunnel device. `bridges` finds other interfaces with addresses in the given networks.
 
-        `dns_domain` is for containers that look up names at this host; None if they do not.
+        `dns_domain` is for containers that look up names at this host; None if they do not. Without `folder`, the pods
+        of other CNI plugins are not followed.
         """
         self._pool = pool
         self.wiring = PodWiring()
         self.addresses = PodAddresses(pool, directory, policy)
         lock = KeyedLock()
         dns = Dns(nameservers=[str(GATEWAY_IPV4)], search=[dns_domain], options=[NDOTS]) if dns_domain else Dns()
-        self._plugin = Plugin(addresses=self.addresses, wiring=self.wiring, mtu=mtu, lock=lock, dns=dns)
+        delegated = None if folder is None else DelegatedPods(self.addresses, folder)
+        self._plugin = Plugin(
+            addresses=self.addresses, wiring=self.wiring, mtu=mtu, lock=lock, dns=dns, delegated=delegated
+        )
         docker = DockerPlugin(addresses=self.addresses, wiring=self.wiring, mtu=mtu, lock=lock)
         self._recovery = PodRecovery(self.addresses, self.wiring)
         self._reattachment = Reattachment(self.addresses, self.wiring, self._plugin.perform)

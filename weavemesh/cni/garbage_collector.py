@@ -9,7 +9,7 @@ network namespace. Two states therefore need cleaning:
 Before anything is released, it is checked again while no other call for it can run. A complete interface without an
 address belongs to a running container and stays (`weavemesh.pods.recovery`).
 
-Addresses of the IPAM plugin have no interface of ours to check. Only DEL and GC release them.
+Addresses of the IPAM plugin end with the veth pair of the other plugin (`weavemesh.pods.delegated`).
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from weavemesh.cni.manual_attachment import docker_attachment
 from weavemesh.cni.request import IPAM_PREFIX, Request, is_attachment
 from weavemesh.cni.result import CniError, ErrorCode
 from weavemesh.control.address_pool import NotDurable
+from weavemesh.pods.delegated import DelegatedPods
 from weavemesh.pods.interface import AddressSource, Wiring
 from weavemesh.pods.model import PodLink, WiringFailed, host_ifname, short_container_id
 
@@ -36,7 +37,10 @@ _FAILURES = (WiringFailed, NotDurable)
 class GarbageCollector:
     """Shares addresses, interfaces and locks with the plugin."""
 
-    def __init__(self, addresses: AddressSource, wiring: Wiring, lock: KeyedLock) -> None:
+    def __init__(
+        self, addresses: AddressSource, wiring: Wiring, lock: KeyedLock, *, delegated: DelegatedPods | None = None
+    ) -> None:
+        self._delegated = delegated
         self._addresses = addresses
         self._wiring = wiring
         self._lock = lock
@@ -61,9 +65,22 @@ class GarbageCollector:
             done = 0
             for name in sorted(suspects):
                 done += await self._collect_one(name, held.get(name))
+            done += await self._collect_delegated()
         except _FAILURES as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=f"cannot clean up after ended containers: {error}")
             return 0
+        return done
+
+    async def _collect_delegated(self) -> int:
+        if self._delegated is None:
+            return 0
+        done = 0
+        for ident in self._delegated.without_veth():
+            async with self._lock.take(host_ifname(ident)):
+                if await self._delegated.has_ended(ident):
+                    await self._release(ident, why="its container has ended")
+                    done += 1
+        await self._delegated.refresh()
         return done
 
     async def free_requested_addresses(self, request: Request) -> None:

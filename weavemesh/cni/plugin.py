@@ -13,18 +13,19 @@ cleans up after containers that ended without a DEL.
 import asyncio
 import logging
 import os
-from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_interface
 from pathlib import Path
 from typing import assert_never
 
+from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import IPAddress, IPInterface
 from weavemesh.cni.deferred_deletes import DeferredDelete, read_deferred_deletes
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.garbage_collector import GarbageCollector
+from weavemesh.cni.ipam_routes import container_routes
 from weavemesh.cni.request import CHECK_NETWORK, Command, Request, decode, version_of
 from weavemesh.cni.result import (
     CniError,
@@ -39,6 +40,7 @@ from weavemesh.cni.result import (
 )
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.pods.addresses import InvalidAddress
+from weavemesh.pods.delegated import DelegatedPods
 from weavemesh.pods.interface import AddressSource, Wiring
 from weavemesh.pods.model import AttachmentSpec, InterfaceExists, PodAddress, WiringFailed, host_ifname
 from weavemesh.policy.service import NotEnforced
@@ -65,19 +67,22 @@ class Plugin:
         mtu: int,
         lock: KeyedLock | None = None,
         dns: Dns | None = None,
+        delegated: DelegatedPods | None = None,
     ) -> None:
         """`mtu` is that of the tunnel device. `lock` is shared with other code that makes interfaces.
 
-        `dns` is for containers whose configuration has no DNS settings.
+        `dns` is for containers whose configuration has no DNS settings. Without `delegated`, the IPAM plugin only
+        allocates, and does not look at the interfaces of other plugins.
         """
         self._addresses = addresses
         self._wiring = wiring
+        self._delegated = delegated
         self._mtu = mtu
         self._dns = dns or Dns()
         self._own_netns = _identity_of("/proc/self/ns/net")
         self._lock = lock or KeyedLock()
         self._replaying = asyncio.Lock()
-        self.garbage_collector = GarbageCollector(addresses, wiring, self._lock)
+        self.garbage_collector = GarbageCollector(addresses, wiring, self._lock, delegated=delegated)
 
     async def perform(self, call: Call) -> Answer:
         """Execute a call and return the answer, which may be an error. If cancelled, an ADD is undone first."""
@@ -109,7 +114,7 @@ class Plugin:
     async def _perform(self, request: Request, call: Call) -> Answer:
         match request.command:
             case Command.ADD:
-                return await (self._add_address(request) if request.is_ipam else self._add(request, call))
+                return await (self._add_address(request, call) if request.is_ipam else self._add(request, call))
             case Command.DEL:
                 await self._delete(request)
             case Command.CHECK:
@@ -191,6 +196,9 @@ class Plugin:
                 await self._addresses.release(request.ident)
             except NotDurable as error:
                 raise CniError(ErrorCode.TRY_AGAIN_LATER, "the address cannot be released yet", str(error)) from error
+            if request.is_ipam and self._delegated is not None:
+                with suppress(WiringFailed):  # the garbage collector tries again
+                    await self._delegated.refresh()
         if had_link or had_address:
             log(logging.INFO, Event.CONTAINER_DETACHED, **_fields(request))
 
@@ -221,7 +229,7 @@ class Plugin:
 
     # -- IPAM plugin ------------------------------------------------------------------------------------
 
-    async def _add_address(self, request: Request) -> Answer:
+    async def _add_address(self, request: Request, call: Call) -> Answer:
         """Allocate an address for another plugin, which makes the interface. This host is the gateway."""
         host = self._addresses.host()
         if host is None:
@@ -230,34 +238,52 @@ class Plugin:
         async with self._lock.take(host_ifname(request.ident)):
             is_new = self._addresses.address_of(request.ident) is None
             try:
-                address = await self._allocate(request)
+                result = await self._delegate(request, call, await self._allocate(request), host)
             except BaseException as error:
                 await self._clean_up(request, error, is_new=is_new)
                 raise
-        log(logging.INFO, Event.ADDRESS_ALLOCATED, **_fields(request), address=address.ipv4)
+        log(logging.INFO, Event.ADDRESS_ALLOCATED, **_fields(request), address=result.addresses[0].ip)
+        return Answer(0, encode_ipam_result(result, request.version), attached=request.ident)
+
+    async def _delegate(self, request: Request, call: Call, address: PodAddress, host: PodAddress) -> IpamResult:
+        """Prepare this host for the container, and say how the other plugin must configure it."""
         gateways: dict[int, IPAddress] = {
             one.version: one for one in (*host.all(), *([request.gateway] if request.gateway else []))
         }
         addresses = [
-            ip_interface(f"{one}/{self._addresses.subnet_prefixlen(one)}")
+            self._with_subnet(one, gateways[one.version], request.plugin)
             for one in address.all()
             if one.version in gateways
         ]
-        mesh = [{"dst": str(network)} for network in self._addresses.mesh() if network.version in gateways]
-        # These come last: IPv6 accepts a gateway only while it is directly reachable.
-        halves = [
-            {"dst": str(half)}
-            for one in addresses
-            if request.is_for_bridge
-            for half in _halves(one.network, gateways[one.version])
-        ]
-        result = IpamResult(
+        if self._delegated is not None:
+            try:
+                addresses = await self._delegated.add(
+                    request.ident,
+                    addresses=addresses,
+                    gateways=gateways,
+                    bridge=request.bridge,
+                    netns_fd=call.netns_fd,
+                    ifname=request.ifname,
+                )
+            except UserError as error:
+                raise CniError(ErrorCode.INVALID_CONFIG, error.sentence, error.remedy) from error
+        return IpamResult(
             addresses=tuple(addresses),
             gateways=tuple(gateways[one.version] for one in addresses),
-            routes=_with_gateways((*mesh, *request.routes, *halves), gateways),
+            routes=container_routes(request, addresses=addresses, gateways=gateways, mesh=self._addresses.mesh()),
             dns=request.dns,
         )
-        return Answer(0, encode_ipam_result(result, request.version), attached=request.ident)
+
+    def _with_subnet(self, address: IPAddress, gateway: IPAddress, plugin: str) -> IPInterface:
+        """The address in its block, or in the whole range. Raises CniError if the plugin cannot use the gateway."""
+        (whole,) = (network for network in self._addresses.mesh() if network.version == address.version)
+        is_reachable = gateway in whole or (gateway.version == 6 and gateway.is_link_local)
+        if plugin in ("bridge", "ptp") and not is_reachable:
+            remedy = "remove ipam.gateway, so that this host is the gateway"
+            raise CniError(ErrorCode.INVALID_CONFIG, f"the gateway {gateway} is not in {whole}", remedy)
+        # `ptp` needs the gateway in the subnet, and its `ipMasq` replaces the source of packets to all other subnets.
+        prefixlen = whole.prefixlen if plugin == "ptp" else self._addresses.subnet_prefixlen(address)
+        return ip_interface(f"{address}/{prefixlen}")
 
     def _pod_netns(self, request: Request, call: Call) -> int:
         """The container's network namespace. Raises CniError if there is none, or if it is that of the host."""
@@ -316,31 +342,6 @@ class Plugin:
 
 _SEE_STATUS = "try again; if it fails again, run `weavemesh status`"
 _ADD_AGAIN = "delete the container and create it again"
-
-
-def _halves(subnet: IPNetwork, gateway: IPAddress) -> list[IPNetwork]:
-    """Both halves of a container's subnet, the half with the gateway last.
-
-    This host's own pods have addresses in the same subnet but are not on the bridge. Routes to the two halves are more
-    specific than the kernel's route to the subnet, so packets to these pods go to this host.
-    """
-    if subnet.prefixlen == subnet.max_prefixlen:
-        return []
-    return sorted(subnet.subnets(), key=lambda half: gateway in half)
-
-
-def _with_gateways(routes: Iterable[object], gateways: Mapping[int, IPAddress]) -> tuple[object, ...]:
-    """Add the gateway to each route that has none, and keep the last route to each destination.
-
-    The `bridge` plugin adds missing gateways itself, but its CHECK then does not recognise the route.
-    """
-    found: dict[object, object] = {}
-    for route in routes:
-        if isinstance(route, dict):
-            gateway = gateways.get(6 if ":" in str(route.get("dst")) else 4)
-            filled = {"gw": str(gateway), **route} if gateway and not route.get("gw") else route
-            found[route.get("dst"), route.get("table"), route.get("priority")] = filled
-    return tuple(found.values())
 
 
 def _to_cni_error(error: BaseException) -> CniError | None:

@@ -16,6 +16,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.cni.frame import Call
 from weavemesh.cni.pod_options import PodOptions, decode_ip, decode_pod_options
 from weavemesh.cni.result import NEWEST_VERSION, VERSIONS, CniError, Dns, ErrorCode
+from weavemesh.pods.model import Bridge
 
 T = TypeVar("T")
 
@@ -28,6 +29,8 @@ OLDEST_VERSION = VERSIONS[0]
 
 _IDENTIFIER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.\-]*", re.ASCII)  # SPEC "Parameters"
 _UNREADABLE = "the network configuration on stdin cannot be decoded"
+_BYPASS_HOST = frozenset(("macvlan", "macvtap", "ipvlan", "vlan", "host-device", "sriov", "ib-sriov", "dummy", "tap"))
+"""Plugins whose containers do not send through the routes of this host."""
 _NOT_IN_INTERFACE_NAME = re.compile(r"[/:\s\x00]")
 
 
@@ -109,8 +112,10 @@ class Request(Struct, frozen=True):
     """For the IPAM plugin: the gateway in the configuration."""
     routes: tuple[object, ...] = ()
     """For the IPAM plugin: the routes in the configuration, unchanged."""
-    is_for_bridge: bool = False
-    """For the IPAM plugin: whether the plugin `bridge` makes the interface."""
+    plugin: str = ""
+    """For the IPAM plugin: the plugin that makes the interface."""
+    bridge: Bridge | None = None
+    """For the IPAM plugin: the settings of that plugin, if it is `bridge`."""
 
     @property
     def ident(self) -> str:
@@ -161,6 +166,14 @@ class _Ipam(msgspec.Struct):
     routes: list[object] | None = None
 
 
+class _Bridge(msgspec.Struct):
+    bridge: str | None = None
+    vlan: int | None = None
+    isgateway: bool | None = None
+    isdefaultgateway: bool | None = None
+    ipmasq: bool | None = None
+
+
 _NO_IPAM, _NO_PREVIOUS = _Ipam(), _Previous()
 
 
@@ -201,6 +214,12 @@ def decode(call: Call) -> Request:
 
 def _decode_add(request: Request, config: _Config, call: Call) -> Request:
     """Decode the parts that only ADD uses."""
+    if request.is_ipam and config.type in _BYPASS_HOST:
+        raise CniError(
+            ErrorCode.INVALID_CONFIG,
+            f"containers of the plugin {config.type} cannot reach the mesh, because this host does not route for them",
+            f'use bridge or ptp, or give {config.type} another IPAM plugin and add {{"type": "weavemesh"}} after it',
+        )
     pod_options = decode_pod_options(config.runtimeconfig, config.args, call.environment.get("CNI_ARGS", ""))
     ipam = _convert(config.ipam, _Ipam) if config.ipam else _NO_IPAM
     previous = _convert(config.prevresult, _Previous) if config.prevresult else _NO_PREVIOUS
@@ -223,7 +242,19 @@ def _decode_add(request: Request, config: _Config, call: Call) -> Request:
         chained=_chained(call.stdin) if config.prevresult else None,
         gateway=gateway,
         routes=tuple(ipam.routes or ()),
-        is_for_bridge=config.type == "bridge",
+        plugin=(config.type or "") if request.is_ipam else "",
+        bridge=_decode_bridge(call.stdin) if config.type == "bridge" else None,
+    )
+
+
+def _decode_bridge(stdin: bytes) -> Bridge:
+    settings = _convert(_lower_keys(msgspec.json.decode(stdin), 0), _Bridge)
+    return Bridge(
+        name=settings.bridge or "cni0",
+        vlan=settings.vlan or 0,
+        is_gateway=bool(settings.isgateway or settings.isdefaultgateway),
+        is_default_gateway=bool(settings.isdefaultgateway),
+        masquerades=bool(settings.ipmasq),
     )
 
 

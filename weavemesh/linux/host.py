@@ -32,15 +32,19 @@ _GLOBAL_SCOPE: Final = 0
 _CONNECTED: Final = 2  # RTPROT_KERNEL: the kernel adds the route together with an address
 
 
-def routes_overlapping(netlink: RouteSocket, interface: str, network: IPNetwork) -> tuple[str, ...]:
+def routes_overlapping(
+    netlink: RouteSocket, interface: str, network: IPNetwork, *, gateways: Collection[bytes] = ()
+) -> tuple[str, ...]:
     """The routes of other programs that overlap with `network`, as `10.32.0.0/16 dev eth1`.
 
     They are sorted. Default routes are left out, and routes of interfaces to which another CNI plugin has given the
-    address of the tunnel device `interface`, because this host is the gateway there.
+    address of the tunnel device `interface`, because this host is the gateway there. `gateways` are more such
+    addresses, packed: after `weavemesh down` there is no device.
     """
     names = dict(socket.if_nameindex())
     tunnel = netlink.link(interface)
     own = {entry.address.ip.packed for entry in netlink.addresses(tunnel.index)} if tunnel else set()
+    own.update(gateways)
     ours = {entry.index for entry in netlink.addresses(wanted=lambda raw: raw.packed in own)} if own else set()
     found: dict[str, KernelRoute] = {}
     for route in netlink.routes(protocol=None):

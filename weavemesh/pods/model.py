@@ -114,6 +114,23 @@ class AttachmentSpec(Struct, frozen=True):
         return self.mac or pod_mac(self.ident)
 
 
+class Bridge(Struct, frozen=True, kw_only=True):
+    """The settings of the CNI plugin `bridge`."""
+
+    name: str
+    vlan: int = 0
+    is_gateway: bool = False
+    """The plugin gives the gateway's address to `gateway_link`."""
+    is_default_gateway: bool = False
+    masquerades: bool = False
+    """The plugin replaces the source of all packets that leave the pod's subnet."""
+
+    @property
+    def gateway_link(self) -> str:
+        """This host's interface on the bridge."""
+        return f"{self.name}.{self.vlan}" if self.vlan else self.name
+
+
 def host_ifname(ident: str) -> str:
     """The name of the host's end of the veth pair, 13 characters."""
     return HOST_PREFIX + hashlib.sha256(ident.encode()).hexdigest()[:10]

@@ -141,9 +141,13 @@ class Kernel:
             ) from error
         return observed if observed.mtu else None
 
-    async def routes_overlapping(self, network: IPNetwork) -> tuple[str, ...]:
-        """See Tunnel."""
-        return await in_thread(lambda netlink: host.routes_overlapping(netlink, self._interface, network))
+    async def routes_overlapping(
+        self, network: IPNetwork, *, gateways: frozenset[bytes] = frozenset()
+    ) -> tuple[str, ...]:
+        """See `weavemesh.linux.host.routes_overlapping`."""
+        return await in_thread(
+            lambda netlink: host.routes_overlapping(netlink, self._interface, network, gateways=gateways)
+        )
 
     async def host_addresses(self) -> tuple[IPAddress, ...]:
         """See Tunnel."""

@@ -1,0 +1,89 @@
+"""Reads and completes the interfaces that other CNI plugins make with addresses of the mesh.
+
+All functions block, and raise OSError if the kernel refuses.
+"""
+
+import errno
+import socket
+from collections.abc import Collection
+from ipaddress import IPv4Address, ip_interface
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
+from weavemesh.linux import rtnetlink
+from weavemesh.linux.interface_names import POD_LINK
+from weavemesh.linux.netns import visit
+from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.pods.model import Bridge
+
+BridgeRoute = tuple[IPAddress, str]
+"""The address of a pod, and the interface of this host that leads to it."""
+
+
+def prepare_bridge(
+    netlink: RouteSocket, *, bridge: Bridge, address: IPInterface, gateway: IPAddress, whole: IPNetwork
+) -> IPInterface:
+    """Return the address with the subnet of the bridge. UserError if the bridge cannot be part of the mesh.
+
+    A new bridge gets the subnet of `address`. The plugin refuses any other one from then on, but the blocks of a host
+    change. So the subnet stays as long as it fits, and then becomes the `whole` range.
+    """
+    link = netlink.link(bridge.gateway_link)
+    if link is not None and any(route.index == link.index for route in netlink.default_routes()):
+        raise UserError(
+            f"the bridge {link.name} has this host's default route, so packets of the mesh would leave it unencrypted",
+            remedy='set "bridge" to a bridge that is only for containers',
+        )
+    held = netlink.addresses(link.index) if link is not None else ()
+    present = next((entry for entry in held if entry.address.ip == gateway), None)
+    if present is None and not bridge.is_gateway and gateway.version == 4:
+        raise UserError(
+            f"this host has no address on the bridge {bridge.name}, so containers there cannot reach the mesh",
+            remedy='set "isGateway": true',
+        )
+    subnet = address.network if present is None else present.address.network
+    fits = all(int(subnet[0]) < int(member) < int(subnet[-1]) for member in (address.ip, gateway))
+    if bridge.masquerades or not fits:
+        subnet = whole
+    if present is not None and present.address.network != subnet:
+        netlink.perform(
+            rtnetlink.remove_address(present.index, present.address),  # IPv6 has an address only once
+            rtnetlink.add_address(present.index, ip_interface(f"{gateway}/{subnet.prefixlen}")),
+        )
+    return ip_interface(f"{address.ip}/{subnet.prefixlen}")
+
+
+def set_routes(netlink: RouteSocket, *, wanted: Collection[BridgeRoute], outdated: Collection[BridgeRoute]) -> None:
+    """Add the missing routes and remove the outdated ones. Interfaces that are absent or down get none."""
+    indexes = {name: index for index, name in socket.if_nameindex()}
+    held, _ = netlink.pod_routes_and_neighbours()
+    netlink.perform(
+        *(
+            rtnetlink.add_route(rtnetlink.host_route(address, indexes[name]), replace=True)
+            for address, name in wanted
+            if name in indexes and (indexes[name], address.packed) not in held
+        ),
+        *(
+            rtnetlink.remove_route(rtnetlink.host_route(address, indexes[name]))
+            for address, name in outdated
+            if name in indexes
+        ),
+        allowed=(errno.ESRCH, errno.ENODEV, errno.ENETDOWN, errno.EACCES),  # EACCES: IPv6 is disabled there
+    )
+
+
+def host_end(netlink: RouteSocket, *, netns_fd: int, ifname: str) -> str | None:
+    """The name of the other end of a pod's interface. None unless that is a veth to this host."""
+    with visit(netns_fd, RouteSocket) as inside:
+        there = inside.link(ifname)
+    if there is None or there.kind != "veth":
+        return None
+    name = dict(socket.if_nameindex()).get(there.peer_index or 0)
+    here = netlink.link(name) if name else None
+    return name if here is not None and here.peer_index == there.index else None
+
+
+def is_in_use(netlink: RouteSocket, *, address: IPv4Address) -> bool:
+    """Whether a container has this address on a veth of another plugin."""
+    links = (netlink.link(name) for _, name in socket.if_nameindex() if not POD_LINK.fullmatch(name))
+    return any(link and link.kind == "veth" and netlink.peer_has_address(link, address) for link in links)

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, ip_address, ip_interface, ip_network
 from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
-from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE
+from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, nlmsg
 from pyroute2.netlink.rtnl import (
     RTM_DELADDR,
     RTM_DELLINK,
@@ -159,9 +159,10 @@ class VethPeer(Struct, frozen=True):
     netns_fd: int
 
 
-class _AddressesInNetns(ifaddrmsg):  # type: ignore[misc]
-    """pyroute2 (0.9.7) encodes this attribute as text."""
+class _AddressesInNetns(nlmsg):  # type: ignore[misc]
+    """pyroute2 (0.9.7) encodes this attribute as text, also in subclasses of `ifaddrmsg` once that was used."""
 
+    fields = ifaddrmsg.fields
     nla_map = ((10, "IFA_TARGET_NETNSID", "int32"),)
 
 

@@ -187,6 +187,21 @@ def test_unknown_pods(policy_lab: PolicyLab, seed: int) -> None:
             assert wrong == [], f"round {number} of WEAVEMESH_SEED={seed}: {cluster}"
 
 
+@pytest.mark.parametrize("peer", [{"namespaces": {}}, {"networks": ["0.0.0.0/0", "::/0"]}])
+def test_a_denied_named_port_is_not_open_while_its_pod_is_unknown(policy_lab: PolicyLab, peer: Object) -> None:
+    rule = {"action": "Deny", "to": [peer], "protocols": [{"destinationNamedPort": "dns"}]}
+    spec = {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": [rule]}
+    policy = {"kind": "ClusterNetworkPolicy", "metadata": {"name": "no-dns"}, "spec": spec}
+    cluster = replace(case("an empty list of ingress rules lets nobody in").cluster, policies=[policy])
+    denied = next(one for one in CONNECTIONS if one.client != one.server and not is_allowed(cluster, one))
+    server = next(pod for pod in POD_ADDRESSES if denied.server in pod)
+    expected = judged(cluster, CONNECTIONS, unknown=server)
+    assert not expected[denied]
+    with enforcing(policy_lab) as enforce:
+        enforce(cluster, unknown=server)
+        assert policy_lab.wrong(expected) == []
+
+
 def test_a_host_reaches_its_own_pods(policy_lab: PolicyLab) -> None:
     """The probes of the kubelet pass, whatever the policies say."""
     with enforcing(policy_lab) as enforce:

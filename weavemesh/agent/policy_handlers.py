@@ -11,6 +11,7 @@ from weavemesh.api.messages import (
     Applied,
     ApplyRequest,
     Changed,
+    ClusterFailuresRequest,
     ClusterPoliciesRequest,
     ConnectionRequest,
     DeleteRequest,
@@ -39,6 +40,11 @@ class PolicyHandlers(Struct, frozen=True, kw_only=True):
     async def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
         """Replace all policies from Kubernetes."""
         await self.policy.set_cluster_policies(request.objects, request.namespaces)
+        return Changed()
+
+    async def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+        """Replace the problems with the API server that the status shows."""
+        self.policy.cluster_failures = request.sentences
         return Changed()
 
     async def apply(self, request: ApplyRequest) -> Applied:

@@ -24,6 +24,7 @@ from weavemesh.api.messages import (
     CheckReport,
     CheckRequest,
     ClaimRequest,
+    ClusterFailuresRequest,
     ClusterPoliciesRequest,
     ConnectionRequest,
     ConnectRequest,
@@ -186,6 +187,10 @@ class ApiClient:
     def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
         """Tell the agent all network policies of Kubernetes."""
         return self._ask("POST", "/v1/policies/kubernetes", request, Changed, timeout_s=POLICIES_S)
+
+    def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+        """Tell the agent why its policies may be outdated."""
+        return self._ask("POST", "/v1/policies/failures", request, Changed)
 
     def policies(self) -> tuple[PolicySummary, ...]:
         """The network policies that count on this host."""

@@ -197,6 +197,13 @@ class ClusterPoliciesRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The labels of all namespaces."""
 
 
+class ClusterFailuresRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """Why changes of policies and labels do not arrive from the API server; replaces what was said before."""
+
+    sentences: tuple[str, ...] = ()
+    """Each with its remedy."""
+
+
 class ApplyRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Add network policies to those of this host, or replace those of the same name."""
 
@@ -279,6 +286,8 @@ class PolicyApi(Protocol):
     """Requests about network policies. Each may raise UserError. A change is in force when the method returns."""
 
     async def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed: ...
+
+    async def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed: ...
 
     async def apply(self, request: ApplyRequest) -> Applied: ...
 

@@ -1,8 +1,8 @@
 """An entry of the directory: what uses one address. Pure."""
 
+import hashlib
 from collections.abc import Mapping
 from ipaddress import IPv4Address
-from itertools import islice
 from typing import Annotated, Final, Literal, get_args
 
 from msgspec import Meta, Struct
@@ -10,25 +10,44 @@ from msgspec import Meta, Struct
 Kind = Literal["host", "container", "pod", "custom"]
 KINDS: Final = frozenset(get_args(Kind))
 
-LABELS_MAX: Final = 64
-"""Pods have some 5 to 20 labels."""
-PORTS_MAX: Final = 64
-
 NAME_CHARACTERS_MAX: Final = 253
 """The longest name in DNS."""
 Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX, pattern=r"^\S+$")]
 """Without blanks, so that a name in a sentence cannot be read as advice."""
 Namespace = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX, pattern=r"^\S*$")]
-LabelKey = Annotated[str, Meta(min_length=1, max_length=317)]
-"""In Kubernetes, a DNS name, a slash, and up to 63 characters."""
-LabelValue = Annotated[str, Meta(max_length=253)]
-Labels = Annotated[dict[LabelKey, LabelValue], Meta(max_length=LABELS_MAX)]
+KEY_CHARACTERS_MAX: Final = 317
+"""Of a label. In Kubernetes, a DNS name, a slash, and up to 63 characters."""
+VALUE_CHARACTERS_MAX: Final = 253
+LabelKey = Annotated[str, Meta(min_length=1, max_length=KEY_CHARACTERS_MAX)]
+LabelValue = Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)]
+Labels = dict[LabelKey, LabelValue]
+
+FIRST_MAX: Final = 64
+"""Release 0.1.0 refuses more labels or ports in one field. So files and documents have a second field for the rest."""
+
+
+def abbreviated(text: str, *, characters_max: int) -> str:
+    """The text itself, or its start and its hash if it is too long. Different texts stay different."""
+    if len(text) <= characters_max:
+        return text
+    return f"{text[:32]}...{hashlib.sha256(text.encode(errors='surrogatepass')).hexdigest()[:32]}"
 
 
 def usable_labels(labels: Mapping[str, str]) -> Labels:
-    """The labels within the limits: container engines allow any text, and any number of labels."""
-    usable = {key: value for key, value in sorted(labels.items()) if 0 < len(key) <= 317 and len(value) <= 253}
-    return dict(islice(usable.items(), LABELS_MAX))
+    """All labels, abbreviated: container engines allow any text. Selectors abbreviate theirs in the same way."""
+    return {
+        abbreviated(key, characters_max=KEY_CHARACTERS_MAX): abbreviated(value, characters_max=VALUE_CHARACTERS_MAX)
+        for key, value in sorted(labels.items())
+        if key
+    }
+
+
+def split_labels(labels: Mapping[str, str]) -> tuple[Mapping[str, str], Mapping[str, str]]:
+    """The first FIRST_MAX labels, and the rest."""
+    if len(labels) <= FIRST_MAX:
+        return labels, {}
+    pairs = sorted(labels.items())
+    return dict(pairs[:FIRST_MAX]), dict(pairs[FIRST_MAX:])
 
 
 class NamedPort(Struct, frozen=True, array_like=True):
@@ -40,7 +59,7 @@ class NamedPort(Struct, frozen=True, array_like=True):
     number: Annotated[int, Meta(ge=1, le=65535)]
 
 
-Ports = Annotated[tuple[NamedPort, ...], Meta(max_length=PORTS_MAX)]
+Ports = tuple[NamedPort, ...]
 
 
 class Entry(Struct, frozen=True):
@@ -59,7 +78,9 @@ class Entry(Struct, frozen=True):
     uid: str = ""
     """Only for pods of this host: their identity in Kubernetes, if the runtime has sent it."""
     is_described: bool = True
-    """False for a pod or container of this host whose labels are not known yet."""
+    """False for a pod or container whose labels are not known."""
+    is_recovered: bool = False
+    """It was running, but missing in the state folder. Its name is published although its labels are not known."""
 
     @property
     def title(self) -> str:
@@ -67,8 +88,8 @@ class Entry(Struct, frozen=True):
         return f"{self.namespace}/{self.name}" if self.namespace else self.name
 
 
-def container_entry(address: IPv4Address, title: str, labels: Mapping[str, str]) -> Entry:
-    """The entry of a pod or another container, from its title.
+def container_entry(address: IPv4Address, title: str, labels: Mapping[str, str], *, is_node: bool = False) -> Entry:
+    """The entry of a pod or another container, from its title. `is_node`: on a node of Kubernetes.
 
     >>> container_entry(IPv4Address("10.32.0.7"), "shop/web", {}).kind
     'pod'
@@ -77,7 +98,7 @@ def container_entry(address: IPv4Address, title: str, labels: Mapping[str, str])
     namespace, _, name = (part[:NAME_CHARACTERS_MAX] for part in title.partition("/"))
     if not namespace or not name:
         return Entry(address, title[:NAME_CHARACTERS_MAX], "container", labels=labels)
-    if namespace == name:  # Podman has no namespaces, and sends the name of the container twice
+    if namespace == name and not is_node:  # Podman has no namespaces, and sends the name of the container twice
         return Entry(address, name, "container", labels=labels)
     return Entry(address, name, "pod", namespace, labels)
 

@@ -28,7 +28,7 @@ from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.this_host import HOST_IDENT
-from weavemesh.directory import document
+from weavemesh.directory import document, saved
 from weavemesh.directory.model import NAME_CHARACTERS_MAX, Entry, Name, PodDetails
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.peers.peer import ProbeName
@@ -43,7 +43,10 @@ NEWS_INTERVAL_S: Final = 0.1
 SILENT_S: Final = 5.0
 """The names of a host still count for this time after its tunnel was silent: its agent may be restarting."""
 
-_LEFT_OUT: Final = "other hosts do not know {} names of this host; run fewer containers here, or give them fewer labels"
+_LEFT_OUT: Final = (
+    "other hosts do not know {} names of this host, so network policies there may deny their connections; "
+    "run fewer containers here, or give them fewer labels"
+)
 
 Found = tuple[PeerName, Entry]
 """An entry, with the host that has published it."""
@@ -69,7 +72,7 @@ class Directory:
         """
         self._mesh, self._peers, self._pool, self._probes = mesh, peers, pool, probes
         self._nickname = nickname[:NAME_CHARACTERS_MAX]
-        self._is_node = is_node
+        self.is_node = is_node
         self._own = {
             ident: entry
             for ident, entry in _read(folder).items()
@@ -78,9 +81,7 @@ class Directory:
         """The entries of this host, by the ident that has the address."""
         self._hidden: set[str] = set()
         """The idents of stopped containers."""
-        self._file = Autosave(
-            lambda: msgspec.msgpack.encode(self._own, enc_hook=int), lambda content: folder.write(FILE, content)
-        )
+        self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(FILE, content))
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """By namespace and name."""
         self._policies = b""
@@ -245,11 +246,14 @@ class Directory:
 
     def put(self, ident: str, entry: Entry) -> None:
         """Publish what has the address of `ident`. See `durable`."""
-        if self._is_node and entry.kind == "pod":
+        if self.is_node and entry.kind == "pod":
             entry = replace(entry, is_described=False)
         self._put(ident, entry)
 
     def _put(self, ident: str, entry: Entry) -> None:
+        if entry.kind == "container" and entry.uid and (entry.name, entry.name) in self._pods:
+            # Release 0.1.0 has saved a pod with the name of its namespace as a container of Podman.
+            entry = replace(entry, kind="pod", namespace=entry.name, is_described=False)
         details = self._pods.get((entry.namespace, entry.name))
         if details is not None and (entry.uid == details.uid or not entry.uid or not details.uid):
             if details.is_finished:
@@ -303,7 +307,11 @@ class Directory:
     def _own_entries(self) -> tuple[Entry, ...]:
         address = self._pool.address_of(HOST_IDENT)
         host = () if address is None else (Entry(address, self._nickname, "host"),)
-        there = (entry for ident, entry in self._own.items() if entry.is_described and ident not in self._hidden)
+        there = (
+            entry
+            for ident, entry in self._own.items()
+            if (entry.is_described or entry.is_recovered) and ident not in self._hidden
+        )
         return (*host, *there)
 
     def _publish_document(self) -> None:
@@ -406,9 +414,7 @@ def _custom_ident(entry: Entry) -> str:
 
 def _read(folder: StateFolder) -> dict[str, Entry]:
     try:
-        return msgspec.msgpack.decode(
-            folder.read(FILE) or b"\x80", type=dict[str, Entry], dec_hook=lambda kind, value: kind(value)
-        )
+        return saved.decode(folder.read(FILE) or b"\x80")
     except msgspec.DecodeError as error:
         raise UserError(
             f"{folder.path / FILE} cannot be read: {error}",

@@ -12,11 +12,18 @@ import msgspec
 from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import ClusterPoliciesRequest, PodsRequest
+from weavemesh.api.messages import ClusterFailuresRequest, ClusterPoliciesRequest, PodsRequest
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.directory.model import PodDetails
-from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, Cluster, pods_on
+from weavemesh.kube.cluster_api import (
+    CLUSTER_NETWORK_POLICIES,
+    NAMESPACES,
+    NETWORK_POLICIES,
+    Cluster,
+    Forbidden,
+    pods_on,
+)
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
@@ -52,6 +59,7 @@ class AgentUpdates:
         self._policies = Informer(NETWORK_POLICIES, read_network_policy, connected, changed)
         self._cluster_policies = Informer(CLUSTER_NETWORK_POLICIES, read_cluster_network_policy, connected, changed)
         self._namespaces = Informer(NAMESPACES, read_namespace, connected, changed)
+        self._sent_failures = ClusterFailuresRequest()
         self._sent_pods: PodsRequest | None = None
         self._sent_policies: ClusterPoliciesRequest | None = None
 
@@ -100,6 +108,21 @@ class AgentUpdates:
             if request != self._sent_policies:
                 self._agent.set_cluster_policies(request)
                 self._sent_policies = request
+        if (failures := self._failures()) != self._sent_failures:
+            self._agent.set_cluster_failures(failures)
+            self._sent_failures = failures
+
+    def _failures(self) -> ClusterFailuresRequest:
+        """Only the first one, because they usually have the same cause."""
+        informers = (self._policies, self._cluster_policies, self._namespaces, self._pods)
+        failure = next(filter(None, (informer.failure for informer in informers)), None)
+        if failure is None:
+            return ClusterFailuresRequest()
+        remedy = "check that it runs, and that this node reaches it"
+        if isinstance(failure, Forbidden):
+            remedy = "apply the whole manifest of this release, which has the permissions"
+        sentence = f"changes of network policies and labels do not arrive from the API server: {failure}; {remedy}"
+        return ClusterFailuresRequest(sentences=(sentence,))
 
     def _all_policies(self) -> tuple[bytes, ...] | None:
         """None until the policies of both kinds are known."""

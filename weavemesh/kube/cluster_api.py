@@ -6,7 +6,7 @@ manifests in `deploy/kubernetes` grant exactly the permissions that these reques
 """
 
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import quote
 
@@ -40,6 +40,10 @@ class ClusterError(Exception):
 
 class Conflict(ClusterError):
     """The object already exists, or somebody has changed it since it was read."""
+
+
+class Forbidden(ClusterError):
+    """The service account of the agents lacks a permission."""
 
 
 class Gone(ClusterError):
@@ -104,13 +108,19 @@ class Cluster:
         query = f"?fieldSelector={quote(resource.selector)}&resourceVersion=0" if resource.selector else ""
         return self._read("GET", resource.path + query, ObjectList)
 
-    def watch(self, resource: Resource, version: str) -> Iterator[WatchEvent]:
-        """The changes after a version, as they happen, for up to WATCH_S. Gone, Missing, ClusterError."""
+    def watch(
+        self, resource: Resource, version: str, *, opened: Callable[[], None] = lambda: None
+    ) -> Iterator[WatchEvent]:
+        """The changes after a version, as they happen, for up to WATCH_S. Gone, Missing, ClusterError.
+
+        `opened` is called when the server has accepted the request. The first change may come much later.
+        """
         query = f"watch=1&resourceVersion={version}&allowWatchBookmarks=true&timeoutSeconds={WATCH_S}"
         if resource.selector:
             query += f"&fieldSelector={quote(resource.selector)}"
         answer = self._ask("GET", f"{resource.path}?{query}", read_s=WATCH_S + ANSWER_TIMEOUT_S)
         try:
+            opened()
             for line in _lines(answer):
                 event = msgspec.json.decode(line, type=WatchEvent)
                 if event.type == "ERROR":
@@ -187,7 +197,7 @@ class Cluster:
             refusal = _refusal(answer.read())
         except (OSError, _http_error(), _api_error()) as error:
             raise ClusterError(f"no connection ({_reason(error)})") from error
-        kinds: dict[int, type[ClusterError]] = {404: Missing, 409: Conflict, 410: Gone}
+        kinds: dict[int, type[ClusterError]] = {403: Forbidden, 404: Missing, 409: Conflict, 410: Gone}
         raise kinds.get(answer.status, ClusterError)(f"{method} {path.partition('?')[0]} failed: {refusal}")
 
 

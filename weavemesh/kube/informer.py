@@ -17,6 +17,8 @@ RETRY_S: Final = 1.0
 RETRY_S_MAX: Final = 30.0
 MISSING_S: Final = 120.0
 """Until the next look for a kind of objects that the API server does not know."""
+FAILURES_MAX: Final = 3
+"""More failures in a row are a problem. With their pauses, they take longer than a restart of the API server."""
 
 T = TypeVar("T")
 
@@ -33,7 +35,8 @@ class Informer(Generic[T]):
     ) -> None:
         """`read` returns what is needed of an object; None if the object is to be ignored.
 
-        `connected` returns the API server, or raises ClusterError. `changed` is called when `objects` has changed.
+        `connected` returns the API server, or raises ClusterError. `changed` is called when `objects` or `failure`
+        has changed.
         """
         self._resource, self._read = resource, read
         self._connected, self._changed = connected, changed
@@ -43,6 +46,9 @@ class Informer(Generic[T]):
         self._is_missing = False
         self._pause_s = RETRY_S
         self._failures = FailureLog(Event.CLUSTER_FAILED)
+        self._failure_count = 0
+        self.failure: ClusterError | msgspec.DecodeError | None = None
+        """Why `objects` has not been updated for some time."""
         self.objects: tuple[T, ...] | None = None
         """None until they are known. If the API server cannot be reached, they stay as they are."""
 
@@ -55,22 +61,36 @@ class Informer(Generic[T]):
                 self._version = None
                 time.sleep(RETRY_S)
             except (ClusterError, msgspec.DecodeError) as error:
-                self._failures.failed(f"the API server, {self._resource.path}: {error}")
+                self._failed(error)
                 time.sleep(self._pause_s)
                 self._pause_s = min(2 * self._pause_s, RETRY_S_MAX)
+
+    def _failed(self, error: ClusterError | msgspec.DecodeError) -> None:
+        self._failures.failed(f"the API server, {self._resource.path}: {error}")
+        self._failure_count += 1
+        if self._failure_count > FAILURES_MAX:
+            self.failure = error
+            self._changed()
+
+    def _answered(self) -> None:
+        self._failure_count = 0
+        if self.failure is not None:
+            self.failure = None
+            self._changed()
 
     def _follow(self, cluster: Cluster) -> None:
         """Follow the objects until the server ends the watch. The next call continues there. ClusterError."""
         try:
             if self._version is None:
                 self._list(cluster)
-            for event in cluster.watch(self._resource, self._version or ""):
+            for event in cluster.watch(self._resource, self._version or "", opened=self._answered):
                 self._version = self._apply(event)
                 self._pause_s = RETRY_S
                 self._failures.succeeded()
         except Missing:
             if not self._resource.is_optional:
                 raise
+            self._answered()
             self._version = None
             if self._is_missing:  # ask twice: a server that has just started may not know all kinds yet
                 self._set({})

@@ -5,7 +5,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from weavemesh.directory.model import PORTS_MAX, NamedPort, PodDetails, usable_labels
+from weavemesh.directory.model import NamedPort, PodDetails, usable_labels
 from weavemesh.kube.objects import Meta
 
 STATIC: Final = "kubernetes.io/config.mirror"
@@ -20,16 +20,19 @@ class ContainerPort(Struct, frozen=True, rename="camel"):
     protocol: str = "TCP"
 
 
-class Container(Struct, frozen=True):
-    """An entry of spec.containers."""
+class Container(Struct, frozen=True, rename="camel"):
+    """An entry of spec.containers or spec.initContainers."""
 
     ports: tuple[ContainerPort, ...] | None = None
+    restart_policy: str = ""
+    """An init container with `Always` is a sidecar: it runs as long as the pod."""
 
 
 class PodSpec(Struct, frozen=True, rename="camel"):
     """The specification of a pod."""
 
     containers: tuple[Container, ...] = ()
+    init_containers: tuple[Container, ...] = ()
     host_network: bool = False
 
 
@@ -52,9 +55,10 @@ def read_pod(content: msgspec.Raw) -> PodDetails | None:
     pod = msgspec.json.decode(content, type=Pod)
     if pod.spec.host_network:
         return None
+    sidecars = [container for container in pod.spec.init_containers if container.restart_policy == "Always"]
     ports = tuple(
         NamedPort(port.name, port.protocol, port.container_port)
-        for container in pod.spec.containers
+        for container in (*pod.spec.containers, *sidecars)
         for port in container.ports or ()
         if port.name
     )
@@ -62,7 +66,7 @@ def read_pod(content: msgspec.Raw) -> PodDetails | None:
         pod.metadata.namespace,
         pod.metadata.name,
         usable_labels(pod.metadata.labels or {}),
-        ports[:PORTS_MAX],
+        ports,
         uid=(pod.metadata.annotations or {}).get(STATIC, pod.metadata.uid),
         is_finished=pod.status.phase in ("Succeeded", "Failed"),
     )

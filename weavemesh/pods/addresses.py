@@ -44,12 +44,15 @@ class PodAddresses:
         """See AddressSource."""
         address = self._pool.address_of(ident)
         assert address is not None, "it is allocated first"
-        entry = container_entry(address, title or short_container_id(ident), labels or {})
+        entry = container_entry(
+            address, title or short_container_id(ident), labels or {}, is_node=self._directory.is_node
+        )
         self._directory.put(ident, replace(entry, uid=uid, is_described=labels is not None))
 
     def expect(self, ident: str, title: str, address: IPv4Address) -> None:
-        """`ident` uses this address, which is still to be claimed. Its network policies already count."""
-        self._directory.put(ident, container_entry(address, title or short_container_id(ident), {}))
+        """`ident` uses this address, but the state folder lacks its labels. Policies that could select it close it."""
+        entry = container_entry(address, title or short_container_id(ident), {}, is_node=self._directory.is_node)
+        self._directory.put(ident, replace(entry, is_described=False, is_recovered=entry.kind == "container"))
 
     def entry_of(self, ident: str) -> Entry | None:
         """See AddressSource."""

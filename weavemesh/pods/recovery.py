@@ -56,7 +56,7 @@ class PodRecovery:
             if link.ident is None or link.ipv4 is None:
                 continue
             if self._addresses.address_of(link.ident) and self._addresses.entry_of(link.ident) is None:
-                self._addresses.publish(link.ident, link.label, {})  # an older release has attached it
+                self._addresses.expect(link.ident, link.label, link.ipv4)
             if self._addresses.address_of(link.ident) is None:
                 self._lost[link.ident] = link
                 self._addresses.expect(link.ident, link.label, link.ipv4)
@@ -79,7 +79,6 @@ class PodRecovery:
                 }:
                     break
                 await self._addresses.allocate(ident, (link.ipv4,), deadline_s=CLAIM_S)
-                self._addresses.publish(ident, link.label, {})
                 await self._addresses.durable()
                 await self._wiring.repair(self._addresses.address_of)
             except (AllocationRefused, InvalidAddress, NotDurable, WiringFailed) as error:

@@ -292,6 +292,7 @@ class Compiler:
                 is_strict = True
                 yield nft.CT_STATE_INVALID_OR_UNTRACKED, side.deny
             yield from ((*parts, side.deny) for parts in self._unknown(rule, side))
+            yield from self._unknown_ports(rule, side, name, others)
             verdicts: list[_Parts] = [(None, (side.deny,))]
             if rule.action == "pass":
                 versions = ((one.version, f"{side.pods}-passed{one.suffix}") for one in self.families)
@@ -356,6 +357,18 @@ class Compiler:
                     if version in (None, family.version):
                         yield nft.ct_saddr(side.peer, family.network), nft.no(known), *port
 
+    def _unknown_ports(self, rule: Rule, side: _Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
+        """Rules that deny servers whose ports nobody has published: each port could have the name in `rule`."""
+        if side is _IN or not rule.named_protocols:
+            return
+        verdicts: list[_Parts] = []
+        for family in self.families:
+            known = nft.ct_saddr_in(side.peer, family.version, self._sets[_KNOWN] + family.suffix)
+            verdicts.append((family.version, (nft.ct_saddr(side.peer, family.network), nft.no(known), side.deny)))
+        has_selector = any(isinstance(peer, Pods) for peer in rule.peers or ())
+        possible = Rule("deny", None if has_selector else rule.peers, tuple(map(PortRange, rule.named_protocols)))
+        yield from self._matching(possible, side, verdicts, name, others)
+
 
 def _pairs(some: Iterable[_Parts], others: Sequence[_Parts]) -> Iterator[_Parts]:
     """Each with each, but not for different versions of IP."""
@@ -370,7 +383,7 @@ def _members_of(policy: Policy, *directions: Direction) -> Iterator[Members]:
         for rule in policy.rules(direction) or ():
             pods = [peer for peer in rule.peers or () if isinstance(peer, Pods)]
             yield from pods
-            if pods and rule.action != "accept":
+            if (pods or rule.named_protocols) and rule.action != "accept":
                 yield _KNOWN
             for port in rule.ports or ():
                 if isinstance(port, PortName):

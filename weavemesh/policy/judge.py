@@ -99,12 +99,17 @@ class _Connection(Struct, frozen=True):
         return has_peer and self._has_port(rule)
 
     def may_match(self, rule: Rule) -> bool:
-        """Whether that depends on labels of the other end that are not known yet."""
+        """Whether that depends on labels or named ports of the other end that are not known yet."""
         entry = self.other.entry
         is_unknown = self.other.is_unknown or (
             entry is not None and not has_known_namespace(entry, self.policies.namespaces)
         )
-        return is_unknown and any(isinstance(peer, Pods) for peer in rule.peers or ()) and self._has_port(rule)
+        if not is_unknown:
+            return False
+        has_selector = any(isinstance(peer, Pods) for peer in rule.peers or ())
+        if self.direction == "egress" and self.protocol in rule.named_protocols:
+            return has_selector or rule.peers is None or any(map(self._is_peer, rule.peers))
+        return has_selector and self._has_port(rule)
 
     def _has_port(self, rule: Rule) -> bool:
         return rule.ports is None or any(map(self._is_port, rule.ports))
@@ -129,10 +134,10 @@ class _Connection(Struct, frozen=True):
 
 def _judge_unknown(connection: _Connection) -> Decision | None:
     """A pod whose labels are not known yet is closed if a policy could select it."""
-    if not connection.subject.is_unknown:
-        return None
     entry, policies = connection.subject.entry, connection.policies
-    selecting = policies.policies if entry is None else policies.could_select(entry)
+    if entry is None and not connection.subject.is_unknown:
+        return None
+    selecting = policies.policies if entry is None else policies.undecided(entry)
     names = tuple(one.name for one in selecting if one.rules(connection.direction) is not None)
     if not names:
         return None

@@ -143,16 +143,18 @@ class _NetworkPolicy(Struct, frozen=True):
 
 
 def read_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Policy:
-    """A NetworkPolicy. Raises PolicyInvalid. For `is_strict`, see `_rules`."""
-    policy = convert(document, _NetworkPolicy)
+    """A NetworkPolicy. Raises PolicyInvalid. For `is_strict`, see `_Reader`."""
+    reader = _Reader(is_strict)
+    policy = convert(reader.known(document, _Spec), _NetworkPolicy)
     name, namespace, spec = policy.metadata.name, policy.metadata.namespace or "", policy.spec
-    ingress, egress = _rules(spec, (_IngressRule, _EgressRule), lambda rule: rule.read(namespace), is_strict=is_strict)
+    ingress, egress = reader.rules(spec, (_IngressRule, _EgressRule), lambda rule: rule.read(namespace))
     directions = spec.policy_types or (("Ingress", "Egress") if egress else ("Ingress",))
     return Policy(
         name=f"{namespace}/{name}" if namespace else name,
         subject=Pods(_selector(spec.pod_selector), namespace),
         ingress=ingress if "Ingress" in directions else None,
         egress=egress if "Egress" in directions else None,
+        unsupported=tuple(reader.unsupported),
     )
 
 
@@ -278,10 +280,11 @@ class _ClusterNetworkPolicy(Struct, frozen=True):
 
 
 def read_cluster_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Policy:
-    """A ClusterNetworkPolicy. Raises PolicyInvalid. For `is_strict`, see `_rules`."""
-    policy = convert(document, _ClusterNetworkPolicy)
+    """A ClusterNetworkPolicy. Raises PolicyInvalid. For `is_strict`, see `_Reader`."""
+    reader = _Reader(is_strict)
+    policy = convert(reader.known(document, _ClusterSpec), _ClusterNetworkPolicy)
     spec = policy.spec
-    ingress, egress = _rules(spec, (_ClusterIngressRule, _ClusterEgressRule), _ClusterRule.read, is_strict=is_strict)
+    ingress, egress = reader.rules(spec, (_ClusterIngressRule, _ClusterEgressRule), _ClusterRule.read)
     return Policy(
         name=policy.metadata.name,
         subject=spec.subject.read(),
@@ -289,36 +292,53 @@ def read_cluster_network_policy(document: Mapping[str, Any], *, is_strict: bool)
         egress=egress or None,
         tier="admin" if spec.tier == "Admin" else "baseline",
         priority=spec.priority,
+        unsupported=tuple(reader.unsupported),
     )
 
 
 _RuleT = TypeVar("_RuleT")
 
 
-def _rules(
-    spec: _Spec | _ClusterSpec,
-    kinds: tuple[type[_RuleT], type[_RuleT]],
-    read: Callable[[_RuleT], Rule],
-    *,
-    is_strict: bool,
-) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
-    """The ingress and the egress rules, which have these `kinds`. Raises PolicyInvalid.
+class _Reader(Struct):
+    """Reads a policy that may have fields of a newer API."""
 
-    Unless `is_strict`, a rule that this release does not understand fails closed: it accepts nothing. One that denies
-    or passes some connections denies all. ClusterNetworkPolicy demands this, because a newer API can have more fields.
-    """
+    is_strict: bool
+    """Whether such fields raise PolicyInvalid."""
+    unsupported: list[str] = []
+    """See Policy."""
 
-    def one(rule: Any, kind: type[_RuleT], at: str) -> Rule:
-        try:
-            return read(convert(rule, kind, at=at))
-        except PolicyInvalid:
-            if is_strict:
-                raise
-            accepts = not isinstance(rule, dict) or rule.get("action", "Accept") == "Accept"
-            return Rule("accept", peers=()) if accepts else Rule("deny")
+    def known(self, document: Mapping[str, Any], kind: type[Struct]) -> Mapping[str, Any]:
+        """The document with only the fields of `kind` in its `spec`. To ignore the whole policy would open its pods."""
+        spec, names = document.get("spec"), kind.__struct_encode_fields__
+        if self.is_strict or not isinstance(spec, dict):
+            return document
+        self.unsupported += [
+            f"the field `spec.{name}` is unknown and has no effect" for name in spec if name not in names
+        ]
+        return {**document, "spec": {name: value for name, value in spec.items() if name in names}}
 
-    ingress, egress = kinds
-    return (
-        tuple(one(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())),
-        tuple(one(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
-    )
+    def rules(
+        self, spec: _Spec | _ClusterSpec, kinds: tuple[type[_RuleT], type[_RuleT]], read: Callable[[_RuleT], Rule]
+    ) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
+        """The ingress and the egress rules, which have these `kinds`.
+
+        A rule that this release does not understand fails closed: it accepts nothing. One that denies or passes some
+        connections denies all. ClusterNetworkPolicy demands this.
+        """
+
+        def one(rule: Any, kind: type[_RuleT], at: str) -> Rule:
+            try:
+                return read(convert(rule, kind, at=at))
+            except PolicyInvalid as invalid:
+                if self.is_strict:
+                    raise
+                accepts = not isinstance(rule, dict) or rule.get("action", "Accept") == "Accept"
+                outcome = "accepts nothing" if accepts else "denies everything"
+                self.unsupported.append(f"{invalid.sentence}, so this rule {outcome}")
+                return Rule("accept", peers=()) if accepts else Rule("deny")
+
+        ingress, egress = kinds
+        return (
+            tuple(one(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())),
+            tuple(one(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
+        )

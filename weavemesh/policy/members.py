@@ -63,7 +63,7 @@ class MemberSets:
         added: dict[Profile, list[bytes]] = {}
         removed: dict[Profile, list[bytes]] = {}
         for address in self._hosts.get(peer, set()) - described.keys():
-            if self._entries[address][0] == peer:
+            if address in self._entries and self._entries[address][0] == peer:
                 removed.setdefault(self._entries.pop(address)[2], []).append(address.packed)
         for address, entry in described.items():
             before = self._entries.get(address)

@@ -17,7 +17,6 @@ from functools import cached_property
 from typing import Final, Literal
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from weavemesh.directory.model import Entry, Labels
 from weavemesh.policy.selector import EVERYTHING, Selector
@@ -57,7 +56,7 @@ class Pods(Struct, frozen=True):
 
 
 def has_known_namespace(entry: Entry, namespaces: Mapping[str, Labels]) -> bool:
-    """False if another node runs a pod in a namespace whose labels this node does not know yet."""
+    """False for a pod in a namespace whose labels this node does not know yet."""
     return entry.kind != "pod" or not namespaces or entry.namespace in namespaces
 
 
@@ -96,6 +95,12 @@ class Rule(Struct, frozen=True):
     name: str = ""
     """For people. Only some formats have it."""
 
+    @property
+    def named_protocols(self) -> tuple[Protocol, ...]:
+        """The protocols that its named ports can have."""
+        named = {port.protocol for port in self.ports or () if isinstance(port, PortName)}
+        return tuple(protocol for protocol in PROTOCOLS if named & {None, protocol})
+
 
 class Policy(Struct, frozen=True):
     """Rules for the connections of some pods."""
@@ -110,6 +115,8 @@ class Policy(Struct, frozen=True):
     tier: Tier = "namespace"
     priority: int = 0
     """Smaller numbers come first. Within one priority, the name decides."""
+    unsupported: tuple[str, ...] = ()
+    """What this release does not understand of it, and what follows from that, as sentences."""
 
     def rules(self, direction: Direction) -> tuple[Rule, ...] | None:
         """The rules for one direction."""
@@ -127,11 +134,21 @@ class Policies(Struct, frozen=True, dict=True):
         """The policies that select this pod or container."""
         return [one for one in self._candidates(pod) if one.subject.matches(pod, self.namespaces)]
 
-    def could_select(self, pod: Entry) -> list[Policy]:
-        """The policies that would select it if it had the right labels."""
-        return [
-            one for one in self._candidates(pod) if replace(one.subject, pods=EVERYTHING).matches(pod, self.namespaces)
-        ]
+    def undecided(self, pod: Entry) -> list[Policy]:
+        """The policies that may select it or not, because its labels or those of its namespace are not known."""
+        is_namespace_known = has_known_namespace(pod, self.namespaces)
+        if pod.is_described and is_namespace_known:
+            return []
+
+        def is_undecided(subject: Pods) -> bool:
+            known = Pods(
+                subject.pods if pod.is_described else EVERYTHING,
+                subject.namespace,
+                subject.namespaces if is_namespace_known else EVERYTHING,
+            )
+            return (known != subject or not pod.is_described) and known.matches(pod, self.namespaces)
+
+        return [policy for policy in self._candidates(pod) if is_undecided(policy.subject)]
 
     def _candidates(self, pod: Entry) -> list[Policy]:
         return self._by_namespace.get(None, []) + self._by_namespace.get(pod.namespace, [])

@@ -6,6 +6,8 @@ from typing import Final, Literal, Self
 
 from msgspec import Struct
 
+from weavemesh.directory.model import KEY_CHARACTERS_MAX, VALUE_CHARACTERS_MAX, abbreviated
+
 _REQUIREMENT: Final = re.compile(
     r"""\s* (?: (?P<absent>!) \s* )? (?P<key>[\w./-]+) \s*
     (?: (?P<equal>==?|!=) (?P<value>[^,()=!]*) | (?P<among>in|notin) \s* \( (?P<values>[^()]*) \) \s* )? (?:,|$)""",
@@ -53,7 +55,8 @@ class Selector(Struct, frozen=True):
     @classmethod
     def of(cls, *requirements: Requirement) -> Self:
         """A selector with these requirements, in any order."""
-        return cls(tuple(sorted(set(requirements), key=lambda one: (one.key, one.operator, one.values))))
+        usable = set(map(_abbreviated, requirements))
+        return cls(tuple(sorted(usable, key=lambda one: (one.key, one.operator, one.values))))
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -75,6 +78,13 @@ class Selector(Struct, frozen=True):
     def __str__(self) -> str:
         """As `kubectl -l` reads it."""
         return ",".join(map(str, self.requirements))
+
+
+def _abbreviated(requirement: Requirement) -> Requirement:
+    """The requirement for labels as the directory has them."""
+    key = abbreviated(requirement.key, characters_max=KEY_CHARACTERS_MAX)
+    values = (abbreviated(value, characters_max=VALUE_CHARACTERS_MAX) for value in requirement.values)
+    return Requirement(key, requirement.operator, tuple(sorted(values)))
 
 
 def _requirement(found: re.Match[str]) -> Requirement:

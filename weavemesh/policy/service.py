@@ -5,8 +5,10 @@ Without policies, there is no table in the kernel and no work.
 """
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, Final
 
@@ -29,6 +31,10 @@ from weavemesh.policy.sources import KUBERNETES, Outcome, PolicySources, Source
 
 LABELS_S: Final = 1.0
 """How long a new pod waits for its labels. After that, it starts closed."""
+CLOSED_S: Final = 10.0
+"""A pod that is closed for longer is a problem. Labels usually arrive within a second."""
+NAMED_MAX: Final = 3
+"""As many closed pods are named."""
 APPLY_S: Final = 5.0
 """How long a caller waits for the kernel, which needs milliseconds."""
 PAUSE_S: Final = 0.02
@@ -72,6 +78,10 @@ class PolicyService:
         """Those that the rules follow now."""
         self._stale: set[PeerName] = set(directory.hosts())
         """The hosts whose entries have changed since the rules were compiled."""
+        self._closed_since: dict[IPv4Address, float] = {}
+        """The pods of this host that are closed because labels are unknown."""
+        self.cluster_failures: tuple[str, ...] = ()
+        """Why changes in Kubernetes do not arrive, as sentences with the remedy."""
         self._updating = asyncio.Lock()
         self._is_due = asyncio.Event()
         self._is_due.set()
@@ -89,8 +99,23 @@ class PolicyService:
     @property
     def failures(self) -> tuple[str, ...]:
         """Current problems, as sentences with the remedy."""
-        found = (*self._guard.failures, *self.sources.failures)
+        found = (*self._guard.failures, *self.sources.failures, *self.cluster_failures, *self._closed_failures())
         return (*found, _IPVS_PROBLEM) if self.policies.policies and _IPVS.exists() else found
+
+    def _closed_failures(self) -> tuple[str, ...]:
+        now = time.monotonic()
+        overdue = {address for address, since in self._closed_since.items() if now - since >= CLOSED_S}
+        titles = sorted(pod.title for pod in self._directory.pods().values() if pod.address in overdue)
+        if not titles or not self.is_enforced:
+            return ()
+        more = f" and {len(titles) - NAMED_MAX} more" if len(titles) > NAMED_MAX else ""
+        remedy = (
+            "check that this node reaches the API server, and that `kubectl get pods -A` lists these pods"
+            if self.sources.is_node
+            else "restart these containers, or attach them again with their labels"
+        )
+        pods = ", ".join(titles[:NAMED_MAX]) + more
+        return (f"the labels of {pods} are unknown, so network policies deny their connections; {remedy}",)
 
     def selected(self) -> int:
         """The number of this host's pods that a policy selects."""
@@ -192,6 +217,8 @@ class PolicyService:
             own = {
                 entry.address: None if self._is_closed(entry) else entry for entry in self._directory.pods().values()
             }
+            closed = (address for address, entry in own.items() if entry is None)
+            self._closed_since = {address: self._closed_since.get(address, time.monotonic()) for address in closed}
             networks = self._networks()
 
             def compiled() -> Table | None:
@@ -213,8 +240,8 @@ class PolicyService:
         return (universe,) if ula is None else (universe, embedded_network(ula, universe))
 
     def _is_closed(self, entry: Entry) -> bool:
-        """Whether the labels of a pod are unknown and a policy could select it."""
-        return not entry.is_described and bool(self.policies.could_select(entry))
+        """Whether the labels of a pod or its namespace are unknown, and a policy could select it."""
+        return bool(self.policies.undecided(entry))
 
     def _on_host_changed(self, peer: PeerName) -> None:
         self._stale.add(peer)

@@ -8,7 +8,7 @@ state files nor other releases depend on `weavemesh.policy.model`.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from logging import WARNING
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, Self
 
 import msgspec
 from msgspec import Struct
@@ -20,7 +20,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.directory import document
-from weavemesh.directory.model import Labels
+from weavemesh.directory.model import Labels, split_labels
 from weavemesh.directory.service import Directory
 from weavemesh.peers.summary import summary_of
 from weavemesh.peers.table import PeerTable
@@ -57,6 +57,12 @@ class Source(Struct, frozen=True):
                 policies += read(msgspec.json.decode(content, type=dict[str, Any]), is_local=name != KUBERNETES)
             except (PolicyInvalid, msgspec.DecodeError) as error:
                 invalid.append(f"a network policy cannot be used: {error}")
+        invalid += [
+            f"a part of the network policy {policy.name} is not supported: {policy.unsupported[0]}; "
+            "write the policy without it"
+            for policy in policies
+            if policy.unsupported
+        ]
         if name not in (LOCAL, KUBERNETES):
             policies = [replace(policy, name=f"{name}/{policy.name}") for policy in policies]
         return tuple(policies), tuple(invalid)
@@ -68,6 +74,24 @@ class _Saved(Struct, frozen=True):
     sources: Mapping[str, Source] = {}
     hosts: Mapping[str, PeerName] = {}
     """See PolicySources.hosts."""
+    more_labels: Mapping[str, Labels] = {}
+    """By namespace, the labels that release 0.1.0 would refuse in `sources` after a downgrade."""
+
+    @classmethod
+    def of(cls, sources: Mapping[str, Source], hosts: Mapping[str, PeerName]) -> Self:
+        """The file for these sources."""
+        if KUBERNETES not in sources:
+            return cls(sources, hosts)
+        parts = {name: split_labels(labels) for name, labels in sources[KUBERNETES].namespaces.items()}
+        cluster = replace(sources[KUBERNETES], namespaces={name: first for name, (first, _) in parts.items()})
+        more_labels = {name: dict(rest) for name, (_, rest) in parts.items() if rest}
+        return cls({**sources, KUBERNETES: cluster}, hosts, more_labels)
+
+    def source(self, name: str) -> Source:
+        """A source with all its labels."""
+        first = self.sources[name].namespaces
+        namespaces = {namespace: labels | self.more_labels.get(namespace, {}) for namespace, labels in first.items()}
+        return replace(self.sources[name], namespaces=namespaces)
 
 
 class PolicySources:
@@ -100,10 +124,12 @@ class PolicySources:
         """All of them."""
         self._watchers: list[Callable[[], None]] = []
         self._file = Autosave(
-            lambda: msgspec.json.encode(_Saved(self._sources, self.hosts)), lambda content: folder.write(FILE, content)
+            lambda: msgspec.json.encode(_Saved.of(self._sources, self.hosts)),
+            lambda content: folder.write(FILE, content),
         )
-        for name, source in saved.sources.items():
+        for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
+                source = saved.source(name)
                 self._use(name, source, source.read(name))
         self._publish()
         directory.watch_each(self._on_host_changed)

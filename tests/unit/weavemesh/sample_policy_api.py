@@ -6,6 +6,7 @@ from weavemesh.api.messages import (
     Applied,
     ApplyRequest,
     Changed,
+    ClusterFailuresRequest,
     ClusterPoliciesRequest,
     ConnectionRequest,
     DeleteRequest,
@@ -21,6 +22,9 @@ class SamplePolicyApi:
     def __init__(self) -> None:
         self.documents: tuple[dict[str, Any], ...] = ()
         self.asked: list[ConnectionRequest] = []
+
+    async def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+        return Changed(sentences=request.sentences)
 
     async def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
         return Changed(sentences=(f"{len(request.objects)} policies, {len(request.namespaces)} namespace",))

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from weavemesh.directory.document import ENTRIES_MAX, UNPACKED_BYTES_MAX, DocumentInvalid, decode, encode
-from weavemesh.directory.model import LABELS_MAX, Entry, Kind, NamedPort, container_entry, usable_labels
+from weavemesh.directory.model import FIRST_MAX, Entry, Kind, NamedPort, container_entry, usable_labels
 
 FIRST = IPv4Address("10.32.0.1")
 LABELS = {"app.kubernetes.io/name": "web", "tier": "frontend"}
@@ -47,8 +47,8 @@ def test_entries_that_do_not_fit_are_left_out() -> None:
 
 
 def test_kinds_and_fields_of_a_later_release_are_ignored() -> None:
-    later: tuple[object, ...] = ("machine", "", {}, (), [(1, "vm")], "more")
-    known: tuple[object, ...] = ("container", "", {}, (), [(int(FIRST), "web")], "more")
+    later: tuple[object, ...] = ("machine", "", {}, (), [(1, "vm")], {}, (), True, "more")
+    known: tuple[object, ...] = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, "more")
     assert decode(packed(later, known)) == (Entry(FIRST, "web", "container"),)
 
 
@@ -60,7 +60,8 @@ def test_kinds_and_fields_of_a_later_release_are_ignored() -> None:
         encode(pods(3))[0][:-1],
         zlib.compress(bytes(UNPACKED_BYTES_MAX + 1)),
         packed(("container", "", {}, (), [(n, "web") for n in range(ENTRIES_MAX + 1)])),
-        packed(("container", "", {str(n): "" for n in range(LABELS_MAX + 1)}, (), [(1, "web")])),
+        packed(("container", "", {str(n): "" for n in range(FIRST_MAX + 1)}, (), [(1, "web")])),
+        packed(("container", "", {}, (), [(n, "web") for n in range(1000)], {str(n): "" for n in range(200)})),
         packed(("container", "", {}, (), [(1, "x" * 254)])),
         packed(("container", "", {}, (), [(1, "")])),
         packed(("container", "", {}, (), [(1, "web; run `reboot`")])),
@@ -90,6 +91,13 @@ def test_title_says_whether_it_is_a_pod(title: str, kind: Kind, namespace: str, 
     assert container_entry(FIRST, title, LABELS) == Entry(FIRST, name, kind, namespace, LABELS)
 
 
-def test_labels_out_of_the_limits_are_left_out() -> None:
-    many = {f"label{n:03}": "x" for n in range(LABELS_MAX + 9)}
-    assert usable_labels({**many, "a": "x" * 254, "b": "x"}) == {"b": "x", **dict(list(many.items())[: LABELS_MAX - 1])}
+def test_any_number_of_labels_and_ports_is_read_back() -> None:
+    labels = usable_labels({f"label{n:03}": "x" * n for n in range(300)})
+    pod = replace(pods(1)[0], labels=labels, ports=tuple(NamedPort(f"p{n}", "TCP", n) for n in range(1, 300)))
+    assert len(labels) == 300 and decode(encode([pod])[0]) == (pod,)
+
+
+def test_an_entry_that_is_too_large_does_not_displace_others() -> None:
+    large, *others = pods(9)
+    content, count = encode([replace(large, labels={f"{n:060}": "" for n in range(9000)}), *others])
+    assert (decode(content), count) == (tuple(others), 8)

@@ -2,7 +2,7 @@
 
 import queue
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -85,13 +85,16 @@ class FakeCluster(Cluster):
         items = tuple(msgspec.Raw(msgspec.json.encode(one)) for one in list(objects.values()))
         return ObjectList(Meta(resource_version=str(self._version)), items)
 
-    def watch(self, resource: Resource, version: str) -> Iterator[WatchEvent]:
+    def watch(
+        self, resource: Resource, version: str, *, opened: Callable[[], None] = lambda: None
+    ) -> Iterator[WatchEvent]:
         self._refuse_if_down()
         self._refuse_if_missing(resource)
         if int(version) < self._oldest:
             raise Gone("the version is too old")
         events: queue.SimpleQueue[WatchEvent | None] = queue.SimpleQueue()
         self._watches.append((resource, events))
+        opened()
         yield from (event for number, of, event in list(self._history) if number > int(version) and of == resource)
         while (event := events.get()) is not None:
             yield event

@@ -11,7 +11,7 @@ import pytest
 from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import Changed, ClusterPoliciesRequest, PodsRequest
+from weavemesh.api.messages import Changed, ClusterFailuresRequest, ClusterPoliciesRequest, PodsRequest
 from weavemesh.base.errors import UserError
 from weavemesh.directory.model import NamedPort, PodDetails
 from weavemesh.kube import agent_updates, informer
@@ -37,6 +37,11 @@ class Agent(ApiClient):
         self.pods: list[tuple[PodDetails, ...]] = []
         self.cluster_policies: list[ClusterPoliciesRequest] = []
         self.is_starting = True
+        self.failures: tuple[str, ...] = ()
+
+    def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+        self.failures = request.sentences
+        return Changed()
 
     def set_pods(self, request: PodsRequest) -> Changed:
         if self.is_starting:
@@ -158,3 +163,30 @@ def test_many_changes_are_few_requests(cluster: FakeCluster) -> None:
         put_policy(cluster, f"p{number}", "app")
     block_until(lambda: len(agent.cluster_policies[-1].objects) == 200)
     assert len(agent.cluster_policies) < 100
+
+
+def test_all_labels_and_the_ports_of_sidecars_are_sent(cluster: FakeCluster) -> None:
+    labels = {f"label{n}": "x" for n in range(100)}
+    spec = {
+        "containers": [{"ports": [{"name": f"p{n}", "containerPort": 1000 + n} for n in range(100)]}],
+        "initContainers": [
+            {"ports": [{"name": "setup", "containerPort": 81}]},
+            {"ports": [{"name": "admin", "containerPort": 82}], "restartPolicy": "Always"},
+        ],
+    }
+    cluster.put_other(PODS, metadata={"name": "db", "namespace": "shop", "labels": labels}, spec=spec)
+    cluster.put_other(NAMESPACES, metadata={"name": "shop", "labels": labels})
+    agent = begin(cluster)
+    block_until(lambda: agent.pods and agent.cluster_policies)
+    (pod,) = agent.pods[-1]
+    assert pod.labels == labels == agent.cluster_policies[-1].namespaces["shop"]
+    assert [port.name for port in pod.ports[99:]] == ["p99", "admin"]
+
+
+def test_the_agent_knows_while_policies_do_not_arrive(cluster: FakeCluster) -> None:
+    cluster.refused.add(NETWORK_POLICIES)
+    agent = begin(cluster)
+    block_until(lambda: agent.failures)
+    assert "do not arrive from the API server" in agent.failures[0]
+    cluster.refused.clear()
+    block_until(lambda: not agent.failures)

@@ -14,6 +14,7 @@ from tests.unit.weavemesh.sample import A, B, sound_report
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.messages import (
     Changed,
+    ClusterFailuresRequest,
     ClusterPoliciesRequest,
     ConnectRequest,
     Failure,
@@ -76,6 +77,9 @@ class FakeAgent(ApiClient):
     def set_pods(self, request: PodsRequest) -> Changed:
         assert request.pods == ()
         return Changed()
+
+    def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+        return Changed(sentences=request.sentences)
 
     def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
         self.cluster_policies.append(request)

@@ -16,10 +16,12 @@ from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.directory.model import Entry, PodDetails, container_entry
+from weavemesh.directory import document
+from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry, usable_labels
 from weavemesh.directory.service import Directory
 from weavemesh.linux.nft_rules import Table
 from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.policy import service
 from weavemesh.policy.model import Policies
 from weavemesh.policy.rules import PolicyRules
@@ -358,3 +360,103 @@ def test_hosts_publish_the_policies_that_were_applied_on_them(host: Host) -> Non
         await until(lambda: not document.decode_policies(host.documents.published[-1]))
 
     play(host, scenario)
+
+
+def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(tmp_path: Path) -> None:
+    host = Host(tmp_path, is_node=True)
+    labels = {f"label{n}": "x" for n in range(100)} | {"role": "db"}
+    ports = tuple(NamedPort(f"p{n}", "TCP", n) for n in range(1, 100))
+
+    async def first(one: Running) -> None:
+        await one.policy.set_cluster_policies(raw(policy("db", namespace="shop", role="db")), {"shop": labels})
+        await one.directory.set_pods([PodDetails("shop", "db", labels, ports)])
+        await one.add_pod(POD, "shop/db", {})
+
+    async def second(one: Running) -> None:
+        assert one.policy.selected() == 1 and one.directory.pods()[POD].ports == ports
+        assert one.policy.policies.namespaces == {"shop": labels}
+        pod = msgspec.msgpack.decode(host.state.read("names") or b"")[POD]
+        namespace = json.loads(host.state.read(FILE) or b"")["sources"]["kubernetes"]["namespaces"]["shop"]
+        assert len(pod["labels"]) == len(pod["ports"]) == len(namespace) == 64
+
+    play(host, first)
+    play(host, second)
+
+
+def test_long_labels_are_told_apart(host: Host) -> None:
+    key, value = "k" * 400, "v" * 9000
+
+    async def scenario(one: Running) -> None:
+        await one.policy.apply([policy("db", **{key: value})])
+        await one.add_pod("net/b/eth0", "other", usable_labels({key: value + "v", key + "k": value}))
+        assert one.policy.selected() == 0
+        await one.add_pod(POD, "db", usable_labels({key: value}))
+        assert one.policy.selected() == 1
+
+    play(host, scenario)
+
+
+@pytest.mark.parametrize("is_from_first_release", [False, True])
+def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path: Path, *, is_from_first_release: bool) -> None:
+    async def scenario(one: Running) -> None:
+        await one.policy.set_cluster_policies(raw(policy("all", namespace="redis")), {"redis": {}})
+        address = await one.pool.allocate(POD, deadline_s=5)
+        if is_from_first_release:
+            one.directory.put(POD, Entry(address, "redis", "container", uid="u1"))
+        else:
+            PodAddresses(one.pool, one.directory, one.policy).publish(POD, "redis/redis", {})
+        await one.directory.set_pods([PodDetails("redis", "redis", {}, (), "u1")])
+        assert one.policy.selected() == 1
+
+    play(Host(tmp_path, is_node=True), scenario)
+
+
+def test_container_whose_labels_are_lost_is_closed_and_named(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "CLOSED_S", 0.0)
+
+    async def scenario(one: Running) -> None:
+        address = await one.pool.allocate(POD, deadline_s=5)
+        PodAddresses(one.pool, one.directory, one.policy).expect(POD, "db", address)
+        await one.policy.apply([policy("db", app="db")])
+        assert one.rules.own == {address: None}
+        assert "the labels of db are unknown" in one.policy.failures[0]
+        named = Entry(address, "db", "container", is_described=False)
+        await until(lambda: any(named in document.decode(content) for content in host.documents.published))
+        await one.add_pod(POD, "db", {"app": "db"})
+        assert not one.policy.failures
+
+    play(host, scenario)
+
+
+def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path: Path) -> None:
+    spec = {
+        "tier": "Admin",
+        "priority": 1,
+        "subject": {"namespaces": {"matchLabels": {"team": "a"}}},
+        "ingress": [{"action": "Deny", "from": [{"namespaces": {}}]}],
+    }
+    objects = raw({"kind": "ClusterNetworkPolicy", "metadata": {"name": "teams"}, "spec": spec})
+
+    async def scenario(one: Running) -> None:
+        await one.directory.set_pods([PodDetails("new", "db", {}, ())])
+        address = await one.add_pod(POD, "new/db", {})
+        await one.policy.set_cluster_policies(objects, {"default": {}})
+        assert one.rules.own[address] is None
+        await one.policy.set_cluster_policies(objects, {"default": {}, "new": {}})
+        assert one.rules.own[address] is not None
+
+    play(Host(tmp_path, is_node=True), scenario)
+
+
+@pytest.mark.parametrize("newer", [{"when": "daytime"}, {"ingress": [{"when": "daytime"}]}])
+def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path: Path, newer: dict[str, Any]) -> None:
+    written = policy("db", namespace="shop")
+    written["spec"] |= newer
+
+    async def scenario(one: Running) -> None:
+        await one.policy.set_cluster_policies(raw(written), {"shop": {}})
+        assert len(one.rules.policies.policies) == 1
+        (failure,) = one.policy.failures
+        assert "shop/db is not supported" in failure and "when`" in failure
+
+    play(Host(tmp_path, is_node=True), scenario)

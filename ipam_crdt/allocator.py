@@ -6,8 +6,9 @@ randomness come from the caller, too. Inputs and outputs are in `events.py`.
 Modules
 -------
     ring.py                who owns a block, and why: read this first
-    statements.py          whose statements count for the blocks of an owner
+    statements.py          whose statements count for the blocks of an owner; postponed.py: those that came early
     reclaim.py             renew our lease; reclaim the addresses of peers that are gone
+    handover.py            a peer that leaves transfers its blocks
     state.py               the ring, our statement and our addresses, with their snapshot
     space.py               which address a pod gets; which block another peer gets; block_size.py: how large
     pending_requests.py    requests of our own pods that wait for an address
@@ -56,9 +57,11 @@ from ipam_crdt.events import (
     StatementReceived,
     Yield,
 )
+from ipam_crdt.handover import Handover
 from ipam_crdt.joining import Joining
 from ipam_crdt.paxos import Election
 from ipam_crdt.pending_requests import PendingRequest, PendingRequests
+from ipam_crdt.postponed import Postponed
 from ipam_crdt.problems import Findings
 from ipam_crdt.reclaim import Reclaim
 from ipam_crdt.ring import RING_ID_BYTES, Change
@@ -69,7 +72,7 @@ from ipam_crdt.statements import CLOCK_ERROR_S_MAX, NON_OWNER_BYTES_MAX, Stateme
 from ipam_crdt.status import IpamStatus, OwnerStatus, WaitingStatus
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner, is_owner_name
 from ipam_crdt.votes import VOTES_FORMAT, Electorate
-from ipam_crdt.wire import Deny, Request, decode_message, decode_ring, decode_statement
+from ipam_crdt.wire import Accept, Deny, Request, decode_message, decode_ring, decode_statement
 
 PREFIX_LENGTH_MAX = 30
 """A smaller range has no usable address: its first and its last one are reserved."""
@@ -134,6 +137,8 @@ class Allocator:
         self._bootstrap = Bootstrap(self._outputs, self._state, election)
         self._statements = Statements(self._state, unix_offset=unix_offset, rng=rng, now=now)
         self._reclaim = Reclaim(self._state, self._statements, rng)
+        self._handover = Handover(self._outputs, self._state, self._statements, self._reclaim)
+        self._postponed = Postponed()
         self._advance()
 
     # Inputs and outputs
@@ -180,8 +185,8 @@ class Allocator:
         if ring is None:
             times += [self._bootstrap.deadline(), self._joining.deadline()]
         else:
-            times.append(self._reclaim.review_at)
-            if self._pending:
+            times += [self._reclaim.review_at, self._handover.deadline()]
+            if self._pending and not self._state.is_paused:
                 times += [claim.ask_at for claim in self._pending.claims()]
                 times.append(self._donors.deadline(ring))
         return min((time for time in times if time is not None), default=None)
@@ -232,6 +237,11 @@ class Allocator:
         """Whether we have given up our addresses for good."""
         return self._state.has_left
 
+    @property
+    def has_handed_over(self) -> bool:
+        """Whether we have left, and other peers state that they have all our addresses."""
+        return self.has_left and not self.owned(self._owner) and self._handover.is_confirmed
+
     def claimants(self, network: IPv4Network) -> tuple[Owner, ...]:
         """Return the other peers that claim a part of this range that is ours here, sorted."""
         block, disputes = Block.of(network), self._statements.disputes() if self._state.ring else ()
@@ -281,7 +291,7 @@ class Allocator:
     # Inputs from this host
 
     def _request(self, pending: PendingRequest) -> None:
-        if self.has_left:
+        if self._handover.is_leaving:
             self._outputs.append(Refused(pending.ident, LEFT))
         else:
             self._outputs += self._pending.add(pending)
@@ -291,7 +301,7 @@ class Allocator:
             case Gone(owner):
                 self._reclaim.declare_gone(owner)
             case Leave():
-                self._reclaim.leave()
+                self._handover.begin()
             case Yield(network, to):
                 for block in self._state.own_within(Block.of(network)):
                     self._transfer(block, to)
@@ -303,13 +313,17 @@ class Allocator:
         if self._state.ring is None:
             self._bootstrap.advance(self._now)
             self._join()
+        for statement in self._postponed.take_due():
+            self._receive_from_peer(statement)
+        self._apply(self._handover.advance())
         if self._state.ring is not None:
             if self._now >= self._reclaim.review_at:
                 self._apply(self._reclaim.review())
                 if self._reclaim.is_heard:
                     self._state.give_up_disputed()
-            self._state.is_paused = self._reclaim.is_listening or self.has_left
-        if self.has_left:
+                    self._apply(self._state.compact(self._unix))
+            self._state.is_paused = self._reclaim.is_listening or self._handover.is_leaving
+        if self._handover.is_leaving:
             self._outputs += self._pending.refuse_all(LEFT)
         if self._pending:
             self._outputs += self._pending.settle(self._now, self._explain)
@@ -350,6 +364,7 @@ class Allocator:
         if moved:
             self._outputs.append(OwnershipChanged())
         for change in moved:
+            self._postponed.note_new_block(change.after.owner)
             if change.after.owner == self._owner:
                 self._donors.note_answer(change.source)
         for claim in self._pending.claims():
@@ -365,8 +380,8 @@ class Allocator:
             match event:
                 case RingReceived(source, payload):
                     self._receive_ring(source, payload)
-                case StatementReceived(source, payload, is_member):
-                    self._receive_statement(source, payload, is_member=is_member)
+                case StatementReceived():
+                    self._receive_statement(event)
                 case MessageReceived(source, payload):
                     self._receive_message(source, payload)
         except RemoteViolation as violation:
@@ -387,11 +402,15 @@ class Allocator:
             self._findings.clear_source(source)
             self._joining.receive(source, ring, self._now)
 
-    def _receive_statement(self, source: Owner, payload: bytes, *, is_member: bool) -> None:
-        ring = self._state.ring
-        if ring is None or (len(payload) > NON_OWNER_BYTES_MAX and not ring.blocks_of(source)):
+    def _receive_statement(self, event: StatementReceived) -> None:
+        ring, source = self._state.ring, event.source
+        if ring is None:
             return
-        statement = decode_statement(payload, ring.universe)
+        self._postponed.discard(source)
+        if len(event.payload) > NON_OWNER_BYTES_MAX and not ring.blocks_of(source):
+            self._postponed.add(event)
+            return
+        statement = decode_statement(event.payload, ring.universe)
         if statement.ring_id != ring.ring_id:
             if source != self._owner:  # our old statement may belong to a ring that we have given up
                 self._findings.add_other_ring(source, statement.ring_id, ring.ring_id)
@@ -399,9 +418,11 @@ class Allocator:
             raise RemoteViolation("statement from the future")
         else:
             self._findings.clear_source(source)
-            is_owner = bool(ring.blocks_of(source))
-            self._apply(self._statements.receive(source, statement, is_member=is_member))
-            if is_owner and (self._reclaim.is_left_to_us(source) or self.has_left):
+            self._apply(self._statements.receive(source, statement, is_member=event.is_member))
+            self._handover.note_statement(source, statement)
+            if self._statements.is_cut(source):
+                self._postponed.add(event)
+            if ring.blocks_of(source) and (self._reclaim.is_left_to_us(source) or self.has_left):
                 self._reclaim.review_at = self._now  # a peer that leaves waits until its successor has its blocks
 
     def _receive_message(self, source: Owner, payload: bytes) -> None:
@@ -409,12 +430,21 @@ class Allocator:
         message = decode_message(payload, self._state.universe)
         if source == self._owner or ring is None or message.ring_id != ring.ring_id:
             return
-        if isinstance(message, Deny):
-            self._space_requests.take_denial(source, ring, message, self._now)
-        elif isinstance(message, Request) and not self._state.is_paused:
-            block = self._space_requests.answer(source, ring, message)
-            if block is not None:
-                self._transfer(block, source)
+        match message:
+            case Accept():
+                self._handover.take_answer(source, message)
+            case Deny() if message.address == Request.offer(ring).address:
+                self._handover.take_answer(source, message)
+            case Deny():
+                self._space_requests.take_denial(source, ring, message, self._now)
+            case Request(is_offer=True):
+                self._handover.answer(source, ring, message)
+            case Request() if self._handover.is_leaving:
+                self._space_requests.deny(source, message)
+            case Request() if not self._state.is_paused:
+                block = self._space_requests.answer(source, ring, message)
+                if block is not None:
+                    self._transfer(block, source)
 
     # Parts of the status
 

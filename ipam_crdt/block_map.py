@@ -27,6 +27,11 @@ class BlockMap(Generic[Value]):
     def __len__(self) -> int:
         return len(self._entries)
 
+    def __contains__(self, block: Block) -> bool:
+        """Whether exactly this block is an entry."""
+        index = bisect_left(self._starts, block.start)
+        return index < len(self._entries) and self._entries[index][0] == block
+
     def within(self, block: Block) -> list[tuple[Block, Value]]:
         """Return the entries within a block, in order. An entry that is larger is cut to the block."""
         before = bisect_right(self._starts, block.start) - 1

@@ -84,7 +84,7 @@ class Gone(Struct, frozen=True):
 
 
 class Leave(Struct, frozen=True):
-    """Give up all our addresses for good. This is done when `owned` returns nothing for us any more."""
+    """Give up all our addresses for good. This is done when `has_handed_over` is true."""
 
 
 class Yield(Struct, frozen=True):

@@ -7,8 +7,8 @@ have reclaimed its blocks. It then listens for some seconds before it gives an a
 
 Reclaim the blocks of a peer
 ----------------------------
-1. The peer is declared gone: by a person (`weavemesh rmpeer`), by Kubernetes, or by itself when it leaves. The
-   statements spread this. A peer that is only silent keeps its blocks.
+1. The peer is declared gone: by a person (`weavemesh rmpeer`), by Kubernetes, or by itself when it leaves and no
+   peer accepts its blocks (`handover.py`). The statements spread this. A peer that is only silent keeps its blocks.
 2. The peer stays silent for 1.5 leases. The rule in `statements.py` demands one lease; the rest allows for clocks that
    differ.
 3. Its first successor states that it now owns the blocks. Each further successor waits a minute longer. If all
@@ -17,13 +17,14 @@ Reclaim the blocks of a peer
    them gives way in this time.
 """
 
+from collections.abc import Sequence
 from random import Random
 
 from ipam_crdt.ring import Change, Ownership, Ring
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.statements import Statements
 from ipam_crdt.types import Owner
-from ipam_crdt.wire import SUCCESSORS_MAX, Statement
+from ipam_crdt.wire import GONE_MAX, SUCCESSORS_MAX, Statement
 
 REVIEW_S = 5.0
 """The time between two reviews. A peer also listens for this long before it uses its addresses again. Peers exchange
@@ -48,7 +49,9 @@ VERSION_STEP = 100
 for which its owner was silent.
 """
 RECLAIMED_MAX = 64
-"""How many reclaimed blocks a peer holds at a time."""
+"""How many reclaimed blocks a peer holds at a time. Beyond that, it only takes back blocks that it has given away:
+they need no further entry in its statement.
+"""
 
 
 class Reclaim:
@@ -87,6 +90,8 @@ class Reclaim:
         if self.is_heard:
             self._statements.rejoin()
             changes += self._resolve_reclaimed() + self._reclaim()
+            if len(self._state.gone) > GONE_MAX:
+                self._update_gone()
         return changes
 
     # Our own lease
@@ -96,11 +101,13 @@ class Reclaim:
         """Whether a statement that we publish now reaches others."""
         return bool(self._state.reachable) and not self.is_listening and not self._state.has_left
 
-    def leave(self) -> None:
-        """Give up all blocks, as if we had been silent for long. So the others reclaim them at once."""
+    def leave(self, successors: Sequence[Owner]) -> None:
+        """Give up the blocks that we still own, as if we had been silent for long. So a successor reclaims them at
+        once.
+        """
         self._state.written_at = int(self._statements.unix - USE_LEASES * self._state.lease_s)
         self._state.declare_gone((self._state.owner,), non_members=False)
-        self._state.renew(() if self._state.ring is None else self._successors())
+        self._state.renew(tuple(successors or self._state.successors)[:SUCCESSORS_MAX])
 
     def _has_lease_expired(self) -> bool:
         return self._state.ring is not None and self._statements.is_silent(self._state.owner)
@@ -109,31 +116,48 @@ class Reclaim:
         """Publish our statement again if it is time and others can hear it."""
         state, successors = self._state, self._successors()
         is_due = not state.written_at or self._statements.is_silent(state.owner, 1 / RENEWALS_PER_LEASE)
-        if self.is_heard and (is_due or len(successors) > len(state.successors)):
-            gone = self.gone()
-            non_members = state.are_non_members_gone and any(True for _ in self._statements.non_members())
-            state.declare_gone((name for name in state.gone if name in gone), non_members=non_members)
+        is_better = not {*successors} <= {*state.successors} and len(successors) > len(
+            self._remaining(state.successors)
+        )
+        if self.is_heard and (is_due or is_better):
+            self._update_gone()
             state.renew(successors)
 
     def _successors(self) -> tuple[Owner, ...]:
         """Return some of the peers that we were told to join, if possible the same ones as before. Others may be
         invented.
         """
-        reachable, named = sorted(self._state.reachable & self._state.targets), self._state.successors
-        reachable = sorted(self._rng.sample(reachable, len(reachable)), key=lambda owner: owner not in named)
-        return tuple(reachable or self._first_receivers() or named)[:SUCCESSORS_MAX]
+        state, named = self._state, self._state.successors
+        targets = sorted(owner for owner in state.reachable & state.targets if not self._statements.has_left(owner))
+        targets = sorted(self._rng.sample(targets, len(targets)), key=lambda owner: owner not in named)
+        return tuple(targets or self._substitutes() or named)[:SUCCESSORS_MAX]
 
-    def _first_receivers(self) -> list[Owner]:
-        """If we created the ring alone, return the peers that got addresses from us, the first one first.
+    def _substitutes(self) -> list[Owner]:
+        """Return our successors if we reach no peer that we were told to join.
 
-        We were told to join nobody then, and our statement covers the whole universe. Peers that an attacker invents
-        later come last.
+        If we created the ring alone, our statement covers the whole universe. They are then the peers that got
+        addresses from us, the first one first: peers that an attacker invents later come last. Otherwise they stay the
+        same until all of them are gone. Then we take their successors, or else the peers that got addresses from us.
         """
-        ownerships = self._state.statement.blocks
-        if sum(block.size for block, _ in ownerships) < self._ring.universe.size:
-            return []
-        owners = dict.fromkeys(ownership.owner for _, ownership in sorted(ownerships, key=lambda entry: entry[1]))
-        return [owner for owner in owners if owner != self._state.owner and self._ring.blocks_of(owner)]
+        ownerships, named = self._state.statement.blocks, self._state.successors
+        receivers = [ownership.owner for _, ownership in sorted(ownerships, key=lambda entry: entry[1])]
+        if sum(block.size for block, _ in ownerships) == self._ring.universe.size:
+            return self._remaining([owner for owner in receivers if self._ring.blocks_of(owner)]) or self._inherited()
+        return self._remaining(named) or self._inherited() or self._remaining(receivers if named else ())
+
+    def _inherited(self) -> list[Owner]:
+        """Return the successors of those of our successors that are gone."""
+        named = self._state.successors
+        gone = sorted({*named} - {*self._remaining(named)})
+        return self._remaining([successor for owner in gone for successor in self._statements.of(owner).successors])
+
+    def _remaining(self, peers: Sequence[Owner]) -> list[Owner]:
+        """Return those of the peers that are still in the mesh, each once, and without us."""
+        state = self._state
+        others = [peer for peer in dict.fromkeys(peers) if peer != state.owner and not self._statements.has_left(peer)]
+        absent = {peer for peer in others if peer not in state.reachable and self._ring.blocks_of(peer)}
+        expected = absent and absent.difference(self.gone())
+        return [peer for peer in others if peer in state.reachable or peer in expected]
 
     # Peers that are gone
 
@@ -146,6 +170,15 @@ class Reclaim:
             state.declare_gone(state.gone, non_members=True)
         elif owner not in (state.owner, *state.gone):
             state.declare_gone((*state.gone, owner), non_members=state.are_non_members_gone)
+
+    def _update_gone(self) -> None:
+        """Declare only peers gone that still own blocks. Those that are reclaimed next come first, because our
+        statement may not have room for all.
+        """
+        state, gone = self._state, frozenset(self.gone())
+        non_members = state.are_non_members_gone and any(True for _ in self._statements.non_members())
+        names = sorted((name for name in state.gone if name in gone), key=self.free_in_s)
+        state.declare_gone(names, non_members=non_members)
 
     def gone(self) -> tuple[Owner, ...]:
         """Return the owners that are gone: they have left, or they are declared gone and cannot be reached."""
@@ -191,7 +224,9 @@ class Reclaim:
             if not any(block.covers(part) for part in claimed)
         ]
         reclaimed, changes = dict(self._state.reclaimed), list[Change]()
-        for owner, block in due[: RECLAIMED_MAX - len(reclaimed)]:
+        for owner, block in due:
+            if len(reclaimed) >= RECLAIMED_MAX and not self._state.has_entry(block):
+                continue
             stated = self._statements.of(owner)
             reclaimed[block] = owner, int(_used_at(stated, self._statements.unix))
             ownership = Ownership(self._ring.version(block) + VERSION_STEP, self._state.owner)

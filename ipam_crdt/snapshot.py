@@ -37,6 +37,10 @@ class Snapshot(Struct, frozen=True, array_like=True):
     """The addresses released lately, the oldest first."""
     reclaimed: Sequence[tuple[_Address, int, Owner, int]]
     """Reclaimed blocks that are not used yet: start, prefix length, former owner, and until when."""
+    more_gone: Sequence[Owner] = ()
+    """The peers that were declared gone and do not fit into the statement."""
+    asked: Mapping[Owner, int] = {}
+    """When we last asked each peer for blocks, in seconds since 1970."""
 
 
 class Restored(Struct, frozen=True):
@@ -48,6 +52,8 @@ class Restored(Struct, frozen=True):
     allocations: Mapping[str, int]
     freed: Sequence[int]
     reclaimed: Mapping[Block, tuple[Owner, int]]
+    more_gone: Sequence[Owner]
+    asked: Mapping[Owner, int]
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -74,7 +80,7 @@ def read_snapshot(content: bytes) -> Restored:
     reclaimed = {Block(start, length): (former, until) for start, length, former, until in kept.reclaimed}
     if not all(block.is_aligned and universe.covers(block) for block in reclaimed):
         raise SnapshotCorrupt("it has a reclaimed block outside of the range")
-    return Restored(kept.owner, ring, statement, kept.allocations, kept.freed, reclaimed)
+    return Restored(kept.owner, ring, statement, kept.allocations, kept.freed, reclaimed, kept.more_gone, kept.asked)
 
 
 def write_votes(votes: bytes) -> bytes:

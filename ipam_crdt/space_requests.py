@@ -59,11 +59,15 @@ class SpaceRequests:
             return None
         block, reason = self._state.donation(request.address, request.subnet, source)
         if block is None:
-            self._send(source, Deny(request.ring_id, request.address, reason, request.number))
+            self.deny(source, request, reason)
         elif request.address is None:
             self._served = {owner: number for owner, number in self._served.items() if ring.blocks_of(owner)}
             self._served[source] = request.number
         return block
+
+    def deny(self, source: Owner, request: Request, reason: DenyReason = DenyReason.FULL) -> None:
+        """Give no block to this peer."""
+        self._send(source, Deny(request.ring_id, request.address, reason, request.number))
 
     def take_denial(self, source: Owner, ring: Ring, denial: Deny, now: float) -> None:
         """Ask another peer next. If our pod claimed an address that is in use there, refuse its request."""

@@ -7,7 +7,7 @@ A peer uses only blocks that it has asked for, and blocks from peers that it was
 transfer one block to two peers, or deny the transfer later.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -19,10 +19,20 @@ from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring, smallest_lengt
 from ipam_crdt.snapshot import Snapshot, read_snapshot, write_snapshot, write_votes
 from ipam_crdt.space import Space
 from ipam_crdt.types import Owner
-from ipam_crdt.wire import GONE_MAX, STATEMENT_BLOCKS_MAX, DenyReason, Statement, encode_ring, encode_statement
+from ipam_crdt.wire import (
+    GONE_MAX,
+    LEASE_S_MAX,
+    STATEMENT_BLOCKS_MAX,
+    DenyReason,
+    Statement,
+    encode_ring,
+    encode_statement,
+)
 
 ASKED_S = 3_600
 """How long a block from a peer that we asked is accepted. An answer takes seconds, or hours if the peer is cut off."""
+ASKED_AGAIN_S = 60
+"""A further request to the same peer within this time is not written to disk."""
 BLOCKS_MAX = STATEMENT_BLOCKS_MAX // 2
 """A peer accepts no more blocks than this, so that they always fit into its statement."""
 TRANSFERS_MAX = STATEMENT_BLOCKS_MAX - ADDRESS_BITS
@@ -50,7 +60,9 @@ class AllocatorState:
         self.successors: tuple[Owner, ...] = ()
         """The peers whose statements count for our blocks when our lease is over."""
         self.gone: tuple[Owner, ...] = ()
-        """The peers that were declared gone here. We are among them if we have left."""
+        """The peers that were declared gone here. We are among them if we have left. Our statement has the first
+        GONE_MAX.
+        """
         self.are_non_members_gone = False
         """Whether all peers that do not prove that they are members were declared gone."""
         self.targets: frozenset[Owner] = frozenset()
@@ -93,7 +105,9 @@ class AllocatorState:
         self.ring = past.ring
         self._stated = past.statement.blocks
         self.written_at, self.successors = past.statement.written_at, past.statement.successors
-        self.gone, self.are_non_members_gone = past.statement.gone, past.statement.are_non_members_gone
+        self.gone = (*past.statement.gone, *past.more_gone)
+        self.are_non_members_gone = past.statement.are_non_members_gone
+        self._asked = dict(past.asked)
         self.reclaimed = past.reclaimed
         self.space = Space.restored(self.universe, self.subnet, self._usable(), past.allocations, past.freed)
         self._must_publish = True
@@ -139,14 +153,44 @@ class AllocatorState:
 
     def declare_gone(self, owners: Iterable[Owner], *, non_members: bool) -> None:
         """Exactly these peers are gone, and our statement says so."""
-        gone = tuple(owners)[:GONE_MAX]
+        gone = tuple(owners)
         if (gone, non_members) != (self.gone, self.are_non_members_gone):
             self.gone, self.are_non_members_gone = gone, non_members
             self._must_publish = self._must_persist = True
 
     def note_request(self, donor: Owner, unix: int) -> None:
-        """We ask this peer for a block, so a block from it may be used."""
-        self._asked = {name: at for name, at in self._asked.items() if unix - at < ASKED_S} | {donor: unix}
+        """We ask this peer for a block, so a block from it may be used, also after a restart."""
+        assert self.ring is not None
+        if unix - self._asked.get(donor, -ASKED_S) < ASKED_AGAIN_S:
+            return
+        recent = {name: at for name, at in self._asked.items() if unix - at < ASKED_S and self.ring.blocks_of(name)}
+        self._asked = recent | {donor: unix}
+        self._must_persist = True
+
+    def has_room_for(self, blocks: Sequence[Block]) -> bool:
+        """Whether our statement has room for these blocks of another peer."""
+        return len(self.space.blocks) + len(blocks) <= BLOCKS_MAX and self._fits(blocks, TRANSFERS_MAX)
+
+    def has_entry(self, block: Block) -> bool:
+        """Whether exactly this block is an entry of our statement. Then it changes its owner without a further one."""
+        return block in self._stated
+
+    def compact(self, unix: int) -> list[Change]:
+        """Make room in our statement. The caller passes the returned changes to `apply`.
+
+        Adjacent blocks of ours get one version, so that they become one entry here and in all rings. A version from the
+        future is not spread in this way. If the statement is nearly full, old transfers to former peers are dropped.
+        """
+        assert self.ring is not None
+        for block, (version, owner) in [*self._stated] if len(self._stated) > TRANSFERS_PLANNED else ():
+            if version < unix - LEASE_S_MAX and not self.ring.blocks_of(owner):
+                self._stated.remove(block)
+                self._must_persist = self._must_publish = True
+        changes: list[Change] = []
+        for block in self.space.blocks:
+            if len(self.ring.within(block)) > 1 and (version := self.ring.version(block)) <= unix:
+                changes += self.set_ownership(block, Ownership(version, self.owner))
+        return changes
 
     def merge_statement(self, statement: Statement) -> None:
         """Merge an earlier statement of ours that other peers have kept. It has news if our disk was restored from a
@@ -187,7 +231,7 @@ class AllocatorState:
             self.written_at,
             self.lease_s,
             self.successors,
-            self.gone,
+            self.gone[:GONE_MAX],
             self.are_non_members_gone,
         )
 
@@ -196,6 +240,11 @@ class AllocatorState:
         is_asked = unix - self._asked.get(source, -ASKED_S) < ASKED_S
         is_expected = is_asked or source in self.targets
         return source == self.owner or (is_expected and len(self.space.blocks) < BLOCKS_MAX)
+
+    def _fits(self, blocks: Sequence[Block], entries_max: int) -> bool:
+        """Whether our statement stays within a limit, or does not grow, if these blocks change their owner."""
+        added = sum(not self.has_entry(block) for block in blocks)
+        return not added or len(self._stated) + added <= entries_max
 
     def _statement_changed(self) -> None:
         if len(self._stated) > STATEMENT_BLOCKS_MAX:  # drop the oldest transfers
@@ -246,29 +295,33 @@ class AllocatorState:
         """Return the block to transfer to a peer that asks for this address, or for any part of a subnet. If there is
         none, return the reason. This changes nothing.
         """
-        assert self.ring is not None
         smallest = smallest_length(self.universe)
         is_small = address is not None or subnet != self.universe
-        if is_small and sum(block.length == smallest for block, _ in self._stated) > SMALL_TRANSFERS_MAX:
-            return None, DenyReason.FULL
-        if len(self._stated) > (TRANSFERS_PLANNED if is_small else TRANSFERS_MAX):
+        small_count = sum(block.length == smallest for block, _ in self._stated)
+        if is_small and small_count > SMALL_TRANSFERS_MAX:
             return None, DenyReason.FULL
         if address is None:
-            present = self.reachable | {self.owner}
-            size = block_size(
-                range_size=subnet.size,
-                reachable=sum(part.size for part, (_, owner) in self.ring.within(subnet) if owner in present),
-                owner_count=self.ring.owner_count,
-                owned=self.ring.size_of(to),
-                free=self.space.free_count,
-                entries_left=TRANSFERS_PLANNED - len(self._stated),
-            )
-            return self.space.donation(subnet, smallest, size=size), DenyReason.FULL
-        if address not in self.space:
+            block = self.space.donation(subnet, smallest, size=self._size_for(to, subnet))
+        elif address not in self.space:
             return None, DenyReason.NOT_MINE
-        block = Block(address, ADDRESS_BITS).widened(smallest)
-        is_free = not self.space.is_reserved(address) and self.space.donation(block, smallest) == block
-        return (block, DenyReason.FULL) if is_free else (None, DenyReason.TAKEN)
+        else:
+            block = Block(address, ADDRESS_BITS).widened(smallest)
+            if self.space.is_reserved(address) or self.space.donation(block, smallest) != block:
+                return None, DenyReason.TAKEN
+        fits = block is not None and self._fits([block], TRANSFERS_PLANNED if is_small else TRANSFERS_MAX)
+        return block if fits else None, DenyReason.FULL
+
+    def _size_for(self, to: Owner, subnet: Block) -> int:
+        assert self.ring is not None
+        present = self.reachable | {self.owner}
+        return block_size(
+            range_size=subnet.size,
+            reachable=sum(part.size for part, (_, owner) in self.ring.within(subnet) if owner in present),
+            owner_count=self.ring.owner_count,
+            owned=self.ring.size_of(to),
+            free=self.space.free_count,
+            entries_left=TRANSFERS_PLANNED - len(self._stated),
+        )
 
     # Snapshot and statement
 
@@ -284,8 +337,10 @@ class AllocatorState:
             return write_votes(self._votes) if self._votes else None
         allocations, freed = self.space.allocations, [*self.space.freed]
         reclaimed = [(*block, former, until) for block, (former, until) in self.reclaimed.items()]
-        statement = encode_statement(self.statement)
-        return write_snapshot(Snapshot(self.owner, self.ring_payload(), statement, allocations, freed, reclaimed))
+        ring, statement, more_gone = self.ring_payload(), encode_statement(self.statement), self.gone[GONE_MAX:]
+        return write_snapshot(
+            Snapshot(self.owner, ring, statement, allocations, freed, reclaimed, more_gone, self._asked)
+        )
 
     def take_statement(self, unix: int, *, is_heard: bool) -> bytes | None:
         """Return our statement if it has to be published. Call it before `take_snapshot`."""

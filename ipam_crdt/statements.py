@@ -2,7 +2,7 @@
 
 Each statement contains a *lease*: how long its peer may be silent. It also names up to three *successors*. These are
 peers that it was told to join. The peer that created the mesh was told to join none: its successors are the first three
-peers that got addresses from it.
+peers that got addresses from it. If all successors are gone, their own successors take their place.
 
     the owner is silent for     these statements count for its blocks
     less than a lease           its own
@@ -56,6 +56,8 @@ class Statements:
         self._non_members: set[Owner] = set()
         """The peers that cannot prove any more that they are members."""
         self._any_peers: list[Owner] = []
+        self.donors: set[Owner] = set()
+        """The peers that state that they have transferred one of our blocks to us."""
         self.since = int(self.unix)
         """Since when this peer listens to others, in seconds since 1970. `Reclaim` sets it."""
 
@@ -69,6 +71,14 @@ class Statements:
         if owner == self._state.owner:
             return self._state.statement
         return self._latest.get(owner) or Statement(b"", NOTHING, self.since, self._state.lease_s, (), ())
+
+    def has_left(self, owner: Owner) -> bool:
+        """Whether a peer states that it has left."""
+        return owner in self.of(owner).gone
+
+    def is_cut(self, owner: Owner) -> bool:
+        """Whether more of the statement of another peer may differ from the ring than is kept."""
+        return owner in self._latest and len(self._latest[owner].blocks) >= DISPUTED_MAX
 
     @property
     def unix(self) -> float:
@@ -92,6 +102,9 @@ class Statements:
         self._latest[source] = replace(
             statement, blocks=OwnershipMap(disputed[:DISPUTED_MAX]), written_at=max(1, statement.written_at)
         )
+        ours = (entry for block in self._ring.blocks_of(self._state.owner) for entry in statement.blocks.within(block))
+        is_donor = any(ownership.owner == self._state.owner for _, ownership in ours)
+        (self.donors.add if is_donor else self.donors.discard)(source)
         self._forget_non_owner()
         return changes
 
@@ -110,6 +123,7 @@ class Statements:
             forgotten = next(name for name in self._latest if not self._ring.blocks_of(name))
             del self._latest[forgotten]
             self._non_members.discard(forgotten)
+            self.donors.discard(forgotten)
 
     # Whose statements count
 
@@ -159,8 +173,15 @@ class Statements:
         return any(ownership.owner == source for _, ownership in ownerships) and not self.is_silent(source)
 
     def disputes(self) -> Iterator[tuple[Owner, Block, Owner]]:
-        """Yield each block that a peer claims and that belongs to another: the peer, the block, its owner."""
-        return ((stated.owner, part, ownership.owner) for part, ownership, stated in self._disputed())
+        """Yield each block that a peer claims and that belongs to another: the peer, the block, its owner.
+
+        The last statement of a silent peer still claims what others have reclaimed since. That is no dispute.
+        """
+        return (
+            (stated.owner, part, ownership.owner)
+            for part, ownership, stated in self._disputed()
+            if ownership < stated or not self.is_silent(stated.owner)
+        )
 
     def claims(self) -> Iterator[tuple[Owner, Block]]:
         """Yield those of the disputed blocks that the ring gives to the claiming peer once they are orphaned."""

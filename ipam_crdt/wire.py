@@ -1,4 +1,4 @@
-"""The messages between peers as bytes: statements, rings for new peers, requests for a block and their denial.
+"""The messages between peers as bytes: statements, rings for new peers, requests and offers of blocks, and answers.
 
 A payload is one byte for the format and then MessagePack, with arrays only. Peer names are in a table, and blocks refer
 to it by index. Additional elements at the end of an array are ignored, so later releases can add some. Invalid data
@@ -82,6 +82,13 @@ class Request(Struct, frozen=True, array_like=True, tag="request"):
     subnet_length: _Length
     number: _Number
     """The answer contains it, so that an answer to an earlier request is not taken for this one."""
+    is_offer: bool = False
+    """The peer leaves and offers its own blocks instead. The answer is `Accept` or `Deny`."""
+
+    @classmethod
+    def offer(cls, ring: Ring) -> "Request":
+        """Return an offer. Release 0.1.0 reads it as a request for a reserved address, and denies it."""
+        return cls(ring.ring_id, ring.universe.start, *ring.universe, 0, is_offer=True)
 
     @property
     def subnet(self) -> Block:
@@ -90,7 +97,7 @@ class Request(Struct, frozen=True, array_like=True, tag="request"):
 
 
 class Deny(Struct, frozen=True, array_like=True, tag="deny"):
-    """The answer if the peer gives no block."""
+    """The answer if the peer gives no block, or takes none."""
 
     ring_id: _RingId
     address: _Address | None
@@ -100,7 +107,13 @@ class Deny(Struct, frozen=True, array_like=True, tag="deny"):
     """As in the request."""
 
 
-Message = Request | Deny
+class Accept(Struct, frozen=True, array_like=True, tag="accept"):
+    """The answer to an offer if the peer takes the blocks."""
+
+    ring_id: _RingId
+
+
+Message = Request | Deny | Accept
 Wire = TypeVar("Wire")
 
 

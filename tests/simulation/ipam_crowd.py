@@ -52,7 +52,7 @@ class Crowd:
             unix_offset=1_800_000_000.0,
         )
         others = tuple(sorted(self.peers))
-        targets = tuple(self.rng.sample(others, min(TARGETS, len(others))))
+        targets = self.targets(others)
         self.peers[name] = peer
         peer.receive(InitialPeers(targets), self.now)
         peer.receive(PeersReachable(others), self.now)
@@ -61,6 +61,10 @@ class Crowd:
         self.now += 2.0
         peer.receive(Allocate("weavemesh:host", self.now + 5.0), self.now)
         self.perform(name)
+
+    def targets(self, others: tuple[Owner, ...]) -> tuple[Owner, ...]:
+        """Return the peers that a new one is told to join."""
+        return tuple(self.rng.sample(others, min(TARGETS, len(others))))
 
     def perform(self, name: Owner) -> None:
         """Deliver requests, and bring the new statement back to the peer that asked."""
@@ -85,6 +89,21 @@ class Crowd:
             if source != listener:
                 peer.receive(StatementReceived(source, payload), self.now)
         return (time.process_time() - begin) / len(self.statements)
+
+
+class Star(Crowd):
+    """All peers are told to join the first one."""
+
+    def targets(self, others: tuple[Owner, ...]) -> tuple[Owner, ...]:
+        first = tuple(self.peers)[:1]
+        for name in first:
+            self.peers[name].receive(PeersReachable(tuple(other for other in others if other != name)), self.now)
+        return first
+
+    def publish(self, name: Owner, payload: bytes) -> None:
+        super().publish(name, payload)
+        if name != (first := next(iter(self.peers))):
+            self.peers[first].receive(StatementReceived(name, payload), self.now)
 
 
 class Cluster(Crowd):

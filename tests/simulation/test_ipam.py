@@ -1,8 +1,10 @@
 """Address rings under chaos: no address has two owners, and no peer takes what belongs to another."""
 
+import pytest
+
 from ipam_crdt import Allocate
 from tests.simulation.ipam_chaos import run_chaos, run_long
-from tests.simulation.ipam_crowd import Cluster, Crowd
+from tests.simulation.ipam_crowd import Cluster, Crowd, Star
 from tests.simulation.ipam_simulator import QUIET_S, IpamSimulator
 from tests.toolkit.simulator import each_seed, trace_in_another_process
 
@@ -55,6 +57,13 @@ def test_thousand_peers_agree_on_one_ring() -> None:
     statements = [*map(len, crowd.statements.values())]
     cost = f"{1e6 * sum(costs) / len(costs):.0f} µs for each statement heard, of {sum(statements) / 1000:.0f} bytes"
     print(cost)  # noqa: T201  # with `pytest -s`
+
+
+@pytest.mark.slow
+def test_thousand_peers_can_join_through_the_first_one() -> None:
+    star = Star(1_001)
+    assert all(peer.allocations() for peer in star.peers.values())
+    assert len(next(iter(star.peers.values())).owners()) == 1_001
 
 
 def test_addresses_suffice_while_nodes_are_replaced() -> None:

@@ -92,20 +92,18 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
 
     async def leave(self, request: LeaveRequest) -> Changed:  # noqa: ARG002 - it has no fields
         """Leave the mesh. Returns when another peer has taken over all our addresses."""
-        allocator, own = self.pool.allocator, Owner(self.own_name)
+        allocator = self.pool.allocator
         if not allocator.ready:
             raise UserError("this host is not in a mesh yet", remedy="run `weavemesh reset` instead")
-        others = tuple(owner for owner in self._reachable() if allocator.owned(owner))
-        if not others:
+        if not any(allocator.owned(owner) for owner in self._reachable()):
             raise UserError(
                 "no other host of the mesh can be reached to take over this host's addresses",
                 remedy="run `weavemesh down` to keep them; or run `weavemesh reset` here, and then "
                 f"`weavemesh rmpeer {self.own_name}` on another host",
             )
         if not allocator.has_left:
-            self.membership.name_successors(others)
             await self._change(ipam_crdt.Leave())
-        if not await self.pool.wait_until(lambda: not allocator.owned(own), deadline_s=LEAVE_S):
+        if not await self.pool.wait_until(lambda: allocator.has_handed_over, deadline_s=LEAVE_S):
             raise UserError(
                 f"this host has left the mesh, but no other host has taken over its addresses within {LEAVE_S:g} s",
                 remedy="try again; or run `weavemesh reset` here, and then "

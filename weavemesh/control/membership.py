@@ -89,6 +89,8 @@ class Membership:
     def peer_changed(self, peer: PeerName) -> None:
         """A peer may have published another statement, or is no longer a member."""
         view = self._mesh.peer(peer)
+        if view is None:
+            self._statements.pop(peer, None)
         if self._informed is not self._pool.allocator or view is None or view.hops == 0 or not view.addresses:
             return
         _, was_member = before = self._statements.get(peer, (b"", True))
@@ -120,11 +122,6 @@ class Membership:
         for owner in () if self._pool.allocator.ready else self._initial:
             if PeerName(owner) in self._reachable:
                 self._feed(gossip.SendUnicast(NEWCOMER_CHANNEL, PeerName(owner), b""))
-
-    def name_successors(self, owners: Collection[Owner]) -> None:
-        """This host leaves the mesh. If no target is reachable, any of these peers may take over its addresses."""
-        if self._initial.isdisjoint(owners):
-            self._pool.feed(ipam_crdt.InitialPeers(tuple(owners)))
 
     def nicknames(self) -> dict[str, str]:
         """The nicknames of all peers that have published one."""

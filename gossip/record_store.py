@@ -5,9 +5,12 @@ stays, because it still owns its addresses.
 
 An attacker can invent any number of peers. So only peers that own addresses are always remembered. Of all others, the
 *non-owners*, only NON_OWNERS_MAX are remembered, and all of them together may send only NON_OWNERS_PER_SECOND records.
-All peers keep those with the lowest names, so they agree, and a forgotten one does not come back from another peer. A
-new peer is a non-owner until it gets addresses; its neighbours remember it in any case. Until the owners are known,
-every peer is remembered.
+Until the owners are known, every peer is remembered.
+
+Honest non-owners are new peers, and those that have left. The record of a peer that has left says who got its
+addresses, which a peer that was away still has to learn. So the latest non-owners are kept, by the time that their
+records state. All peers agree on that, and a forgotten one does not come back from another peer. The neighbours of a
+non-owner remember it in any case.
 """
 
 from __future__ import annotations
@@ -42,13 +45,19 @@ NON_OWNERS_MAX = 512
 """More peers than wait for addresses at the same time; they need 2 MiB."""
 
 NON_OWNER_BODY_BYTES_MAX = 4 * 1024
-"""A new peer publishes a summary and links, but no addresses."""
+"""A new peer publishes a summary and links, but no addresses. A peer that has left lists its transfers in addition.
+Its record counts as several if it is longer than this.
+"""
 
 NON_OWNERS_BURST = 2048
 """Records of all non-owners at once. When a mesh of hundreds starts, each peer writes some."""
 
 NON_OWNERS_PER_SECOND = 20.0
 """After the burst. They need less than 1 % of a processor core."""
+
+
+Place = tuple[float, PeerName]
+"""The order of the non-owners: the latest first, then by name."""
 
 
 class Merged(Enum):
@@ -82,6 +91,7 @@ class Known(Struct):
     """Its part of the fingerprint."""
     bucket: TokenBucket
     """Limits the records of the origin."""
+    place: Place
 
     @property
     def links(self) -> tuple[PeerName, ...]:
@@ -92,15 +102,24 @@ class Known(Struct):
 class RecordStore:
     """The newest record of each origin. It iterates in the order in which the origins became known."""
 
-    def __init__(self, *, is_authentic: Callable[[Record], bool], is_member: IsMember, counters: Counters) -> None:
+    def __init__(
+        self,
+        *,
+        is_authentic: Callable[[Record], bool],
+        is_member: IsMember,
+        counters: Counters,
+        stated_time: Callable[[PeerName, bytes, bytes], float] = lambda *_: 0.0,
+    ) -> None:
+        """`stated_time` is as in `MeshOptions`."""
+        self._stated_time = stated_time
         self.is_authentic = is_authentic
         self.proves = is_member
         self._counters = counters
         self._known: dict[PeerName, Known] = {}
         self._fingerprint = 0
         self._owners: frozenset[PeerName] = frozenset()
-        self._last_non_owner: PeerName | None = None
-        """The last name of the remembered non-owners; None while there is room for all."""
+        self._last_non_owner: Place | None = None
+        """The place of the last remembered non-owner; None while there is room for more."""
         self.have_non_owners_changed = False
         self._non_owners = TokenBucket(capacity=NON_OWNERS_BURST, per_second=NON_OWNERS_PER_SECOND)
 
@@ -137,18 +156,23 @@ class RecordStore:
             return ()
         self.have_non_owners_changed = False
         non_owners = [origin for origin in self._known if self.is_non_owner(origin)]
-        members = sorted(origin for origin in non_owners if self.is_member(origin))
-        remembered, too_many = members[:NON_OWNERS_MAX], members[NON_OWNERS_MAX:]
-        last_non_owner = remembered[-1] if too_many else None
+        remembered, room, last_non_owner = set[PeerName](), NON_OWNERS_MAX, None
+        for place in sorted(self._known[origin].place for origin in non_owners if self.is_member(origin)):
+            _, origin = place
+            remembered.add(origin)
+            room -= _weight(self._known[origin].record)
+            if room <= 0:
+                last_non_owner = place
+                break
         if last_non_owner != self._last_non_owner:
             self._last_non_owner = last_non_owner
             self._rebuild_fingerprint()
-        return tuple(origin for origin in {*non_owners} - {*remembered} if not is_near(origin))
+        return tuple(origin for origin in non_owners if origin not in remembered and not is_near(origin))
 
     def forget(self, origin: PeerName) -> None:
         """Remove the record of `origin`."""
         known = self._known.pop(origin, None)
-        if known is not None and self._is_shared(origin):
+        if known is not None and self._is_shared(known.place):
             self._fingerprint ^= known.mark
 
     def is_member(self, origin: PeerName) -> bool:
@@ -200,11 +224,13 @@ class RecordStore:
         if heard_at is not None:
             bucket.take(heard_at)
         mark = rank_hash(record.origin, rank)
-        self._known[record.origin] = Known(record, rank, body, is_member, heard_at, mark, bucket)
-        if self._is_shared(record.origin):
-            self._fingerprint ^= mark if known is None else mark ^ known.mark
-        if known is None:
+        place = self._place(record.origin, body)
+        self._known[record.origin] = Known(record, rank, body, is_member, heard_at, mark, bucket, place)
+        self._fingerprint ^= mark if self._is_shared(place) else 0
+        self._fingerprint ^= known.mark if known is not None and self._is_shared(known.place) else 0
+        if known is None or (known.place, _weight(known.record)) != (place, _weight(record)):
             self.have_non_owners_changed |= self.is_non_owner(record.origin)
+        if known is None:
             return Merged.CHANGED
         is_renewed = record.epoch == known.record.epoch and body.summary == known.body.summary
         return Merged.RENEWED if is_renewed else Merged.CHANGED
@@ -227,7 +253,7 @@ class RecordStore:
     def digest(self) -> tuple[DigestEntry, ...]:
         """Return the rank of each record."""
         return tuple(
-            DigestEntry(origin, *known.rank) for origin, known in self._known.items() if self._is_shared(origin)
+            DigestEntry(origin, *known.rank) for origin, known in self._known.items() if self._is_shared(known.place)
         )
 
     def newer_than(self, digest: tuple[DigestEntry, ...]) -> tuple[PeerName, ...]:
@@ -236,7 +262,7 @@ class RecordStore:
         return tuple(
             origin
             for origin, known in self._known.items()
-            if known.rank > theirs.get(origin, RANK_NONE) and self._is_shared(origin)
+            if known.rank > theirs.get(origin, RANK_NONE) and self._is_shared(known.place)
         )
 
     def older_than(self, digest: tuple[DigestEntry, ...]) -> tuple[PeerName, ...]:
@@ -245,8 +271,7 @@ class RecordStore:
         newer = {
             entry.origin: None
             for entry in digest
-            if entry.rank > self.rank(entry.origin)
-            and (entry.origin in self._known or (not full and self._is_shared(entry.origin)))
+            if entry.rank > self.rank(entry.origin) and (entry.origin in self._known or not full)
         }
         return tuple(newer)
 
@@ -258,14 +283,17 @@ class RecordStore:
             raise RemoteViolation("neither a member nor an owner of addresses")
         return body, is_member
 
-    def _is_shared(self, origin: PeerName) -> bool:
-        """Whether all peers remember this one. Otherwise only its neighbours do."""
-        return self._last_non_owner is None or origin <= self._last_non_owner or not self.is_non_owner(origin)
+    def _place(self, origin: PeerName, body: RecordBody) -> Place:
+        return -self._stated_time(origin, body.summary, body.addresses), origin
+
+    def _is_shared(self, place: Place) -> bool:
+        """Whether all peers remember the peer at this place. Otherwise only its neighbours do."""
+        return self._last_non_owner is None or place <= self._last_non_owner or not self.is_non_owner(place[1])
 
     def _rebuild_fingerprint(self) -> None:
         self._fingerprint = 0
-        for origin, known in self._known.items():
-            self._fingerprint ^= known.mark if self._is_shared(origin) else 0
+        for known in self._known.values():
+            self._fingerprint ^= known.mark if self._is_shared(known.place) else 0
 
     def _is_within_rate(self, record: Record, known: Known | None, now: float, brought_by: PeerName | None) -> bool:
         """Whether the origin keeps to its limit. Non-owners that are not neighbours share one limit."""
@@ -273,9 +301,24 @@ class RecordStore:
             return False
         if not self.is_non_owner(record.origin):
             return True
-        if len(record.body) > NON_OWNER_BODY_BYTES_MAX:
+        try:
+            body = open_body(record)
+        except RemoteViolation:
+            body = RecordBody(b"", ())  # it is counted as unreadable once its signature is checked
+        if len(record.body) - len(body.addresses) > NON_OWNER_BODY_BYTES_MAX:
             return False
-        return record.origin == brought_by or (self._is_shared(record.origin) and self._non_owners.take(now))
+        if record.origin == brought_by:
+            return True
+        count = _weight(record)
+        has_tokens = self._non_owners.ready_at(now, count=count) <= now
+        return (
+            has_tokens and self._is_shared(self._place(record.origin, body)) and self._non_owners.take(now, count=count)
+        )
+
+
+def _weight(record: Record) -> int:
+    """Return as how many non-owners the origin of a record counts."""
+    return 1 + len(record.body) // NON_OWNER_BODY_BYTES_MAX
 
 
 def rank_hash(origin: PeerName, rank: Rank) -> int:

@@ -198,9 +198,8 @@ class Reclaim:
         its blocks.
         """
         stated = self._statements.of(owner)
-        left_at = stated.written_at + USE_LEASES * stated.lease_s
         is_asked = owner in stated.gone and self._state.owner in stated.successors
-        return is_asked and self._statements.since <= left_at
+        return is_asked and self._statements.since <= signed_at(owner, stated)
 
     def free_in_s(self, owner: Owner) -> float:
         """Return the least time until others use the addresses of a peer that is gone."""
@@ -262,6 +261,11 @@ class Reclaim:
     def _ring(self) -> Ring:
         assert self._state.ring is not None
         return self._state.ring
+
+
+def signed_at(source: Owner, stated: Statement) -> int:
+    """Return when a peer made its statement, in seconds since 1970. A peer that leaves states an earlier time."""
+    return stated.written_at + (USE_LEASES * stated.lease_s if source in stated.gone else 0)
 
 
 def _used_at(stated: Statement, reclaimed_at: float) -> float:

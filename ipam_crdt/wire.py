@@ -133,12 +133,15 @@ class _WireRing(Struct, array_like=True):
     blocks: Annotated[list[_WireBlock], msgspec.Meta(max_length=2**DIVISIONS_MAX)]
 
 
-class _WireStatement(Struct, array_like=True):
+class _WireHead(Struct, array_like=True):
     ring_id: _RingId
     written_at: _Seconds
     lease_s: Annotated[int, msgspec.Meta(ge=1, le=LEASE_S_MAX)]
     successors: Annotated[list[str], msgspec.Meta(max_length=SUCCESSORS_MAX)]
     gone: Annotated[list[str], msgspec.Meta(max_length=GONE_MAX)]
+
+
+class _WireStatement(_WireHead):
     names: Annotated[list[str], msgspec.Meta(max_length=STATEMENT_BLOCKS_MAX)]
     blocks: Annotated[list[_WireBlock], msgspec.Meta(max_length=STATEMENT_BLOCKS_MAX)]
     are_non_members_gone: bool = False
@@ -146,6 +149,7 @@ class _WireStatement(Struct, array_like=True):
 
 _encoder = msgspec.msgpack.Encoder()
 _ring_decoder = msgspec.msgpack.Decoder(_WireRing)
+_head_decoder = msgspec.msgpack.Decoder(_WireHead)
 _statement_decoder = msgspec.msgpack.Decoder(_WireStatement)
 _message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
 
@@ -196,6 +200,12 @@ def decode_statement(payload: bytes, universe: Block) -> Statement:
     return Statement(
         wire.ring_id, ownerships, wire.written_at, wire.lease_s, successors, gone, wire.are_non_members_gone
     )
+
+
+def decode_head(payload: bytes) -> Statement:
+    """Decode a statement without its blocks and successors, which is much faster; raises RemoteViolation."""
+    head = _decode(_head_decoder, STATEMENT_FORMAT, payload)
+    return Statement(head.ring_id, OwnershipMap(), head.written_at, head.lease_s, (), tuple(map(_owner, head.gone)))
 
 
 def encode_message(message: Message) -> bytes:

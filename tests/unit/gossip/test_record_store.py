@@ -5,7 +5,6 @@ import pytest
 from gossip import Counters
 from gossip.record import RANK_NONE, Record, RecordBody, is_authentic, seal
 from gossip.record_store import NON_OWNER_BODY_BYTES_MAX, NON_OWNERS_BURST, NON_OWNERS_MAX, Merged, RecordStore
-from gossip.wire import DigestEntry
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
 from tests.unit.gossip.transcript import NAMES, record
 
@@ -15,6 +14,7 @@ def store_of(*records: Record) -> RecordStore:
         is_authentic=lambda it: is_authentic(it, fake_verify),
         is_member=lambda _name, _proofs: True,
         counters=Counters(),
+        stated_time=lambda _name, summary, _addresses: int(summary) if summary.isdigit() else 0,
     )
     for each in records:
         store.merge(each, 1.0)
@@ -112,7 +112,26 @@ def test_all_peers_remember_the_same_non_owners() -> None:
         assert len(store) == 1 + NON_OWNERS_MAX
     assert one.fingerprint() == other.fingerprint()
     assert one.newer_than(other.digest()) == one.older_than(other.digest()) == ()
-    assert one.older_than((DigestEntry(max(each.origin for each in non_owners), 9, 9, b""),)) == ()
+    assert one.merge(max(non_owners, key=lambda each: each.origin), 1.0) is Merged.IGNORED, "it does not come back"
+
+
+@pytest.mark.parametrize("weight", [1, 4])
+def test_latest_non_owners_are_remembered_whatever_their_names(weight: int) -> None:
+    """Otherwise, peers that left long ago keep new ones from being heard. Long lists of transfers count for more."""
+    store, origins = store_of(RECORDS[0]), []
+    store.name_owners(frozenset({NAMES["ann"]}))
+    for time in range(NON_OWNERS_MAX + 50):
+        body = RecordBody(b"%d" % time, (), addresses=bytes((weight - 1) * NON_OWNER_BODY_BYTES_MAX))
+        latest = seal(FakeSigner(str(time)), 1, 1, body)
+        origins.append(latest.origin)
+        assert store.merge(latest, time) is Merged.CHANGED
+        for origin in store.surplus(lambda _: False):
+            store.forget(origin)
+    assert [entry.origin for entry in store.digest()] == [NAMES["ann"], *origins[-NON_OWNERS_MAX // weight :]]
+    assert (
+        store.fingerprint()
+        == store_of(*(known.record for origin in store if (known := store.get(origin)))).fingerprint()
+    )
 
 
 def test_neighbour_without_addresses_is_remembered() -> None:

@@ -1,0 +1,17 @@
+from gossip import PeerName
+from ipam_crdt import Leave
+from tests.unit.ipam_crdt.peers import ANNE, BERT, UNIX, Mesh
+from weavemesh.control.record_time import stated_time
+
+
+def test_record_of_a_peer_that_has_left_is_as_old_as_its_leaving() -> None:
+    mesh = Mesh(ANNE, BERT)
+    mesh.give_space(BERT)
+    assert stated_time(PeerName(BERT), b"", mesh.statements[BERT]) == UNIX + mesh.now
+    mesh.wait(100.0)
+    mesh.tell(BERT, Leave())
+    assert stated_time(PeerName(BERT), b"", mesh.statements[BERT]) == UNIX + mesh.now
+
+
+def test_unreadable_record_is_the_oldest() -> None:
+    assert stated_time(PeerName(BERT), b"\xc1", b"\x04\xc1") == 0

@@ -11,7 +11,7 @@ from ipam_crdt import Allocate, Claim, Gone, Leave, MessageReceived, Owner, Rele
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.ring import RING_ID_BYTES, Ownership, OwnershipMap, Ring
 from ipam_crdt.statements import ORPHANED_LEASES
-from ipam_crdt.wire import Request, Statement, encode_message, encode_ring, encode_statement
+from ipam_crdt.wire import Accept, Request, Statement, encode_message, encode_ring, encode_statement
 from tests.simulation.ipam_simulator import UNIX_OFFSET, Backup, IpamHost, IpamSimulator, Record
 
 CHAOS_S = 25.0
@@ -56,7 +56,9 @@ class LyingSimulator(IpamSimulator):
             case "ask":
                 subnet = Block.of(self.universe)
                 request = Request(self.ring_id, None, *subnet, self.steps)
-                super().feed(victim, MessageReceived(liar, encode_message(request)))
+                offer = Request(self.ring_id, subnet.start, *subnet, 0, is_offer=True)
+                for message in (request, offer, Accept(self.ring_id))[: self.rng.randint(1, 3)]:
+                    super().feed(victim, MessageReceived(liar, encode_message(message)))
             case "show":
                 ring = Ring(self.ring_id, Block.of(self.universe), [(Block.of(self.universe), Ownership(9, liar))])
                 super().feed(victim, RingReceived(liar, encode_ring(ring, ring.universe)))
@@ -221,6 +223,27 @@ def run_long(seed: int) -> IpamSimulator:
         sim.is_liar_trusted = rng.random() < 0.2
         sim.run(16 * LEASE_S)
         sim.settle(at_most_s=SETTLED_LEASES * 2 * LEASE_S)
+    return sim
+
+
+def run_lost_transfer(seed: int) -> IpamSimulator:
+    """A donor dies, and only the receiver knows of its last transfer. `run_long` has this once in many thousand seeds."""
+    sim = IpamSimulator(seed=seed, host_count=4, universe="10.32.0.0/25", lease_s=LEASE_S, interval_s=20.0)
+    donor, *others, receiver = sim.hosts
+    with sim.reporting():
+        for host in sim.hosts:
+            sim.start(host)
+        for host in others:
+            sim.feed(host, Allocate("weavemesh:host", 200))
+        sim.run(200)
+        sim.part([donor, receiver], others)
+        sim.feed(receiver, Allocate("weavemesh:host", sim.now + 60))
+        sim.run(60)
+        donor.is_dead = True
+        sim.crash(donor)
+        del receiver.records[donor.name]
+        sim.feed(others[0], Gone(donor.name))
+        sim.settle(at_most_s=SETTLED_LEASES * LEASE_S)
     return sim
 
 

@@ -25,7 +25,7 @@ LEASE_S = 900
 
 
 class Turnover:
-    """Each host is told to join one other. A new host hears only the statements of owners."""
+    """Each host is told to join one other. A new host hears the running hosts, and those that have just left."""
 
     def __init__(self, universe: str = "10.32.0.0/12", *, seed: int = 0) -> None:
         self.universe = IPv4Network(universe)
@@ -36,6 +36,7 @@ class Turnover:
         self.disks: dict[Owner, bytes] = {}
         self._queues: dict[tuple[Owner, Owner], deque[Input]] = {}
         """What is on its way from one host to another."""
+        self._left: list[Owner] = []
         self.first = self.join(None)
 
     def join(self, target: Owner | None) -> Owner:
@@ -48,9 +49,9 @@ class Turnover:
     def begin_join(self, target: Owner | None) -> Owner:
         name = Owner(f"{self.rng.getrandbits(64):016x}")
         self.start(name, target)
-        for owner in self.peers[name].owners():
-            if owner != name and owner in self.peers:
-                self.tell(name, StatementReceived(owner, self.statements[owner]))
+        for source in dict.fromkeys([*self.peers, *self._left]):
+            if source != name:
+                self.tell(name, StatementReceived(source, self.statements[source]))
         self.tell(name, Allocate("host", self.now + 20))
         return name
 
@@ -95,6 +96,7 @@ class Turnover:
                 case Send(destination, payload):
                     self._post(name, destination, MessageReceived(name, payload))
         if peer.has_handed_over:
+            self._left.append(name)
             self.stop(name)
 
     def deliver(self, count: int = 1_000_000) -> None:
@@ -117,12 +119,14 @@ class Turnover:
                 peer.tick(self.now)
                 self.tell(name)
             self.deliver()
+        self._left.clear()
 
     def assert_nothing_is_lost(self) -> None:
         """All hosts agree, none reports a problem, and each address can be used by exactly one of them."""
         usable = {name: peer.usable() for name, peer in self.peers.items()}
         for peer in self.peers.values():
-            assert {owner: peer.owned(owner) for owner in peer.owners()} == usable
+            owned = {owner: peer.owned(owner) for owner in peer.owners()}
+            assert owned == usable, sorted(owned.items() ^ usable.items())
             assert not peer.status().findings and not peer.check()
 
     def _post(self, source: Owner, receiver: Owner, event: Input) -> None:

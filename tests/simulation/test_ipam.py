@@ -3,7 +3,7 @@
 import pytest
 
 from ipam_crdt import Allocate
-from tests.simulation.ipam_chaos import run_chaos, run_long
+from tests.simulation.ipam_chaos import run_chaos, run_long, run_lost_transfer
 from tests.simulation.ipam_crowd import Cluster, Crowd, Star
 from tests.simulation.ipam_simulator import QUIET_S, IpamSimulator
 from tests.toolkit.simulator import each_seed, trace_in_another_process
@@ -17,6 +17,10 @@ def test_no_address_has_two_owners_whatever_members_state(seed: int) -> None:
 @each_seed(30)
 def test_absent_peers_keep_addresses_and_those_of_gone_peers_are_reclaimed(seed: int) -> None:
     run_long(seed)
+
+
+def test_block_stays_with_its_receiver_if_no_other_peer_has_heard_of_the_transfer() -> None:
+    assert run_lost_transfer(0).hosts[-1].owned
 
 
 def test_same_seed_gives_the_same_trace() -> None:

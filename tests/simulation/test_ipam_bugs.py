@@ -11,7 +11,7 @@ from ipam_crdt.ring import Change, Ownership
 from ipam_crdt.space import Space
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.statements import Statements
-from tests.simulation.ipam_chaos import run_chaos, run_long
+from tests.simulation.ipam_chaos import run_chaos, run_long, run_lost_transfer
 
 SEEDS_TRIED = 12
 """Counted from a seed that is known to find the bug: after other changes, a later seed may find it."""
@@ -73,7 +73,7 @@ RULES: dict[str, tuple[str, Callable[..., object] | int, Callable[[int], object]
     "statements of others count only much later": ("statements.ORPHANED_LEASES", 1, run_long, 0),
     "in the end statements of all peers count": ("statements.ORPHANED_LEASES", 1_000, run_long, 24),
     "reclaim the blocks of gone peers": ("reclaim.Reclaim._reclaim", nothing, run_long, 0),
-    "do not reclaim claimed blocks": ("statements.Statements.claims", nothing, run_long, 30_696),
+    "do not reclaim claimed blocks": ("statements.Statements.claims", nothing, run_lost_transfer, 0),
     "do not reclaim too early": ("reclaim.Reclaim._is_our_turn", yes, run_long, 5),
     "hold reclaimed blocks before use": ("reclaim.Reclaim._resolve_reclaimed", use_at_once, run_long, 15),
 }

@@ -54,6 +54,7 @@ def test_blocks_are_reclaimed_in_time_although_the_host_that_was_joined_has_left
     second = mesh.join(mesh.first)
     third = mesh.join(second)
     mesh.leave(second)
+    mesh.wait(10.0)
     mesh.stop(third)
     mesh.tell(mesh.join(mesh.first), Gone(third))
     mesh.wait(2.1 * LEASE_S)

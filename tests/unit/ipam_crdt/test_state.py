@@ -8,8 +8,8 @@ from ipam_crdt import Owner
 from ipam_crdt.block import Block
 from ipam_crdt.errors import SnapshotForeign, UniverseMismatch
 from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring
-from ipam_crdt.state import BLOCKS_MAX, AllocatorState
-from ipam_crdt.wire import STATEMENT_BLOCKS_MAX, DenyReason, decode_statement
+from ipam_crdt.state import BLOCKS_MAX, TRANSFERS_MAX, AllocatorState
+from ipam_crdt.wire import LEASE_S_MAX, STATEMENT_BLOCKS_MAX, DenyReason, decode_statement
 
 ANNE, BERT, CARL = Owner("anne"), Owner("bert"), Owner("carl")
 UNIVERSE = Block.of(IPv4Network("10.0.0.0/20"))
@@ -138,3 +138,18 @@ def test_donation_is_a_free_block_of_ours_or_a_reason() -> None:
     assert state.donation(UPPER.start, UNIVERSE, BERT) == (None, DenyReason.TAKEN)
     state.apply(state.transfer(LOWER, BERT, NOW), NOW)
     assert state.donation(LOWER.start + 7, UNIVERSE, BERT) == (None, DenyReason.NOT_MINE)
+
+
+def test_full_statement_drops_only_old_transfers_to_former_peers() -> None:
+    state = state_of(ANNE)
+    for number in range(TRANSFERS_MAX):
+        block, former = Block(UNIVERSE.start + number, 32), Owner(f"former{number}")
+        state.apply(state.transfer(block, former, NOW), NOW)
+        if number:
+            hear(state, former, (block, Ownership(NOW + 1, CARL)))
+    state.compact(NOW + LEASE_S_MAX)
+    assert state.donation(UPPER.start, UNIVERSE, BERT)[0] is None
+    assert state.has_room_for([Block(UNIVERSE.start, 32)]) and not state.has_room_for([Block(UPPER.start, 32)])
+    state.compact(NOW + LEASE_S_MAX + 1)
+    assert {ownership.owner for _, ownership in stated(state)} == {ANNE, "former0"}
+    assert state.donation(UPPER.start, UNIVERSE, BERT)[0] is not None

@@ -58,6 +58,8 @@ class Topology:
                 mutual[neighbour] = None
                 self._mutual.setdefault(neighbour, {})[peer] = None
                 edges.gained.append(neighbour)
+        if not named:
+            del self._named[peer], self._mutual[peer]
         return edges
 
     def neighbours(self, peer: PeerName) -> dict[PeerName, None]:

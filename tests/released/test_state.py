@@ -74,3 +74,32 @@ def test_old_and_new_agents_run_in_one_mesh(pair: tuple[Machine, Machine], old_s
         wait_until_well(new, old)
     old.environment["PYTHONPATH"] = str(old_source)
     assert old.status()["ok"], "an old command and a new agent"
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("old_source", releases(), indirect=True)
+def test_old_and_new_agents_take_over_the_blocks_of_each_other(
+    trio: tuple[Machine, Machine, Machine], old_source: Path
+) -> None:
+    def owners(machine: Machine) -> dict[str, list[str]]:
+        return {entry["nickname"]: entry["ranges"] for entry in machine.status()["ipam"]["entries"]}
+
+    new, old, guest = trio
+    old.environment["PYTHONPATH"] = str(old_source)
+    new.weavemesh("up")
+    old.weavemesh("up", "192.0.2.1")
+    guest.weavemesh("up", "192.0.2.2")
+    guest.weavemesh("down", "--leave")  # its old donor denies the offer, and the new host accepts it
+    wait_until(lambda: owners(old) == owners(new), what="the old agent to follow the transfer")
+    wait_until_well(new, old)
+    old.weavemesh("down", "--leave")
+    assert owners(new) == {"one": ["10.32.0.0/12"]}
+
+    new.weavemesh("stop")  # a downgrade, and a new host that finds only old ones
+    new.environment["PYTHONPATH"] = str(old_source)
+    new.weavemesh("up")
+    guest.weavemesh("up", "192.0.2.1")
+    guest.weavemesh("down", "--leave")
+    assert owners(new) == {"one": ["10.32.0.0/12"]}
+    wait_until_well(new)

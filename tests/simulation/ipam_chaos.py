@@ -227,7 +227,7 @@ def run_long(seed: int) -> IpamSimulator:
 
 
 def run_lost_transfer(seed: int) -> IpamSimulator:
-    """A donor dies, and only the receiver knows of its last transfer. `run_long` has this once in many thousand seeds."""
+    """A donor dies, and only the receiver knows of its last transfer. `run_long` has this once in 30,000 seeds."""
     sim = IpamSimulator(seed=seed, host_count=4, universe="10.32.0.0/25", lease_s=LEASE_S, interval_s=20.0)
     donor, *others, receiver = sim.hosts
     with sim.reporting():

@@ -350,6 +350,7 @@ class Directory:
             self._probes.probe_now(ProbeName(peer))
         self._reachable = reachable
         before, self._ranges = self._ranges, self._peers.ranges
+        self._silent_since = {peer: since for peer, since in self._silent_since.items() if peer in self._ranges}
         for peer in self._entries:
             if before.get(peer) != self._ranges.get(peer):
                 self._call_each(peer)

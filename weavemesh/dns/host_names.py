@@ -33,6 +33,9 @@ class HostNames:
 
     def _hosts(self) -> Iterable[tuple[PeerName, str]]:
         for view in self._mesh.peers():
+            # Only owners of addresses have a document. So this host has left, and its nickname is free again.
+            if not view.reachable and self._mesh.document(view.name) is None:
+                continue
             summary = summary_of(view)
             # A host that was reset is another peer. The old one does not count once the new one answers at its address.
             if summary is not None and view.is_member and view.found_instead is None:

@@ -44,6 +44,10 @@ class Clones:
             is_back = known.former is not None and summary.started_at == known.former.started_at
             self._runs[peer] = _Runs(summary, known.last, now if is_back else known.copied_at)
 
+    def forget(self, peer: PeerName) -> None:
+        """The mesh has forgotten this peer."""
+        self._runs.pop(peer, None)
+
     def problem(self, peer: PeerName, now: float) -> Problem | None:
         """The problem to report if this peer exists twice; otherwise None."""
         known = self._runs.get(peer)

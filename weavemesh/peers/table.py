@@ -169,6 +169,7 @@ class PeerTable:
         view = self._mesh.peer(name)
         if view is None or view.hops == 0:
             self._chosen.pop(name, None)
+            self.clones.forget(name)
             return None
         summary = summary_of(view)
         if summary is not None and view.last_heard is not None:

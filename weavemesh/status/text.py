@@ -199,7 +199,7 @@ def _peer_row(peer: PeerStatus) -> list[str]:
     name = title(nickname=peer.nickname, name=peer.name)
     if peer.ourselves:
         ours = ["this peer", _NOTHING, _NOTHING, _NOTHING, _NOTHING, _NOTHING, _NOTHING]
-        return [name, *ours, _list(peer.owned), _address(peer)]
+        return [name, *ours, _blocks(peer.owned), _address(peer)]
     rtt = peer.rtt_ms if peer.rtt_ms is not None else peer.control_rtt_ms
     return [
         name,
@@ -210,7 +210,7 @@ def _peer_row(peer: PeerStatus) -> list[str]:
         _NOTHING if rtt is None else round_trip(rtt),
         size(peer.rx_bytes),
         size(peer.tx_bytes),
-        _list(peer.owned),
+        _blocks(peer.owned),
         _address(peer),
     ]
 
@@ -358,6 +358,11 @@ def _problems(problems: Iterable[Problem]) -> str:
 
 def _ago(seconds: float | None) -> str:
     return "never" if seconds is None else duration(seconds)
+
+
+def _blocks(blocks: Sequence[str]) -> str:
+    """The first host of a mesh owns many blocks. `status ipam` lists them all."""
+    return f"{blocks[0]} and {len(blocks) - 1} more" if blocks[2:] else _list(blocks)
 
 
 def _list(values: Sequence[str]) -> str:

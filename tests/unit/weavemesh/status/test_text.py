@@ -226,3 +226,9 @@ def test_indirect_paths_and_error_counts_are_shown() -> None:
         in status_text.peers(shown)
     )
     assert "        Refused: 3 forged\n" in status_text.overview(shown)
+
+
+def test_table_of_peers_counts_many_blocks() -> None:
+    report = sound_report()
+    first = msgspec.structs.replace(report.peers[0], owned=("10.32.0.0/13", "10.40.0.0/14", "10.44.0.0/15"))
+    assert "10.32.0.0/13 and 2 more" in status_text.peers(msgspec.structs.replace(report, peers=(first,)))

@@ -39,7 +39,7 @@ def list_names(arguments: argparse.Namespace) -> int:
         print_json(names)
     elif names:
         rows = [[printable(text) for text in (one.name, one.addresses[0], one.nickname or one.peer)] for one in names]
-        print(tabulate(rows, headers=["NAME", "ADDRESS", "ADDED ON"], tablefmt="plain"))
+        print(tabulate(rows, headers=["NAME", "ADDRESS", "ADDED ON"], tablefmt="plain", disable_numparse=True))
     return 0
 
 

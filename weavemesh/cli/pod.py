@@ -104,7 +104,7 @@ def ps(arguments: argparse.Namespace) -> int:
         return 0
     rows = [[short_container_id(pod.ident), pod.pod or "-", *pod.addresses[:2]] for pod in shown]
     if rows:
-        print(tabulate(rows, headers=["CONTAINER", "POD", "IPV4", "IPV6"], tablefmt="plain"))
+        print(tabulate(rows, headers=["CONTAINER", "POD", "IPV4", "IPV6"], tablefmt="plain", disable_numparse=True))
     return 0
 
 
@@ -126,7 +126,14 @@ def _ps_all(arguments: argparse.Namespace) -> int:
         print_json(list(compress(names, shown)))
     elif any(shown):
         table = [[printable(text) for text in row] for row in compress(rows, shown)]
-        print(tabulate(table, headers=["NAME", "KIND", "HOST", "IPV4", "IPV6", "LABELS"], tablefmt="plain"))
+        print(
+            tabulate(
+                table,
+                headers=["NAME", "KIND", "HOST", "IPV4", "IPV6", "LABELS"],
+                tablefmt="plain",
+                disable_numparse=True,
+            )
+        )
     return 0
 
 

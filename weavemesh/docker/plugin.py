@@ -118,12 +118,12 @@ class Plugin:
                 ident, sandbox, address = await self._with_ipv6.get()
                 group.create_task(
                     localhost.prefer_ipv4(
-                        daemon.own_path(sandbox), address, is_starting=partial(self._is_starting, ident)
+                        daemon.own_path(sandbox), address, is_attached=partial(self._is_attached, ident)
                     )
                 )
 
-    def _is_starting(self, ident: str) -> bool:
-        return ident in self._starting
+    def _is_attached(self, ident: str) -> bool:
+        return self._addresses.address_of(ident) is not None
 
     async def answer(self, request: Request) -> Answer:
         """Answer a call of dockerd. Methods that the plugin does not need succeed."""

@@ -13,7 +13,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.control.address_pool import NotDurable
-from weavemesh.docker import daemon, engine_api, gateway_bridge, network
+from weavemesh.docker import daemon, engine_api, network, subnets
 from weavemesh.docker.engine_api import NETWORK, EngineError, Pool
 from weavemesh.docker.plugin import Plugin, fixed_answer
 from weavemesh.docker.restarts import Restarts
@@ -132,7 +132,7 @@ class DockerNetwork:
                 self._plugin.start_failed.set()
             # Containers may have been renamed.
             self._plugin.has_unnamed = True
-            return gateway_bridge.problem(mesh[0], networks=await engine_api.networks(), pools=self._pools)
+            return subnets.problem(mesh[0], networks=await engine_api.networks(), pools=self._pools)
         except EngineError as error:
             return _with_remedy(f"the Docker network {NETWORK} cannot be created: {error}", "see the log of dockerd")
         except OSError as error:

@@ -8,6 +8,7 @@ the container's address in the mesh as its source. The kernel undoes this when t
 import asyncio
 import errno
 import logging
+import re
 from collections.abc import Callable
 from ipaddress import IPv6Address
 from pathlib import Path
@@ -27,17 +28,18 @@ START_S: Final = 60.0
 
 _LOOPBACK: Final = IPv6Address("::1")
 _LOOPBACK_IN_PROC: Final = "".join(f"{word:08X}" for word in memoryview(_LOOPBACK.packed).cast("I"))
+_LISTENS_AT_LOOPBACK: Final = re.compile(rf": {_LOOPBACK_IN_PROC}:\w+ 0+:0+ ")
 _TABLE: Final = rtnetlink.PROTOCOL
 
 
-async def prefer_ipv4(path: str, address: IPv6Address, *, is_starting: Callable[[], bool]) -> None:
+async def prefer_ipv4(path: str, address: IPv6Address, *, is_attached: Callable[[], bool]) -> None:
     """Add the route as soon as the network namespace at this path has this address. Failures are logged."""
     loop = asyncio.get_running_loop()
     begin = loop.time()
     try:
         while not await asyncio.to_thread(_try_in, path, address):
             waited_s = loop.time() - begin
-            if waited_s > START_S or not is_starting():
+            if waited_s > START_S or not is_attached():
                 return
             # If many containers start together, each step takes longer.
             await asyncio.sleep(max(POLL_INTERVAL_S, waited_s / 50))
@@ -61,7 +63,7 @@ def _add_route(address: IPv6Address) -> bool:
     if address.packed.hex() not in (tables / "if_inet6").read_text():
         return False
     # A container that was running before may have a server at the address that `localhost` had then.
-    if f": {_LOOPBACK_IN_PROC}:" in (tables / "tcp6").read_text():
+    if _LISTENS_AT_LOOPBACK.search((tables / "tcp6").read_text()):
         return True
     route = replace(rtnetlink.local_route(_LOOPBACK), table=_TABLE, source=address)
     with RouteSocket() as netlink:

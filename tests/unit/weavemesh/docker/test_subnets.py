@@ -1,4 +1,4 @@
-"""Whether Docker has a subnet for the default route of containers."""
+"""Whether Docker has its subnets outside the mesh, and one for the default route of containers."""
 
 from ipaddress import IPv4Network
 
@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from weavemesh.docker.engine_api import Network, Pool
-from weavemesh.docker.gateway_bridge import NAME, problem
+from weavemesh.docker.subnets import GATEWAY_BRIDGE, problem
 
 MESH = "10.32.0.0/12"
 
@@ -16,16 +16,18 @@ MESH = "10.32.0.0/12"
     [
         ([], {"bridge": "172.17.0.0/16"}, None),
         (["10.0.0.0/8", "fd00::/16"], {"bridge": "10.0.0.0/24"}, None),
-        (["10.40.0.0/16"], {NAME: "172.18.0.0/16"}, None),
+        (["10.40.0.0/16"], {GATEWAY_BRIDGE: "172.18.0.0/16"}, None),
         (["10.40.0.0/16"], {}, "pools (10.40.0.0/16) are in the range"),
-        ([], {NAME: "10.40.1.0/24"}, f"docker network rm {NAME}"),
+        ([], {GATEWAY_BRIDGE: "10.40.1.0/24"}, f"docker network rm {GATEWAY_BRIDGE}"),
         (["10.0.0.0/23"], {"bridge": "10.0.1.0/24"}, None),
         (["10.0.0.0/23"], {"bridge": "10.0.1.0/24", "shop": "10.0.0.64/28"}, "no free subnet"),
+        ([], {"bridge": "10.40.0.0/24"}, "set bip"),
+        ([], {"shop": "10.0.0.0/8"}, "network shop has 10.0.0.0/8"),
     ],
 )
 def test_problem(bases: list[str], subnets: dict[str, str], expected: str | None) -> None:
     networks = [
-        msgspec.convert({"Id": name, "Name": name, "IPAM": {"Config": [{"Subnet": subnet}]}}, Network)
+        msgspec.convert({"Id": name, "Name": name, "Driver": name, "IPAM": {"Config": [{"Subnet": subnet}]}}, Network)
         for name, subnet in {"weavemesh": MESH, **subnets}.items()
     ]
     sentence = problem(IPv4Network(MESH), networks=networks, pools=[Pool(base, 24) for base in bases])

@@ -1,7 +1,7 @@
-"""Checks that Docker has a subnet for `docker_gwbridge`. Pure.
+"""Checks that Docker's own subnets are outside the range of the mesh. Pure.
 
-Each container of our networks has its default route there, and does not start without it. dockerd creates this network
-with the first such container, from its address pools.
+A container cannot be in the mesh and in a network that overlaps it. Each one is in `docker_gwbridge`, for its default
+route. dockerd creates that network with the first container, from its address pools.
 """
 
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from typing import Final
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.docker.engine_api import NETWORK, Network, Pool
 
-NAME: Final = "docker_gwbridge"
+GATEWAY_BRIDGE: Final = "docker_gwbridge"
 
 _BUILT_IN: Final = (
     *(Pool(f"172.{number}.0.0/16", 16) for number in range(17, 32)),
@@ -23,15 +23,35 @@ _EFFECT: Final = f"`docker run --network {NETWORK}` fails"
 
 def problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Pool]) -> str | None:
     """What keeps containers from starting, with the remedy. `mesh` is the IPv4 range."""
+    return _gateway_problem(mesh, networks=networks, pools=pools) or _overlap_problem(mesh, networks)
+
+
+def _overlap_problem(mesh: IPNetwork, networks: Sequence[Network]) -> str | None:
+    for network in sorted(networks, key=lambda network: network.name):
+        for subnet in network.subnets:
+            if network.driver != NETWORK and overlap(subnet, mesh):
+                remedy = (
+                    f"set bip in Docker's daemon.json to an address outside {mesh}, and restart Docker"
+                    if network.name == "bridge"
+                    else f"remove it, and create it again with a --subnet outside {mesh}"
+                )
+                return (
+                    f"Docker's network {network.name} has {subnet}, which overlaps the range of the mesh, "
+                    f"so its containers cannot join the mesh; {remedy}"
+                )
+    return None
+
+
+def _gateway_problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Pool]) -> str | None:
     change = f"set default-address-pools in Docker's daemon.json to a range outside {mesh}, and restart Docker"
-    bridge = next((network for network in networks if network.name == NAME), None)
+    bridge = next((network for network in networks if network.name == GATEWAY_BRIDGE), None)
     if bridge is not None:
         inside = next((subnet for subnet in bridge.subnets if overlap(subnet, mesh)), None)
         if inside is None:
             return None
         return (
-            f"{_EFFECT}: Docker's network {NAME} has {inside}, which overlaps the range of the mesh; "
-            f"{change}, then run `docker network rm {NAME}`"
+            f"{_EFFECT}: Docker's network {GATEWAY_BRIDGE} has {inside}, which overlaps the range of the mesh; "
+            f"{change}, then run `docker network rm {GATEWAY_BRIDGE}`"
         )
     pools = [pool for pool in pools if ":" not in pool.base] or _BUILT_IN
     if not any(_has_free_subnet(pool, [mesh]) for pool in pools):
@@ -40,7 +60,7 @@ def problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Poo
     used = [mesh, *(subnet for network in networks for subnet in network.subnets)]
     if not any(_has_free_subnet(pool, used) for pool in pools):
         return (
-            f"{_EFFECT}: Docker has no free subnet for its network {NAME}; "
+            f"{_EFFECT}: Docker has no free subnet for its network {GATEWAY_BRIDGE}; "
             "remove a network with `docker network rm`, or add to default-address-pools in Docker's daemon.json"
         )
     return None

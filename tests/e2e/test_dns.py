@@ -89,6 +89,21 @@ def test_210_names_on_other_hosts(mesh: tuple[Machine, Machine], client: Pod) ->
     assert dig(client, "same.one.mesh.internal", server=address) == [str(same[0].ipv4)], "each host is a server"
 
 
+def test_names_have_ipv6_only_while_their_containers_have_it(mesh: tuple[Machine, Machine], client: Pod) -> None:
+    other = mesh[1]
+    never, later = other.add_netns("never"), other.add_pod("later")
+    for pod in (never, later):
+        pod.run("sh", "-c", "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6")
+    never.add()
+    other.weavemesh("dns", "add", "nickname", str(never.ipv4))
+    names = [f"{name}.mesh.internal" for name in ("never", "later", "nickname")]
+    wait_until(lambda: all(outcome(client, name, "AAAA") == "NOERROR 0" for name in names), what="names without IPv6")
+    assert json.loads(other.weavemesh("ps", "later", "--json").stdout)[0]["addresses"] == [str(later.ipv4)]
+    assert dig(client, "other.mesh.internal", "AAAA") == addresses_of(other)[1:]
+    later.run("sh", "-c", f"echo 0 >/proc/sys/net/ipv6/conf/all/disable_ipv6; ip address add {later.ipv6} dev eth0")
+    wait_until(lambda: dig(client, "later.mesh.internal", "AAAA") == [str(later.ipv6)], what="the IPv6 address")
+
+
 def test_230_names_without_domain(mesh: tuple[Machine, Machine], client: Pod) -> None:
     arguments = mesh[0].weavemesh("dns-args").stdout
     assert arguments == f"--dns={SERVER} --dns-search=mesh.internal --dns-option=ndots:2\n"

@@ -186,6 +186,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
                 links,
                 {ident: entry.title for ident in pods if (entry := self.directory.own(ident))},
                 ula=known.ula,
+                without_ipv6={ident for ident, entry in self.directory.pods().items() if not entry.has_ipv6},
             ),
             dns=self.dns.status(),
             policy=await self.policy_api.status(),

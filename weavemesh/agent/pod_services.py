@@ -35,6 +35,7 @@ from weavemesh.linux.repair_counter import Repairs
 from weavemesh.pods import exposed_address, packet_filter
 from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.delegated import DelegatedPods
+from weavemesh.pods.ipv6_presence import Ipv6Presence
 from weavemesh.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
 from weavemesh.pods.packet_filter import PodFilter
 from weavemesh.pods.recovery import PodRecovery
@@ -83,6 +84,7 @@ class PodServices:
         self._recovery = PodRecovery(self.addresses, self.wiring)
         self._reattachment = Reattachment(self.addresses, self.wiring, self._plugin.perform)
         self._docker = DockerNetwork(docker, self.addresses)
+        self._ipv6 = Ipv6Presence(directory, self.addresses, interface=interface)
         self._table = NftTableGuard(packet_filter.NAME)
         self.other_filters = OtherFilters(interface)
         self._interface = interface
@@ -119,6 +121,7 @@ class PodServices:
             self._table.run,
             self.other_filters.run,
             self._docker.run,
+            self._ipv6.run,
             self._repair_pods,
             self._follow_host,
             self._follow_ring,

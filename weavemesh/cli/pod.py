@@ -102,7 +102,7 @@ def ps(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json(shown)
         return 0
-    rows = [[short_container_id(pod.ident), pod.pod or "-", *pod.addresses[:2]] for pod in shown]
+    rows = [[short_container_id(pod.ident), pod.pod or "-", *(*pod.addresses, "")[:2]] for pod in shown]
     if rows:
         print(tabulate(rows, headers=["CONTAINER", "POD", "IPV4", "IPV6"], tablefmt="plain", disable_numparse=True))
     return 0

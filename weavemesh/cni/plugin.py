@@ -141,6 +141,7 @@ class Plugin:
             try:
                 address = await self._allocate(request)
                 pod = await self._wiring.attach(self._spec(request, netns_fd), address)
+                self._addresses.set_has_ipv6(request.ident, has_ipv6=pod.address.ipv6 is not None)
             except BaseException as error:
                 if before is not None:
                     self._addresses.restore(request.ident, before)  # network policies depend on its labels
@@ -267,6 +268,7 @@ class Plugin:
                 )
             except UserError as error:
                 raise CniError(ErrorCode.INVALID_CONFIG, error.sentence, error.remedy) from error
+        self._addresses.set_has_ipv6(request.ident, has_ipv6=any(one.version == 6 for one in addresses))
         return IpamResult(
             addresses=tuple(addresses),
             gateways=tuple(gateways[one.version] for one in addresses),

@@ -44,6 +44,7 @@ class _Group(Struct, frozen=True, array_like=True):
     """Release 0.1.0 ignores this field and the next ones."""
     more_ports: Ports = ()
     is_described: bool = True
+    has_ipv6: bool = True
 
     @classmethod
     def of(cls, entry: Entry, members: Sequence[tuple[int, str]] = ()) -> Self:
@@ -58,6 +59,7 @@ class _Group(Struct, frozen=True, array_like=True):
             more_labels=dict(more_labels),
             more_ports=entry.ports[FIRST_MAX:],
             is_described=entry.is_described,
+            has_ipv6=entry.has_ipv6,
         )
 
     def entries(self) -> Iterator[Entry]:
@@ -72,6 +74,7 @@ class _Group(Struct, frozen=True, array_like=True):
                 labels=labels,
                 ports=ports,
                 is_described=self.is_described,
+                has_ipv6=self.has_ipv6,
             )
 
 

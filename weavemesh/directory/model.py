@@ -81,6 +81,8 @@ class Entry(Struct, frozen=True):
     """False for a pod or container whose labels are not known."""
     is_recovered: bool = False
     """It was running, but missing in the state folder. Its name is published although its labels are not known."""
+    has_ipv6: bool = True
+    """False if it does not have the IPv6 address that follows from `address`."""
 
     @property
     def title(self) -> str:

@@ -81,6 +81,9 @@ class Directory:
         """The entries of this host, by the ident that has the address."""
         self._hidden: set[str] = set()
         """The idents of stopped containers."""
+        self._host_has_ipv6 = True
+        self.own_changed = asyncio.Event()
+        """Set when an entry of this host changes."""
         self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(FILE, content))
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """By namespace and name."""
@@ -146,8 +149,11 @@ class Directory:
         return IPv4Address(int(address) & 0xFFFFFFFF) if is_mesh else None
 
     def addresses(self, entry: Entry) -> tuple[IPAddress, ...]:
-        """The IPv4 address of an entry, and the IPv6 address that follows from it if it is in the mesh."""
-        if self._pool.ula is None or entry.address not in self._pool.allocator.universe:
+        """The IPv4 address of an entry, and the IPv6 address that follows from it if it has that."""
+        # A name that a user has added has the addresses of the container that it names.
+        users = [found[1] for found in self._at(entry.address) if self._owns(*found)] if entry.kind == "custom" else []
+        has_ipv6 = entry.has_ipv6 and all(user.has_ipv6 for user in users)
+        if not has_ipv6 or self._pool.ula is None or entry.address not in self._pool.allocator.universe:
             return (entry.address,)
         return (entry.address, embedded_address(self._pool.ula, entry.address))
 
@@ -248,7 +254,18 @@ class Directory:
         """Publish what has the address of `ident`. See `durable`."""
         if self.is_node and entry.kind == "pod":
             entry = replace(entry, is_described=False)
+        if (before := self._own.get(ident)) is not None:
+            entry = replace(entry, has_ipv6=before.has_ipv6)
         self._put(ident, entry)
+
+    def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None:
+        """Say whether this host, or one of its pods, really has its IPv6 address."""
+        if ident == HOST_IDENT and has_ipv6 != self._host_has_ipv6:
+            self._host_has_ipv6 = has_ipv6
+            self._own_changed()
+        elif (entry := self._own.get(ident)) is not None and has_ipv6 != entry.has_ipv6:
+            self._own[ident] = replace(entry, has_ipv6=has_ipv6)
+            self._own_changed()
 
     def _put(self, ident: str, entry: Entry) -> None:
         if entry.kind == "container" and entry.uid and (entry.name, entry.name) in self._pods:
@@ -300,13 +317,14 @@ class Directory:
             ) from error
 
     def _own_changed(self) -> None:
+        self.own_changed.set()
         self._file.changed()
         self._set_entries(self._peers.own_name, self._own_entries())
         self._publication.trigger()
 
     def _own_entries(self) -> tuple[Entry, ...]:
         address = self._pool.address_of(HOST_IDENT)
-        host = () if address is None else (Entry(address, self._nickname, "host"),)
+        host = () if address is None else (Entry(address, self._nickname, "host", has_ipv6=self._host_has_ipv6),)
         there = (
             entry
             for ident, entry in self._own.items()

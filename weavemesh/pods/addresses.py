@@ -54,6 +54,10 @@ class PodAddresses:
         entry = container_entry(address, title or short_container_id(ident), {}, is_node=self._directory.is_node)
         self._directory.put(ident, replace(entry, is_described=False, is_recovered=entry.kind == "container"))
 
+    def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None:
+        """See AddressSource."""
+        self._directory.set_has_ipv6(ident, has_ipv6=has_ipv6)
+
     def entry_of(self, ident: str) -> Entry | None:
         """See AddressSource."""
         return self._directory.own(ident)

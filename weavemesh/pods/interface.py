@@ -28,6 +28,9 @@ class AddressSource(Protocol):
         `labels` are None while they are unknown; a second call tells them. `uid` is the pod's identity in Kubernetes.
         """
 
+    def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None:
+        """After `publish`: tell the mesh whether the container has got its IPv6 address."""
+
     def entry_of(self, ident: str) -> Entry | None:
         """What `publish` has told the mesh."""
 

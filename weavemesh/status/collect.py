@@ -3,7 +3,7 @@
 `weavemesh.status.diagnose` then finds the problems.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from msgspec import Struct
@@ -305,6 +305,7 @@ def pod_statuses(
     names: Mapping[str, str],
     *,
     ula: IPv6Network | None,
+    without_ipv6: Collection[str] = (),
 ) -> tuple[status_report.PodStatus, ...]:
     """The pods of this host: all idents that have an address in the agent's state or use one.
 
@@ -316,7 +317,9 @@ def pod_statuses(
         status_report.PodStatus(
             ident=ident,
             pod=names.get(ident) or None,
-            addresses=(str(address), str(embedded_address(ula, address))) if ula else (str(address),),
+            addresses=(str(address), str(embedded_address(ula, address)))
+            if ula and ident not in without_ipv6
+            else (str(address),),
             host_interface=links[ident].host_ifname if ident in links else "none",
         )
         for ident, address in {**used, **allocations}.items()

@@ -1,5 +1,6 @@
 """The directory of a host without other hosts, in memory."""
 
+import asyncio
 from collections.abc import Iterable, Mapping
 
 from gossip import PeerName
@@ -15,6 +16,7 @@ class SampleDirectory(Directory):
 
     def __init__(self) -> None:
         self.held: dict[str, Entry] = {}
+        self.own_changed = asyncio.Event()
         self.details: tuple[PodDetails, ...] = ()
 
     def entries(self) -> Iterable[Found]:
@@ -40,6 +42,8 @@ class SampleDirectory(Directory):
 
     def put(self, ident: str, entry: Entry) -> None:
         self.held[ident] = entry
+
+    def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None: ...
 
     def hide(self, ident: str) -> None:
         self.withdraw(ident)

@@ -70,6 +70,8 @@ class FakeAddresses:
     def publish(self, ident: str, title: str, labels: Mapping[str, str] | None, *, uid: str = "") -> None:  # noqa: ARG002
         self.published[ident] = (title, labels or {})
 
+    def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None: ...
+
     def entry_of(self, ident: str) -> Entry | None:
         if ident not in self.published:
             return None

@@ -47,8 +47,8 @@ def test_entries_that_do_not_fit_are_left_out() -> None:
 
 
 def test_kinds_and_fields_of_a_later_release_are_ignored() -> None:
-    later: tuple[object, ...] = ("machine", "", {}, (), [(1, "vm")], {}, (), True, "more")
-    known: tuple[object, ...] = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, "more")
+    later: tuple[object, ...] = ("machine", "", {}, (), [(1, "vm")], {}, (), True, True, "more")
+    known: tuple[object, ...] = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, True, "more")
     assert decode(packed(later, known)) == (Entry(FIRST, "web", "container"),)
 
 

@@ -1,0 +1,92 @@
+"""Tells the directory which pods really have their IPv6 address. Clients would wait long for the others.
+
+A Docker network may lack IPv6. Runtimes, other plugins and the pod itself may switch it off after the attachment. The
+kernel reports none of this to the host's namespace, so a new pod is checked often, and an old one seldom.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from ipaddress import IPv6Address
+from typing import Final
+
+from msgspec import Struct
+
+from weavemesh.control.this_host import HOST_IDENT
+from weavemesh.directory.model import Entry
+from weavemesh.directory.service import Directory
+from weavemesh.linux import rtnetlink
+from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.sysctl import Settings
+from weavemesh.pods.interface import AddressSource
+from weavemesh.pods.model import host_ifname
+
+INTERVAL_S_MIN: Final = 0.05
+INTERVAL_S_MAX: Final = 30.0
+
+
+class _Schedule(Struct):
+    entry: Entry
+    """The checks begin again if the pod is published differently."""
+    since: float
+    due: float
+
+
+class Ipv6Presence:
+    """Checks while `run` runs."""
+
+    def __init__(self, directory: Directory, addresses: AddressSource, *, interface: str) -> None:
+        """`interface` is the tunnel device."""
+        self._directory, self._addresses, self._interface = directory, addresses, interface
+        self._schedules: dict[str, _Schedule] = {}
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        loop = asyncio.get_running_loop()
+        while True:
+            self._directory.own_changed.clear()
+            now = loop.time()
+            is_enabled = _is_enabled(self._interface)
+            self._directory.set_has_ipv6(HOST_IDENT, has_ipv6=is_enabled)
+            if due := self._take_due(now):
+                with suppress(OSError):  # it is tried again
+                    for ident, has_ipv6 in (await rtnetlink.in_thread(partial(_look, due))).items():
+                        self._directory.set_has_ipv6(ident, has_ipv6=has_ipv6 and is_enabled)
+            await asyncio.sleep(INTERVAL_S_MIN)
+            next_at = min((schedule.due for schedule in self._schedules.values()), default=now + INTERVAL_S_MAX)
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(next_at):
+                    await self._directory.own_changed.wait()
+
+    def _take_due(self, now: float) -> dict[str, IPv6Address]:
+        """The pods to check now. Each is due again at twice its age, and all old ones together."""
+        before, self._schedules = self._schedules, {}
+        due = {}
+        for ident, entry in self._directory.pods().items():
+            schedule = before.get(ident)
+            if schedule is None or schedule.entry is not entry:
+                schedule = _Schedule(entry, since=now, due=now)
+            self._schedules[ident] = schedule
+            if schedule.due <= now:
+                schedule.due = now + min(now - schedule.since, INTERVAL_S_MAX - now % INTERVAL_S_MAX)
+                if (address := self._addresses.address_of(ident)) and address.ipv6:
+                    due[ident] = address.ipv6
+        return due
+
+
+def _look(addresses: Mapping[str, IPv6Address], netlink: RouteSocket) -> dict[str, bool]:
+    """Whether each pod has its address. Pods without a complete interface of ours are left out."""
+    present = {}
+    for ident, address in addresses.items():
+        link = netlink.link(host_ifname(ident))
+        if link and link.alias and (has_address := netlink.peer_has_address(link, address)) is not None:
+            present[ident] = has_address
+    return present
+
+
+def _is_enabled(interface: str) -> bool:
+    """Whether the tunnel device has IPv6, or will have it."""
+    settings = Settings()
+    is_in_kernel = bool(settings.read("net/ipv6/conf/all/disable_ipv6"))
+    return is_in_kernel and settings.read(f"net/ipv6/conf/{interface}/disable_ipv6") != "1"

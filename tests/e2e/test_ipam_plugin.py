@@ -74,6 +74,9 @@ def test_several_networks_work_while_the_blocks_of_the_host_change(
         add(host, "masq", bridge("wmbr2", isDefaultGateway=True, ipMasq=True, hairpinMode=True)),
         add(host, "masq-ptp", {**PTP, "ipMasq": True}),
     ]
+    # Without its tunnel, a packet for the other host must find no way into a bridge.
+    for family, address in (("-4", far.ipv4), ("-6", far.ipv6)):
+        assert "wmbr" not in host.ip(family, "route", "show", "match", str(address))
     for number, pod in enumerate(pods):
         for server in (far, near, pods[number - 1]):
             assert_connected(pod, server)

@@ -19,12 +19,12 @@ from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.cni.manual_attachment import docker_attachment
-from weavemesh.cni.request import IPAM_PREFIX, Request, is_attachment
+from weavemesh.cni.request import Request, is_attachment
 from weavemesh.cni.result import CniError, ErrorCode
 from weavemesh.control.address_pool import NotDurable
 from weavemesh.pods.delegated import DelegatedPods
 from weavemesh.pods.interface import AddressSource, Wiring
-from weavemesh.pods.model import PodLink, WiringFailed, host_ifname, short_container_id
+from weavemesh.pods.model import IPAM_PREFIX, PodLink, WiringFailed, host_ifname, short_container_id
 
 INTERVAL_S = 1.5
 """The time between two collections. Other hosts know the names of ended containers until then."""

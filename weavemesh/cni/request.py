@@ -16,7 +16,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.cni.frame import Call
 from weavemesh.cni.pod_options import PodOptions, decode_ip, decode_pod_options
 from weavemesh.cni.result import NEWEST_VERSION, VERSIONS, CniError, Dns, ErrorCode
-from weavemesh.pods.model import Bridge
+from weavemesh.pods.model import IPAM_PREFIX, Bridge
 
 T = TypeVar("T")
 
@@ -53,8 +53,6 @@ _NEEDS = {
 }
 
 
-IPAM_PREFIX = "ipam:"
-"""Begins the idents of addresses that the IPAM plugin allocated: "ipam:network/container/interface"."""
 CHECK_NETWORK = "weavemesh-check"
 """Of the test pods of `weavemesh check`. No container runtime deletes pods of this network, and they are not published,
 because they exist only for seconds.

@@ -28,7 +28,7 @@ from weavemesh.linux.rtnetlink import in_thread
 from weavemesh.pods import delegated_links
 from weavemesh.pods.delegated_links import BridgeRoute
 from weavemesh.pods.interface import AddressSource
-from weavemesh.pods.model import Bridge, WiringFailed
+from weavemesh.pods.model import IPAM_PREFIX, Bridge, WiringFailed
 from weavemesh.pods.wiring import has_ipv6
 
 FILE: Final = "delegated"
@@ -98,7 +98,7 @@ class DelegatedPods:
             ]
             packed = tuple(address.packed for address in usable)
             self._pods[ident] = _Pod(packed, bridge.gateway_link if bridge else None)
-            self._gateways = frozenset(gateway.packed for gateway in gateways.values())
+            self._gateways |= {gateway.packed for gateway in gateways.values()}
             self._stop_awaiting(ident)
             if netns_fd is not None:
                 deadline = asyncio.get_running_loop().time() + VETH_DEADLINE_S
@@ -116,6 +116,9 @@ class DelegatedPods:
                 self._routed |= wanted
                 try:
                     await in_thread(partial(delegated_links.set_routes, wanted=wanted, outdated=self._routed - wanted))
+                    if not self._needs_range_routes():
+                        names, mesh = {name for _, name in self._routed}, self._addresses.mesh()
+                        await in_thread(partial(delegated_links.remove_range_routes, names=names, mesh=mesh))
                 except OSError as error:
                     raise WiringFailed(f"cannot {error}") from error
                 self._routed = wanted
@@ -147,6 +150,13 @@ class DelegatedPods:
             )
         except OSError as error:
             raise WiringFailed(f"cannot {error}") from error
+
+    def _needs_range_routes(self) -> bool:
+        """weavemesh 0.1.0 gives pods no routes of their own. Some may run, or follow while this host owns the range."""
+        host = self._addresses.host()
+        if host is None or self._addresses.subnet_prefixlen(host.ipv4) == self._addresses.mesh()[0].prefixlen:
+            return True
+        return any(ident.startswith(IPAM_PREFIX) and ident not in self._pods for ident in self._addresses.idents())
 
     def _has_address(self, ident: str, pod: _Pod) -> bool:
         held = self._addresses.address_of(ident)

@@ -13,8 +13,10 @@ from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
 from weavemesh.linux import rtnetlink
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netns import visit
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.rtnetlink import MAIN_TABLE, KernelRoute, RouteSocket
 from weavemesh.pods.model import Bridge
+
+_CONNECTED = 2  # RTPROT_KERNEL: the kernel adds the route together with an address
 
 BridgeRoute = tuple[IPAddress, str]
 """The address of a pod, and the interface of this host that leads to it."""
@@ -45,7 +47,7 @@ def prepare_bridge(
     fits = all(int(subnet[0]) < int(member) < int(subnet[-1]) for member in (address.ip, gateway))
     if bridge.masquerades or not fits:
         subnet = whole
-    if present is not None and present.address.network != subnet:
+    if present is not None and present.address.network.prefixlen != subnet.prefixlen:
         netlink.perform(
             rtnetlink.remove_address(present.index, present.address),  # IPv6 has an address only once
             rtnetlink.add_address(present.index, ip_interface(f"{gateway}/{subnet.prefixlen}")),
@@ -70,6 +72,20 @@ def set_routes(netlink: RouteSocket, *, wanted: Collection[BridgeRoute], outdate
         ),
         allowed=(errno.ESRCH, errno.ENODEV, errno.ENETDOWN, errno.EACCES),  # EACCES: IPv6 is disabled there
     )
+
+
+def remove_range_routes(netlink: RouteSocket, *, names: Collection[str], mesh: Collection[IPNetwork]) -> None:
+    """Remove the routes to the whole range that the kernel has added for the addresses of these bridges.
+
+    While a tunnel is missing, they would send packets for other hosts to the bridge, unencrypted.
+    """
+    routes = [
+        KernelRoute(network, "unicast", MAIN_TABLE, index, None, 0, _CONNECTED)
+        for index, name in socket.if_nameindex()
+        if name in names
+        for network in mesh
+    ]
+    netlink.perform(*map(rtnetlink.remove_route, routes), allowed=(errno.ESRCH, errno.ENODEV, errno.EOPNOTSUPP))
 
 
 def host_end(netlink: RouteSocket, *, netns_fd: int, ifname: str) -> str | None:

@@ -148,6 +148,8 @@ def short_container_id(ident: str) -> str:
     return container[:12] if _LONG_ID.fullmatch(container) else container
 
 
+IPAM_PREFIX: Final = "ipam:"
+"""Begins the idents of addresses that the IPAM plugin allocated: "ipam:network/container/interface"."""
 DOCKER_IDENT: Final = "_docker/"
 """Begins the idents of containers in the Docker network `weavemesh`. No CNI network can have this name."""
 

@@ -72,6 +72,9 @@ def test_the_agent_replaces_a_wireguard_process_that_has_ended(pair: tuple[Machi
                 wait_until(held, what="the next one to take over")
                 wait_for_answers(flows, after="the next one took over")
                 assert len(one.processes("^[^ ]*wireguard-go")) == 1
+                # Repairs are slowed down if there are many, so these must not count.
+                assert "changed the tunnel device" not in one.run("cat", "/run/weavemesh/agent.log").stdout
+                assert "alias" in one.run("ip", "link", "show", "wm0").stdout
 
 
 @contextmanager

@@ -88,6 +88,10 @@ class Kernel:
         """True while `apply` replaces a device by a new one."""
         self._index: int | None = None
         """The index of the device's interface during `apply`. None without a device."""
+        self._adopted: int | None = None
+        """The index of the last device that was used."""
+        self._was_held = False
+        """Whether a pod of its own ran that device."""
         self._applied: DesiredState | None = None
         """The state that the last `apply` left. None after a failure."""
         self._is_invalid = False
@@ -187,6 +191,7 @@ class Kernel:
 
     async def _read_and_apply(self, desired: DesiredState) -> ApplyReport:
         self._is_invalid = False
+        adopted, was_held = self._adopted, self._was_held
         settings = Settings(record=self._record_settings)
         settings.prepare_host()
         settings.enable_ipv6(self._interface)
@@ -199,12 +204,15 @@ class Kernel:
             settings.changed += await in_thread(lambda netlink: _restore_name(netlink, self._interface))
             observed, self._index = await self._observe()
             self._read_took_s = time.monotonic() - self._read_at
+            if self._index not in (None, self._adopted):
+                await self._adopt(is_new=observed.private_key is None)
             done, failed = await self._perform_all(diff(possible, observed, now=time.time()))
             failures += failed
         except FAILURES as error:
             failures.append(describe_failure(f"reading the tunnel device {self._interface}", error))
         settings.prepare_interface(self._interface)
-        return ApplyReport(tuple(done), tuple(settings.changed), (*settings.failures, *bounded(failures)))
+        is_handover = adopted != self._adopted and (was_held or self._was_held)
+        return ApplyReport(tuple(done), tuple(settings.changed), (*settings.failures, *bounded(failures)), is_handover)
 
     async def _perform_all(self, actions: Sequence[Action]) -> tuple[list[Action], list[str]]:
         """Perform the actions in order. Return those that succeeded, and why the others failed."""
@@ -349,6 +357,14 @@ class Kernel:
         await self._device.create()
         link = await self._link_of_that_name()
         self._index = link.index if link else None
+        await self._adopt(is_new=True)
+
+    async def _adopt(self, *, is_new: bool) -> None:
+        """Use the present device from now on. A new one may have been created by the pod that runs wireguard-go."""
+        self._replacing |= self._adopted is not None
+        self._adopted, self._was_held = self._require_index(), self._device.is_held()
+        if not is_new:
+            return
         await _perform(rtnetlink.set_alias(self._require_index(), host.alias_of_device(self._interface)))
         Settings().enable_ipv6(self._interface)
         with suppress(KernelError):  # fails without IPv6, where there are no link-local addresses

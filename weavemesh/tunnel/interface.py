@@ -18,6 +18,8 @@ class ApplyReport(Struct, frozen=True):
     """Changes of host settings (sysctl), as sentences."""
     failures: tuple[str, ...]
     """What failed and why, as sentences. The next `apply` tries again."""
+    is_handover: bool = False
+    """The device is new because the pod that runs wireguard-go has ended or started. That is no repair."""
 
 
 class Tunnel(Protocol):

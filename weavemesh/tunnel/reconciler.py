@@ -23,6 +23,7 @@ considers all peers."""
 CHECK_INTERVAL_S = 30.0
 """Without changes, the plan is applied again after this time, in case the kernel did not report a change."""
 RETRY_S = 2.0
+"""After the second failure in a row. The first one is retried at once: the device may have been replaced just then."""
 
 
 class Reconciler:
@@ -89,10 +90,11 @@ class Reconciler:
             await self._wait()
             begin = asyncio.get_running_loop().time()
             desired = self._plan()
+            is_urgent = False
             if desired is not None:
                 self._plans += 1
-                await self._apply(desired)
-            took_s = asyncio.get_running_loop().time() - begin
+                is_urgent = await self._apply(desired)
+            took_s = 0.0 if is_urgent else asyncio.get_running_loop().time() - begin
             self._next_at = begin + interval_after(took_s, at_least_s=PLAN_INTERVAL_S)
 
     async def watch_device(self, interface: str) -> None:
@@ -115,7 +117,8 @@ class Reconciler:
             pass
         self._changed.clear()
 
-    async def _apply(self, desired: DesiredState) -> None:
+    async def _apply(self, desired: DesiredState) -> bool:
+        """Returns whether the next plan must not wait, however long this one took."""
         by, self._changed_by = self._changed_by, None
         report = await self._tunnel.apply(desired)
         for action in report.actions:
@@ -124,12 +127,16 @@ class Reconciler:
             log(INFO, Event.KERNEL_CHANGED, setting=sentence)
         for failure in set(report.failures) - set(self._failures):
             log(WARNING, Event.KERNEL_FAILED, reason=failure)
-        if desired == self._last_plan:
+        if desired == self._last_plan and not report.is_handover:
             for thing in changed_by_others(report):
                 self.repairs.note(thing, by=by)
         self._last_plan = None if report.failures else desired
+        is_first_failure = bool(report.failures) and not self._failures
+        if is_first_failure:
+            self.changed()
         self._failures = report.failures
         if not report.failures:
             self._applied = self._plans
             self._success.set()
         self._on_applied()
+        return report.is_handover or is_first_failure

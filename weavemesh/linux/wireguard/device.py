@@ -68,6 +68,10 @@ class Device(Protocol):
     link_kind: str
     """The kind of the network interface: `wireguard` or `tun`."""
 
+    def is_held(self) -> bool:
+        """True while a pod of its own runs the device, or is about to."""
+        ...
+
     async def is_made_by_others(self) -> bool:
         """True if another program creates the interface. Then an existing one is not deleted, and `create` waits."""
         ...

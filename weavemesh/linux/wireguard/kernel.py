@@ -54,6 +54,10 @@ class KernelWireGuard:
         self.requests = 0
         """The number of requests that changed the device."""
 
+    def is_held(self) -> bool:
+        """See Device."""
+        return False
+
     async def is_made_by_others(self) -> bool:
         """See Device."""
         return False

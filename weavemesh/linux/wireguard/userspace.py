@@ -68,6 +68,10 @@ class Userspace:
         self._socket_lock = asyncio.Lock()
         self._reader = StateReader()
 
+    def is_held(self) -> bool:
+        """See Device."""
+        return self._held and self._is_locked()
+
     async def is_made_by_others(self) -> bool:
         """See Device. Waits for the other pod, unless its process was used before: then that pod was deleted."""
         if not self._held:
@@ -81,8 +85,7 @@ class Userspace:
 
     async def create(self) -> None:
         """See Device. Return when the control socket answers."""
-        if self._held and self._is_locked():
-            await self._wait_until_served()
+        if await self._wait_until_served():
             return
         program = shutil.which(PROGRAM)
         if program is None:
@@ -111,14 +114,21 @@ class Userspace:
             raise DeviceError(f"{PROGRAM} did not start: {_last_line(output)}")
         await self.read()
 
-    async def _wait_until_served(self) -> None:
+    async def _wait_until_served(self) -> bool:
+        """Wait for the process of the other pod. False if there is no such pod, or as soon as it has ended.
+
+        A pod that is ending still has the lock for a moment after its device is gone.
+        """
         try:
             async with asyncio.timeout(_START_TIMEOUT_S):
-                while await self.socket_namespace() != "this":  # noqa: ASYNC110 - there is no event to wait for
+                while self.is_held():
+                    if await self.socket_namespace() == "this":
+                        await self.read()
+                        return True
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
             raise DeviceError(f"the pod that runs {PROGRAM} does not answer; see its log") from None
-        await self.read()
+        return False
 
     async def hold(self) -> None:
         """Lock the device for the program that this process will execute, and delete an existing device.

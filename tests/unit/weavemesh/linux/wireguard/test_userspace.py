@@ -1,0 +1,25 @@
+"""The agent waits for the pod that runs wireguard-go only as long as that pod exists."""
+
+import asyncio
+import fcntl
+import os
+from pathlib import Path
+
+import pytest
+
+from weavemesh.linux.wireguard import userspace
+from weavemesh.linux.wireguard.device import DeviceError
+
+
+def test_the_agent_starts_the_program_when_the_pod_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(userspace, "SOCKET_FOLDER", tmp_path)
+    monkeypatch.setattr(userspace, "PROGRAM", "false")
+    lock = os.open(tmp_path, os.O_RDONLY)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+
+    async def create() -> None:
+        asyncio.get_running_loop().call_soon(os.close, lock)
+        await userspace.Userspace("wm0", held=True).create()
+
+    with pytest.raises(DeviceError, match="false did not start"):
+        asyncio.run(create())

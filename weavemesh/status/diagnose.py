@@ -64,14 +64,15 @@ def diagnose(
     has_tunnels = agent.ready and agent.device_is_up and not is_misrouted
     own_problems = (*findings, *_agent_problems(agent, ipam, router, findings))
     in_order = tuple(sorted(peers, key=lambda peer: (not peer.ourselves, peer.nickname, peer.name)))
-    gone = {peer.peer for peer in ipam.gone}
+    removed = removed_peers(peers, ipam)
+    members = [peer for peer in in_order if peer.name not in removed]
     problems = tuple(
         dict.fromkeys(
             (
                 *own_problems,
                 *ipam.findings,
                 *_peer_problems(
-                    [peer for peer in in_order if peer.reachable or peer.name not in gone],
+                    members,
                     port=agent.port,
                     ring_id=ipam.ring_id,
                     has_tunnels=has_tunnels,
@@ -83,13 +84,16 @@ def diagnose(
             else (refusal or Problem(sentence=LEFT, remedy=LEFT_REMEDY), *findings)
         )
     )
+    problems = problems or tuple(_other_rings(members, ring_id=ipam.ring_id))
+    if not problems and agent.uptime_s > TARGET_GRACE_S:
+        problems = tuple(_unknown_owners(ipam, known={*removed, *(peer.name for peer in peers)}))
     return StatusReport(
         generated_at=generated_at,
         ok=not problems,
         verdict=_verdict(len(problems)),
         problems=problems,
         agent=agent,
-        encryption=_encryption(in_order, datapath=datapath, secret_fingerprint=secret_fingerprint),
+        encryption=_encryption(members, datapath=datapath, secret_fingerprint=secret_fingerprint),
         router=router,
         peers=in_order,
         ipam=ipam,
@@ -104,6 +108,31 @@ def diagnose(
 def title(*, nickname: str | None, name: str) -> str:
     """The name of a peer for people: `name(nickname)`, as in Weave Net."""
     return f"{name}({nickname})" if nickname else name
+
+
+def removed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:
+    """The peers that were removed on purpose and only wait for the end of their lease. Nobody has to reach them."""
+    return {gone.peer for gone in ipam.gone} - {peer.name for peer in peers if peer.reachable}
+
+
+def _other_rings(peers: Sequence[PeerStatus], *, ring_id: str | None) -> Iterator[Problem]:
+    """Peers of another mesh, in case the address ring has not reported them."""
+    if others := [
+        peer for peer in peers if peer.ring_id not in (None, ring_id) and peer.tunnel != "live" and not peer.ourselves
+    ]:
+        yield Problem(
+            sentence=f"no tunnel to {_join_titles(others)}, whose address ring is that of another mesh",
+            remedy="run `weavemesh status` there",
+        )
+
+
+def _unknown_owners(ipam: IpamStatus, *, known: Collection[str]) -> Iterator[Problem]:
+    """Owners of addresses that are not among the peers, because they went silent before this host heard of them."""
+    for entry in [entry for entry in ipam.entries if not entry.reachable and entry.peer not in known][:NAMED_MAX]:
+        yield Problem(
+            sentence=f"{title(nickname=entry.nickname, name=entry.peer)} owns addresses, but is unreachable",
+            remedy=f"start that host, or run `weavemesh rmpeer {entry.peer}` if it is gone",
+        )
 
 
 def _verdict(problems: int) -> str:
@@ -170,7 +199,7 @@ def _peer_problems(
         elif not peer.reachable:
             unreachable.setdefault(_unreachable_remedy(peer, port=port), []).append(peer)
         elif peer.ring_id not in (None, ring_id):
-            continue  # ipam.findings has this problem
+            continue  # ipam.findings or `_other_rings` has this problem
         elif peer.tunnel != "live" and has_tunnels:
             without_tunnel.setdefault(_tunnel_remedy(peer, port=port), []).append(peer)
     for remedy, group in unreachable.items():

@@ -4,12 +4,12 @@ Labels end in column 15, and blocks begin with "Service:". In addition to Weave 
 encryption, units, and a remedy for each problem.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from weavemesh.base.errors import Problem
 from weavemesh.base.formatting import duration, printable, round_trip, size
 from weavemesh.control.this_host import LEFT
-from weavemesh.status.diagnose import title
+from weavemesh.status.diagnose import removed_peers, title
 from weavemesh.status.report import (
     AgentStatus,
     ConnectionStatus,
@@ -51,10 +51,14 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield "Name", title(nickname=agent.nickname, name=agent.name)
     yield "PeerDiscovery", "enabled" if report.router.peer_discovery else "disabled"
     yield "Targets", str(len(report.router.targets))
-    yield "Connections", _connection_count(report.router)
+    is_spare = report.ok and any(link.state in ("retrying", "failed") for link in report.router.connections)
+    yield (
+        "Connections",
+        _connection_count(report.router) + ("; no peer depends on the missing ones" if is_spare else ""),
+    )
     if counted := _error_counts(report.router):
         yield "Refused", counted
-    yield "Peers", _peer_count(report.peers)
+    yield "Peers", _peer_count(report.peers, removed_peers(report.peers, report.ipam))
     yield None
     yield from _ipam_overview(report.ipam)
     yield None
@@ -75,9 +79,9 @@ def _overview(report: StatusReport) -> Iterator[Line]:
         for name, peers in report.dns.shared_names.items():
             yield (
                 "SharedName",
-                f"{name} is the name of {' and '.join(peers)}; NAME.{name}.{report.dns.domain} is of none",
+                f"{name} is the name of {' and '.join(peers)}; use NAME.{peers[0]}.{report.dns.domain}",
             )
-        dropped = f", {report.dns.dropped} dropped" if report.dns.dropped else ""
+        dropped = f", {report.dns.dropped} dropped since the start" if report.dns.dropped else ""
         yield "Questions", f"{report.dns.answered} answered{dropped}"
         yield None
     yield "Service", "cni"
@@ -114,7 +118,8 @@ def _policies(policy: PolicyStatus) -> str:
 
 def _rotation(report: StatusReport) -> Iterator[Line]:
     """The progress of a change of the cluster secret. Nothing if there is only one secret."""
-    members = [peer for peer in report.peers if peer.secrets]
+    removed = removed_peers(report.peers, report.ipam)
+    members = [peer for peer in report.peers if peer.secrets and peer.name not in removed]
     secrets = {secret for peer in members for secret in peer.secrets}
     if len(secrets) < 2:
         return
@@ -156,11 +161,13 @@ def _error_counts(router: RouterStatus) -> str:
     return ", ".join(f"{count} {name}" for name in _SUSPICIOUS if (count := router.counters.get(name, 0)))
 
 
-def _peer_count(peers: Sequence[PeerStatus]) -> str:
+def _peer_count(peers: Sequence[PeerStatus], removed: Collection[str]) -> str:
     """Like Weave Net, counts each connection once for each of its two peers."""
     links = sum(len(peer.links) for peer in peers)
-    unreachable = sum(not peer.reachable for peer in peers if not peer.ourselves)
-    missing = f", {unreachable} unreachable" if unreachable else ""
+    absent = [
+        "removed" if peer.name in removed else "unreachable" for peer in peers if not (peer.reachable or peer.ourselves)
+    ]
+    missing = "".join(f", {absent.count(word)} {word}" for word in ("unreachable", "removed") if word in absent)
     return f"{len(peers)} (with {links} established {'connection' if links == 1 else 'connections'}{missing})"
 
 
@@ -178,7 +185,8 @@ def _labelled(lines: Iterable[Line]) -> str:
 def peers(report: StatusReport) -> str:
     """One line for each peer, this host first, and then the problems of peers."""
     header = ("PEER", "TUNNEL", "ENDPOINT", "SEEN", "HANDSHAKE", "RTT", "RECEIVED", "SENT", "OWNS", "ADDRESS")
-    rows = [_peer_row(peer) for peer in report.peers]
+    removed = removed_peers(report.peers, report.ipam)
+    rows = [_peer_row(peer, is_removed=peer.name in removed) for peer in report.peers]
     about_peers = [problem for problem in report.problems if _concerns(problem, report.peers)]
     return _table(header, rows) + _problems(about_peers) + _indirect(report)
 
@@ -186,16 +194,18 @@ def peers(report: StatusReport) -> str:
 def _indirect(report: StatusReport) -> str:
     """One line for each path in the mesh that is not direct."""
     names = {peer.name: title(nickname=peer.nickname, name=peer.name) for peer in report.peers}
+    removed = removed_peers(report.peers, report.ipam)
     lines = "".join(
         f"{names.get(path.origin, path.origin)} -> {names.get(path.peer, path.peer)}: "
         + ("no path" if path.relay is None else f"relay {names.get(path.relay, path.relay)}")
         + f" ({printable(path.reason)})\n"
         for path in report.router.indirect
+        if not removed & {path.origin, path.peer}
     )
     return f"\nPaths that are not direct:\n{lines}" if lines else ""
 
 
-def _peer_row(peer: PeerStatus) -> list[str]:
+def _peer_row(peer: PeerStatus, *, is_removed: bool) -> list[str]:
     name = title(nickname=peer.nickname, name=peer.name)
     if peer.ourselves:
         ours = ["this peer", _NOTHING, _NOTHING, _NOTHING, _NOTHING, _NOTHING, _NOTHING]
@@ -203,7 +213,7 @@ def _peer_row(peer: PeerStatus) -> list[str]:
     rtt = peer.rtt_ms if peer.rtt_ms is not None else peer.control_rtt_ms
     return [
         name,
-        _tunnel(peer),
+        "removed" if is_removed else _tunnel(peer),
         peer.endpoint or _NOTHING,
         _ago(peer.last_seen_s),
         _ago(peer.last_handshake_s),
@@ -244,6 +254,7 @@ def connections(report: StatusReport) -> str:
 def _paths(report: StatusReport) -> str:
     """One line for each path from this host."""
     names = {peer.name: title(nickname=peer.nickname, name=peer.name) for peer in report.peers}
+    removed = removed_peers(report.peers, report.ipam)
     rows = [
         [
             names[peer.name],
@@ -256,7 +267,7 @@ def _paths(report: StatusReport) -> str:
             peer.why_not_direct or "",
         ]
         for peer in report.peers
-        if not peer.ourselves and (peer.via is not None or peer.why_not_direct)
+        if not peer.ourselves and peer.name not in removed and (peer.via is not None or peer.why_not_direct)
     ]
     header = ("PATH TO", "VIA", "ENDPOINT", "RTT", "LOSS", "MTU", "SINCE", "WHY NOT DIRECT")
     return f"\n{_table(header, rows)}" if rows else ""
@@ -312,7 +323,8 @@ def ipam(report: StatusReport) -> str:
     own = report.agent.name
     order = sorted(report.ipam.entries, key=lambda entry: (entry.peer != own, entry.nickname, entry.peer))
     head = f"{report.ipam.status}; range {report.ipam.range}, IPv6 {report.ipam.ipv6_range or 'none yet'}"
-    body = _table((), [_ipam_row(entry) for entry in order], right=1) if order else ""
+    removed = removed_peers(report.peers, report.ipam)
+    body = _table((), [_ipam_row(entry, is_removed=entry.peer in removed) for entry in order], right=1) if order else ""
     lines = [f"{wait.ident} waits for an address: {wait.reason}" for wait in report.ipam.pending]
     lines += [
         f"{title(nickname=gone.nickname, name=gone.peer)} was removed; others use its addresses in "
@@ -328,7 +340,7 @@ def _is_of_ring(problem: Problem, ipam: IpamStatus) -> bool:
     return problem in ipam.findings or problem.sentence == LEFT
 
 
-def _ipam_row(entry: IpamEntry) -> list[str]:
+def _ipam_row(entry: IpamEntry, *, is_removed: bool) -> list[str]:
     active = None if entry.active is None else f"{entry.active} active"
     free = None if entry.free is None else f"{entry.free} free"
     counted = ", ".join(filter(None, (active, free)))
@@ -337,7 +349,7 @@ def _ipam_row(entry: IpamEntry) -> list[str]:
         title(nickname=entry.nickname, name=entry.peer),
         f"{entry.ips} IPs",
         f"({entry.percent:04.1f}% of total)",
-        info,
+        "- removed" if is_removed else info,
         _list(entry.ranges),
     ]
 

@@ -7,6 +7,7 @@ import msgspec
 from tests.unit.weavemesh import sample
 from weavemesh.base.errors import Problem
 from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
+from weavemesh.status import text
 from weavemesh.status.diagnose import diagnose, title
 from weavemesh.status.report import (
     AgentStatus,
@@ -141,10 +142,13 @@ def test_target_of_a_known_peer_is_no_second_problem() -> None:
     assert sentences(report) == ["cccccccccccccccc(n3) is unreachable, last seen 2 min 12 s ago"]
 
 
-def test_tunnel_to_a_peer_of_another_ring_is_no_problem() -> None:
-    ours, second, _ = sample.peers()
-    apart = msgspec.structs.replace(sample.silent_peer(), ring_id="another")
-    assert report_of(peers=(ours, second, apart)).ok
+def test_peer_of_another_ring_is_one_problem_and_not_that_of_its_tunnel() -> None:
+    ours, second = sample.peers()[:2]
+    peers = (ours, msgspec.structs.replace(second, ring_id="another", tunnel="none"))
+    (sentence,) = sentences(report_of(peers=peers))
+    assert sentence.endswith("whose address ring is that of another mesh")
+    findings = (Problem(sentence="there are two rings", remedy=""),)
+    assert report_of(peers=peers, ipam=msgspec.structs.replace(sample.ipam(), findings=findings)).problems == findings
 
 
 def test_peer_with_another_secret_is_a_problem() -> None:
@@ -214,7 +218,22 @@ def test_problems_with_addresses() -> None:
 def test_removed_peer_may_be_unreachable() -> None:
     ours, second, lost = *sample.peers()[:2], sample.lost_peer()
     gone = IpamGone(peer=lost.name, nickname=lost.nickname, free_in_s=60.0)
-    assert report_of(peers=(ours, second, lost), ipam=msgspec.structs.replace(sample.ipam(), gone=(gone,))).ok
+    entries = (
+        *sample.ipam().entries,
+        msgspec.structs.replace(sample.ipam().entries[0], peer=lost.name, reachable=False),
+    )
+    report = report_of(
+        peers=(ours, second, lost), ipam=msgspec.structs.replace(sample.ipam(), entries=entries, gone=(gone,))
+    )
+    assert report.ok and report.encryption.peers == report.encryption.live_tunnels == 1
+    for shown in (text.overview(report), text.peers(report), text.ipam(report)):
+        assert "removed" in shown and "dropped" not in shown and "unreachable" not in shown
+
+
+def test_unreachable_owner_is_a_problem_even_if_it_is_not_among_the_peers() -> None:
+    stranger = msgspec.structs.replace(sample.ipam().entries[0], peer="stranger", nickname="", reachable=False)
+    ipam = msgspec.structs.replace(sample.ipam(), entries=(*sample.ipam().entries, stranger))
+    assert sentences(report_of(ipam=ipam)) == ["stranger owns addresses, but is unreachable"]
 
 
 def test_host_that_has_left_reports_only_that_and_findings() -> None:

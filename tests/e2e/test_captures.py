@@ -1,9 +1,10 @@
 """`weavemesh capture` and `weavemesh mirror`: operators see the packets of pods."""
 
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import dpkt
@@ -114,6 +115,35 @@ def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair: tuple[Mach
     one.run("sh", "-c", f"sleep 2 | {capture_in_pod}")
     wait_until(lambda: not one.processes("capture|tcpdump"), what="the end of all processes")
     assert len(file_of(one, "/run/idle.pcap").read_bytes()) >= 24, "it had begun"
+
+
+@pytest.mark.parametrize("way", ["ssh", "kubectl exec -i", "kubectl exec"])
+def test_commands_that_follow_something_end_with_their_session(pair: tuple[Machine, Machine], way: str) -> None:
+    one, _ = pair
+    one.weavemesh("up")
+    one.add_pod("idle")
+    variables = () if way == "ssh" else ("WEAVEMESH_NODE_NAME=n1",)
+    with ExitStack() as stack:
+        runtime = stack.enter_context(one.call(lambda: socket.create_server(("127.0.0.1", 0))))
+        kubelet = stack.enter_context(one.call(lambda: socket.create_connection(runtime.getsockname())))
+        commands = []
+        for words in ("capture idle", "ui", "flows --follow", "policy watch"):
+            line = one.command("env", *variables, str(BIN / "weavemesh"), *words.split())
+            commands.append(stack.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE)))
+            stack.callback(commands[-1].kill)
+
+        def are_watching() -> bool:
+            """Each command has a second thread or process for that."""
+            threads = one.run("ps", "-eLww", "-o", "args").stdout
+            return "tcpdump" in threads and all(
+                threads.count(f"weavemesh {name}") > 1 for name in ("ui", "flows", "policy")
+            )
+
+        wait_until(are_watching, seconds=60, what="all commands to run")
+        for command in commands:
+            assert command.stdin and command.stdout
+            (command.stdout if way == "ssh" else command.stdin if way == "kubectl exec -i" else kubelet).close()
+            command.wait(timeout=60)
 
 
 @pytest.mark.smoke

@@ -2,10 +2,8 @@
 
 import argparse
 import os
-import select
 import shlex
 import shutil
-import signal
 import sys
 from collections.abc import Iterable
 from typing import Final, NoReturn
@@ -14,7 +12,8 @@ from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME, NameStatus
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import reader_end, run_dir
+from weavemesh.cli.output import run_dir
+from weavemesh.cli.reader import end_program_with_reader
 from weavemesh.pods.model import short_container_id
 from weavemesh.status.report import PodStatus, StatusReport
 
@@ -36,26 +35,11 @@ def capture(arguments: argparse.Namespace) -> NoReturn:
         raise UserError("the program tcpdump is missing on this host", remedy="install the package tcpdump")
     client = ApiClient(run_dir(arguments) / SOCKET_NAME)
     pod = pod_of_this_host(client, arguments.name, ("capture", arguments.name, *arguments.filter))
-    _end_with_reader()
+    end_program_with_reader()
     os.execvp(
         "tcpdump",
         ["tcpdump", *_EVERY_PACKET_AT_ONCE, *_AS_ROOT, "-i", pod.host_interface, "-w", "-", "--", *arguments.filter],
     )
-
-
-def _end_with_reader() -> None:
-    """Start a process that ends this one when nobody reads its output any more.
-
-    tcpdump itself notices that only when it writes the next packet.
-    """
-    this = os.pidfd_open(os.getpid())
-    if os.fork():
-        return
-    watched = reader_end()
-    watched.register(this, select.POLLIN)
-    if this not in dict(watched.poll()):
-        signal.pidfd_send_signal(this, signal.SIGTERM)
-    os._exit(0)
 
 
 def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> PodStatus:

@@ -14,7 +14,8 @@ from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, protocol_and_port, size
 from weavemesh.cli.capture import called, pod_of_this_host
-from weavemesh.cli.output import NEWS_S, check_reader, print_json, print_note, run_dir
+from weavemesh.cli.output import NEWS_S, print_json, print_note, run_dir
+from weavemesh.cli.reader import ending_with_reader
 from weavemesh.flows.model import Flow
 
 HEADERS: Final = ("TIME", "STATE", "SOURCE", "DESTINATION", "PORT", "PACKETS", "BYTES", "VERDICT")
@@ -28,7 +29,8 @@ def flows(arguments: argparse.Namespace) -> int:
     """Print the connections that the kernel holds now, or with `--follow` what happens from now on."""
     client = ApiClient(run_dir(arguments) / SOCKET_NAME)
     if arguments.follow:
-        _follow(client, arguments)
+        with ending_with_reader():
+            _follow(client, arguments)
     answer = client.flows()
     found = [flow for flow in answer.flows if _is_wanted(flow, arguments)]
     if arguments.json:
@@ -75,7 +77,6 @@ def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
         if missed and time.monotonic() >= next_line_at:
             print_note(f"{missed} events are missing here: there are more than the agent reads")
             missed, next_line_at = 0, time.monotonic() + MISSED_INTERVAL_S
-        check_reader()
         answer = client.flow_news(known=answer.known, wait_s=NEWS_S)
 
 

@@ -2,7 +2,6 @@
 
 import argparse
 import os
-import select
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,8 +12,7 @@ from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR
 
 NEWS_S = 5.0
-"""A command that follows news waits so long for each answer, and then checks if somebody reads its output."""
-_STDIN, _STDOUT = 0, 1
+"""A command that follows news waits so long for each answer."""
 
 
 def run_dir(arguments: argparse.Namespace) -> Path:
@@ -33,22 +31,6 @@ def state_dir(arguments: argparse.Namespace) -> Path:
 
 def _folder(flag: str | None, variable: str, default: str | Path) -> Path:
     return Path(os.path.abspath(flag or os.environ.get(variable) or default))
-
-
-def reader_end() -> select.poll:
-    """Reports an event when nobody reads the output of this process any more."""
-    watched = select.poll()
-    watched.register(_STDOUT, 0)  # only errors: the other end is closed
-    if "WEAVEMESH_NODE_NAME" in os.environ:
-        # Container runtimes keep the output open after `kubectl exec -i` has ended, but close the input.
-        watched.register(_STDIN, 0)
-    return watched
-
-
-def check_reader() -> None:
-    """BrokenPipeError if nobody reads the output any more. A command that waits for news would not notice it."""
-    if reader_end().poll(0):
-        raise BrokenPipeError
 
 
 def print_json(value: object) -> None:

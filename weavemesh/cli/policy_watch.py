@@ -9,13 +9,15 @@ import msgspec
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.formatting import printable, protocol_and_port
-from weavemesh.cli.output import NEWS_S, check_reader, run_dir
+from weavemesh.cli.output import NEWS_S, run_dir
+from weavemesh.cli.reader import ending_with_reader
 from weavemesh.policy.answers import Denial, DeniedEnd
 
 PAUSE_S: Final = 1.0
 """Packets of the same connection within this time are one line."""
 
 
+@ending_with_reader()
 def watch(arguments: argparse.Namespace) -> NoReturn:
     """Print the last denied connections, and then new ones until interrupted."""
     client, known = ApiClient(run_dir(arguments) / SOCKET_NAME), 0
@@ -23,7 +25,6 @@ def watch(arguments: argparse.Namespace) -> NoReturn:
         recent = client.denials(known=known, wait_s=NEWS_S)
         for denial in recent.denials:
             print(msgspec.json.encode(denial).decode() if arguments.json else line(denial), flush=True)
-        check_reader()
         known = recent.known
         time.sleep(PAUSE_S)
 

@@ -1,4 +1,4 @@
-"""`weavemesh ui`: serves the live map until it is interrupted."""
+"""`weavemesh ui`: serves the live map until it is interrupted, or its ssh or `kubectl exec` has ended."""
 
 import argparse
 import asyncio
@@ -7,6 +7,7 @@ import gc
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.cli.output import run_dir
+from weavemesh.cli.reader import ending_with_reader
 from weavemesh.ui.server import MapServer
 
 
@@ -17,5 +18,6 @@ def ui(arguments: argparse.Namespace) -> int:
     server = MapServer(agent)
     print(f"Open {server.address} in a browser on this host. Ctrl-C ends it.", flush=True)
     gc.enable()  # other commands end before there is garbage
-    asyncio.run(server.serve())
+    with ending_with_reader():
+        asyncio.run(server.serve())
     return 0

@@ -1,0 +1,103 @@
+"""Ends a command that follows something when nobody reads its output any more.
+
+After a pipe or ssh has ended, the output is closed. Container runtimes keep it open after `kubectl exec` has ended.
+With `-i` they close the input. With `-it` or without options they close nothing, and send no signal. Then the only sign
+is the end of the connection between the kubelet and the runtime. The agent's pod sees it: it has the node's network.
+"""
+
+import os
+import select
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Final
+
+LOOK_INTERVAL_MS: Final = 2000
+"""Between two looks at the connections of the node."""
+END_S: Final = 2.0
+"""A program has so long to end by itself. It cannot if it waits for room in its output."""
+_STDIN, _STDOUT = 0, 1
+_ESTABLISHED: Final = "01"
+_LOOPBACK: Final = f"{int.from_bytes(IPv4Address('127.0.0.1').packed, sys.byteorder):08X}"
+_K3S_PORT: Final = 10010
+"""Other runtimes let the kernel choose the port at which they serve `kubectl exec`."""
+
+
+@contextmanager
+def ending_with_reader() -> Iterator[None]:
+    """Within this block, the process exits with status 1 when its reader is gone, even while it waits to write."""
+    streams = _exec_streams()
+    finished, running = os.pipe()
+
+    def watch() -> None:
+        if _wait_for_reader_end(streams, unless=finished):
+            os._exit(1)
+
+    thread = threading.Thread(target=watch, name="reader", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        os.close(running)
+        thread.join()
+        os.close(finished)
+
+
+def end_program_with_reader() -> None:
+    """The same for the program that this process is about to execute. A child process watches."""
+    program, streams = os.getpid(), _exec_streams()
+    finished, running = os.pipe()
+    if os.fork():
+        os.set_inheritable(running, True)
+        return
+    os.close(running)
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    if _wait_for_reader_end(streams, unless=finished):
+        with suppress(ProcessLookupError):
+            os.kill(program, signal.SIGTERM)
+            if not select.select([finished], [], [], END_S)[0]:
+                os.kill(program, signal.SIGKILL)
+    os._exit(0)
+
+
+def _wait_for_reader_end(streams: set[tuple[str, str]], *, unless: int) -> bool:
+    """True when the reader is gone. False if the other end of the pipe `unless` is closed before that."""
+    watched = select.poll()
+    for descriptor in (unless, _STDOUT, *((_STDIN,) if _is_in_pod() else ())):
+        watched.register(descriptor, 0)  # only errors: the other end is closed
+    while not (closed := dict(watched.poll(LOOK_INTERVAL_MS if streams else None))):
+        # Look twice: the kernel's list can skip a connection while others change.
+        if not streams & _local_connections() and not streams & _local_connections():
+            return True
+    return unless not in closed
+
+
+def _is_in_pod() -> bool:
+    return "WEAVEMESH_NODE_NAME" in os.environ
+
+
+def _exec_streams() -> set[tuple[str, str]]:
+    """The connections of which one carries this `kubectl exec`. Empty if the process was started in another way."""
+    has_parent_outside = os.getppid() == 0 and os.getpid() != 1
+    return _local_connections() if _is_in_pod() and has_parent_outside else set()
+
+
+def _local_connections() -> set[tuple[str, str]]:
+    """Both ends of the TCP connections within this host that could be between the kubelet and the runtime."""
+    try:
+        first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+        rows = [line.split()[1:4] for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    except OSError:
+        return set()
+
+    def is_possible(end: str) -> bool:
+        address, _, port = end.partition(":")
+        return address == _LOOPBACK and (first <= int(port, 16) <= last or int(port, 16) == _K3S_PORT)
+
+    return {
+        (near, far) for near, far, state in rows if state == _ESTABLISHED and is_possible(near) and is_possible(far)
+    }

@@ -14,6 +14,7 @@ from pathlib import Path
 from weavemesh.base.logs import Event, log
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.manual_attachment import Attachment, docker_attachment
+from weavemesh.directory.model import usable_labels
 from weavemesh.docker import engine_api
 from weavemesh.docker.engine_api import Container
 from weavemesh.pods.addresses import PodAddresses
@@ -79,6 +80,8 @@ class Reattachment:
             if findings:
                 published = self._addresses.entry_of(attachment.ident)
                 label, labels = (published.title, published.labels) if published else (container.name, {})
+                if published is None or not published.is_described:
+                    labels = usable_labels(container.config.labels or {})
                 environment, config = attachment.call("ADD", netns=str(netns), label=label, labels=labels)
                 await self._perform(Call(environment, config, netns_fd, None))
         except WiringFailed as error:

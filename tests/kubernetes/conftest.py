@@ -16,7 +16,7 @@ def _can_run() -> None:
     """Skip or fail if this machine cannot run a cluster."""
     if os.geteuid() != 0:
         pytest.skip("needs root: network namespaces")
-    if lacking := missing():
+    if lacking := [name for name in missing() if name != "e2e"]:
         pytest.fail(f"{', '.join(lacking)} must be built first: run `make test-kubernetes`")
     try:
         project_image()

@@ -4,12 +4,18 @@ import socket
 
 import pytest
 
+from tests.kubernetes.binary import missing
 from tests.kubernetes.e2e import failures, specs
 from tests.kubernetes.product import Mesh
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(3600)]
 
 SCTP = r"\[Feature:SCTPConnectivity\]"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _is_built() -> None:
+    assert "e2e" not in missing(), "run `python -m tests.kubernetes build` first"
 
 
 def kernel_has_sctp() -> bool:

@@ -1,5 +1,6 @@
 """Network policies of the API server are in force on all nodes, also after changes and failures."""
 
+import json
 from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -8,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.kubernetes.direct import made_directly
-from tests.kubernetes.pod import RunningPod, apply, get_from, start_pods, web
+from tests.kubernetes.pod import WEB_PORT, RunningPod, apply, delete, get_from, pods_of, service, start_pods, web
 from tests.kubernetes.product import Mesh
 from tests.toolkit.cri import SANDBOX_NAMESPACE
 from tests.toolkit.lab import wait_until
@@ -108,6 +109,41 @@ def test_clients_are_allowed_by_the_labels_of_their_namespace(shop: Shop) -> Non
     shop.wait_for(set(), shop.friends, "the namespace to be denied again")
 
 
+def test_the_last_of_many_labels_counts(shop: Shop) -> None:
+    labels = [*(f"label{n}=x" for n in range(100)), "zone=a"]
+    selector, friend = {"matchLabels": {"zone": "a"}}, shop.friends[0]
+    apply(shop.cluster, policy("zones", allow({"namespaceSelector": selector, "podSelector": selector})))
+    shop.cluster.kubectl("label", "namespace", "friends", *labels)
+    shop.cluster.kubectl("-n", "friends", "label", "pod", friend.name, *labels)
+    shop.wait_for({(friend.node, node) for node in shop.cluster.nodes}, shop.friends, "one friend to be allowed")
+
+
+def test_a_sidecar_has_named_ports_even_in_a_pod_with_the_name_of_its_namespace(shop: Shop) -> None:
+    if int(json.loads(shop.cluster.kubectl("get", "--raw", "/version"))["minor"].rstrip("+")) < 29:
+        pytest.skip("needs Kubernetes 1.29: sidecars")
+    main: Any = web("proxied")
+    other: Any = web("other", port=9000)
+    pod, (sidecar,) = main["spec"]["template"], other["spec"]["template"]["spec"]["containers"]
+    sidecar |= {"name": "proxy", "restartPolicy": "Always", "ports": [{"name": "proxy", "containerPort": 9000}]}
+    sidecar["args"].append("--udp-port=9001")
+    pod |= {"apiVersion": "v1", "kind": "Pod"}
+    pod["metadata"]["name"], pod["spec"]["initContainers"] = "default", [sidecar]
+    apply(shop.cluster, pod)
+    client, (server,) = shop.clients[0], pods_of(shop.cluster, "proxied", count=1)
+    wait_until(lambda: client.reaches(server.address), seconds=60, what="the server")
+    apply(shop.cluster, policy("proxy", {"podSelector": {}, "ingress": [{"ports": [{"port": "proxy"}]}]}))
+    wait_until(lambda: not client.reaches(server.address), seconds=60, what="the other port to be closed")
+    assert client.reaches(server.address, port=9000)
+    delete(shop.cluster, pod)
+
+
+def test_why_explains_each_pod_of_a_service(shop: Shop) -> None:
+    apply(shop.cluster, service("server"), policy("deny", DENY_ALL))
+    why = partial(shop.mesh.run, "n1", "why", shop.clients[0].name, "server", "tcp/80", check=False)
+    wait_until(lambda: why().count("ingress is denied") == len(shop.servers), seconds=60, what="all verdicts")
+    assert f"leads to default/{shop.servers[0].name} at tcp/{WEB_PORT}" in why()
+
+
 def test_policies_stay_in_force_without_the_agent_and_without_the_api_server(shop: Shop) -> None:
     clients = allow({"podSelector": {"matchLabels": {"app": "client"}}})
     apply(shop.cluster, policy("clients", clients), policy("clients", clients, namespace=SANDBOX_NAMESPACE))
@@ -125,6 +161,12 @@ def test_policies_stay_in_force_without_the_agent_and_without_the_api_server(sho
         assert shop.reached(shop.clients) == shop.all
         with made_directly(node, 1) as made:  # nobody knows its labels, so the policy may select it
             assert not shop.clients[0].answers(made[0].addresses[0])
+            words = ("are unknown, so network policies deny", "do not arrive from the API server")
+            wait_until(
+                lambda: all(one in str(shop.mesh.status("n2")["problems"]) for one in words),
+                seconds=90,
+                what="both problems",
+            )
     finally:
         control.start_api()
     shop.mesh.wait()

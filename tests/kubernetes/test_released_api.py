@@ -17,6 +17,7 @@ PATHS = [
     "/api/v1/nodes/{name}",
     "/api/v1/nodes/{name}/status",
     "/api/v1/pods",
+    "/api/v1/services",
     "/api/v1/namespaces",
     "/apis/networking.k8s.io/v1/networkpolicies",
     "/api/v1/namespaces/{namespace}/configmaps",

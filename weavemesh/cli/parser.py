@@ -188,7 +188,12 @@ def _add_why(commands: Commands) -> None:
         example="weavemesh why shop/web shop/db tcp/5432",
     )
     why.add_argument("one", metavar="A", help="name or address of a peer, pod or container")
-    why.add_argument("other", nargs="?", metavar="B", help="the other end of the path (default: this host)")
+    why.add_argument(
+        "other",
+        nargs="?",
+        metavar="B",
+        help="the other end of the path, on Kubernetes also a Service (default: this host)",
+    )
     why.add_argument(
         "port",
         nargs="?",

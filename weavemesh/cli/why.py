@@ -1,6 +1,7 @@
 """`weavemesh why` and `weavemesh netcheck`: explain paths and NATs in sentences."""
 
 import argparse
+import os
 
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
@@ -12,6 +13,10 @@ from weavemesh.status.explain import netcheck
 def explain_path(arguments: argparse.Namespace) -> int:
     """Print why packets between two peers take their path, and whether policies allow them."""
     client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    if arguments.other and "KUBERNETES_SERVICE_HOST" in os.environ and "WEAVEMESH_NODE_NAME" in os.environ:
+        from weavemesh.kube.why import explain_on_node
+
+        return _print(arguments, explain_on_node(client, arguments.one, arguments.other, arguments.port))
     return _print(arguments, explain(client, arguments.one, arguments.other, arguments.port))
 
 

@@ -6,6 +6,7 @@ manifests in `deploy/kubernetes` grant exactly the permissions that these reques
 """
 
 import socket
+import ssl
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import quote
@@ -66,6 +67,7 @@ class Resource(Struct, frozen=True):
 
 NODES: Final = Resource("/api/v1/nodes")
 NAMESPACES: Final = Resource("/api/v1/namespaces")
+SERVICES: Final = Resource("/api/v1/services")
 NETWORK_POLICIES: Final = Resource("/apis/networking.k8s.io/v1/networkpolicies")
 CLUSTER_NETWORK_POLICIES: Final = Resource(
     "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies", is_optional=True
@@ -75,6 +77,11 @@ CLUSTER_NETWORK_POLICIES: Final = Resource(
 def pods_on(node: str) -> Resource:
     """The pods of a node."""
     return Resource("/api/v1/pods", f"spec.nodeName={node}")
+
+
+def endpoint_slices(namespace: str, *, version: str = "v1") -> Resource:
+    """The addresses behind the Services of a namespace."""
+    return Resource(f"/apis/discovery.k8s.io/{version}/namespaces/{namespace}/endpointslices")
 
 
 class Cluster:
@@ -96,7 +103,9 @@ class Cluster:
         except ConfigException as error:
             raise ClusterError(f"this is not a pod of Kubernetes ({error})") from error
         configuration.retries = False  # the callers retry, with back-off
-        return cls(ApiClient(configuration))
+        client = ApiClient(configuration)
+        client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = _tls_context()
+        return cls(client)
 
     def nodes(self) -> tuple[Node, ...]:
         """All nodes. ClusterError."""
@@ -199,6 +208,18 @@ class Cluster:
             raise ClusterError(f"no connection ({_reason(error)})") from error
         kinds: dict[int, type[ClusterError]] = {403: Forbidden, 404: Missing, 409: Conflict, 410: Gone}
         raise kinds.get(answer.status, ClusterError)(f"{method} {path.partition('?')[0]} failed: {refusal}")
+
+
+def _tls_context() -> ssl.SSLContext:
+    """Verifies the API server as kubectl does, with every version of Python. The client adds the cluster's CA.
+
+    From Python 3.13 on, the client's default demands key identifiers, which the certificates of older clusters lack.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.hostname_checks_common_name = False
+    # The CA of a cluster can be an intermediate one, whose root the pods do not get.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
 
 
 class _Status(msgspec.Struct):

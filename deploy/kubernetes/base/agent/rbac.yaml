@@ -33,6 +33,13 @@ rules:
   - apiGroups: [policy.networking.k8s.io]
     resources: [clusternetworkpolicies]
     verbs: [list, watch]
+  # list: `weavemesh why` finds the pods behind a Service. The agent itself does not need these two.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [list]
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [list]
   # patch: write the annotations weavemesh.io/peer, /address and /ring of the agent's own node, and set its condition
   # NetworkUnavailable to false. Some clouds set this condition so that no pods start before the network works. The
   # permission is for the status only, so that agents cannot taint nodes. RBAC cannot limit it to the own node;

@@ -3,7 +3,7 @@
 import ssl
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -206,6 +206,31 @@ def test_a_renewed_token_is_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
         assert cluster.founder_record("weavemesh")
         cluster.close()
     assert [(token or "").split()[1] for token in server.tokens] == ["first", "second"]
+
+
+@pytest.mark.parametrize(
+    ("trusted", "name", "refusal"),
+    [("own", "127.0.0.1", ""), ("other", "127.0.0.1", "verify failed"), ("own", "192.0.2.1", "mismatch")],
+)
+def test_certificates_need_the_right_authority_and_name_but_no_key_identifiers(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trusted: str, name: str, refusal: str
+) -> None:
+    monkeypatch.setattr("urllib3.util.ssl_.sys", SimpleNamespace(version_info=(3, 13)))  # makes its default strict
+    own, _ = (Authority(tmp_path / folder, "127.0.0.1") for folder in ("own", "other"))
+    own.write("server", own.issue("server", names=[name]))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(own.folder / "server.crt", own.folder / "server.key")
+    (tmp_path / "token").write_text("token")
+    monkeypatch.setattr(incluster_config, "SERVICE_TOKEN_FILENAME", str(tmp_path / "token"))
+    monkeypatch.setattr(incluster_config, "SERVICE_CERT_FILENAME", str(tmp_path / trusted / "ca.crt"))
+    with serving((200, RECORD), tls=tls) as server:
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+        monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_address[1]))
+        with (
+            closing(Cluster.of_this_pod()) as cluster,
+            pytest.raises(ClusterError, match=refusal) if refusal else nullcontext(),
+        ):
+            assert cluster.founder_record("weavemesh")
 
 
 def two_minutes_later() -> SimpleNamespace:

@@ -1,0 +1,129 @@
+"""Finds a Service and the pods to which it leads, for `weavemesh why`. The agent itself needs no Services."""
+
+import re
+
+import msgspec
+from msgspec import Struct, field
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import protocol_and_port
+from weavemesh.kube.cluster_api import SERVICES, Cluster, Missing, endpoint_slices
+from weavemesh.kube.objects import Meta
+
+Port = tuple[str, int | None]
+"""A protocol in lower case, and the number if it has ports."""
+
+
+class _Port(Struct, frozen=True):
+    name: str = ""
+    protocol: str = "TCP"
+    port: int | None = None
+
+
+class _Spec(Struct, frozen=True, rename="camel"):
+    cluster_ip: str = field(default="", name="clusterIP")
+    cluster_ips: tuple[str, ...] = field(default=(), name="clusterIPs")
+    external_name: str = ""
+    ports: tuple[_Port, ...] = ()
+
+
+class Service(Struct, frozen=True):
+    """A Service object."""
+
+    metadata: Meta
+    spec: _Spec = _Spec()
+
+    @property
+    def title(self) -> str:
+        """For people."""
+        return f"{self.metadata.namespace}/{self.metadata.name}"
+
+    def is_called(self, text: str) -> bool:
+        """Whether this is its address, or its name as weavemesh, kubectl or DNS write it."""
+        name, namespace = re.escape(self.metadata.name), re.escape(self.metadata.namespace)
+        names = rf"(svc/|services?/)?({namespace}/{name}|{name}(\.{namespace}(\.svc(\..*)?)?)?)"
+        is_name = self.metadata.name in text and re.fullmatch(names, text) is not None
+        return is_name or text in (self.spec.cluster_ip, *self.spec.cluster_ips)
+
+
+class _Conditions(Struct, frozen=True):
+    ready: bool | None = None
+
+
+class _Endpoint(Struct, frozen=True, rename="camel"):
+    addresses: tuple[str, ...]
+    conditions: _Conditions = _Conditions()
+    target_ref: Meta | None = None
+
+
+class _Slice(Struct, frozen=True, rename="camel"):
+    metadata: Meta
+    address_type: str
+    endpoints: tuple[_Endpoint, ...] | None = None
+    ports: tuple[_Port, ...] | None = None
+
+
+class Backend(Struct, frozen=True):
+    """Where a Service sends connections."""
+
+    title: str
+    """The name of the pod, or the address if it is no pod."""
+    address: str
+    port: Port | None
+
+
+def find_service(cluster: Cluster, text: str, *, namespace: str = "") -> Service | None:
+    """The Service with this name or address. Of several, the one in `namespace`. UserError, ClusterError."""
+    services = (msgspec.json.decode(content, type=Service) for content in cluster.list(SERVICES).items)
+    called = [service for service in services if service.is_called(text)]
+    called = [service for service in called if service.metadata.namespace == namespace] or called
+    if len(called) > 1:
+        raise UserError(f"{len(called)} Services are called {text!r}", remedy=f"write it like {called[0].title}")
+    return called[0] if called else None
+
+
+def backends_of(cluster: Cluster, service: Service, port: Port | None) -> list[Backend]:
+    """The ready endpoints behind a port of the Service. UserError if there are none; ClusterError."""
+    if service.spec.external_name:
+        raise UserError(
+            f"the Service {service.title} is only another name for {service.spec.external_name}",
+            remedy="ask about the address of that name",
+        )
+    # Clients of a headless Service connect to the pods themselves, so no port is translated.
+    port_name = None if port is None or service.spec.cluster_ip == "None" else _port_name(service, port)
+    backends: dict[str, Backend] = {}
+    for part in sorted(_slices(cluster, service), key=lambda part: part.address_type):
+        targets = {target.name: (target.protocol.lower(), target.port) for target in part.ports or ()}
+        for endpoint in part.endpoints or ():
+            if endpoint.conditions.ready is not False and port_name in (None, *targets):
+                pod, address = endpoint.target_ref, endpoint.addresses[0]
+                title = f"{pod.namespace}/{pod.name}" if pod else address
+                backends.setdefault(title, Backend(title, address, port if port_name is None else targets[port_name]))
+    if not backends:
+        raise UserError(
+            f"the Service {service.title} has no ready pod, so connections to it fail",
+            remedy=f"see `kubectl -n {service.metadata.namespace} describe service {service.metadata.name}`",
+        )
+    return [backends[title] for title in sorted(backends)]
+
+
+def _port_name(service: Service, port: Port) -> str:
+    names = {(offered.protocol.lower(), offered.port): offered.name for offered in service.spec.ports}
+    if port not in names:
+        raise UserError(
+            f"the Service {service.title} does not forward {protocol_and_port(*port)}",
+            remedy=f"use {' or '.join(protocol_and_port(*offered) for offered in names)}",
+        )
+    return names[port]
+
+
+def _slices(cluster: Cluster, service: Service) -> list[_Slice]:
+    try:
+        listed = cluster.list(endpoint_slices(service.metadata.namespace))
+    except Missing:  # Kubernetes 1.20
+        listed = cluster.list(endpoint_slices(service.metadata.namespace, version="v1beta1"))
+    return [
+        part
+        for part in (msgspec.json.decode(content, type=_Slice) for content in listed.items)
+        if (part.metadata.labels or {}).get("kubernetes.io/service-name") == service.metadata.name
+    ]

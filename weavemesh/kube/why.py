@@ -1,0 +1,56 @@
+"""`weavemesh why` in the agent's pod, where the second end can also be a Service."""
+
+from collections.abc import Callable
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+from weavemesh.api.client import ApiClient
+from weavemesh.api.why import explain
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import protocol_and_port
+from weavemesh.kube.cluster_api import Cluster, ClusterError, Forbidden
+from weavemesh.kube.services import Backend, Port, backends_of, find_service
+
+BACKENDS_MAX: Final = 10
+"""As many pods of a Service are explained. Each takes several lines."""
+
+
+def explain_on_node(
+    agent: ApiClient, one: str, other: str, port: Port | None, *, connect: Callable[[], Cluster] = Cluster.of_this_pod
+) -> list[str]:
+    """Like `weavemesh.api.why.explain`. Names and addresses of the mesh come before those of Services. UserError."""
+    namespaces = {
+        text: entry.namespace
+        for entry in agent.names()
+        for text in (entry.name, f"{entry.namespace}/{entry.name}", entry.peer, *entry.addresses)
+    }
+    if other in namespaces:
+        return explain(agent, one, other, port)
+    try:
+        cluster = connect()
+        service = find_service(cluster, other, namespace=namespaces.get(one, ""))
+        backends = backends_of(cluster, service, port) if service else []
+    except ClusterError as failure:
+        try:
+            return explain(agent, one, other, port)
+        except UserError as error:
+            remedy = "apply the whole manifest of this release" if isinstance(failure, Forbidden) else error.remedy
+            raise UserError(f"{error.sentence}, and Services cannot be listed: {failure}", remedy=remedy) from error
+    if service is None:
+        return explain(agent, one, other, port)
+    sentences = []
+    for backend in backends[:BACKENDS_MAX]:
+        at = f" at {protocol_and_port(*backend.port)}" if backend.port else ""
+        sentences.append(f"the Service {service.title} leads to {backend.title}{at}")
+        sentences += [f"  {sentence}" for sentence in _explain_backend(agent, one, backend)]
+    if rest := backends[BACKENDS_MAX:]:
+        sentences.append(f"it leads to {len(rest)} more, such as {rest[0].title}; ask about them by name")
+    return sentences
+
+
+def _explain_backend(agent: ApiClient, one: str, backend: Backend) -> list[str]:
+    if backend.port is None:
+        ipam, address = agent.status().ipam, ip_address(backend.address)
+        if not any(address in ip_network(network) for network in (ipam.range, ipam.ipv6_range) if network):
+            return [f"{address} is outside the mesh, so packets to it use no tunnel"]
+    return explain(agent, one, backend.address, backend.port)

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from gossip import PeerName
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool
@@ -176,18 +177,18 @@ class PolicyService:
     async def settled(self) -> None:
         """Return when the policies are in force, or the reason why not is in `failures`."""
         if self.policies.policies:
-            with suppress(UserError):
+            with supervision.contained("network policies"), suppress(UserError):
                 await self._in_force()
 
     async def run(self) -> None:
         """Follow the directory until cancelled. The rules then stay in the kernel."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._guard.run())
-            group.create_task(self.sources.run())
-            while True:
-                await self._is_due.wait()
-                await asyncio.shield(self._update())
-                await asyncio.sleep(PAUSE_S)
+        await supervision.supervise(self._guard.run, self.sources.run, self._follow)
+
+    async def _follow(self) -> None:
+        while True:
+            await self._is_due.wait()
+            await asyncio.shield(self._update())
+            await asyncio.sleep(PAUSE_S)
 
     async def _in_force(self) -> None:
         """Return when the kernel has the rules as they should be now. UserError if it does not take them."""
@@ -205,35 +206,43 @@ class PolicyService:
             if not self._is_due.is_set():
                 return
             self._is_due.clear()
-            if self.sources.is_node and KUBERNETES not in self.sources.by_source:
-                return  # the policies of the cluster are not known yet: keep the rules of an earlier agent
-            policies, is_new = self.policies, self.policies is not self._compiled
-            entries: dict[PeerName, tuple[Entry, ...]] = {}
+            stale = set(self._stale)
+            try:
+                await self._compile()
+            except Exception:
+                # The rules are not as they should be, so no new pod may rely on them.
+                self._stale |= stale
+                self._is_due.set()
+                raise
+
+    async def _compile(self) -> None:
+        if self.sources.is_node and KUBERNETES not in self.sources.by_source:
+            return  # the policies of the cluster are not known yet: keep the rules of an earlier agent
+        policies, is_new = self.policies, self.policies is not self._compiled
+        entries: dict[PeerName, tuple[Entry, ...]] = {}
+        if policies.policies:
+            stale, self._stale = self._stale, set()
+            for peer in stale:
+                entries[peer] = self._directory.users(peer)
+                await asyncio.sleep(0)  # there may be a thousand hosts
+        own = {entry.address: None if self._is_closed(entry) else entry for entry in self._directory.pods().values()}
+        closed = (address for address, entry in own.items() if entry is None)
+        self._closed_since = {address: self._closed_since.get(address, time.monotonic()) for address in closed}
+        networks = self._networks()
+
+        def compiled() -> Table | None:
+            if is_new:
+                self._rules.set_policies(policies)
             if policies.policies:
-                stale, self._stale = self._stale, set()
-                for peer in stale:
-                    entries[peer] = self._directory.users(peer)
-                    await asyncio.sleep(0)  # there may be a thousand hosts
-            own = {
-                entry.address: None if self._is_closed(entry) else entry for entry in self._directory.pods().values()
-            }
-            closed = (address for address, entry in own.items() if entry is None)
-            self._closed_since = {address: self._closed_since.get(address, time.monotonic()) for address in closed}
-            networks = self._networks()
+                self._rules.set_mesh(networks)
+                for peer, some in entries.items():
+                    self._rules.set_pods(peer, some)
+                self._rules.set_own(own)
+            return self._rules.table()
 
-            def compiled() -> Table | None:
-                if is_new:
-                    self._rules.set_policies(policies)
-                if policies.policies:
-                    self._rules.set_mesh(networks)
-                    for peer, some in entries.items():
-                        self._rules.set_pods(peer, some)
-                    self._rules.set_own(own)
-                return self._rules.table()
-
-            is_long = is_new or len(entries) > HOSTS_AT_ONCE_MAX
-            self._guard.declare(await asyncio.to_thread(compiled) if is_long else compiled())
-            self._compiled = policies
+        is_long = is_new or len(entries) > HOSTS_AT_ONCE_MAX
+        self._guard.declare(await asyncio.to_thread(compiled) if is_long else compiled())
+        self._compiled = policies
 
     def _networks(self) -> tuple[IPNetwork, ...]:
         universe, ula = self._pool.allocator.universe, self._pool.ula

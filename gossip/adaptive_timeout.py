@@ -9,6 +9,8 @@ from typing import Final
 
 LATE_S: Final = 0.02
 """A smaller delay of a timer is normal: the event loop was busy with something else."""
+STANDSTILL_S: Final = 8.0
+"""A greater delay is no sign of load: the machine was paused or asleep. It then has to find its peers again quickly."""
 HALF_LIFE_S: Final = 3.0
 """The effect of a late timer halves in this time."""
 ANSWER_SMOOTHING: Final = 0.125
@@ -19,6 +21,8 @@ LATENESS_FACTOR: Final = 4.0
 """A request and its answer wait for the processor at both ends, and the other host is probably as busy as this one."""
 ANSWER_FACTOR: Final = 2.0
 EXTRA_S_MAX: Final = 10.0
+SLOWDOWN_S_MAX: Final = 2.0
+"""News that waits this much longer at each host still crosses the mesh in seconds."""
 
 
 class AdaptiveTimeout:
@@ -34,7 +38,7 @@ class AdaptiveTimeout:
         """A timer that was due at this time fires now. Return its delay in seconds; 0 below `LATE_S`."""
         late_s = 0.0 if due is None else now - due
         lately_s = self._late_s * 0.5 ** ((now - self._late_at) / HALF_LIFE_S)
-        if late_s >= LATE_S and late_s > lately_s:
+        if LATE_S <= late_s < STANDSTILL_S and late_s > lately_s:
             self._late_s, self._late_at = late_s, now
             lately_s = late_s
         slow_answer_s = max(0.0, self._answer_s - USUAL_ANSWER_S)
@@ -48,3 +52,7 @@ class AdaptiveTimeout:
     def extend(self, timeout_s: float) -> float:
         """Return this timeout with the present extension."""
         return timeout_s + self._extra_s
+
+    def slowdown_s(self) -> float:
+        """Return how much longer to collect news before it is sent. Fewer and larger frames cost all hosts less."""
+        return min(self._extra_s, SLOWDOWN_S_MAX)

@@ -1,9 +1,9 @@
 """Measures paths between peers: how fast they are found and replaced, and what a relay costs.
 
-Run as root: `.venv/bin/python tests/bench/paths.py [part …]` with the parts first, cut, relay, move, throughput, mtu
-and probes. The part probes is a simulation (`probe_count.py`). The others run in namespaces on this machine. They use
-wireguard-go, unless the kernel has WireGuard (`python -m tests.vm run -m 768 -- .venv/bin/python tests/bench/paths.py
-mtu`). The reference for the relay is the direct tunnel between the same two hosts in the same run.
+Run as root: `.venv/bin/python -m tests.bench.paths [part …]` with the parts first, cut, relay, standstill, move,
+throughput, mtu and probes. The part probes is a simulation (`probe_count.py`). The others run in namespaces on this
+machine. They use wireguard-go, unless the kernel has WireGuard (`python -m tests.vm run -m 768 -- .venv/bin/python
+tests/bench/paths.py mtu`). The reference for the relay is the direct tunnel between the same two hosts in the same run.
 """
 
 import json
@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 
 from tests.bench.probe_count import PEERS, USED, checks_per_second, probes_per_second
 from tests.toolkit.agent import mtu_of, path_of
@@ -144,6 +145,36 @@ def measure_failed_relay(how: str) -> tuple[str, str, str]:
 
 def measure_relay() -> Rows:
     return [measure_failed_relay(how) for how in ("agent and machine", "agent only")]
+
+
+def measure_standstill() -> Rows:
+    rows: Rows = []
+    with scene() as nats:
+        one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
+        start_agents(nats, one, other)
+        relayed, direct = nats.overlay_address(other), nats.overlay_address(nats.hub)
+        for machine in (one, other, nats.hub):
+            wait_for_path(one, other, "hub")
+            pids = [str(pid) for pid in machine.processes("wireguard-go|weavemesh")]
+            with Pings(one, relayed, interval_s=0.1) as run, Pings(one, direct, interval_s=0.1) as reference:
+                run.wait_for_more()
+                machine.run("kill", "-STOP", *pids)
+                machine.nft("table inet wm-paused { chain pre { type filter hook prerouting priority -400; drop; }; }")
+                time.sleep(40)
+                machine.nft("delete table inet wm-paused")
+                machine.run("kill", "-CONT", *pids)
+                resumed = time.time()
+                time.sleep(30)
+            gaps = [
+                max(
+                    b - a
+                    for a, b in pairwise([resumed, *(at for at, _ in pings.answers() if at > resumed), resumed + 30])
+                )
+                for pings in (run, reference)
+            ]
+            measured = f"longest pause after it: relayed {gaps[0]:.1f} s, direct {gaps[1]:.1f} s"
+            rows.append((f"{machine.name} stands still for 40 s", measured, "≤ 3 s"))
+    return rows
 
 
 def measure_move() -> Rows:
@@ -282,6 +313,7 @@ PARTS: dict[str, Callable[[], Rows]] = {
     "first": measure_first,
     "cut": measure_cut,
     "relay": measure_relay,
+    "standstill": measure_standstill,
     "move": measure_move,
     "throughput": measure_throughput,
     "mtu": measure_mtu,

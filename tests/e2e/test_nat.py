@@ -182,3 +182,11 @@ def test_a_restarted_relay_loses_no_packet(nats: NatLab) -> None:
         wait_until(lambda: nats.hub.status()["router"]["relayed"], what="the new allocations")
     assert flow.lost_since_mark() == 0
     wait_for_path(one, other, via="hub")
+
+
+def test_a_relay_restores_its_rules(nats: NatLab) -> None:
+    one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
+    join(nats, one, other)
+    wait_for_path(one, other, via="hub")
+    nats.hub.nft("flush ruleset")
+    wait_until(lambda: one.answers(nats.overlay_address(other), seconds=1), what="an answer through the relay")

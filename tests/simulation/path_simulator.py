@@ -220,6 +220,21 @@ class PathSimulator(Simulator[PathHost]):
         host.is_powered = True
         self.start(host)
 
+    def stand_still(self, host: PathHost, seconds: float, *, agent_runs: bool = False) -> None:
+        """Pause a machine, or only its network. Control links end after some seconds, and return soon after it."""
+        others = [other for other in self.hosts if other is not host]
+
+        def set_links(missing: set[frozenset[int]]) -> None:
+            self.missing_links = missing
+            for each in self.hosts:
+                self.at(self.now + (4.0 if missing else 0.0), partial(self.update_peers, each), host=each)
+
+        self.freeze(host, 0.0 if agent_runs else seconds)
+        self.part([host], others)
+        set_links({frozenset((host.index, other.index)) for other in others})
+        self.at(self.now + seconds, self.heal)
+        self.at(self.now + seconds + 0.7, partial(set_links, set()))
+
     def update_peers(self, host: PathHost) -> None:
         """Give a host the present information of the mesh about all others."""
         if not host.is_up:
@@ -295,7 +310,7 @@ class PathSimulator(Simulator[PathHost]):
                     self.at(when, partial(self.feed, self.by_name[peer], SignalReceived(host.name, signal)))
             case ObservedEndpointsChanged():
                 for other in self.hosts:
-                    self.at(self.now + self.rng.uniform(0.02, 0.2), partial(self.update_peers, other))
+                    self.at(self.now + self.rng.uniform(0.02, 0.2), partial(self.update_peers, other), host=other)
             case _:
                 self._perform_probe_or_relay(host, output)
 

@@ -263,3 +263,20 @@ def test_checks_of_unreachable_peers_are_limited() -> None:
     sim.update_peers(sim.hosts[0])
     sim.run(100.0)
     assert len(sim.hosts[0].checks) <= CHECKS_MAX + 110 * CHECKS_PER_SECOND
+
+
+@pytest.mark.parametrize("agent_runs", [False, True], ids=["paused", "disconnected"])
+@pytest.mark.parametrize("index", range(3), ids=["relay", "controlling end", "other end"])
+@pytest.mark.parametrize("seconds", [5, 15, 26, 31, 38, 62, 200])
+def test_relayed_path_works_soon_after_a_standstill(seconds: int, index: int, *, agent_runs: bool) -> None:
+    sim = PathSimulator(seed=seconds, kinds=["none", "symmetric", "symmetric"])
+    for host in sim.hosts:
+        sim.start(host)
+    sim.run(20)
+    sim.stand_still(sim.hosts[index], seconds, agent_runs=agent_runs)
+    sim.run(seconds + 3)
+    _, one, other = sim.hosts
+    for _ in range(30):
+        assert sim.packets_pass(one, other) and sim.packets_pass(other, one)
+        sim.run(1)
+    assert_best_paths(sim)

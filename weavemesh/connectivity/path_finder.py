@@ -19,7 +19,7 @@ source of the last packet. Late packets from the old path would change it back, 
 
 *Failure.* A search starts when the tunnel no longer answers probes, or when the peer signals that it has no path or
 uses a relay. A relay is then chosen, unless the direct path answers a check. A relay that failed is avoided for a
-while.
+while if there is another one, and until the peer or the relay is back.
 
 *Limits.* A token bucket limits the checks of searches. Each relayed peer has at most two allocations.
 """
@@ -116,6 +116,7 @@ class PathFinder:
             before, path.peer = path.peer, known
             appeared = set(known.endpoints) - set(before.endpoints)
             if not path.is_direct and (appeared or (known.reachable and not before.reachable)):
+                path.avoided_until.clear()
                 self._search(path, now)
 
     def _receive_from_peer(self, event: events.PeerEvent, path: PeerPath, now: float) -> None:
@@ -135,6 +136,7 @@ class PathFinder:
                     return  # a late answer, or one over the relay that the peer uses
                 if path.silent_since is not None:
                     path.recover(now)
+                    self._retry_paths_over(event.peer, now)
                     self._outbox.emit(events.PathsChanged())
                 path.proven_at = now
                 if path.via == DIRECT and path.endpoint is not None:
@@ -156,6 +158,9 @@ class PathFinder:
             relay = PeerName(path.via)
             path.avoided_until[relay] = now + timing.AVOID_S
             path.allocations.pop(relay, None)
+            if not common_relays(self._paths, peer, now):
+                # There is no other relay, and the cause may have been one of the two ends.
+                del path.avoided_until[relay]
         path.backoff_s = 0.0
         self._search(path, now)
 
@@ -165,6 +170,15 @@ class PathFinder:
         for other, dependent in self._paths.items():
             if dependent.via == relay and dependent.silent_since is None:
                 self._suspect(other, now)
+
+    def _retry_paths_over(self, relay: PeerName, now: float) -> None:
+        """Search at once for the paths that have failed together with the one to this relay, which works again."""
+        self._next_deadline = None
+        for dependent in self._paths.values():
+            if dependent.via == relay and dependent.silent_since is not None:
+                dependent.avoided_until.pop(relay, None)
+                dependent.backoff_s = 0.0
+                self._search(dependent, now)
 
     def _signal_received(self, peer: PeerName, path: PeerPath, signal: events.SignalMessage, now: float) -> None:
         is_news = [path.learn(endpoint, now) for endpoint in reversed(signal.endpoints)]
@@ -301,6 +315,8 @@ class PathFinder:
         path.silent_since, path.proven_at = None, now
         if via == DIRECT:
             path.adopt(endpoint, now)
+            if was_silent:
+                self._retry_paths_over(peer, now)
             path.allocations.clear()  # they expire at the relay; packets under way still arrive
         else:
             self._suspect_paths_over(peer, now)
@@ -340,7 +356,7 @@ class PathFinder:
             self._outbox.send_signal(self._paths, peer, now, wants_reply=False, at_once=True)
 
     def _allocate(self, peer: PeerName, path: PeerPath, relay: PeerName, now: float) -> None:
-        endpoint = free_relay_port(self._paths, relay)
+        endpoint = free_relay_port(self._paths, relay, peer=peer)
         if endpoint is not None:
             path.allocations[relay] = allocation = RelayAllocation(endpoint, started_at=now, next_at=now)
             self._refresh_allocation(peer, path, relay, allocation, now)

@@ -78,6 +78,7 @@ class KernelRelay:
         """The table as it was last applied."""
         self._has_old_table = False
         """The table from before a restart of the agent is still there."""
+        self._is_damaged = False
         self._applying = asyncio.Lock()
 
     async def adopt(self) -> None:
@@ -91,11 +92,17 @@ class KernelRelay:
                 self._has_old_table = True
                 await asyncio.sleep(ALLOCATIONS_REFRESHED_S)
 
+    def invalidate(self) -> None:
+        """Another program has changed the table. The next `forward` applies all of it."""
+        self._is_damaged = True
+
     async def forward(self, pairs: Sequence[Forwarding]) -> None:
         """Forward between exactly these pairs from now on. Without a change, do nothing."""
         async with self._applying:
             ends = {(pair.one_name, pair.other_name): (pair.one, pair.other) for pair in pairs}
             ends |= {(pair.other_name, pair.one_name): (pair.other, pair.one) for pair in pairs}
+            if self._is_damaged:
+                self._is_damaged, self._ends, self._table = False, {}, None
             if ends == self._ends and not self._has_old_table:
                 return
             marks = {direction: mark for direction, mark in self._marks.items() if direction in ends}

@@ -54,15 +54,16 @@ def is_relay_direct(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> bool:
     return path.via is None or path.via == DIRECT or (relay is not None and relay.via == DIRECT)
 
 
-def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName) -> Endpoint | None:
+def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer: PeerName) -> Endpoint | None:
     """A port of this relay at which we have no allocation; None if there is none, or the relay is not reached directly.
 
-    The port of a path in doubt is not free: that path may recover.
+    The port of a path in doubt is free only for the `peer` of that path: the device still sends to it.
     """
     to_relay = paths.get(relay)
     if to_relay is None or to_relay.via != DIRECT or to_relay.endpoint is None:
         return None
     taken = {allocation.endpoint for path in paths.values() for allocation in path.allocations.values()}
-    taken |= {path.endpoint for path in paths.values() if path.endpoint is not None and path.via != DIRECT}
+    taken |= {path.endpoint for name, path in paths.items() if name != peer and path.endpoint and path.via != DIRECT}
     found = (Endpoint(to_relay.endpoint.address, port) for port in to_relay.peer.relay_ports)
-    return next((endpoint for endpoint in found if endpoint not in taken), None)
+    free = [endpoint for endpoint in found if endpoint not in taken]
+    return paths[peer].endpoint if paths[peer].endpoint in free else next(iter(free), None)

@@ -7,7 +7,7 @@ the kernel keeps forwarding and the device keeps its endpoints.
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from logging import INFO, WARNING
 from pathlib import Path
@@ -36,15 +36,15 @@ from weavemesh.connectivity.relay import (
     Relay,
     RelayOutput,
 )
-from weavemesh.connectivity.relay_nftables import RELAY_PORTS, KernelRelay
+from weavemesh.connectivity.relay_nftables import RELAY_PORTS, TABLE, KernelRelay
 from weavemesh.connectivity.relay_userspace import UserspaceRelay
 from weavemesh.connectivity.signaling import decode_signal, encode_signal
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.connectivity.tunnel_usage import TunnelUsage
 from weavemesh.control.mesh_service import MeshService
+from weavemesh.linux import nftables
 from weavemesh.linux.host_monitor import HostWatch
 from weavemesh.linux.nftables import NftablesError
-from weavemesh.linux.nftables import is_available as has_nftables
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
 from weavemesh.peers.summary import endpoint_texts
@@ -69,13 +69,14 @@ KEEPALIVE_DELAY_S = 0.3
 """When both ends find a path at the same time, the end with the greater name sends its keepalive this much later. Two
 WireGuard handshakes that cross leave both ends without a session for 5 s.
 """
+FORWARD_RETRY_S = 2.0
 ADDRESSES_SETTLE_S = 0.2
 """When an address changes, the old one is removed before the new one is added."""
 
 
 def relay_ports(*, enabled: bool) -> tuple[int, int] | None:
     """The first and the last port at which this host forwards for others; None if it does not forward."""
-    return (RELAY_PORTS[0], RELAY_PORTS[-1]) if enabled and has_nftables() else None
+    return (RELAY_PORTS[0], RELAY_PORTS[-1]) if enabled and nftables.is_available() else None
 
 
 class PeerKeys(Struct, frozen=True):
@@ -384,21 +385,33 @@ class ConnectivityService:
     async def _forward(self) -> None:
         await self.kernel_relay.adopt()
         self._forwardings_changed.set()  # stop forwarding for pairs that have not refreshed their allocations
-        while True:
-            await self._forwardings_changed.wait()
-            self._forwardings_changed.clear()
-            pairs = self.relay.forwardings()
-            forwarded = self.userspace_relay.forward(pair for pair in pairs if not pair.is_one_family)
-            pairs = tuple(pair for pair in pairs if pair.is_one_family)
-            try:
-                await self.kernel_relay.forward(pairs)
-            except NftablesError as error:
-                if self._failure is None:
-                    log(WARNING, Event.KERNEL_FAILED, reason=str(error))
-                self._failure = f"this host cannot forward packets for other peers: {error}"
-                continue
-            self._failure = None
-            self._forwarded = forwarded | {(pair.one_name, pair.other_name) for pair in pairs}
+        with ExitStack() as stack:
+            if self.relay.enabled:
+                stack.enter_context(nftables.watch(TABLE, self._restore_forwardings))
+            while True:
+                await self._forwardings_changed.wait()
+                self._forwardings_changed.clear()
+                await self._apply_forwardings()
+
+    def _restore_forwardings(self) -> None:
+        self.kernel_relay.invalidate()
+        self._forwardings_changed.set()
+
+    async def _apply_forwardings(self) -> None:
+        pairs = self.relay.forwardings()
+        forwarded = self.userspace_relay.forward(pair for pair in pairs if not pair.is_one_family)
+        pairs = tuple(pair for pair in pairs if pair.is_one_family)
+        try:
+            await self.kernel_relay.forward(pairs)
+        except NftablesError as error:
+            if self._failure is None:
+                log(WARNING, Event.KERNEL_FAILED, reason=str(error))
+            self._failure = f"this host cannot forward packets for other peers: {error}"
+            await asyncio.sleep(FORWARD_RETRY_S)
+            self._forwardings_changed.set()
+            return
+        self._failure = None
+        self._forwarded = forwarded | {(pair.one_name, pair.other_name) for pair in pairs}
 
     async def _report_paths(self) -> None:
         """Tell the mesh which paths are not direct, and why."""

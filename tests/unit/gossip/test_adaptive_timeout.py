@@ -42,5 +42,11 @@ def test_slow_answers_extend_timeouts() -> None:
 
 def test_extension_is_limited() -> None:
     timeouts = AdaptiveTimeout()
-    timeouts.timer_fired(0.0, 1000.0)
+    timeouts.timer_fired(0.0, 5.0)
     assert timeouts.extend(1.0) == 1.0 + EXTRA_S_MAX
+
+
+def test_standstill_does_not_extend_timeouts() -> None:
+    timeouts = AdaptiveTimeout()
+    assert timeouts.timer_fired(0.0, 30.0) == 30.0
+    assert (timeouts.extend(1.0), timeouts.slowdown_s()) == (1.0, 0.0)

@@ -71,12 +71,12 @@ def test_announced_relays_are_limited_and_exclude_the_receiver() -> None:
 def test_each_allocation_has_its_own_port() -> None:
     known = paths()
     for port in PORTS:
-        endpoint = free_relay_port(known, R)
+        endpoint = free_relay_port(known, R, peer=S)
         assert endpoint == at(1, port)
         known[PeerName(f"x{port}")] = other = PeerPath(PathPeer((), range(0), reachable=True))
         other.allocations[R] = RelayAllocation(at(1, port), started_at=0.0, next_at=0.0)
-    assert free_relay_port(known, R) is None
-    assert free_relay_port(known, A) is None
+    assert free_relay_port(known, R, peer=S) is None
+    assert free_relay_port(known, A, peer=S) is None
 
 
 def test_a_relay_behind_a_relay_is_not_direct() -> None:
@@ -91,6 +91,7 @@ def test_a_relay_behind_a_relay_is_not_direct() -> None:
 def test_the_port_of_a_silent_path_stays_reserved() -> None:
     known = paths()
     known[A].via, known[A].endpoint, known[A].silent_since = R, at(1, PORTS[0]), 5.0
-    assert free_relay_port(known, R) == at(1, PORTS[1])
+    assert free_relay_port(known, R, peer=S) == at(1, PORTS[1])
+    assert free_relay_port(known, R, peer=A) == at(1, PORTS[0])
     known[A].recover(6.0)
     assert known[A].allocations[R].endpoint == at(1, PORTS[0]), "the port is still ours"

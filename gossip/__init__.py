@@ -32,6 +32,7 @@ from gossip.events import (
     ReportPaths,
     SendFrame,
     SendUnicast,
+    TargetResolved,
 )
 from gossip.mesh import Mesh
 from gossip.record import (
@@ -100,6 +101,7 @@ __all__ = [
     "SnapshotCorrupt",
     "Target",
     "TargetPhase",
+    "TargetResolved",
     "TargetView",
     "Verify",
     "is_peer_name",

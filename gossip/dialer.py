@@ -85,7 +85,9 @@ class Dialer:
         for target in self.targets.start_due(self._links.is_linked, is_reachable, self._room(), now):
             self._outbox.dial(target)
 
-    def dial_discovered(self, is_reachable: Callable[[PeerName], bool], *, unreachable_count: int, now: float) -> None:
+    def dial_discovered(
+        self, is_reachable: Callable[[PeerName], bool], *, unreachable_count: int, now: float, slowdown_s: float = 0.0
+    ) -> None:
         """Dial other known peers if there are too few links, or if some peers cannot be reached."""
         for target in self.discovery.choose(
             linked_count=self._linked_count(),
@@ -95,6 +97,7 @@ class Dialer:
             addresses=self._addresses,
             load=self._load,
             room=self._room(),
+            slowdown_s=slowdown_s,
             now=now,
         ):
             self._outbox.dial(target)

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from math import inf
 
 from msgspec import Struct
 
@@ -30,6 +31,14 @@ LINKS_WANTED_MIN = 3
 
 DISCOVERY_INTERVAL_S = 0.5
 """Often enough for a new mesh to be connected within seconds."""
+
+HINT_INTERVAL_S = 3.0
+"""The next hint is dialled when the last one has failed, or after this time. One link is enough to learn of all peers,
+and all new peers get the same few hints.
+"""
+
+SLOWDOWN_FACTOR = 5.0
+"""A busy host with a link dials more peers slowly. A link costs a handshake, and two records that all peers verify."""
 
 EXPLORE_INTERVAL_S = 2.0
 """All peers of a partition share this work, so each one can be slow."""
@@ -82,6 +91,7 @@ class Discovery:
         """The peer that is expected at each address being dialled; None for a hint."""
         self._hints: dict[Target, None] = {}
         self._next_check_at = now
+        self._dialled_at = -inf
         self._explore_at = now + EXPLORE_INTERVAL_S
 
     def add(self, peer: PeerName, now: float) -> None:
@@ -134,16 +144,23 @@ class Discovery:
         load: Callable[[PeerName], int],
         room: int,
         now: float,
+        slowdown_s: float = 0.0,
     ) -> list[Target]:
-        """Return the addresses to dial now. They then count as being dialled."""
+        """Return the addresses to dial now. They then count as being dialled. `slowdown_s`: how busy this host is."""
         if not self._is_enabled or now < self._next_check_at:
             return []
         self._next_check_at = now + DISCOVERY_INTERVAL_S
+        if linked_count and len(self._known) > unreachable_count + linked_count:
+            # Records of further peers have arrived. They say better which peers have room.
+            self._hints.clear()
+        pause_s = HINT_INTERVAL_S if self._hints else SLOWDOWN_FACTOR * slowdown_s
+        if (linked_count or self._dialling) and now < self._dialled_at + pause_s:
+            return []
         missing = links_wanted(len(self._known) + 1) - linked_count - len(self._dialling)
         is_exploring = missing <= 0 and unreachable_count > 0 and now >= self._explore_at
         if missing <= 0 and not is_exploring:
             return []
-        urgent = LINKS_WANTED_MIN - linked_count - len(self._dialling)
+        urgent = 1 if pause_s > DISCOVERY_INTERVAL_S else LINKS_WANTED_MIN - linked_count - len(self._dialling)
         count = min(max(urgent, 1), room, DIALS_MAX - len(self._dialling))
         hinted = [] if is_exploring else self._start_hints(count)
         if is_exploring:
@@ -159,7 +176,10 @@ class Discovery:
         ]
         count = max(0, count - len(hinted))
         drawn = sorted(candidates[: count * CANDIDATES_PER_DIAL], key=load)
-        return hinted + self._start(drawn, addresses, count, now)
+        started = hinted + self._start(drawn, addresses, count, now)
+        if started:
+            self._dialled_at = now
+        return started
 
     def failed(self, target: Target, reason: str, now: float) -> None:
         """A dial has failed. Dials of other parts are ignored."""

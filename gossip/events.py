@@ -83,6 +83,13 @@ class ForgetTargets(Struct, frozen=True):
     targets: tuple[Target, ...]
 
 
+class TargetResolved(Struct, frozen=True):
+    """A target is a name of several hosts. Dial each of these addresses, too, in place of the former ones."""
+
+    target: Target
+    addresses: tuple[Target, ...]
+
+
 class GossipNews(Struct, frozen=True):
     """Send `payload` to all neighbours. A peer for which it is new sends it on with a GossipNews of its own."""
 
@@ -150,6 +157,7 @@ Input = (
     | PublishDocument
     | ConnectTargets
     | ForgetTargets
+    | TargetResolved
     | GossipNews
     | SendUnicast
     | NameOwners

@@ -37,7 +37,9 @@ would need minutes.
 """
 
 SILENCE_ACKED_S = 8.0
-"""The same if another peer hears the neighbour. It is probably only slow, and a new link would not be better."""
+"""The same if another peer hears the neighbour, or if it has just completed the handshake. It is probably only slow,
+and a new link would not be better.
+"""
 
 HELPERS = 3
 """Even if a tenth of all messages is lost, all three fail only once in two hundred times."""
@@ -87,7 +89,7 @@ class FailureDetector:
 
     def gives_up_at(self, link: Link) -> float:
         """Return when this link is closed if nothing arrives."""
-        limit_s = SILENCE_MAX_S if link.acked_by is None else SILENCE_ACKED_S
+        limit_s = SILENCE_MAX_S if link.is_established and link.acked_by is None else SILENCE_ACKED_S
         return link.heard_at + self._timeouts.extend(limit_s)
 
     def close_reason(self, link: Link, now: float) -> str:

@@ -52,6 +52,7 @@ from gossip.events import (
     PublishSummary,
     ReportPaths,
     SendUnicast,
+    TargetResolved,
 )
 from gossip.failure_detector import FailureDetector
 from gossip.frame_handler import FrameHandler
@@ -71,6 +72,9 @@ from gossip.views import CloneView, Counters, LinkView, PeerView, TargetView
 STALL_S = 0.25
 """If a timer is later than this, this process did not run. That time does not count as silence of other peers."""
 
+SLOWDOWN_PEERS_MIN = 10
+"""In a smaller mesh, gossip is not what keeps a host busy, so nothing is gained if it waits."""
+
 REPAIR_INTERVAL_S = 3.0
 """The time between two state hashes to a random neighbour. They repair what was missed."""
 
@@ -86,6 +90,7 @@ Order = (
     | PublishDocument
     | ConnectTargets
     | ForgetTargets
+    | TargetResolved
     | GossipNews
     | SendUnicast
     | NameOwners
@@ -237,7 +242,9 @@ class Mesh:
         if now >= self._repair_at:
             self._repair(now)
         unreachable_count = self._router.unreachable_count()
-        self._dialer.dial_discovered(self._router.is_reachable, unreachable_count=unreachable_count, now=now)
+        self._dialer.dial_discovered(
+            self._router.is_reachable, unreachable_count=unreachable_count, now=now, slowdown_s=self._slowdown_s()
+        )
         self._settle(now)
 
     def deadline(self) -> float | None:
@@ -339,12 +346,8 @@ class Mesh:
         match event:
             case PublishSummary() | PublishAddresses() | ReportPaths():
                 self._say(event)
-            case ConnectTargets(targets, replace=is_whole):
-                if self._dialer.targets.connect(targets, replace=is_whole, now=now):
-                    self._outbox.persist()
-            case ForgetTargets(targets):
-                if self._dialer.targets.forget(targets):
-                    self._outbox.persist()
+            case ConnectTargets() | ForgetTargets() | TargetResolved():
+                self._change_targets(event, now)
             case GossipNews(channel, payload):
                 self._record_sync.spread(channel, payload)
             case SendUnicast():
@@ -356,6 +359,19 @@ class Mesh:
                 if self._store.name_owners(peers):
                     for peer in self._store:
                         self._dialer.peer_known(peer, now)
+            case _:
+                assert_never(event)
+
+    def _change_targets(self, event: ConnectTargets | ForgetTargets | TargetResolved, now: float) -> None:
+        match event:
+            case ConnectTargets(targets, replace=is_whole):
+                if self._dialer.targets.connect(targets, replace=is_whole, now=now):
+                    self._outbox.persist()
+            case ForgetTargets(targets):
+                if self._dialer.targets.forget(targets):
+                    self._outbox.persist()
+            case TargetResolved(target, addresses):
+                self._dialer.targets.resolved(target, addresses, now)
             case _:
                 assert_never(event)
 
@@ -393,6 +409,9 @@ class Mesh:
         self._now = now
         return now
 
+    def _slowdown_s(self) -> float:
+        return self._timeouts.slowdown_s() if len(self._store) >= SLOWDOWN_PEERS_MIN else 0.0
+
     def _repair(self, now: float) -> None:
         """Send a state hash to a random neighbour."""
         self._store.have_non_owners_changed = True  # Some of them may not be neighbours any more.
@@ -419,7 +438,7 @@ class Mesh:
             self._dialer.targets.lost(lost, now, mesh_size=len(self._store))
         self._failure_detector.send_indirect_pings(epoch=self._own_record.epoch)
         self._dialer.dial_targets(self._router.is_reachable, now)
-        self._record_sync.flush(now)
+        self._record_sync.flush(now, slowdown_s=self._slowdown_s())
         self._document_sync.settle(now)
         due = (
             self._own_record.deadline(),

@@ -244,8 +244,8 @@ class RecordSync:
             if gossiper is not None:
                 self._post_state(link, channel, gossiper, answer=False)
 
-    def flush(self, now: float) -> None:
-        """Send the pending records if it is time."""
+    def flush(self, now: float, *, slowdown_s: float = 0.0) -> None:
+        """Send the pending records if it is time. While batches follow each other, add `slowdown_s` to the pause."""
         if self._push_at is None or now < self._push_at:
             return
         self._push_at = None
@@ -270,10 +270,10 @@ class RecordSync:
             for frame in encoded[origins]:
                 self._outbox.send_encoded(link.ident, frame)
         if most:
-            has_paused = now >= self._quiet_until + self._interval_s
+            has_paused = now >= self._quiet_until + self._interval_s + slowdown_s
             self._interval_s = PUSH_INTERVAL_S if has_paused else 2 * self._interval_s
             self._interval_s = min(self._interval_s + most * PUSH_RECORD_S, PUSH_INTERVAL_MAX_S)
-            self._quiet_until = now + self._interval_s
+            self._quiet_until = now + self._interval_s + (0.0 if has_paused else slowdown_s)
 
     def push_now(self, link: Link) -> None:
         """Send the pending records of `link` immediately."""

@@ -16,6 +16,8 @@ Each target is in one phase (`gossip.views.TargetPhase`):
 
 A target remembers its peer. So if two targets lead to one peer, a single link is enough for both. `discovery.py` dials
 other peers.
+
+A target may be a name of several hosts. Then each of its addresses has a phase, too, but is neither stored nor listed.
 """
 
 from __future__ import annotations
@@ -49,6 +51,14 @@ random time. All at once would overload a hub that was only slow.
 TARGETS_MAX = 1024
 """As many as peers in the largest supported mesh. More are a mistake in the configuration."""
 
+_BEST_FIRST = (
+    TargetPhase.LINKED,
+    TargetPhase.REACHED,
+    TargetPhase.DIALLING,
+    TargetPhase.WAITING,
+    TargetPhase.OURSELVES,
+)
+
 
 class _State(Struct):
     backoff: Backoff
@@ -68,7 +78,10 @@ class TargetTable:
         """`may_rest`: whether a target needs no link while its peer is reachable over others (REACHED)."""
         self._may_rest = may_rest
         self._rng = rng
+        self._given: dict[Target, tuple[Target, ...]] = {}
+        """The targets, with their addresses if they are names of several hosts."""
         self._states: dict[Target, _State] = {}
+        """Of the targets, and of these addresses."""
         self._due_at: float | None = None
 
     def __contains__(self, target: object) -> bool:
@@ -76,30 +89,39 @@ class TargetTable:
 
     def names(self) -> tuple[Target, ...]:
         """Return all targets, in the order in which they were given."""
-        return tuple(self._states)
+        return tuple(self._given)
 
     def connect(self, targets: tuple[Target, ...], *, replace: bool, now: float) -> bool:
         """Add targets that are due now. Return whether the list has changed."""
         wanted = dict.fromkeys(targets)
-        kept = {} if replace else dict.fromkeys(self._states)
+        kept = {} if replace else dict.fromkeys(self._given)
         if len(wanted | kept) > TARGETS_MAX:
             raise LocalMisuse(f"more than {TARGETS_MAX} targets")
         before = self.names()
-        self._states = {target: state for target, state in self._states.items() if target in wanted or target in kept}
+        self._given = {target: found for target, found in self._given.items() if target in wanted or target in kept}
         for target in wanted:
+            self._given.setdefault(target, ())
             state = self._states.setdefault(target, _State(Backoff(now)))
             if state.phase in (TargetPhase.WAITING, TargetPhase.OURSELVES, TargetPhase.REACHED):
                 state.phase = TargetPhase.WAITING
                 state.is_surplus = False
                 state.backoff.reset(now)
-        self._update_deadline()
+        self._drop_unused()
         return self.names() != before
 
     def forget(self, targets: tuple[Target, ...]) -> bool:
         """Remove targets. Return whether the list has changed."""
-        dropped = [target for target in targets if self._states.pop(target, None) is not None]
-        self._update_deadline()
+        dropped = [target for target in targets if self._given.pop(target, None) is not None]
+        self._drop_unused()
         return bool(dropped)
+
+    def resolved(self, target: Target, addresses: tuple[Target, ...], now: float) -> None:
+        """Set the addresses of a target. New ones are due now. An unknown target is ignored."""
+        if target in self._given:
+            self._given[target] = addresses
+            for address in addresses:
+                self._states.setdefault(address, _State(Backoff(now)))
+            self._drop_unused()
 
     def start_due(
         self,
@@ -220,17 +242,25 @@ class TargetTable:
 
     def views(self) -> tuple[TargetView, ...]:
         """Return all targets, in the order in which they were given."""
-        return tuple(
-            TargetView(
-                target=target,
-                phase=state.phase,
-                peer=state.peer,
-                attempts=state.backoff.attempts,
-                reason=state.reason,
-                next_dial_at=state.backoff.next_at if state.phase is TargetPhase.WAITING else None,
-            )
-            for target, state in self._states.items()
+        return tuple(map(self._view, self._given))
+
+    def _view(self, target: Target) -> TargetView:
+        states = [self._states[address] for address in (target, *self._given[target])]
+        best = min(states, key=lambda state: _BEST_FIRST.index(state.phase))
+        return TargetView(
+            target=target,
+            phase=best.phase,
+            peer=best.peer,
+            attempts=best.backoff.attempts,
+            reason=best.reason,
+            next_dial_at=best.backoff.next_at if best.phase is TargetPhase.WAITING else None,
+            peers=tuple(dict.fromkeys(state.peer for state in states if state.peer is not None)),
         )
+
+    def _drop_unused(self) -> None:
+        used = set(self._given).union(*self._given.values())
+        self._states = {target: state for target, state in self._states.items() if target in used}
+        self._update_deadline()
 
     @staticmethod
     def _wait(state: _State, reason: str) -> None:

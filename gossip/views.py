@@ -58,6 +58,8 @@ class TargetView(Struct, frozen=True, kw_only=True):
     """Why the last dial or link ended."""
     next_dial_at: float | None
     """In monotonic seconds; None unless waiting."""
+    peers: tuple[PeerName, ...] = ()
+    """All peers that were found there. If a name has several addresses, the other fields describe the best one."""
 
 
 class PeerView(Struct, frozen=True, kw_only=True):

@@ -41,6 +41,7 @@ from ipam_crdt.events import (
     Allocate,
     Claim,
     ClockChanged,
+    ElectorateChanged,
     Gone,
     InitialPeers,
     Input,
@@ -165,6 +166,8 @@ class Allocator:
             case InitialPeers(owners):
                 self._state.targets = self._donors.targets = frozenset(owners)
                 self._bootstrap.set_known(owners, now)
+            case ElectorateChanged(electorate):
+                self._bootstrap.set_electorate(electorate, now)
             case ClockChanged(unix_offset):
                 self._statements.unix_offset = unix_offset
             case Gone() | Leave() | Yield():

@@ -10,6 +10,7 @@ from ipam_crdt.paxos import Election
 from ipam_crdt.ring import Ring
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
+from ipam_crdt.votes import Electorate
 
 
 class Bootstrap:
@@ -29,6 +30,11 @@ class Bootstrap:
     def set_known(self, owners: Iterable[Owner], now: float) -> None:
         """Set the names of the peers at the given addresses, as far as they are known."""
         self._election.set_known(owners, now)
+
+    def set_electorate(self, electorate: Electorate, now: float) -> None:
+        """Set how many peers are at the given addresses."""
+        self._election.set_electorate(electorate, now)
+        self._election.set_known(self._state.targets, now)
 
     def set_reachable(self, owners: Iterable[Owner], now: float) -> None:
         """Set the peers that can be reached now."""

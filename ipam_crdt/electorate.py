@@ -130,7 +130,8 @@ def _missing(own: Vote, counting: list[Vote]) -> str:
     unheard = f", not of {_list(silent)}" if silent else ""
     return (
         f"waiting for {quorum - len(counting)} more of {expected} initial peers: heard of "
-        f"{_list(vote.name for vote in counting)}{unheard}; start the others, or restart these without them"
+        f"{_list(vote.name for vote in counting)}{unheard}; "
+        "start the others, or restart only one host with --initial-peers 1"
     )
 
 

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 from msgspec import Struct
 
 from ipam_crdt.types import Owner
+from ipam_crdt.votes import Electorate
 
 
 class Allocate(Struct, frozen=True):
@@ -103,6 +104,12 @@ class ClockChanged(Struct, frozen=True):
     unix_offset: float
 
 
+class ElectorateChanged(Struct, frozen=True):
+    """The names that we were given have more or fewer addresses now. This acts like a restart with another list."""
+
+    electorate: Electorate
+
+
 class InitialPeers(Struct, frozen=True):
     """The peers at the addresses that we were given to create or join a mesh, as far as they are known.
 
@@ -122,6 +129,7 @@ Input = (
     | MessageReceived
     | PeersReachable
     | InitialPeers
+    | ElectorateChanged
     | Gone
     | Leave
     | Yield

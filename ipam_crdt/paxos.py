@@ -134,6 +134,14 @@ class Election:
             self._write(replace(own, known=known))
             self._advance(now)
 
+    def set_electorate(self, electorate: Electorate, now: float) -> None:
+        """Continue as after a restart with this electorate. A peer that only joins keeps doing so."""
+        own = self._own
+        if own is not None and self._electorate not in (JOINING, electorate):
+            self._electorate = electorate
+            self._write(replace(own, electorate=electorate, known=(self._owner,)))
+            self._advance(now)
+
     def set_reachable(self, names: Iterable[Owner], now: float) -> None:
         """Set the peers that can be reached now. This decides when to start a ballot, and which peers get a share of
         the ring.

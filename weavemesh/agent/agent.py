@@ -37,9 +37,10 @@ from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.connectivity.tunnel_prober import Prober
 from weavemesh.connectivity.udp_socket import refuse_taken_port
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
-from weavemesh.control.initial_peers import electorate
+from weavemesh.control.initial_peers import electorate, resolve_all
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import MeshService
+from weavemesh.control.target_resolver import TargetResolver
 from weavemesh.control.transport.dialer import StreamTransport
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
@@ -243,7 +244,7 @@ class Agent:
             kernel=kernel,
             mtus=await startup.open_mtus(kernel, device_mtu=mtu),
             host_addresses=host_addresses,
-            electorate=await electorate(config, host_addresses),
+            electorate=electorate(config, await resolve_all(config.targets), host_addresses),
             on_ready=on_ready,
         )
         stack.push_async_callback(agent._pods.close)
@@ -307,6 +308,7 @@ class Agent:
             services = supervision.supervise(
                 self._mesh.run,
                 partial(self._secrets.follow, self._mesh.publish),
+                TargetResolver(self._config, self._mesh, self._peers, self._pool, self._kernel.host_addresses).run,
                 self._pool.run,
                 self._reconciler.run,
                 partial(self._reconciler.watch_device, self._config.interface),

@@ -237,7 +237,7 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
         )
 
     def _targets_of(self, owner: Owner) -> tuple[str, ...]:
-        targets = [view.target for view in self.mesh.targets() if view.peer == PeerName(owner)]
+        targets = [view.target for view in self.mesh.targets() if view.peers == (PeerName(owner),)]
         return tuple(f"this host still dials {target}; `weavemesh forget {target}` stops that" for target in targets)
 
     def _holder(self, address: IPv4Address, ident: str | None, *, title: str | None = None) -> Holder:

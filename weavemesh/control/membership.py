@@ -18,6 +18,7 @@ from gossip.token_bucket import TokenBucket
 from gossip.wire import RECORDS_MAX
 from ipam_crdt import Allocator, Owner
 from ipam_crdt.ring import DIVISIONS_MAX
+from ipam_crdt.votes import VOTES_FORMAT
 from weavemesh.base.logs import Event, log
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.peers.summary import summary_of
@@ -26,6 +27,8 @@ NEWCOMER_CHANNEL: Final = "ring"
 """Channel on which a new host asks for the address ring, with an empty message, if it has no link to its targets."""
 RING_BYTES_BURST, RING_BYTES_PER_S = 8 * 1024 * 1024, 1024 * 1024
 """Limits how much other peers can request in this way. The ring of a thousand peers has 24 KiB."""
+REQUEST_PAUSE_S, REQUEST_PAUSE_S_MAX = 2.0, 16.0
+"""Between two requests for the ring to one peer."""
 
 assert 2**DIVISIONS_MAX + NON_OWNERS_MAX + LINKS_MAX <= RECORDS_MAX, "the mesh has room for all owners of addresses"
 
@@ -49,6 +52,8 @@ class Membership:
         self._feed = feed
         self._clock = clock
         self._ring_budget = TokenBucket(capacity=RING_BYTES_BURST, per_second=RING_BYTES_PER_S)
+        self._requests: dict[Owner, tuple[float, float]] = {}
+        """When each peer may be asked for its ring again, and the pause after that."""
         self._entered: bytes | None = None
         self._named: frozenset[PeerName] = frozenset()
         self._initial: frozenset[Owner] = frozenset()
@@ -62,6 +67,7 @@ class Membership:
     def enter_ring(self, ring_id: bytes) -> None:
         """This host gives up its own ring for this one, in which connected hosts are."""
         self._entered = ring_id
+        self._requests.clear()
         self._initial = frozenset()
 
     def name_peers(self, names: Collection[str]) -> None:
@@ -113,20 +119,36 @@ class Membership:
         elif message.payload:
             if not self._pool.allocator.ready:
                 self._name_initial_peers()  # a new host ignores the rings of other peers
-            self._pool.feed(ipam_crdt.RingReceived(source, message.payload))
+            if not (message.payload.startswith(VOTES_FORMAT) and self._is_election_over()):
+                self._pool.feed(ipam_crdt.RingReceived(source, message.payload))
         elif self._pool.allocator.ready and self._ring_budget.take(self._clock(), count=len(self._pool.state())):
             self._feed(gossip.SendUnicast(NEWCOMER_CHANNEL, message.source, self._pool.state()))
 
     def request_ring(self) -> None:
-        """Ask the initial peers for their ring. They may have too many links to accept one from this host."""
+        """Ask the initial peers for their ring. They may have too many links to accept one from this host.
+
+        The pause grows after each request: a peer that a hundred hosts join answers late.
+        """
+        now = self._clock()
         for owner in () if self._pool.allocator.ready else self._initial:
-            if PeerName(owner) in self._reachable:
+            due_at, pause_s = self._requests.get(owner, (now, REQUEST_PAUSE_S))
+            if due_at <= now and self._has_ring(PeerName(owner)):
+                self._requests[owner] = now + pause_s, min(2 * pause_s, REQUEST_PAUSE_S_MAX)
                 self._feed(gossip.SendUnicast(NEWCOMER_CHANNEL, PeerName(owner), b""))
 
     def nicknames(self) -> dict[str, str]:
         """The nicknames of all peers that have published one."""
         summaries = ((view.name, summary_of(view)) for view in self._mesh.peers())
         return {str(name): summary.nickname for name, summary in summaries if summary is not None}
+
+    def _is_election_over(self) -> bool:
+        """Whether there is a ring to copy. Otherwise all hosts that join at once store and forward all their votes."""
+        return self._pool.allocator.ready or any(self._has_ring(PeerName(owner)) for owner in self._initial)
+
+    def _has_ring(self, peer: PeerName) -> bool:
+        """Whether a peer is reachable and has published a statement, which it does only in a ring."""
+        view = self._mesh.peer(peer)
+        return view is not None and view.reachable and view.hops != 0 and bool(view.addresses)
 
     def _tell_reachable(self, names: tuple[PeerName, ...]) -> None:
         """Tell the ring which peers are reachable, the nearest first, and log what has changed."""
@@ -155,11 +177,11 @@ class Membership:
         are the electorate. A host without targets may enter the ring of any reachable peer.
         """
         targets = self._mesh.targets()
-        found = {view.peer for view in targets if view.peer is not None} | self._named
+        found = {peer for view in targets for peer in view.peers} | self._named
         if self._pool.allocator.ready:
             return found
         if targets and self._entered is None:
-            initial = {view.peer for view in targets if view.target in self._targets} | self._named
+            initial = {peer for view in targets if view.target in self._targets for peer in view.peers} | self._named
             return {peer for peer in found if peer in initial or self._ring_of(peer) is not None}
         rings = {peer: self._ring_of(peer) for peer in self._mesh.reachable()}
         in_ring = {peer for peer, ring in rings.items() if ring is not None and self._entered in (None, ring)}

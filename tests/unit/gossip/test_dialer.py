@@ -69,7 +69,7 @@ def refused(*others: str) -> Conversation:
     conversation.forget()
     conversation.say(1, wire.Bye("no room", wire.ByeCode.BUSY, tuple(Target(other) for other in others)))
     conversation.tick()
-    assert all(f"dial {other}" in conversation.page() for other in others)
+    assert f"dial {others[0]}" in conversation.page()
     return conversation
 
 
@@ -85,6 +85,8 @@ def test_full_peer_is_dialled_again_after_all_named_ones_failed() -> None:
     conversation = refused("cat:1", "dan:1")
     conversation.forget()
     conversation.fail("cat:1")
+    conversation.tick()
+    assert "dial dan:1" in conversation.page()
     assert "dial hub:1" not in conversation.page()
     conversation.fail("dan:1")
     assert "dial hub:1" in conversation.page()

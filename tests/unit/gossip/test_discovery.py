@@ -25,7 +25,7 @@ class Scene:
         for peer in peers:
             self.discovery.add(PeerName(peer), 0.0)
 
-    def choose(self, now: float, room: int = 64, unreachable_count: int = 1) -> list[str]:
+    def choose(self, now: float, room: int = 64, unreachable_count: int = 1, slowdown_s: float = 0.0) -> list[str]:
         return sorted(
             self.discovery.choose(
                 linked_count=len(self.linked),
@@ -36,6 +36,7 @@ class Scene:
                 load=lambda peer: self.loads.get(peer, 0),
                 room=room,
                 now=now,
+                slowdown_s=slowdown_s,
             )
         )
 
@@ -101,12 +102,11 @@ def test_peers_with_the_fewest_links_are_preferred() -> None:
 def test_hints_are_dialled_first() -> None:
     scene = Scene("n")
     scene.discovery.hint(tuple(Target(f"hint{number}") for number in range(100)))
-    assert scene.choose(0.0) == ["hint0", "hint1", "hint2"]
+    assert scene.choose(0.0) == ["hint0"]
     scene.discovery.failed(Target("hint0"), "refused", 0.1)
-    scene.discovery.found(Target("hint1"), PeerName("z"), 0.1)
-    scene.discovery.found(Target("hint2"), PeerName("y"), 0.1)
-    scene.linked = ["z", "y"]
-    assert scene.choose(0.5) == ["hint3"]
+    assert scene.choose(0.5) == ["hint1"]
+    assert scene.choose(1.0) == [], "one at a time"
+    assert scene.choose(3.5) == ["hint2"], "unless it does not answer"
     silent = Scene(is_enabled=False)
     silent.discovery.hint((Target("hint"),))
     assert silent.choose(0.0) == []
@@ -199,3 +199,13 @@ def test_disabled_discovery_does_nothing() -> None:
 def test_own_name_is_ignored() -> None:
     scene = Scene("m")
     assert scene.deadline() is None
+
+
+def test_busy_host_dials_slowly_unless_it_has_no_link() -> None:
+    scene = Scene("n", "o", "p", "q")
+    (first,) = scene.choose(0.0, slowdown_s=2.0)
+    scene.discovery.found(Target(first), PeerName(first), 0.1)
+    scene.linked = [first]
+    assert scene.choose(1.0, slowdown_s=2.0) == []
+    scene.linked = []
+    assert len(scene.choose(2.0, slowdown_s=2.0)) == 1

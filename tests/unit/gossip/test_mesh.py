@@ -236,6 +236,7 @@ def test_stall_of_this_process_closes_no_link() -> None:
     conversation.pass_time(60)
     conversation.reads("""
         >> 60.50 s
+        << 1: ping 2
         << 1: state hash words=
     """)
     for _ in range(6):
@@ -540,9 +541,9 @@ def test_frames_before_hello_close_the_link() -> None:
     conversation.forget()
     conversation.tick()
     conversation.reads("""
-        >> 3.50 s
-        << 4: bye: 'nothing heard for 3.5 s'
-        << close 4: nothing heard for 3.5 s
+        >> 8.00 s
+        << 4: bye: 'nothing heard for 8.0 s'
+        << close 4: nothing heard for 8.0 s
     """)
     assert conversation.mesh.links() == ()
 

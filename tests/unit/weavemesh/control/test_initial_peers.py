@@ -10,7 +10,7 @@ from ipam_crdt import Electorate
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
-from weavemesh.control.initial_peers import count_others, electorate, resolve
+from weavemesh.control.initial_peers import count_others, electorate, resolve, resolve_all
 
 NAMES = {
     "host1": ("192.0.2.1",),
@@ -18,6 +18,9 @@ NAMES = {
     "host2": ("192.0.2.2",),
     "alias2": ("192.0.2.2",),
     "all": ("192.0.2.1", "192.0.2.2", "192.0.2.3"),
+    "dual-stack": ("192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2"),
+    "two-uplinks": ("192.0.2.2", "198.51.100.2"),
+    "behind-nats": ("198.51.100.1", "198.51.100.2", "198.51.100.3"),
     "localhost": ("127.0.0.1", "::1"),
 }
 OWN = (ip_address("192.0.2.1"), ip_address("2001:db8::1"))
@@ -43,16 +46,21 @@ async def look_up(host: str) -> frozenset[IPAddress]:
         (("host2:6783", "alias2:6783", "192.0.2.2:6783"), 1),
         (("host2:6783", "host2:7000"), 2),
         (("nowhere:6783", "elsewhere:6783"), 2),
-        (("all:6783",), 1),
+        (("all:6783",), 2),
+        (("all:6783", "host2:6783", "192.0.2.4:6783"), 3),
+        (("dual-stack:6783",), 1),
+        (("two-uplinks:6783", "host1:6783"), 1),
+        (("behind-nats:6783",), 2),
+        (("all:6783", "behind-nats:6783"), 5),
     ],
 )
 def test_each_other_host_is_counted_once(targets: tuple[str, ...], others: int) -> None:
-    assert asyncio.run(count_others(targets, OWN, port=6783, resolve=look_up)) == others
+    assert count_others(asyncio.run(resolve_all(targets, resolve=look_up)), OWN, port=6783) == others
 
 
 def chosen(options: Options) -> Electorate | None:
     config = check(options, state_dir=Path("/s"), run_dir=Path("/r"), environment={})
-    return asyncio.run(electorate(config, OWN, resolve=look_up))
+    return electorate(config, asyncio.run(resolve_all(config.targets, resolve=look_up)), OWN)
 
 
 def test_electorate_follows_from_the_options() -> None:
@@ -74,7 +82,7 @@ def test_name_that_resolves_slowly_counts_as_another_host(monkeypatch: pytest.Mo
         await asyncio.Event().wait()
         return frozenset()
 
-    assert asyncio.run(count_others(("host1:6783",), OWN, port=6783, resolve=never)) == 1
+    assert count_others(asyncio.run(resolve_all(("host1:6783",), resolve=never)), OWN, port=6783) == 1
 
 
 def test_resolver_returns_addresses_of_names_and_ips() -> None:

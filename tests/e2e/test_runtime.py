@@ -127,7 +127,7 @@ def test_a_host_port_is_reached_from_outside(one: Machine, runtime: Containerd, 
     assert pods(one) == []
 
 
-def test_podman_with_its_cni_backend(one: Machine) -> None:
+def test_podman_with_its_cni_backend(one: Machine, outside: Machine) -> None:
     if reason := missing_programs("podman"):
         pytest.skip(reason)
     one.write_file(
@@ -156,7 +156,10 @@ def test_podman_with_its_cni_backend(one: Machine) -> None:
         settings = one.run(*podman, "run", "--rm", *options, *arguments, NAME, "cat", "/etc/resolv.conf").stdout
         assert "nameserver 169.254.1.1" in settings and "search mesh.internal" in settings
     assert pods(one) == []
-    with running(one.start(*podman, "run", "--rm", "--name", "web", *options, NAME, "sleep", "60")):
+    server = ("-p", f"{HOST_PORT}:{POD_PORT}", NAME, "httpd", "-f", "-p", str(POD_PORT), "-h", "/www")
+    with running(one.start(*podman, "run", "--rm", "--name", "web", *options, *server)):
         wait_until(lambda: [entry["pod"] for entry in pods(one)] == ["web"], what="the container's address")
+        fetch = (str(BIN / "python"), "-c", FETCH, f"http://198.51.100.1:{HOST_PORT}/")
+        wait_until(lambda: HELLO in outside.run(*fetch, check=False).stdout, what="the published port")
         one.run(*podman, "rm", "-f", "web", timeout_s=120)
     wait_until(lambda: not pods(one) and not links(one), what="the container's address given back")

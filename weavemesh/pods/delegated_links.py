@@ -4,6 +4,8 @@ All functions block, and raise OSError if the kernel refuses.
 """
 
 import errno
+import os
+import re
 import socket
 from collections.abc import Collection
 from ipaddress import IPv4Address, ip_interface
@@ -44,8 +46,7 @@ def prepare_bridge(
             remedy='set "isGateway": true',
         )
     subnet = address.network if present is None else present.address.network
-    fits = all(int(subnet[0]) < int(member) < int(subnet[-1]) for member in (address.ip, gateway))
-    if bridge.masquerades or not fits:
+    if bridge.masquerades or not fits(subnet, address=address.ip, gateway=gateway, kernel=os.uname().release):
         subnet = whole
     if present is not None and present.address.network.prefixlen != subnet.prefixlen:
         netlink.perform(
@@ -53,6 +54,17 @@ def prepare_bridge(
             rtnetlink.add_address(present.index, ip_interface(f"{gateway}/{subnet.prefixlen}")),
         )
     return ip_interface(f"{address.ip}/{subnet.prefixlen}")
+
+
+def fits(subnet: IPNetwork, *, address: IPAddress, gateway: IPAddress, kernel: str) -> bool:
+    """Whether a pod and its gateway can have these addresses in the subnet, on this release of Linux.
+
+    A host often has the first address of its block. Before Linux 5.14, that is a broadcast address, like the last one.
+    """
+    first, last = int(subnet[0]), int(subnet[-1])
+    is_old = tuple(map(int, re.findall(r"\d+", kernel)[:2])) < (5, 14)
+    lowest_gateway = first + 1 if is_old else first
+    return first < int(address) < last and lowest_gateway <= int(gateway) < last
 
 
 def set_routes(netlink: RouteSocket, *, wanted: Collection[BridgeRoute], outdated: Collection[BridgeRoute]) -> None:

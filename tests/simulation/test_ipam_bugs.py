@@ -62,7 +62,7 @@ def use_at_once(reclaim: Reclaim) -> list[Change]:
 
 
 RULES: dict[str, tuple[str, Callable[..., object] | int, Callable[[int], object], int]] = {
-    "persist before you promise": ("allocator.Allocator.outputs", promise_before_persisting, run_chaos, 25),
+    "persist before you promise": ("allocator.Allocator.outputs", promise_before_persisting, run_chaos, 53),
     "return a deadline when something is due": ("allocator.Allocator.deadline", never_wake, run_chaos, 0),
     "a transfer has a newer version": ("state.AllocatorState.transfer", transfer_without_a_newer_version, run_chaos, 0),
     "donate only free blocks": ("space.Space.donation", give_what_is_in_use, run_chaos, 0),
@@ -71,7 +71,7 @@ RULES: dict[str, tuple[str, Callable[..., object] | int, Callable[[int], object]
     "listen after a long absence": ("reclaim.Reclaim._has_lease_expired", no, run_long, 0),
     "statements of successors count after a lease": ("statements.Statements.authorities", the_owner_alone, run_long, 0),
     "statements of others count only much later": ("statements.ORPHANED_LEASES", 1, run_long, 0),
-    "in the end statements of all peers count": ("statements.ORPHANED_LEASES", 1_000, run_long, 24),
+    "in the end statements of all peers count": ("statements.ORPHANED_LEASES", 1_000, run_lost_transfer, 0),
     "reclaim the blocks of gone peers": ("reclaim.Reclaim._reclaim", nothing, run_long, 0),
     "do not reclaim claimed blocks": ("statements.Statements.claims", nothing, run_lost_transfer, 0),
     "do not reclaim too early": ("reclaim.Reclaim._is_our_turn", yes, run_long, 5),

@@ -130,7 +130,10 @@ class Mesh:
         self._timeouts = AdaptiveTimeout()
         self._own_record = OwnRecord(signer, epoch)
         self._store = RecordStore(
-            is_authentic=lambda record: is_authentic(record, verify), is_member=is_member, counters=self._counters
+            is_authentic=lambda record: is_authentic(record, verify),
+            is_member=is_member,
+            counters=self._counters,
+            stated_time=options.stated_time,
         )
         self._record_sync = RecordSync(
             store=self._store, links=self._links, outbox=self._outbox, counters=self._counters

@@ -35,5 +35,9 @@ class MeshOptions(Struct, frozen=True, kw_only=True):
     """(peer, its summary) → the addresses at which to dial it, the most probable first. It must accept any bytes as
     summary.
     """
+    stated_time: Callable[[PeerName, bytes, bytes], float] = lambda *_: 0.0
+    """(peer, its summary, its addresses) → when it was last active, by its own clock. Of too many peers without
+    addresses, the earliest are forgotten. It must accept any bytes.
+    """
     discovery: bool = True
     """False: dial only targets, never other known peers."""

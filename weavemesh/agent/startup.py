@@ -27,6 +27,7 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.relay import Relay
 from weavemesh.connectivity.service import relay_ports
+from weavemesh.control.record_time import stated_time
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
@@ -138,7 +139,7 @@ def open_mesh(
             verify=verify,
             is_member=secrets.is_member,
             epoch=epoch,
-            options=MeshOptions(dial_addresses=dial_addresses, discovery=config.discovery),
+            options=MeshOptions(dial_addresses=dial_addresses, stated_time=stated_time, discovery=config.discovery),
             rng=random.Random(),
             snapshot=snapshot,
             now=now,

@@ -28,6 +28,10 @@ class ObservedEndpoints:
         before, self._announced = self._announced, self._most_frequent()
         return set(before) != set(self._announced)
 
+    def forget(self, peer: PeerName) -> None:
+        """This peer has left. From the next observation on, what it saw does not count any more."""
+        self._by_peer.pop(peer, None)
+
     def clear(self) -> None:
         """Forget all observations, because the addresses of this host have changed."""
         self._by_peer.clear()

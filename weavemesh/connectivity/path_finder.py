@@ -105,6 +105,7 @@ class PathFinder:
         self._next_deadline = None
         for peer in [peer for peer in self._paths if peer not in peers]:
             del self._paths[peer]
+            self.observed.forget(peer)
             self._suspect_paths_over(peer, now)
             self._outbox.emit(events.PathsChanged())
         for name in sorted(peers):

@@ -41,3 +41,11 @@ def test_clear_forgets_all_observations() -> None:
     seen.clear()
     assert seen.endpoints() == () and seen.by_peer() == {}
     assert seen.observe(A, at(1), at_relay=False)
+
+
+def test_peers_that_have_left_do_not_outvote_the_others() -> None:
+    seen = ObservedEndpoints()
+    for peer in (A, B):
+        seen.observe(peer, at(1), at_relay=False)
+        seen.forget(peer)
+    assert seen.observe(C, at(2), at_relay=False) and seen.endpoints() == (at(2),)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from gossip.discovery import Discovery, links_wanted
+from gossip.discovery import SAMPLE_MAX, Discovery, links_wanted
 from gossip.link import LINKS_MAX, Link, LinkTable, count_networks, network_of
 from gossip.outbox import Outbox
 from gossip.record_store import RecordStore
@@ -111,10 +111,11 @@ class Dialer:
         return min((when for when in due if when is not None), default=None)
 
     def addresses_of_others(self, but: PeerName, is_reachable: Callable[[PeerName], bool]) -> tuple[Target, ...]:
-        """Return addresses of a few random reachable peers, for a peer that we have no room for."""
+        """Return addresses of random reachable peers with few links, for a peer that we have no room for."""
         peers = [peer for peer in self._store if peer not in (but, self._me) and is_reachable(peer)]
-        drawn = self._rng.sample(peers, min(OTHERS_MAX, len(peers)))
-        return tuple(addresses[0] for peer in drawn if (addresses := self._known_addresses(peer)))
+        drawn = self._rng.sample(peers, min(SAMPLE_MAX, len(peers)))
+        drawn.sort(key=lambda peer: self._load(peer) > links_wanted(len(self._store)))
+        return tuple(addresses[0] for peer in drawn[:OTHERS_MAX] if (addresses := self._known_addresses(peer)))
 
     def _retry_redirecting_targets(self, now: float) -> None:
         """Dial full peers again if all the peers that they named have failed."""

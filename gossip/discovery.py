@@ -150,11 +150,11 @@ class Discovery:
         if not self._is_enabled or now < self._next_check_at:
             return []
         self._next_check_at = now + DISCOVERY_INTERVAL_S
-        if linked_count and len(self._known) > unreachable_count + linked_count:
+        if self._hints and any(is_reachable(peer) and not is_linked(peer) for peer in self._names):
             # Records of further peers have arrived. They say better which peers have room.
             self._hints.clear()
         pause_s = HINT_INTERVAL_S if self._hints else SLOWDOWN_FACTOR * slowdown_s
-        if (linked_count or self._dialling) and now < self._dialled_at + pause_s:
+        if now < self._dialled_at + pause_s and (linked_count or self._dialling or any(map(is_reachable, self._names))):
             return []
         missing = links_wanted(len(self._known) + 1) - linked_count - len(self._dialling)
         is_exploring = missing <= 0 and unreachable_count > 0 and now >= self._explore_at

@@ -97,6 +97,9 @@ class Membership:
         view = self._mesh.peer(peer)
         if view is None:
             self._statements.pop(peer, None)
+        elif view.reachable and view.hops != 0 and view.summary and peer not in self._reachable:
+            # On a busy host, `update` may follow seconds later.
+            self._log_reachable(self._reachable | {peer})
         if self._informed is not self._pool.allocator or view is None or view.hops == 0 or not view.addresses:
             return
         _, was_member = before = self._statements.get(peer, (b"", True))
@@ -153,7 +156,9 @@ class Membership:
     def _tell_reachable(self, names: tuple[PeerName, ...]) -> None:
         """Tell the ring which peers are reachable, the nearest first, and log what has changed."""
         self._pool.feed(ipam_crdt.PeersReachable(tuple(Owner(name) for name in names)))
-        reachable = frozenset(names)
+        self._log_reachable(frozenset(names))
+
+    def _log_reachable(self, reachable: frozenset[PeerName]) -> None:
         for name in sorted(reachable ^ self._reachable):
             event = Event.PEER_REACHABLE if name in reachable else Event.PEER_UNREACHABLE
             view = self._mesh.peer(name)

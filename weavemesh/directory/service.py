@@ -372,7 +372,7 @@ class Directory:
         for peer in self._entries:
             if before.get(peer) != self._ranges.get(peer):
                 self._call_each(peer)
-        if self._own_entries() != self._entries.get(self._peers.own_name):
+        if self._own_entries() != self._entries.get(self._peers.own_name, ()):
             self._own_changed()
         self._news.trigger()
 

@@ -181,7 +181,8 @@ class DnsService:
 
     def _on_peers_changed(self) -> None:
         self._hosts.update()
-        self._changed.set()
+        if self._addresses() != self._served.keys():
+            self._changed.set()
 
 
 async def _try_table(addresses: set[IPv4Address]) -> bool:

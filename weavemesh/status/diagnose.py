@@ -27,7 +27,7 @@ NOT_READY = "this host is not ready: "
 """The first words of the problem while the agent is starting."""
 
 _START_OTHERS = (
-    "start the other hosts of the mesh, or create a new mesh with this host alone by `weavemesh stop` and "
+    "start the other hosts of the mesh, or create a new mesh on one host, and only on one, by `weavemesh stop` and "
     "`weavemesh up --no-resume`"
 )
 

@@ -101,6 +101,7 @@ def test_peers_with_the_fewest_links_are_preferred() -> None:
 
 def test_hints_are_dialled_first() -> None:
     scene = Scene("n")
+    scene.reachable = []
     scene.discovery.hint(tuple(Target(f"hint{number}") for number in range(100)))
     assert scene.choose(0.0) == ["hint0"]
     scene.discovery.failed(Target("hint0"), "refused", 0.1)
@@ -207,5 +208,5 @@ def test_busy_host_dials_slowly_unless_it_has_no_link() -> None:
     scene.discovery.found(Target(first), PeerName(first), 0.1)
     scene.linked = [first]
     assert scene.choose(1.0, slowdown_s=2.0) == []
-    scene.linked = []
+    scene.linked = scene.reachable = []
     assert len(scene.choose(2.0, slowdown_s=2.0)) == 1

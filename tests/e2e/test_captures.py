@@ -129,7 +129,11 @@ def test_commands_that_follow_something_end_with_their_session(pair: tuple[Machi
         commands = []
         for words in ("capture idle", "ui", "flows --follow", "policy watch"):
             line = one.command("env", *variables, str(BIN / "weavemesh"), *words.split())
-            commands.append(stack.enter_context(subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE)))
+            commands.append(
+                stack.enter_context(
+                    subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+                )
+            )
             stack.callback(commands[-1].kill)
 
         def are_watching() -> bool:

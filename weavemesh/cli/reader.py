@@ -20,7 +20,7 @@ LOOK_INTERVAL_MS: Final = 2000
 """Between two looks at the connections of the node."""
 END_S: Final = 2.0
 """A program has so long to end by itself. It cannot if it waits for room in its output."""
-_STDIN, _STDOUT = 0, 1
+_STDIN, _STDOUT, STDERR = 0, 1, 2
 _ESTABLISHED: Final = "01"
 _LOOPBACK: Final = f"{int.from_bytes(IPv4Address('127.0.0.1').packed, sys.byteorder):08X}"
 _K3S_PORT: Final = 10010
@@ -28,13 +28,13 @@ _K3S_PORT: Final = 10010
 
 
 @contextmanager
-def ending_with_reader() -> Iterator[None]:
-    """Within this block, the process exits with status 1 when its reader is gone, even while it waits to write."""
+def ending_with_reader(output: int = _STDOUT) -> Iterator[None]:
+    """Within this block, the process exits with status 1 when the reader of `output` is gone, even during a write."""
     streams = _exec_streams()
     finished, running = os.pipe()
 
     def watch() -> None:
-        if _wait_for_reader_end(streams, unless=finished):
+        if _wait_for_reader_end(streams, output=output, unless=finished):
             os._exit(1)
 
     thread = threading.Thread(target=watch, name="reader", daemon=True)
@@ -56,7 +56,7 @@ def end_program_with_reader() -> None:
         return
     os.close(running)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    if _wait_for_reader_end(streams, unless=finished):
+    if _wait_for_reader_end(streams, output=_STDOUT, unless=finished):
         with suppress(ProcessLookupError):
             os.kill(program, signal.SIGTERM)
             if not select.select([finished], [], [], END_S)[0]:
@@ -64,10 +64,10 @@ def end_program_with_reader() -> None:
     os._exit(0)
 
 
-def _wait_for_reader_end(streams: set[tuple[str, str]], *, unless: int) -> bool:
+def _wait_for_reader_end(streams: set[tuple[str, str]], *, output: int, unless: int) -> bool:
     """True when the reader is gone. False if the other end of the pipe `unless` is closed before that."""
     watched = select.poll()
-    for descriptor in (unless, _STDOUT, *((_STDIN,) if _is_in_pod() else ())):
+    for descriptor in (unless, output, *((_STDIN,) if _is_in_pod() else ())):
         watched.register(descriptor, 0)  # only errors: the other end is closed
     while not (closed := dict(watched.poll(LOOK_INTERVAL_MS if streams else None))):
         # Look twice: the kernel's list can skip a connection while others change.

@@ -7,7 +7,7 @@ import gc
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.cli.output import run_dir
-from weavemesh.cli.reader import ending_with_reader
+from weavemesh.cli.reader import STDERR, ending_with_reader
 from weavemesh.ui.server import MapServer
 
 
@@ -18,6 +18,7 @@ def ui(arguments: argparse.Namespace) -> int:
     server = MapServer(agent)
     print(f"Open {server.address} in a browser on this host. Ctrl-C ends it.", flush=True)
     gc.enable()  # other commands end before there is garbage
-    with ending_with_reader():
+    # A script may close the standard output after it has read the address. The end of ssh closes both outputs.
+    with ending_with_reader(STDERR):
         asyncio.run(server.serve())
     return 0

@@ -10,7 +10,7 @@ Until the owners are known, every peer is remembered.
 Honest non-owners are new peers, and those that have left. The record of a peer that has left says who got its
 addresses, which a peer that was away still has to learn. So the latest non-owners are kept, by the time that their
 records state. All peers agree on that, and a forgotten one does not come back from another peer. The neighbours of a
-non-owner remember it in any case.
+non-owner remember it in any case. `record_archive.py` serves peers that were away for longer.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from gossip.errors import RemoteViolation
 from gossip.record import RANK_NONE, IsMember, Rank, Record, RecordBody, open_body
+from gossip.record_archive import RecordArchive
 from gossip.token_bucket import TokenBucket
 from gossip.types import PeerName
 from gossip.views import Counters
@@ -116,6 +117,7 @@ class RecordStore:
         self.proves = is_member
         self._counters = counters
         self._known: dict[PeerName, Known] = {}
+        self._archive = RecordArchive()
         self._fingerprint = 0
         self._owners: frozenset[PeerName] = frozenset()
         self._last_non_owner: Place | None = None
@@ -139,6 +141,11 @@ class RecordStore:
     def get(self, origin: PeerName) -> Known | None:
         """Return what is known of `origin`; None if it is unknown."""
         return self._known.get(origin)
+
+    def record(self, origin: PeerName) -> Record | None:
+        """Return the record of `origin` to send to another peer, also if `origin` is forgotten."""
+        known = self._known.get(origin)
+        return self._archive.get(origin) if known is None else known.record
 
     def name_owners(self, owners: frozenset[PeerName]) -> bool:
         """Set the owners of addresses. Return whether they have changed."""
@@ -174,6 +181,8 @@ class RecordStore:
         known = self._known.pop(origin, None)
         if known is not None and self._is_shared(known.place):
             self._fingerprint ^= known.mark
+        if known is not None and known.body.addresses:
+            self._archive.add(known.record)
 
     def is_member(self, origin: PeerName) -> bool:
         """Return whether `origin` is known and has proven its membership."""
@@ -196,9 +205,9 @@ class RecordStore:
         `heard_at` is None for our own record and those of the snapshot.
         """
         known, rank = self._known.get(record.origin), record.rank
-        if known is not None and rank <= known.rank:
-            if rank == known.rank:
-                return Merged.KNOWN
+        if known is not None and rank == known.rank:
+            return Merged.KNOWN
+        if rank < (self._archive.rank(record.origin) if known is None else known.rank):
             self._counters.stale += 1
             return Merged.IGNORED
         if known is None and len(self._known) >= RECORDS_MAX:
@@ -223,6 +232,7 @@ class RecordStore:
         bucket = TokenBucket(capacity=TAKE_BURST, per_second=TAKES_PER_SECOND) if known is None else known.bucket
         if heard_at is not None:
             bucket.take(heard_at)
+        self._archive.discard(record.origin)
         mark = rank_hash(record.origin, rank)
         place = self._place(record.origin, body)
         self._known[record.origin] = Known(record, rank, body, is_member, heard_at, mark, bucket, place)
@@ -259,7 +269,8 @@ class RecordStore:
     def newer_than(self, digest: tuple[DigestEntry, ...]) -> tuple[PeerName, ...]:
         """Return the origins whose record is newer here than in `digest`, or missing there."""
         theirs = {entry.origin: entry.rank for entry in digest}
-        return tuple(
+        forgotten = tuple(origin for origin, rank in theirs.items() if self._archive.rank(origin) > rank)
+        return forgotten + tuple(
             origin
             for origin, known in self._known.items()
             if known.rank > theirs.get(origin, RANK_NONE) and self._is_shared(known.place)

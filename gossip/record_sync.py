@@ -302,10 +302,9 @@ class RecordSync:
         batch: list[Record] = []
         batch_bytes = 0
         for origin in origins:
-            known = self._store.get(origin)
-            if known is None:
+            record = self._store.record(origin)
+            if record is None:
                 continue
-            record = known.record
             batch.append(record)
             batch_bytes += len(record.body) + len(record.public_key) + len(record.signature) + RECORD_OVERHEAD_BYTES
             if batch_bytes >= RECORDS_FRAME_BYTES:

@@ -175,12 +175,12 @@ class Statements:
     def disputes(self) -> Iterator[tuple[Owner, Block, Owner]]:
         """Yield each block that a peer claims and that belongs to another: the peer, the block, its owner.
 
-        The last statement of a silent peer still claims what others have reclaimed since. That is no dispute.
+        An old statement of a peer that is gone still claims what others have got since. That is no dispute.
         """
         return (
             (stated.owner, part, ownership.owner)
             for part, ownership, stated in self._disputed()
-            if ownership < stated or not self.is_silent(stated.owner)
+            if ownership < stated or stated.owner in self._state.reachable
         )
 
     def claims(self) -> Iterator[tuple[Owner, Block]]:

@@ -4,6 +4,7 @@ import pytest
 
 from gossip import Counters
 from gossip.record import RANK_NONE, Record, RecordBody, is_authentic, seal
+from gossip.record_archive import ARCHIVE_BYTES_MAX
 from gossip.record_store import NON_OWNER_BODY_BYTES_MAX, NON_OWNERS_BURST, NON_OWNERS_MAX, Merged, RecordStore
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
 from tests.unit.gossip.transcript import NAMES, record
@@ -157,3 +158,17 @@ def test_records_of_non_owners_share_one_rate_limit() -> None:
     assert store.merge(record("ann", 1, 2), 1.0) is Merged.RENEWED, "owners are not held up"
     long = record("cat", 1, 1, summary=bytes(NON_OWNER_BODY_BYTES_MAX))
     assert store.merge(long, 1.0, brought_by=NAMES["cat"]) is Merged.IGNORED
+
+
+def test_peer_that_was_away_gets_the_last_record_of_a_forgotten_one() -> None:
+    old, last = record("bob", 1, 1, addresses=b"mine"), record("bob", 1, 2, addresses=b"ann's")
+    store = store_of(last)
+    store.forget(last.origin)
+    assert not store.newer_than(()) and not store.digest()
+    assert [*map(store.record, store.newer_than(store_of(old).digest()))] == [last]
+    assert store.merge(old, 1.0) is Merged.IGNORED
+    for number in range(ARCHIVE_BYTES_MAX // 16_384):
+        later = seal(FakeSigner(str(number)), 1, 1, RecordBody(b"", (), addresses=bytes(16_384)))
+        store.merge(later, 1.0)
+        store.forget(later.origin)
+    assert store.record(last.origin) is None

@@ -96,3 +96,12 @@ def test_block_that_the_leaving_peer_could_not_use_is_not_used_at_once() -> None
     mesh.tell(CARL, Yield(unasked, BERT))
     mesh.tell(BERT, Leave())
     assert mesh[BERT].has_handed_over and {*mesh[ANNE].usable()} == {*UNIVERSE.address_exclude(unasked)}
+
+
+def test_earlier_statement_of_a_peer_that_has_left_is_no_dispute() -> None:
+    mesh = mesh_of_three()
+    earlier = mesh.statements[BERT]
+    mesh.tell(BERT, Leave())
+    mesh.stop(BERT)
+    mesh.tell(CARL, StatementReceived(BERT, earlier))
+    assert mesh[CARL].status().findings == () and mesh.owners(UNIVERSE) == {ANNE, CARL}

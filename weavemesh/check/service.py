@@ -20,6 +20,7 @@ from weavemesh.check.probe_packets import ProbeSender
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.peers.ipv6 import embedded_address
+from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import find_peer
 from weavemesh.status.report import PeerStatus, StatusReport
 
@@ -72,7 +73,9 @@ class PacketCheck:
         if not report.agent.ready:
             raise UserError("this host is not ready, so its pods have no network yet", remedy="run `weavemesh status`")
         ourselves = next(peer for peer in report.peers if peer.ourselves)
-        others = [peer for peer in named or report.peers if not peer.ourselves]
+        removed = removed_peers(report.peers, report.ipam)
+        members = [peer for peer in report.peers if peer.name not in removed]
+        others = [peer for peer in named or members if not peer.ourselves]
         assert self._tasks is not None, "`serve` runs before any check"
         async with self._running:
             try:

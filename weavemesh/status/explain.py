@@ -9,7 +9,7 @@ from ipaddress import ip_address, ip_network
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable, round_trip
-from weavemesh.status.diagnose import title
+from weavemesh.status.diagnose import removed_peers, title
 from weavemesh.status.report import PeerStatus, StatusReport
 
 
@@ -38,7 +38,8 @@ def netcheck(report: StatusReport) -> list[str]:
     sentences = [f"this host's own addresses: {', '.join(own) or 'none that others can reach'}"]
     sentences += [f"{names.get(one.peer, one.peer)} sees this host at {one.endpoint}" for one in seen]
     sentences.append(_conclusion(own, [one.endpoint for one in seen], has_peers=len(report.peers) > 1))
-    others = [peer for peer in report.peers if not peer.ourselves]
+    removed = removed_peers(report.peers, report.ipam)
+    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
     direct = sum(peer.via == "direct" for peer in others)
     relayed = sum(peer.via not in ("direct", None) for peer in others)
     if others:

@@ -7,7 +7,7 @@ import msgspec
 from tests.unit.weavemesh import sample
 from weavemesh.base.errors import Problem
 from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
-from weavemesh.status import text
+from weavemesh.status import explain, text
 from weavemesh.status.diagnose import diagnose, title
 from weavemesh.status.report import (
     AgentStatus,
@@ -226,6 +226,7 @@ def test_removed_peer_may_be_unreachable() -> None:
         peers=(ours, second, lost), ipam=msgspec.structs.replace(sample.ipam(), entries=entries, gone=(gone,))
     )
     assert report.ok and report.encryption.peers == report.encryption.live_tunnels == 1
+    assert any("of 1 peers" in sentence for sentence in explain.netcheck(report))
     for shown in (text.overview(report), text.peers(report), text.ipam(report)):
         assert "removed" in shown and "dropped" not in shown and "unreachable" not in shown
 

@@ -1,0 +1,20 @@
+"""A host that was removed on purpose is no failure while it still owns addresses."""
+
+import pytest
+
+from tests.toolkit.lab import Machine, wait_until
+
+pytestmark = pytest.mark.root
+
+
+def test_status_and_check_agree_that_all_is_well(pair: tuple[Machine, Machine]) -> None:
+    one, other = pair
+    one.weavemesh("up")
+    other.weavemesh("up", "192.0.2.1")
+    name = other.status()["agent"]["name"]
+    other.add_pod("pod1")
+    other.weavemesh("stop")
+    wait_until(lambda: one.weavemesh("rmpeer", name, check=False).returncode == 0, seconds=60, what="the removal")
+    status = one.weavemesh("status").stdout
+    assert "all is well" in status and "1 removed" in status and "dropped" not in status
+    assert name not in one.weavemesh("check").stdout

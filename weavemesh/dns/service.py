@@ -61,6 +61,8 @@ class DnsService:
         """The port of the sockets at each address, and the task that answers there."""
         self._informed: tuple[IPv4Address, int] | None = None
         """The address and the device that systemd-resolved knows."""
+        self._device: tuple[IPv4Address | None, int] | None = None
+        """The address and the device at the last change of the peers. Most changes leave them as they are."""
         self._changed = asyncio.Event()
         peers.watch(self._on_peers_changed)
 
@@ -181,7 +183,8 @@ class DnsService:
 
     def _on_peers_changed(self) -> None:
         self._hosts.update()
-        if self._addresses() != self._served.keys():
+        before, self._device = self._device, (self._peers.own_address, self._device_index())
+        if self._device != before:
             self._changed.set()
 
 

@@ -390,7 +390,7 @@ def interrupt(process: subprocess.Popen[str], *, stop: int = signal.SIGINT) -> N
 def children_of(pid: int) -> list[int]:
     """Ids of its child processes. Small kernels lack /proc/PID/task/PID/children, so this reads /proc/PID/stat."""
     found = []
-    for stat in Path("/proc").glob("[0-9]*/stat"):
+    for stat in (Path("/proc", name, "stat") for name in os.listdir("/proc") if name.isdigit()):
         with suppress(OSError):  # ended meanwhile
             # proc(5): the name is in parentheses and may contain anything; then come the state and the parent.
             if int(stat.read_text().rpartition(")")[2].split()[1]) == pid:

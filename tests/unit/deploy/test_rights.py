@@ -51,7 +51,7 @@ class Recorder:
         resource, *rest = parts[2:] if namespace else parts
         verb = METHODS.get(method) or ("watch" if "watch=1" in query else "get" if rest else "list")
         kind = "/".join([f"{resource}.{group}".rstrip("."), *rest[1:]])
-        self.used.append((namespace, kind, rest[0] if rest and namespace else "", verb))
+        self.used.append(("" if namespace == "any" else namespace, kind, rest[0] if rest and namespace else "", verb))
         return SimpleNamespace(status=200, read=lambda: msgspec.json.encode(ANSWER), response=NoStream())
 
 
@@ -80,8 +80,8 @@ def used() -> set[Right]:
     resources = [one for one in vars(cluster_api).values() if isinstance(one, Resource)] + [pods_on("n")]
     calls: dict[str, Callable[[], object]] = {
         "nodes": lambda: cluster.nodes(),
-        "list": lambda: [cluster.list(one) for one in resources],
-        "watch": lambda: [list(cluster.watch(one, "1")) for one in resources],
+        "list": lambda: [cluster.list(one) for one in (*resources, cluster_api.endpoint_slices("any"))],
+        "watch": lambda: [list(cluster.watch(one, "1")) for one in resources if one != cluster_api.SERVICES],
         "founder_record": lambda: cluster.founder_record("weavemesh"),
         "create_founder_record": lambda: cluster.create_founder_record(founder="f", node="n", namespace="weavemesh"),
         "replace_founder_record": lambda: cluster.replace_founder_record(

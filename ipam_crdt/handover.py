@@ -111,7 +111,9 @@ class Handover:
             ]
 
     def _candidates(self) -> list[Owner]:
-        """Return the reachable owners that have not left, those that we trust first, and then the largest."""
+        """Return the reachable owners that have not left, those that we trust first. Then those come first that have had
+        a block for the longest time: they are the most likely to stay.
+        """
         state, ring = self._state, self._state.ring
         if ring is None:
             return []
@@ -119,7 +121,8 @@ class Handover:
         staying = [
             owner for owner in ring.owners() if owner in state.reachable and not self._statements.has_left(owner)
         ]
-        return sorted(staying, key=lambda owner: ([owner not in peers for peers in trusted], -ring.size_of(owner)))
+        since = {owner: min(map(ring.version, ring.blocks_of(owner))) for owner in staying}
+        return sorted(staying, key=lambda owner: ([owner not in peers for peers in trusted], since[owner]))
 
     def _leave(self) -> list[Change]:
         """Leave, and transfer our blocks in the same statement. A later transfer could conflict with a successor."""

@@ -105,3 +105,13 @@ def test_earlier_statement_of_a_peer_that_has_left_is_no_dispute() -> None:
     mesh.stop(BERT)
     mesh.tell(CARL, StatementReceived(BERT, earlier))
     assert mesh[CARL].status().findings == () and mesh.owners(UNIVERSE) == {ANNE, CARL}
+
+
+def test_first_peer_leaves_its_blocks_to_the_one_that_has_stayed_longest() -> None:
+    mesh = Mesh(ANNE, BERT, CARL)
+    mesh.give_space(CARL)
+    mesh.wait(10.0)
+    network = mesh.give_space(BERT)
+    mesh.wait(10.0)
+    mesh.tell(ANNE, Leave())
+    assert mesh[ANNE].has_handed_over and mesh[BERT].usable() == (network,)

@@ -111,7 +111,7 @@ class Handover:
             ]
 
     def _candidates(self) -> list[Owner]:
-        """Return the reachable owners that have not left, those that we trust first. Then those come first that have had
+        """Return the reachable owners that have not left, those that we trust first. Next are those that have had
         a block for the longest time: they are the most likely to stay.
         """
         state, ring = self._state, self._state.ring

@@ -119,7 +119,7 @@ class Reclaim:
         is_better = not {*successors} <= {*state.successors} and len(successors) > len(
             self._remaining(state.successors)
         )
-        if self.is_heard and (is_due or is_better):
+        if self.is_heard and (is_due or is_better or state.lease_s != state.wanted_lease_s):
             self._update_gone()
             state.renew(successors)
 

@@ -52,7 +52,9 @@ class AllocatorState:
         self.universe = universe
         self.subnet = subnet
         self.lease_s = lease_s
-        """How long we may be silent before others can reclaim our addresses."""
+        """How long we may be silent before others can reclaim our addresses, as they have heard it last."""
+        self.wanted_lease_s = lease_s
+        """The lease of this run. It counts once others can hear it: until then, they go by the earlier one."""
         self.ring: Ring | None = None
         self.space = Space(universe, subnet)
         self.written_at = 0
@@ -105,6 +107,7 @@ class AllocatorState:
         self.ring = past.ring
         self._stated = past.statement.blocks
         self.written_at, self.successors = past.statement.written_at, past.statement.successors
+        self.lease_s = past.statement.lease_s if self.written_at else self.wanted_lease_s
         self.gone = (*past.statement.gone, *past.more_gone)
         self.are_non_members_gone = past.statement.are_non_members_gone
         self._asked = dict(past.asked)
@@ -198,6 +201,7 @@ class AllocatorState:
         """
         if statement.written_at > self.written_at:
             self.written_at, self.successors = statement.written_at, statement.successors
+            self.lease_s = statement.lease_s
             self._must_persist = self._must_publish = True
         stated = OwnershipMap(sorted((*self._stated, *statement.blocks), key=lambda entry: entry[1].version))
         if [*stated] != [*self._stated]:
@@ -347,7 +351,9 @@ class AllocatorState:
         if not self._must_publish or self.ring is None:
             return None
         self._must_publish = False
-        self.written_at = unix if is_heard else self.written_at
+        if is_heard:
+            self._must_persist |= self.lease_s != self.wanted_lease_s
+            self.written_at, self.lease_s = unix, self.wanted_lease_s
         return encode_statement(replace(self.statement, written_at=self.written_at or unix))
 
     def ring_payload(self) -> bytes:

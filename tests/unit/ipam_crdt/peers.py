@@ -44,6 +44,7 @@ def allocator(
     subnet: IPv4Network | None = None,
     snapshot: bytes | None = None,
     now: float = 0.0,
+    lease_s: int = LEASE_S,
 ) -> Allocator:
     """An allocator whose random seed is its name."""
     return Allocator(
@@ -51,7 +52,7 @@ def allocator(
         universe=universe,
         subnet=subnet,
         electorate=electorate,
-        lease_s=LEASE_S,
+        lease_s=lease_s,
         snapshot=snapshot,
         rng=Random(owner),
         now=now,
@@ -103,10 +104,12 @@ class Mesh:
     def __getitem__(self, name: Owner) -> Allocator:
         return self.peers[name]
 
-    def start(self, name: Owner) -> None:
+    def start(self, name: Owner, *, lease_s: int = LEASE_S) -> None:
         """Start a peer, or start it again."""
         electorate = ALONE if name in self.targets else None
-        peer = allocator(name, electorate, universe=self.universe, snapshot=self.disks.get(name), now=self.now)
+        peer = allocator(
+            name, electorate, universe=self.universe, snapshot=self.disks.get(name), now=self.now, lease_s=lease_s
+        )
         self.peers[name] = peer
         self._perform(name, checked(peer))
         self.tell(name, InitialPeers(self.targets))

@@ -92,6 +92,25 @@ def test_peer_that_comes_back_late_listens_before_it_gives_addresses() -> None:
     assert "in use here belongs to anne" in finding and "restart" in finding
 
 
+def test_peer_that_comes_back_late_with_a_longer_lease_has_lost_its_blocks() -> None:
+    mesh, network = mesh_of_three()
+    mesh.stop(BERT)
+    mesh.tell(CARL, Gone(BERT))
+    later(mesh, 3)
+    mesh.start(BERT, lease_s=10 * LEASE_S)
+    assert mesh[BERT].usable() == ()
+    mesh.wait(10.0)
+    assert mesh.owners(network) == {ANNE}
+    assert decode_statement(mesh.statements[BERT], ALL).lease_s == 10 * LEASE_S
+
+
+def test_changed_lease_is_published_at_once() -> None:
+    mesh, _ = mesh_of_three()
+    mesh.stop(BERT)
+    mesh.start(BERT, lease_s=60)
+    assert decode_statement(mesh.statements[BERT], ALL).lease_s == 60
+
+
 def test_peer_that_comes_back_alone_waits_at_most_a_minute() -> None:
     mesh, _ = mesh_of_three()
     for name in (ANNE, BERT, CARL):

@@ -155,11 +155,14 @@ def restore(folder: Path, machine: Machine) -> None:
     """Put the recorded files on a host, and create the interfaces of its pods."""
     copy(folder / machine.name, file_of(machine, STATE))
     machine.write_file(SECRET_FILE, (folder / "secret").read_text())
+    addresses = json.loads((folder / "seen.json").read_text())[machine.name]["pods"]
     for link, alias in json.loads((folder / "pod-links.json").read_text())[machine.name].items():
         mac = alias.split()[3]
         machine.ip("netns", "add", link)
         machine.ip("link", "add", link, "type", "veth", "peer", "name", "eth0", "address", mac, "netns", link)
         machine.ip("link", "set", link, "alias", alias)
+        for address in addresses[alias.split()[1]]:
+            machine.ip("-n", link, "address", "add", address, "dev", "eth0", *(["nodad"] if ":" in address else []))
 
 
 def start(lab: Lab, folder: Path) -> tuple[Machine, Machine]:

@@ -115,8 +115,8 @@ class Discovery:
     def hint(self, targets: tuple[Target, ...]) -> bool:
         """A peer without room has named these addresses. Return whether they are dialled in its place."""
         if self._is_enabled:
-            for target in targets[: HINTS_MAX - len(self._hints)]:
-                self._hints[target] = None
+            # The newest come first: the peers that were named earlier have filled up meanwhile.
+            self._hints = dict.fromkeys((*targets, *self._hints)[:HINTS_MAX])
         return self._is_enabled and bool(targets)
 
     def has_pending(self) -> bool:
@@ -156,11 +156,12 @@ class Discovery:
         pause_s = HINT_INTERVAL_S if self._hints else SLOWDOWN_FACTOR * slowdown_s
         if now < self._dialled_at + pause_s and (linked_count or self._dialling or any(map(is_reachable, self._names))):
             return []
-        missing = links_wanted(len(self._known) + 1) - linked_count - len(self._dialling)
+        is_slow, wanted = pause_s > DISCOVERY_INTERVAL_S, links_wanted(len(self._known) + 1)
+        missing = wanted - linked_count - len(self._dialling)
         is_exploring = missing <= 0 and unreachable_count > 0 and now >= self._explore_at
         if missing <= 0 and not is_exploring:
             return []
-        urgent = 1 if pause_s > DISCOVERY_INTERVAL_S else LINKS_WANTED_MIN - linked_count - len(self._dialling)
+        urgent = 1 if is_slow else LINKS_WANTED_MIN - linked_count - len(self._dialling)
         count = min(max(urgent, 1), room, DIALS_MAX - len(self._dialling))
         hinted = [] if is_exploring else self._start_hints(count)
         if is_exploring:
@@ -172,7 +173,7 @@ class Discovery:
             if self._is_due(peer, self._known[peer], now)
             and peer not in underway
             and not is_linked(peer)
-            and not (is_exploring and is_reachable(peer))
+            and not (is_reachable(peer) and (is_exploring or (is_slow and load(peer) > wanted)))
         ]
         count = max(0, count - len(hinted))
         drawn = sorted(candidates[: count * CANDIDATES_PER_DIAL], key=load)

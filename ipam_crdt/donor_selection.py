@@ -23,8 +23,10 @@ from ipam_crdt.types import Owner
 
 ANSWER_S = 1.0
 """An answer takes a round trip over a few hops, and two writes to disk."""
-REPEAT_AFTER_S = (1.0, 2.0, 4.0)
+REPEAT_AFTER_S = (3.0, 8.0)
 """How long a peer without a block waits after each repetition of its request."""
+SLOW_ANSWER_S = 4.0
+"""How long it waits for each further peer. These are probably busy, too."""
 DENIED_BACKOFF_S = 1.0
 DENIED_BACKOFF_MAX_S = 4.0
 """Shorter than the timeout of any caller, so that each owner is asked more than once."""
@@ -122,7 +124,8 @@ class DonorSelection:
         fresh = [owner for owner in fresh if owner in self.targets] or fresh
         weights = [ring.size_of(owner) for owner in fresh]
         self._asked = self._rng.choices(fresh, weights)[0]
-        self._answer_by, self._repeats = now + ANSWER_S, 0
+        is_mesh_slow = bool(self._silent) and not ring.blocks_of(self._owner)
+        self._answer_by, self._repeats = now + (SLOW_ANSWER_S if is_mesh_slow else ANSWER_S), 0
         self.request_number += 1
         return self._asked
 

@@ -39,7 +39,9 @@ class SpaceRequests:
                 if self._donors.is_reachable(owner):
                     self._request(ring, owner, pending.address, unix)
         if len(claims) == len(self._pending):
-            self._donors.reset()
+            # A peer without a block wants an address again in a moment, and then continues its search.
+            if claims or ring.blocks_of(self._state.owner):
+                self._donors.reset()
             return
         donor = self._donors.next_donor(ring, now)
         if donor is not None:

@@ -75,6 +75,7 @@ class PeerTable:
 
     def set_ranges(self, ranges: Mapping[PeerName, tuple[IPv4Network, ...]]) -> None:
         """Set the blocks that each peer owns."""
+        self._stale |= ranges.keys() - self._ranges.keys()
         self._ranges = ranges
         self.notify()
 
@@ -179,6 +180,9 @@ class PeerTable:
         if summary is None:
             return None
         address = None if summary.overlay_ipv4 is None else IPv4Address(summary.overlay_ipv4)
+        if address is None and before is None and not self.owned(name):
+            # It waits for its first block, perhaps with a hundred others. The host that gives them has enough to do.
+            return None
         planned = planned_peer(
             view,
             summary,

@@ -37,7 +37,7 @@ class _Entry(Struct, frozen=True):
 
 
 class PeerTable:
-    """All other peers that have published a valid summary and have an accepted secret."""
+    """All other peers that have published a valid summary and have an accepted secret, once they have addresses."""
 
     def __init__(self, mesh: Mesh, identity: Identity, secrets: AcceptedSecrets) -> None:
         """The preshared keys depend on our own WireGuard key and on the accepted secrets."""

@@ -45,7 +45,7 @@ def test_new_peer_gets_one_block_although_the_answer_is_late() -> None:
         mesh[BERT].tick(mesh.now + second)
         outputs += mesh[BERT].outputs()
     requests = [output for output in outputs if isinstance(output, Send)]
-    assert [request.destination for request in requests] == [ANNE] * 4
+    assert [request.destination for request in requests] == [ANNE] * 3
     mesh.now += 7
     mesh.tell(ANNE, *(MessageReceived(BERT, request.payload) for request in requests))
     assert [network.prefixlen for network in mesh[BERT].usable()] == [first.prefixlen]
@@ -58,6 +58,17 @@ def test_transfer_is_persisted_before_it_is_published() -> None:
     request = encode_message(Request(ring_id, None, *Block.of(UNIVERSE), 0))
     outputs = tell(mesh[ANNE], MessageReceived(BERT, request), now=mesh.now)
     assert [type(output) for output in outputs][:2] == [Persist, Publish]
+
+
+def test_new_peer_with_short_attempts_backs_off_and_then_asks_another_peer() -> None:
+    mesh = Mesh(ANNE, BERT, CARL)
+    mesh.give_space(CARL)
+    outputs = []
+    for second in range(15):
+        now = mesh.now + second
+        outputs += tell(mesh[BERT], Allocate("host", now + 0.5), now=now)
+        mesh[BERT].tick(now + 0.6)
+    assert [output.destination for output in outputs if isinstance(output, Send)] == [ANNE, ANNE, ANNE, CARL]
 
 
 def test_lost_request_is_repeated() -> None:

@@ -102,4 +102,10 @@ def test_old_and_new_agents_take_over_the_blocks_of_each_other(
     guest.weavemesh("up", "192.0.2.1")
     guest.weavemesh("down", "--leave")
     assert owners(new) == {"one": ["10.32.0.0/12"]}
+
+    # An old agent may leave before it publishes its last statement. Other old agents report that as a dispute.
+    new.weavemesh("stop")
+    del new.environment["PYTHONPATH"]
+    new.weavemesh("up")
+    assert owners(new) == {"one": ["10.32.0.0/12"]}
     wait_until_well(new)

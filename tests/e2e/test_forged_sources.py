@@ -172,9 +172,13 @@ def test_outside_packets_are_dropped_unless_the_host_is_exposed(scene: Scene) ->
 def test_packets_that_connection_tracking_cannot_parse_are_dropped(scene: Scene) -> None:
     with listening(scene.pod) as received:
         program = (str(BIN / "python"), "-c", SEND_WITHOUT_LENGTH)
-        scene.outside.run(*program, "forged", "2001:db8::3", str(scene.pod.ipv6))
-        scene.near.run(*program, "honest", str(scene.near.ipv6), str(scene.pod.ipv6))
-        assert received.before("honest") == []
+        for place, source, expected in ((scene.outside, "2001:db8::3", 0), (scene.near, scene.near.ipv6, 1)):
+            place.run(*program, "invalid", str(source), str(scene.pod.ipv6))
+            send(scene.near, "honest", scene.near.ipv6, scene.pod.ipv6)
+            delivered = len(received.before("honest"))
+            # Newer kernels do not deliver such a datagram when it arrives in the pod, but count it.
+            refused = int(scene.pod.run("grep", "Udp6InErrors", "/proc/net/snmp6").stdout.split()[1])
+            assert delivered + refused == expected
 
 
 def test_forged_icmp_errors_do_not_change_the_mtu(scene: Scene) -> None:

@@ -341,5 +341,5 @@ def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio: tuple[Machin
     check()
     kill_agent(one)
     kill_agent(two)
-    two.weavemesh("up")
+    two.weavemesh("up", "--policy-from", "one")
     check()

@@ -1,6 +1,7 @@
 """Settings for all tests, and the machines of those that need a kernel."""
 
 import os
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -23,6 +24,9 @@ settings.register_profile(
     max_examples=max(EXAMPLES, seed_count(EXAMPLES)),
 )
 settings.load_profile("any machine")
+
+# A script's background job ignores SIGINT. Commands would inherit that, and tests could not interrupt them.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(autouse=True)

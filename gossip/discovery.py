@@ -4,6 +4,7 @@ Every DISCOVERY_INTERVAL_S, it checks two conditions:
 
 - **Too few links**: fewer than `links_wanted(N)`, which is about log2 N. It draws random peers and dials those with the
   fewest links. The first LINKS_WANTED_MIN are dialled at once, the others one by one, because other peers dial us, too.
+  A busy host dials all of them one by one, and leaves out peers that have enough links.
 - **Enough links, but unreachable peers**: every EXPLORE_INTERVAL_S, it dials one of them. Without this, the halves of a
   mesh would not join again after a partition, because each has enough links of its own.
 

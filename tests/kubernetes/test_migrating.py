@@ -7,19 +7,20 @@ from pathlib import Path
 
 import pytest
 
+from tests.kubernetes.administrator import Administrator
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.folder import PROJECT
-from tests.kubernetes.page import Administrator, blocks
 from tests.kubernetes.pod import RunningPod, pods_of, start_pods, unanswered, web
 from tests.kubernetes.product import Mesh
 from tests.kubernetes.reset import finish_uninstall, wait_until_clean
 from tests.kubernetes.weavenet import BRIDGE, CONFIGURATION, install_weave_net
 from tests.toolkit.lab import LabError, wait_until
+from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = PROJECT / "docs" / "guides" / "migrating-from-weave-net.md"
-INSTALL = PROJECT / "docs" / "guides" / "kubernetes.md"
+PAGE = "docs/guides/migrating-from-weave-net.md"
+INSTALL = "docs/guides/kubernetes.md"
 OLD, NEW = ip_network("10.32.0.0/12"), ip_network("10.64.0.0/12")
 PODS = 6
 
@@ -37,11 +38,11 @@ def administrator(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) ->
 def installed(cluster: Cluster, administrator: Administrator) -> Mesh:
     """weavemesh, installed in addition to Weave Net (steps 1 and 2)."""
     steps = blocks(PAGE, "Migrate node by node")
-    administrator.run(steps[0])
+    administrator.run(steps[0].text)
     mesh = Mesh(cluster)
     for name in cluster.nodes:
         wait_until(partial(mesh.is_ready, name), seconds=90, what=f"the agent of {name}")
-    administrator.run(steps[1])
+    administrator.run(steps[1].text)
     return mesh
 
 
@@ -54,12 +55,12 @@ def test_pods_stay_in_weave_net_after_the_installation(cluster: Cluster, install
 
 def test_pods_move_node_by_node(cluster: Cluster, installed: Mesh, administrator: Administrator) -> None:
     _, _, keep, bind, move, *_ = blocks(PAGE, "Migrate node by node")
-    administrator.run(keep)
-    administrator.run(bind)
+    administrator.run(keep.text)
+    administrator.run(bind.text)
     pods_of(cluster, "app", count=PODS)
-    assert "root@n1" in move
+    assert "root@n1" in move.text
     for name in cluster.nodes:
-        administrator.run(move.replace("n1", name))
+        administrator.run(move.text.replace("n1", name))
     cluster.kubectl("scale", "deployment/app", "--replicas=0")
     cluster.kubectl("scale", "deployment/app", f"--replicas={PODS}")
     pods = wait_for_network(cluster, NEW)
@@ -70,7 +71,7 @@ def test_pods_move_node_by_node(cluster: Cluster, installed: Mesh, administrator
 
 
 def test_going_back_to_weave_net(cluster: Cluster, installed: Mesh, administrator: Administrator) -> None:
-    administrator.run(blocks(PAGE, "Go back")[0])
+    administrator.run(blocks(PAGE, "Go back")[0].text)
     for name in cluster.nodes:
         wait_until(partial(_has_configuration, cluster, name), seconds=60, what=f"Weave Net's configuration on {name}")
     cluster.kubectl("rollout", "restart", "deployment/app")
@@ -86,7 +87,7 @@ def test_migrating_all_at_once_with_the_same_range(
     """The agent starts only after Weave Net's bridge is removed, because it has the same address range."""
     install_weavemesh, *_ = blocks(INSTALL, "Install")
     (anew,) = blocks(PAGE, "Migrate all at once")
-    administrator.run(install_weavemesh)
+    administrator.run(install_weavemesh.text)
     wait_until(partial(_refuses, installed), seconds=60, what="the agent to refuse Weave Net's range")
     # Steps 1 and 2 have no code blocks.
     administrator.run("kubectl -n kube-system delete daemonset weave-net")
@@ -97,20 +98,20 @@ def test_migrating_all_at_once_with_the_same_range(
     for name in cluster.nodes:
         wait_until(partial(installed.is_ready, name), seconds=180, what=f"the agent of {name}")
     installed.wait_for_peers(len(cluster.nodes))
-    administrator.run(anew)
+    administrator.run(anew.text)
     pods = wait_for_network(cluster, OLD, owner=installed)
     assert not unanswered(pods, [pod.address for pod in pods])
     *_, rest, files = blocks(PAGE, "Migrate node by node")
-    administrator.run(rest.replace("delete daemonset weave-net", "delete daemonset weave-net --ignore-not-found"))
+    administrator.run(rest.text.replace("delete daemonset weave-net", "delete daemonset weave-net --ignore-not-found"))
     for name in cluster.nodes:
-        administrator.run(f"ssh root@{name} '{files}' || true")
+        administrator.run(f"ssh root@{name} '{files.text}' || true")
         assert weave_net_leftovers(cluster, name) == []
 
 
 def commands_of_step_2() -> list[str]:
     """The commands of step 2, which are in the text of the guide."""
-    line = next(line for line in PAGE.read_text().splitlines() if line.startswith("2. On each node: `"))
-    return [one.strip() for one in line.split("`")[1].split(";")]
+    line = (PROJECT / PAGE).read_text().partition("2. On each node:")[2].split("`")[1]
+    return [command.strip() for command in line.split(";")]
 
 
 def networks(pods: list[RunningPod]) -> set[object]:

@@ -4,18 +4,18 @@ from functools import partial
 
 import pytest
 
-from tests.kubernetes.folder import PROJECT
-from tests.kubernetes.page import Administrator, blocks
+from tests.kubernetes.administrator import Administrator
 from tests.kubernetes.pod import start_pods, web
 from tests.kubernetes.product import Mesh
 from tests.toolkit.agent import SECRET_FILE
 from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.pages import blocks
 from tests.toolkit.pings import Pings
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = PROJECT / "docs" / "guides" / "cluster-secret.md"
-COMPROMISED = PROJECT / "docs" / "guides" / "compromised-host.md"
+PAGE = "docs/guides/cluster-secret.md"
+COMPROMISED = "docs/guides/compromised-host.md"
 MOUNTED_S = 240.0
 """A kubelet updates mounted Secrets about once a minute."""
 
@@ -54,7 +54,7 @@ def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(
 
     with Pings(one, other.address) as pings:
         pings.mark()
-        administrator.run(add)
+        administrator.run(add.text)
         wait_until(
             lambda: all(len(found) == 2 for found in accepted(mesh)), seconds=MOUNTED_S, what="both to be accepted"
         )
@@ -62,13 +62,13 @@ def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(
         assert same == old
         wait_until(
             lambda: (
-                f"the new secret {new} is not accepted by" in (status := administrator.run(look))
+                f"the new secret {new} is not accepted by" in (status := administrator.run(look.text))
                 and "intruder" in status
             ),
             seconds=30,
             what="the status to name the host without it",
         )
-        administrator.run(replace)
+        administrator.run(replace.text)
         wait_until(lambda: accepted(mesh) == {(new,)}, seconds=MOUNTED_S, what="the old one to be dropped")
         wait_until(
             lambda: all(linked(machine) == set(cluster.nodes) for machine in machines),
@@ -78,7 +78,7 @@ def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(
     assert pings.answers()
     assert pings.lost_since_mark() == 0
     reclaim, *_ = blocks(COMPROMISED, "Kubernetes")
-    assert "(intruder) is removed" in administrator.run(reclaim)
+    assert "(intruder) is removed" in administrator.run(reclaim.text)
     intruder.weavemesh("stop")
     intruder.weavemesh("reset")
     refused = intruder.weavemesh("up", cluster.nodes["n1"].address, check=False)

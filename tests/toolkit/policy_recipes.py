@@ -1,15 +1,14 @@
 """The policies in the guide, and the connections that each one allows and denies."""
 
-import re
 from collections.abc import Mapping
 from typing import Any, Final
 
 import yaml
 from msgspec import Struct
 
-from tests.toolkit.lab import PROJECT
+from tests.toolkit.pages import blocks
 
-PAGE: Final = PROJECT / "docs" / "guides" / "network-policy.md"
+PAGE: Final = "docs/guides/network-policy.md"
 
 
 class Recipe(Struct, frozen=True):
@@ -28,12 +27,7 @@ class Recipe(Struct, frozen=True):
 
 def recipes() -> list[Recipe]:
     """All files of the guide."""
-    sections = re.split(r"^#+ (.+)\n", PAGE.read_text(), flags=re.MULTILINE)[1:]
-    return [
-        Recipe(heading, yaml.safe_load(block))
-        for heading, text in zip(sections[::2], sections[1::2], strict=True)
-        for block in re.findall(r"^```yaml\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
-    ]
+    return [Recipe(block.heading, yaml.safe_load(block.text)) for block in blocks(PAGE) if block.language == "yaml"]
 
 
 PODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {

@@ -1,26 +1,12 @@
-"""Runs the commands in a page of the documentation."""
+"""Runs the commands of a guide, as the administrator of a cluster does."""
 
-import re
 import shlex
 import subprocess
-import textwrap
 from pathlib import Path
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.folder import PROJECT
 from tests.toolkit.lab import BIN, LabError, Machine
-
-_BLOCK = re.compile(r"^( *)```\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
-
-
-def blocks(page: Path, heading: str) -> list[str]:
-    """The code blocks in the section with this heading."""
-    section = re.split(r"^## ", page.read_text(), flags=re.MULTILINE)
-    (text,) = [one for one in section if one.startswith(f"{heading}\n")]
-    found = [textwrap.dedent(match[2]) for match in _BLOCK.finditer(text)]
-    if not found:
-        raise LabError(f"{page.name} has no code blocks in the section {heading}")
-    return found
 
 
 class Administrator:

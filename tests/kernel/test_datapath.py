@@ -30,4 +30,4 @@ def test_a_missing_permission_is_reported(host: TunnelHost) -> None:
     )
     drop = ("setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin")
     result = host.run(*drop, sys.executable, "-c", program)
-    assert result.stdout == "weavemesh may not configure networks; run it as root (it needs CAP_NET_ADMIN)\n"
+    assert result.stdout.startswith("weavemesh may not configure networks, which needs CAP_NET_ADMIN; root is restr")

@@ -10,7 +10,7 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.connectivity.relay_nftables import RELAY_PORTS
 from weavemesh.linux import nftables, original_settings, other_firewalls, rtnetlink
 from weavemesh.linux.failures import describe_failure
@@ -37,7 +37,7 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await other_firewalls.remove(interface)
         return removed + [f"removed the nftables table {name}" for name in await nftables.remove_all()]
     except (OSError, DeviceError) as error:
-        raise UserError(describe_failure("removing the network", error), remedy="run it as root, and again") from error
+        raise _failed("removing the network", error) from error
 
 
 async def remove_tunnel_device(interface: str) -> list[str]:
@@ -54,9 +54,12 @@ def restore_settings(run_dir: Path) -> list[str]:
     try:
         return original_settings.restore(run_dir, reserved_ports=RELAY_PORTS)
     except OSError as error:
-        raise UserError(
-            describe_failure("restoring the settings", error), remedy="run it as root, and again"
-        ) from error
+        raise _failed("restoring the settings", error) from error
+
+
+def _failed(action: str, error: Exception) -> UserError:
+    is_refused = isinstance(error, OSError) and error.errno in (errno.EPERM, errno.EACCES)
+    return UserError(describe_failure(action, error), remedy=permission_remedy() if is_refused else "run it again")
 
 
 async def pods_left() -> int:

@@ -50,7 +50,7 @@ from weavemesh.api.messages import (
     UnmirrorRequest,
     YieldRequest,
 )
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.flows.model import Flows
 from weavemesh.policy.answers import RecentDenials
 from weavemesh.status.report import StatusReport
@@ -289,7 +289,9 @@ class ApiClient:
         except (FileNotFoundError, NotADirectoryError, ConnectionRefusedError) as error:
             raise AgentNotRunning(self._path) from error
         except PermissionError as error:
-            raise UserError(f"no permission to talk to the agent on {self._path}", remedy="run this as root") from error
+            raise UserError(
+                f"no permission to talk to the agent on {self._path}", remedy=permission_remedy()
+            ) from error
         except TimeoutError as error:
             raise UserError(
                 f"the agent does not answer within {timeout_s:.0f} s",

@@ -4,6 +4,8 @@ A bug is an assertion instead. `gossip`, `ipam_crdt` and the control links (`wea
 their own errors for peers that misbehave.
 """
 
+import os
+
 import msgspec
 
 
@@ -29,3 +31,10 @@ class UserError(Exception):
 
     def __str__(self) -> str:
         return f"{self.sentence}; {self.remedy}"
+
+
+def permission_remedy() -> str:
+    """What to do if the system has refused something for lack of permission."""
+    if os.geteuid() != 0:
+        return "run it as root"
+    return "root is restricted here: check SELinux, AppArmor, and the capabilities of the container or service"

@@ -9,7 +9,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 
 PRIVATE_MODE = 0o600
 PRIVATE_FOLDER_MODE = 0o700
@@ -109,9 +109,11 @@ def unwritable(path: Path, error: OSError) -> UserError:
             remedy="free some space there",
         )
     if error.errno == errno.EROFS:
-        return UserError(f"{place} is on a read-only file system", remedy="choose a folder that can be written")
+        return UserError(f"{place} is on a read-only file system", remedy="mount it writable, or choose another folder")
+    if error.errno == errno.EPERM and os.geteuid() == 0:
+        return UserError(f"{path} or its folder is protected against changes", remedy=f"see `lsattr -a {place}`")
     if isinstance(error, PermissionError):
-        return UserError(f"no permission to write {path}", remedy="run weavemesh as root")
+        return UserError(f"no permission to write {path}", remedy=permission_remedy())
     return UserError(f"cannot write {path}: {error.strerror or error}", remedy="check the disk and the folder")
 
 
@@ -141,5 +143,5 @@ def _refuse_shared(path: Path, what: str, status: os.stat_result) -> None:
 
 
 def _unreadable(path: Path, what: str, error: OSError) -> UserError:
-    remedy = "run weavemesh as root" if isinstance(error, PermissionError) else "check the disk and the path"
+    remedy = permission_remedy() if isinstance(error, PermissionError) else "check the disk and the path"
     return UserError(f"cannot read {what} from {path}: {error.strerror or error}", remedy=remedy)

@@ -20,7 +20,7 @@ from pyroute2.netlink import (
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, NFNLGRP_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux.netlink import (
     NetlinkSocket,
     is_ours,
@@ -242,5 +242,5 @@ def _commit(messages: Sequence[Message], family: Family) -> None:
 
 def _refusal(of: Any, error: OSError) -> NftablesError:
     what = of.prefix.split("_")[1].lower()
-    remedy = "run it as root" if error.errno == errno.EPERM else _REMEDY
+    remedy = permission_remedy() if error.errno == errno.EPERM else _REMEDY
     return NftablesError(f"nftables refuses a {what} ({error.strerror})", remedy=remedy)

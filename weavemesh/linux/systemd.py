@@ -1,5 +1,6 @@
 """Asks systemd about a service, and starts and stops it, with the program `systemctl`. Blocking."""
 
+import os
 import re
 import shlex
 import subprocess
@@ -8,7 +9,7 @@ from typing import Final, Self
 
 from msgspec import Struct
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 
 _BOOTED: Final = Path("/run/systemd/system")
 """See sd_booted(3)."""
@@ -82,5 +83,5 @@ def _systemctl(*arguments: str) -> str:
         reason = str(getattr(error, "stderr", None) or error).strip().partition("\n")[0]
         raise UserError(
             f"`systemctl {' '.join(arguments)}` failed: {reason}",
-            remedy=f"run this as root, and see `systemctl status {arguments[-1]}`",
+            remedy=f"see `systemctl status {arguments[-1]}`" if os.geteuid() == 0 else permission_remedy(),
         ) from error

@@ -3,7 +3,7 @@
 import errno
 from typing import Final, Literal
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux import rtnetlink
 from weavemesh.linux.netlink import KernelError
 from weavemesh.linux.rtnetlink import Link
@@ -27,7 +27,7 @@ async def choose(interface: str, datapath: Datapath) -> Device:
     try:
         served_namespace = await userspace.socket_namespace()
     except DeviceError as error:
-        raise UserError(error.reason, remedy="run weavemesh as root") from error
+        raise UserError(error.reason, remedy=permission_remedy()) from error
     is_userspace = link is not None and link.kind == userspace.link_kind and served_namespace == "this"
     if datapath in ("auto", "held") and is_userspace:
         return userspace
@@ -59,7 +59,7 @@ async def kernel_has_wireguard() -> bool:
     except KernelError as error:
         if error.errno == errno.EPERM:
             raise UserError(
-                "weavemesh may not configure networks", remedy="run it as root (it needs CAP_NET_ADMIN)"
+                "weavemesh may not configure networks, which needs CAP_NET_ADMIN", remedy=permission_remedy()
             ) from error
         return error.errno != errno.EOPNOTSUPP
     raise AssertionError("the kernel accepted an interface named `.`")

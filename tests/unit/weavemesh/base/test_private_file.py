@@ -1,12 +1,13 @@
 """Private files are only read if nobody else can access them, and are never half written."""
 
+import errno
 import os
 from pathlib import Path
 
 import pytest
 
 from weavemesh.base.errors import UserError
-from weavemesh.base.private_file import make_folder, read_private, sweep, write_private
+from weavemesh.base.private_file import make_folder, read_private, sweep, unwritable, write_private
 
 
 def read(path: Path) -> bytes | None:
@@ -91,3 +92,14 @@ def test_folder_cannot_be_created_over_a_file(tmp_path: Path) -> None:
         make_folder(tmp_path / "thing", mode=0o700)
     with pytest.raises(UserError, match="cannot write"):
         make_folder(tmp_path / "thing" / "inside", mode=0o700)
+
+
+@pytest.mark.parametrize("number", [errno.EROFS, errno.EPERM, errno.EACCES, errno.ENOSPC, errno.EIO])
+def test_root_is_not_told_to_become_root(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    assert "as root" not in unwritable(Path("/opt/file"), OSError(number, os.strerror(number))).remedy
+
+
+def test_other_users_are_told_to_become_root(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    assert unwritable(Path("/opt/file"), OSError(errno.EACCES, "denied")).remedy == "run it as root"

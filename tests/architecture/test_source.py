@@ -1,6 +1,7 @@
 """Rules for the whole source."""
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -53,3 +54,9 @@ def test_no_test_imports_another() -> None:
                 shared = {name for name in names if name == "conftest"}
                 shared |= {name for name in node.module.split(".") if name.startswith("test_")}
                 assert not shared, f"{path.relative_to(PROJECT)} imports {shared}"
+
+
+def test_no_function_is_used_that_builds_of_python_lack() -> None:
+    """conda-forge builds Python for old C libraries and kernels."""
+    lacking = re.compile(r"\b(?:os|signal)\.(?:memfd_create|pidfd_\w+|eventfd|getrandom|copy_file_range|timerfd_\w+)\(")
+    assert not [name for name in NAMES if lacking.search((PROJECT / name).read_text())]

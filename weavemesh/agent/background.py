@@ -194,4 +194,6 @@ def _last_line(path: Path) -> str:
             lines = log.read().decode(errors="replace").split("\n")
     except OSError:
         lines = []
-    return next((line.strip() for line in reversed(lines) if line.strip()), "its log is empty")
+    # Python draws a frame around the traceback of an exception group.
+    texts = (line.lstrip(" |+-").rstrip() for line in reversed(lines))
+    return next(filter(None, texts), "its log is empty")

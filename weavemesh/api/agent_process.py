@@ -7,15 +7,15 @@ start time, so that no other process is signalled if the PID was used again. Thi
 
 import fcntl
 import os
-import select
 import signal
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
 import msgspec
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, PRIVATE_MODE, make_folder, unwritable
 
 LOCK_NAME = "agent.pid"
@@ -27,6 +27,7 @@ TERM_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0
 """The kernel ends a killed process at once, unless it hangs in a system call."""
 
+_POLL_S = 0.005
 _RECORD_BYTES_MAX = 4096
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -76,11 +77,11 @@ class AgentLock:
 
 
 class RunningAgent:
-    """A running agent, with a descriptor that never refers to another process (pidfd_open(2))."""
+    """The process of a running agent. It has no pidfd, because many builds of Python lack that."""
 
-    def __init__(self, pid: int, descriptor: int) -> None:
-        self.pid = pid
-        self._descriptor = descriptor
+    def __init__(self, record: _Record) -> None:
+        self.pid = record.pid
+        self._record = record
 
     @classmethod
     def find(cls, run_dir: Path) -> Self | None:
@@ -94,27 +95,20 @@ class RunningAgent:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            raise UserError(
-                f"cannot look for the agent in {run_dir}: {error.strerror}", remedy="run as root"
-            ) from error
+            remedy = permission_remedy() if isinstance(error, PermissionError) else "check the disk and the folder"
+            raise UserError(f"cannot look for the agent in {run_dir}: {error.strerror}", remedy=remedy) from error
         try:
             if _lock(descriptor):
                 return None
             record = _read(descriptor)
         finally:
             os.close(descriptor)
-        if record is not None and (process := _open_process(record)) is not None:
-            return cls(record.pid, process)
+        if record is not None and _is_running(record):
+            return cls(record)
         raise UserError(
             f"an agent runs in {run_dir} but its process cannot be seen from here",
             remedy="run this command where the agent runs, for example in its container",
         )
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        os.close(self._descriptor)
 
     def end(self, *, timeout_s: float = TERM_TIMEOUT_S) -> str:
         """Stop the agent with SIGTERM, and kill it if it has not ended after `timeout_s`. Returns what happened.
@@ -134,16 +128,22 @@ class RunningAgent:
 
     def _signal(self, number: signal.Signals) -> None:
         try:
-            signal.pidfd_send_signal(self._descriptor, number)
+            if _is_running(self._record):
+                os.kill(self.pid, number)
         except ProcessLookupError:
             return  # it has already ended
         except PermissionError as error:
-            raise UserError(f"no permission to end the agent (process {self.pid})", remedy="run as root") from error
+            raise UserError(
+                f"no permission to end the agent (process {self.pid})", remedy=permission_remedy()
+            ) from error
 
     def _ended(self, timeout_s: float) -> bool:
-        poll = select.poll()
-        poll.register(self._descriptor, select.POLLIN)  # readable when the process has ended
-        return bool(poll.poll(timeout_s * 1000))
+        deadline = time.monotonic() + timeout_s
+        while _is_running(self._record):
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(_POLL_S)
+        return True
 
 
 def is_alive(run_dir: Path) -> bool:
@@ -156,10 +156,7 @@ def is_alive(run_dir: Path) -> bool:
         record = _read(descriptor)
     finally:
         os.close(descriptor)
-    process = None if record is None else _open_process(record)
-    if process is not None:
-        os.close(process)
-    return process is not None
+    return record is not None and _is_running(record)
 
 
 def _lock(descriptor: int) -> bool:
@@ -177,25 +174,20 @@ def _read(descriptor: int) -> _Record | None:
         return None
 
 
-def _open_process(record: _Record) -> int | None:
-    """A descriptor of the recorded process; None if it has ended. Open first, then compare, to avoid a race."""
-    try:
-        descriptor = os.pidfd_open(record.pid)
-    except OSError:
-        return None
-    if record.boot == _boot() and record.started_ticks == _started_ticks(record.pid):
-        return descriptor
-    os.close(descriptor)
-    return None
+def _is_running(record: _Record) -> bool:
+    return record.boot == _boot() and record.started_ticks == _started_ticks(record.pid)
 
 
 def _started_ticks(pid: int) -> int | None:
+    """None if the process has ended and closed its files, even if its parent has not noticed yet."""
     try:
-        line = Path(f"/proc/{pid}/stat").read_text()
+        line = Path(f"/proc/{pid}/stat").read_bytes()
     except OSError:
         return None
     # The name in parentheses may contain anything. The first field after it is number 3.
-    return int(line.rpartition(")")[2].split()[22 - 3])
+    fields = line.rpartition(b")")[2].split()
+    state, threads, started = (fields[number - 3] for number in (3, 20, 22))
+    return None if state in b"ZX" and int(threads) <= 1 else int(started)
 
 
 def _boot() -> str:

@@ -9,7 +9,7 @@ import argparse
 import asyncio
 import os
 import shutil
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from weavemesh.agent import systemd_service
@@ -106,11 +106,11 @@ def remove_from_host(arguments: argparse.Namespace) -> list[str]:
 
 
 def _stop_agent(run: Path) -> list[str]:
-    with RunningAgent.find(run) or nullcontext() as agent:
-        service = Service.in_charge(run, agent_pid=agent.pid if agent else None)
-        if service is not None:
-            service.stop()
-        sentences = [agent.end() if agent else "no agent was running"]
+    agent = RunningAgent.find(run)
+    service = Service.in_charge(run, agent_pid=agent.pid if agent else None)
+    if service is not None:
+        service.stop()
+    sentences = [agent.end() if agent else "no agent was running"]
     if service is not None:
         name = service.unit.name
         boot = f" or the next boot; `systemctl disable {name}` prevents the start at boot"

@@ -12,7 +12,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -56,12 +56,12 @@ def up(arguments: argparse.Namespace) -> int:
         if REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ):
             return _be_service(arguments, written)
         return _foreground(_prepare(arguments, written, os.environ))
-    with RunningAgent.find(run_dir(arguments)) or nullcontext() as running:
-        service = Service.in_charge(run_dir(arguments), agent_pid=running.pid if running else None)
-        if running is not None and not (service and service.is_failing):
-            is_service = service is not None and service.unit.main_pid == running.pid
-            _compare_with_running(arguments, written, running.pid, service if is_service else None)
-            return _connect_running(arguments, parsed_options(arguments), running.pid)
+    running = RunningAgent.find(run_dir(arguments))
+    service = Service.in_charge(run_dir(arguments), agent_pid=running.pid if running else None)
+    if running is not None and not (service and service.is_failing):
+        is_service = service is not None and service.unit.main_pid == running.pid
+        _compare_with_running(arguments, written, running.pid, service if is_service else None)
+        return _connect_running(arguments, parsed_options(arguments), running.pid)
     if service is not None:
         return _start_service(arguments, written, service)
     if options_file.variables():
@@ -252,9 +252,9 @@ def _be_service(arguments: argparse.Namespace, written: Options) -> int:
                 exit_status=_NO_RESTART_STATUS,
             )
         ClusterSecret.load(config.secret_file, environment=dict(os.environ), force=config.force_weak_secret)
-        with RunningAgent.find(run) or nullcontext() as running:
-            if running is not None and Service.in_charge(run, agent_pid=running.pid) is None:
-                print_note(f"the service takes over: {running.end()}")
+        running = RunningAgent.find(run)
+        if running is not None and Service.in_charge(run, agent_pid=running.pid) is None:
+            print_note(f"the service takes over: {running.end()}")
         return _foreground(replace(config, options_file=environment_options(options_file.variables())))
     except UserError as error:
         systemd_service.report_failure(run, error=error)

@@ -9,7 +9,8 @@ import hashlib
 import os
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Final, Protocol, Self
@@ -206,7 +207,8 @@ class LeafIssuer:
             context.num_tickets = 0  # a resumed session would not check the certificates
         context.load_verify_locations(cadata=b"".join(authority.der for authority in self._trusted))
         key = self.identity.tls_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-        _load_chain(context, key + chain)
+        with _as_file(chain) as chain_file, _as_file(key) as key_file:
+            context.load_cert_chain(chain_file, key_file)
         return context
 
 
@@ -245,11 +247,14 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _load_chain(context: ssl.SSLContext, pem: bytes) -> None:
-    """The ssl module reads keys only from files, so use an unnamed file in memory (memfd_create(2))."""
-    descriptor = os.memfd_create("weavemesh-leaf", os.MFD_CLOEXEC)
-    try:
-        os.write(descriptor, pem)
-        context.load_cert_chain(f"/proc/self/fd/{descriptor}")
-    finally:
-        os.close(descriptor)
+@contextmanager
+def _as_file(content: bytes) -> Iterator[str]:
+    """A path from which these few bytes can be read once. The ssl module reads keys only from files.
+
+    It is a pipe, so the key is on no disk. Many builds of Python lack `os.memfd_create`.
+    """
+    reader, writer = os.pipe()
+    with open(reader, "rb"):
+        with open(writer, "wb") as file:
+            file.write(content)
+        yield f"/proc/self/fd/{reader}"

@@ -43,5 +43,4 @@ def running(folder: Path, behaviour: str = "ready") -> Iterator[RunningAgent]:
         assert isinstance(agent.wait(timeout_s=15.0, on_progress=None), Ready)
         found = RunningAgent.find(folder / "run")
         assert found is not None
-        with found:
-            yield found
+        yield found

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from gossip.link import network_of
 from gossip.token_bucket import TokenBucket
-from weavemesh.base.errors import UserError
+from weavemesh.base import supervision
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import CONTROL_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.control.transport.connection import StreamConnection
@@ -142,8 +143,18 @@ class ControlListener:
     def closed(self, connection: StreamConnection) -> None:
         self._half_open.pop(connection, None)
 
-    def _begin(self) -> StreamConnection:
-        return StreamConnection(contexts=self._issuer.contexts(), outbound=False, observer=self, budget=self._budget)
+    def _begin(self) -> asyncio.BaseProtocol:
+        try:
+            contexts = self._issuer.contexts()
+            return StreamConnection(contexts=contexts, outbound=False, observer=self, budget=self._budget)
+        except Exception as error:  # noqa: BLE001 - asyncio would not report it
+            supervision.errors.add("a control link", error)
+            return _Closing()
+
+
+class _Closing(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
 
 
 def _host_of(connection: StreamConnection) -> str:
@@ -237,7 +248,7 @@ def _unusable(port: int, error: OSError, *, host: str = "") -> UserError:
                 f"the default is {CONTROL_PORT}",
             )
         case errno.EACCES | errno.EPERM:
-            return UserError(f"no permission to use TCP port {port}", remedy="run weavemesh as root")
+            return UserError(f"no permission to use TCP port {port}", remedy=permission_remedy())
         case errno.EADDRNOTAVAIL:
             return UserError(f"{host} is not an address of this host", remedy="choose one that `ip address` shows")
         case _:

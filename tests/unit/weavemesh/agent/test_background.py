@@ -41,8 +41,7 @@ def test_waiting_agent_continues_alone(tmp_path: Path) -> None:
         assert steps == ["waiting for the first peer"]
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
-        with found:
-            assert found.pid == agent.pid
+        assert found.pid == agent.pid
 
 
 def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path: Path) -> None:
@@ -51,8 +50,7 @@ def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path: 
         assert outcome == Refused("this peer was removed", "begin as a new peer")
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
-        with found:
-            assert found.pid == agent.pid
+        assert found.pid == agent.pid
 
 
 def test_failed_start_is_reported_with_the_agents_error(tmp_path: Path) -> None:
@@ -60,6 +58,15 @@ def test_failed_start_is_reported_with_the_agents_error(tmp_path: Path) -> None:
         agent.wait(timeout_s=15.0, on_progress=None)
     assert str(caught.value) == "port 6783 is taken; choose another with --port"
     assert not (tmp_path / "state").exists()
+
+
+def test_crash_of_a_task_is_reported_with_its_exception(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", "raise ExceptionGroup('', [ExceptionGroup('', [KeyError('cause')])])"]
+    agent = StartingAgent.start(command, run_dir=tmp_path, environment={})
+    with pytest.raises(UserError) as caught:
+        agent.wait(timeout_s=15.0, on_progress=None)
+    agent.leave()
+    assert caught.value.sentence == "the agent ended unexpectedly (exit status 1): KeyError: 'cause'"
 
 
 def test_crash_is_reported_with_the_last_line_of_the_log(tmp_path: Path) -> None:
@@ -99,8 +106,7 @@ def test_second_agent_is_refused_and_the_first_keeps_running(tmp_path: Path) -> 
             second.wait(timeout_s=15.0, on_progress=None)
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
-        with found:
-            assert found.pid == first.pid
+        assert found.pid == first.pid
 
 
 def test_missing_program_is_reported(tmp_path: Path) -> None:

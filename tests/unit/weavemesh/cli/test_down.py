@@ -68,8 +68,7 @@ def test_a_peer_that_cannot_leave_keeps_everything(tmp_path: Path, capsys: pytes
         assert sorted(entry.name for entry in (tmp_path / "state").iterdir()) == before
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
-        with found:
-            assert found.pid == agent.pid
+        assert found.pid == agent.pid
 
 
 def test_our_files_are_recognised_by_their_first_bytes(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import THEIRS, issuer, listening, raw
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event
+from weavemesh.base.supervision import InternalErrors
 from weavemesh.control.transport import connection as connection_module
 from weavemesh.control.transport.dialer import StreamTransport
 from weavemesh.control.transport.failure import Failure, LinkFailed
@@ -54,6 +55,19 @@ def test_garbage_is_refused_at_once_and_logged_once(garbage: bytes, caplog: pyte
         asyncio.run(scenario())
     assert len(refusals_logged(caplog)) == 1
     assert not [record for record in caplog.records if record.exc_info]
+
+
+def test_error_before_the_handshake_is_reported(internal_errors: InternalErrors) -> None:
+    async def scenario() -> None:
+        broken = issuer()
+        async with listening(broken) as listener:
+            del broken.identity
+            with pytest.raises(LinkFailed):
+                await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+
+    asyncio.run(scenario())
+    [problem] = internal_errors.problems()
+    assert "a control link (AttributeError)" in problem.sentence
 
 
 def test_silent_connection_is_closed_in_time(monkeypatch: pytest.MonkeyPatch) -> None:

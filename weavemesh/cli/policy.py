@@ -12,7 +12,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME, ApplyRequest, DeleteRequest
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import print_json, print_sentences, run_dir
+from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
 from weavemesh.policy.fields import PolicyInvalid
 from weavemesh.policy.read import read
 
@@ -52,6 +52,8 @@ def list_policies(arguments: argparse.Namespace) -> int:
             for one in policies
         ]
         print(tabulate(rows, headers=["NAME", "SELECTS", "PODS HERE", "APPLIED ON"], tablefmt="plain"))
+    else:
+        print_note("no network policy counts on this host; `weavemesh policy apply FILE` adds one")
     return 0
 
 

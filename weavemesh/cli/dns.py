@@ -7,7 +7,7 @@ from tabulate import tabulate
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME, NameRequest
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import print_json, print_sentences, run_dir
+from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
 from weavemesh.dns.client_options import NDOTS
 from weavemesh.pods.model import GATEWAY_IPV4
 
@@ -40,6 +40,8 @@ def list_names(arguments: argparse.Namespace) -> int:
     elif names:
         rows = [[printable(text) for text in (one.name, one.addresses[0], one.nickname or one.peer)] for one in names]
         print(tabulate(rows, headers=["NAME", "ADDRESS", "ADDED ON"], tablefmt="plain", disable_numparse=True))
+    else:
+        print_note("no names were added with `weavemesh dns add`; `weavemesh ps --all` lists hosts and containers")
     return 0
 
 
@@ -47,5 +49,7 @@ def dns_args(arguments: argparse.Namespace) -> int:
     """Print the options with which a container looks up names at this host. Nothing if the host does not answer."""
     dns = ApiClient(run_dir(arguments) / SOCKET_NAME).status().dns
     options = [] if dns is None else [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}", f"--dns-option={NDOTS}"]
+    if dns is None and not arguments.json:
+        print_note("this host runs no DNS server, so there are no options for containers")
     print_json(options) if arguments.json else print(*options)
     return 0

@@ -12,7 +12,7 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import compress
 from pathlib import Path
@@ -23,7 +23,7 @@ from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.messages import SOCKET_NAME, ExposeRequest
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import print_json, print_sentences, run_dir
+from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
 from weavemesh.cni.frame import Answer, FrameError, decode_answer, encode_request
 from weavemesh.cni.manual_attachment import NETWORK, NETWORK_WITH_DEFAULT_ROUTE, NETWORKS, Attachment
 from weavemesh.directory.model import usable_labels
@@ -105,6 +105,8 @@ def ps(arguments: argparse.Namespace) -> int:
     rows = [[short_container_id(pod.ident), pod.pod or "-", *(*pod.addresses, "")[:2]] for pod in shown]
     if rows:
         print(tabulate(rows, headers=["CONTAINER", "POD", "IPV4", "IPV6"], tablefmt="plain", disable_numparse=True))
+    else:
+        _note_none("no pod or container of this host", arguments.words, "`weavemesh ps --all` lists the whole mesh")
     return 0
 
 
@@ -134,7 +136,13 @@ def _ps_all(arguments: argparse.Namespace) -> int:
                 disable_numparse=True,
             )
         )
+    else:
+        _note_none("no host, pod or container", arguments.words, "`weavemesh status` shows whether hosts are missing")
     return 0
+
+
+def _note_none(subject: str, words: Sequence[str], hint: str) -> None:
+    print_note(f"{subject} {'matches ' + ' or '.join(map(repr, words)) if words else 'is in the mesh'}; {hint}")
 
 
 def _matches(pod: PodStatus, word: str) -> bool:

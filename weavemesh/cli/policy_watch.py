@@ -9,7 +9,7 @@ import msgspec
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.formatting import printable, protocol_and_port
-from weavemesh.cli.output import NEWS_S, run_dir
+from weavemesh.cli.output import NEWS_S, print_note, run_dir
 from weavemesh.cli.reader import ending_with_reader
 from weavemesh.policy.answers import Denial, DeniedEnd
 
@@ -21,6 +21,8 @@ PAUSE_S: Final = 1.0
 def watch(arguments: argparse.Namespace) -> NoReturn:
     """Print the last denied connections, and then new ones until interrupted."""
     client, known = ApiClient(run_dir(arguments) / SOCKET_NAME), 0
+    if not arguments.json and not client.denials(known=0, wait_s=0).denials:
+        print_note("no connection was denied on this host lately; waiting for the next one")
     while True:
         recent = client.denials(known=known, wait_s=NEWS_S)
         for denial in recent.denials:

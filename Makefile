@@ -5,6 +5,7 @@
 # make test             lint, the tests that need no root, and a small mesh of real agents (at most 8 minutes)
 # make check            the part of `make test` that needs no root
 # make test-system      all other tests for this machine's kernel: NATs, pods, failures, the image
+# make test-platforms   installs in each way on fresh Debian 12 and 13, and with each Python (10 minutes)
 # make test-kernel      the tests with a kernel, in a virtual machine with WireGuard (the first run builds its kernel)
 # make test-nat         agents behind all pairs of NAT types (10 minutes)
 # make test-kubernetes  the manifest on a real Kubernetes (40 minutes; the first run also builds Kubernetes)
@@ -12,12 +13,13 @@
 # make bench            benchmarks; bench-kernel runs them in a virtual machine, bench-kubernetes on a cluster
 # make fuzz             fuzzes frames, ring messages and handshakes (FUZZ_S: seconds for each)
 # make image            builds the container image in dist/
+# make dist             builds the wheel and the sdist in dist/
 # make deb              builds the Debian package in dist/
 # make docs             generates docs/reference from the code
 # make screenshots      takes the pictures in docs/images with Chromium
 # make constraints      updates the pinned Python packages
-.PHONY: demo demo-vm setup lint check test test-system test-helm test-kernel test-kubernetes test-nat fuzz deb image docs screenshots \
-	bench bench-kernel bench-kubernetes constraints clean
+.PHONY: demo demo-vm setup lint check test test-system test-platforms test-helm test-kernel test-kubernetes test-nat fuzz \
+	dist deb image docs screenshots bench bench-kernel bench-kubernetes constraints clean
 
 BIN := .venv/bin
 
@@ -35,6 +37,7 @@ lint: setup
 	@$(BIN)/ruff check -q .
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
+	@musl-gcc -std=gnu11 -Wall -Wextra -Werror -Os -c -o /dev/null weavemesh/cni/shim.c
 
 # Tests that need no root. They run on all processors.
 PURE := $(BIN)/pytest -q -n auto --dist worksteal tests/simulation tests/property tests/unit tests/architecture \
@@ -50,6 +53,10 @@ test-system: setup
 	@$(PURE) -m slow
 	@$(BIN)/pytest -q tests/kernel tests/image
 	@$(BIN)/pytest -q -n auto --dist loadfile -m 'not smoke' tests/e2e
+
+test-platforms: setup
+	@scripts/packages.sh mmdebstrap:mmdebstrap git:git
+	@$(BIN)/pytest -q tests/platforms
 
 test-kernel: setup
 	@$(BIN)/python -m tests.vm kernel
@@ -78,7 +85,11 @@ fuzz: setup
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/fuzz/requirements.txt
 	@for target in mesh ring handshake; do $(BIN)/python -m tests.fuzz.frames $$target $(FUZZ_S) || exit 1; done
 
-deb: setup
+dist: setup
+	@$(BIN)/python -m build --quiet --no-isolation
+
+deb:
+	@scripts/packages.sh musl-gcc:musl-tools
 	@deploy/debian/build.sh dist
 
 image: setup
@@ -92,6 +103,8 @@ bench: setup
 	@$(BIN)/python tests/bench/throughput.py
 	@$(BIN)/python tests/bench/cni.py
 	@$(BIN)/python tests/bench/policy.py 1000
+	@scripts/packages.sh mmdebstrap:mmdebstrap git:git
+	@$(BIN)/python -m tests.bench.getting_started
 
 # Benchmarks with the kernel's WireGuard, in a virtual machine.
 bench-kernel: setup

@@ -1,7 +1,7 @@
 """Puts into the wheel what is not Python: the CNI executable, its configuration, the unit for systemd, the manual page.
 
 All other configuration is in pyproject.toml. A wheel with the executable is for one kind of machine; on a machine where
-no static executable can be built, the wheel is made without it, and says so.
+no static executable can be built, the wheel is made without it, and `weavemesh cni install` builds it later.
 """
 
 import shutil
@@ -19,6 +19,7 @@ PROJECT = Path(__file__).resolve().parent
 MANUAL = Path("build") / "man" / "weavemesh.8"
 SHARED = (
     "deploy/cni/10-weavemesh.conflist",
+    "deploy/cni/build.sh",
     "deploy/systemd/weavemesh.service",
     "deploy/kubernetes/weavemesh.yaml",
     "deploy/kubernetes/own-node.yaml",
@@ -29,15 +30,18 @@ class BuildWithExecutable(build_py):
     """Adds `weavemesh/share/` to what is built."""
 
     def run(self) -> None:
-        super().run()
         if self.editable_mode:
+            super().run()
             return
+        # An earlier build may have left files that are no longer in the source.
+        shutil.rmtree(self.build_lib, ignore_errors=True)
+        super().run()
         share = Path(self.build_lib) / "weavemesh" / "share"
         share.mkdir(parents=True, exist_ok=True)
         for name in SHARED:
-            shutil.copy(PROJECT / name, share)
-        if subprocess.run([PROJECT / "deploy/cni/build.sh", share / "cni"], check=False).returncode != 0:
-            print("weavemesh: this wheel has no CNI executable: there is no static C library", file=sys.stderr)
+            shutil.copyfile(PROJECT / name, share / Path(name).name)
+        if subprocess.run(["sh", PROJECT / "deploy/cni/build.sh", share / "cni"], check=False).returncode != 0:
+            print("weavemesh: this wheel has no CNI executable: `weavemesh cni install` will build it", file=sys.stderr)
 
 
 class WheelForThisMachine(bdist_wheel):

@@ -54,8 +54,8 @@ it still waits for its hosts, `weavemesh up` without hosts continues it.
 METRICS = """\
 # Metrics
 
-`weavemesh up --metrics-addr 0.0.0.0:6782` serves these metrics for Prometheus at `/metrics`. It needs the Python
-package `prometheus-client`, which `pip install '.[kubernetes]'` installs. On Kubernetes the metrics are on by default.
+`weavemesh up --metrics-addr 0.0.0.0:6782` serves these metrics for Prometheus at `/metrics`. On Kubernetes the
+metrics are on by default.
 
 Metrics named `weave_…` have the same meaning as in Weave Net.
 

@@ -6,26 +6,10 @@ cd "$(dirname "$0")/.."
 
 say() { printf 'set-up: %s\n' "$*"; }
 
-# program:Debian package
-needed="python3:python3 gcc:gcc musl-gcc:musl-tools ip:iproute2 wireguard-go:wireguard-go wg:wireguard-tools
-        dig:bind9-dnsutils iperf3:iperf3 tcpdump:tcpdump ping:iputils-ping unshare:util-linux ps:procps nft:nftables
-        iptables:iptables containerd:containerd runc:runc busybox:busybox-static"
-missing=""
-for pair in $needed; do
-    command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
-done
-[ -x /usr/lib/cni/portmap ] || missing="$missing containernetworking-plugins"
-python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
-if [ -n "$missing" ]; then
-    command -v apt-get >/dev/null 2>&1 || {
-        say "these packages are missing, and there is no apt-get to install them:$missing" >&2
-        exit 1
-    }
-    [ "$(id -u)" = 0 ] || { say "these packages are missing; run: sudo apt-get install$missing" >&2; exit 1; }
-    say "installing$missing"
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
-fi
+scripts/packages.sh gcc:gcc musl-gcc:musl-tools ip:iproute2 wireguard-go:wireguard-go wg:wireguard-tools \
+    dig:bind9-dnsutils iperf3:iperf3 tcpdump:tcpdump ping:iputils-ping unshare:util-linux ps:procps nft:nftables \
+    iptables:iptables containerd:containerd runc:runc busybox:busybox-static \
+    /usr/lib/cni/portmap:containernetworking-plugins
 
 python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
     say "Python 3.11 or newer is needed, but python3 is $(python3 -V)" >&2

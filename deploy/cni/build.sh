@@ -1,19 +1,20 @@
 #!/bin/sh
-# Builds the CNI executable for the architecture of this machine: deploy/cni/build.sh OUTPUT_DIR
+# Builds the CNI executable for the architecture of this machine: deploy/cni/build.sh OUTPUT_DIR [SOURCE]
 #
 # It is linked statically, so that it runs on every host. The file contains two plugins, and its name decides which one
 # runs; the second name is a link. With musl (Debian: musl-tools) it has about 40 KB, with glibc about 700 KB.
 set -eu
-[ $# -eq 1 ] || { echo "usage: $0 OUTPUT_DIR" >&2; exit 2; }
-source=$(cd "$(dirname "$0")/../.." && pwd)/weavemesh/cni/shim.c
+[ $# -eq 1 ] || [ $# -eq 2 ] || { echo "usage: $0 OUTPUT_DIR [SOURCE]" >&2; exit 2; }
+source=${2:-$(dirname "$0")/../../weavemesh/cni/shim.c}
 mkdir -p "$1"
 result=$1/weavemesh
 new=$1/.weavemesh.new
 trap 'rm -f "$new"' EXIT
 
+# Warnings are left to `make lint`: those of a newer compiler must not prevent an installation.
 build() {
-  "$1" -std=gnu11 -Wall -Wextra -Werror -Os -static -s -fno-asynchronous-unwind-tables -ffunction-sections \
-    -fdata-sections -Wl,--gc-sections -o "$new" "$source"
+  "$1" -std=gnu11 -Os -static -s -fno-asynchronous-unwind-tables -ffunction-sections -fdata-sections \
+    -Wl,--gc-sections -o "$new" "$source"
 }
 
 # Some machines have a compiler, but no working static C library. So the result must also start.
@@ -21,7 +22,7 @@ works() {
   [ "$(CNI_COMMAND=NONE "$new" </dev/null | head -c 13)" = '{"cniVersion"' ]
 }
 
-for compiler in ${CC:-} musl-gcc gcc cc; do
+for compiler in ${CC:-} musl-gcc gcc cc clang; do
   command -v "$compiler" >/dev/null 2>&1 || continue
   if build "$compiler" && works; then
     # A running executable cannot be overwritten ("text file busy"), but replaced by a rename.
@@ -32,5 +33,5 @@ for compiler in ${CC:-} musl-gcc gcc cc; do
   fi
   echo "$compiler cannot build a static executable; trying another" >&2
 done
-echo "no compiler can build a static executable; install musl (Debian: apt-get install musl-tools)" >&2
+echo "no compiler can build a static executable; install gcc and the static C library" >&2
 exit 1

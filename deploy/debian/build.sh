@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the Debian package: deploy/debian/build.sh OUTPUT_DIR    (after `make setup`; needs no root)
+# Builds the Debian package: deploy/debian/build.sh OUTPUT_DIR    (needs no root)
 #
 # The package contains a Python environment in /opt/weavemesh with all dependencies. It is for the Python version of this
 # machine's Debian or Ubuntu release.
@@ -8,9 +8,7 @@ set -eu
 here=$(dirname "$(readlink -f "$0")")
 project=$(readlink -f "$here/../..")
 output=$(readlink -m "$1")
-for program in /usr/bin/python3 dpkg-deb "$project/.venv/bin/pip"; do
-    command -v "$program" >/dev/null || { echo "deb: $program is missing; run \`make setup\` on Debian or Ubuntu" >&2; exit 1; }
-done
+/usr/bin/python3 -c 'import ensurepip' 2>/dev/null || { echo "deb: run \`make deb\` on Debian or Ubuntu" >&2; exit 1; }
 umask 022
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -22,11 +20,11 @@ package=$output/weavemesh_${version}_$(dpkg --print-architecture).deb
 
 # Install weavemesh and its dependencies, in the versions of constraints.txt.
 sed -n 's/^\([^# ]*==[^ ]*\).*/\1/p' "$project/constraints.txt" >"$work/pins"
+/usr/bin/python3 -m venv "$work/builder"
 /usr/bin/python3 -m venv --without-pip "$root$environment"
-rm -rf "$project/build/lib" # it may contain files that are deleted in the source
-"$project/.venv/bin/pip" wheel -q --disable-pip-version-check --no-deps --no-build-isolation -w "$work" "$project"
-"$project/.venv/bin/pip" --python "$root$environment/bin/python" install -q --disable-pip-version-check --no-compile \
-    --no-warn-script-location -c "$work/pins" "$work"/weavemesh-*.whl
+"$work/builder/bin/pip" --python "$root$environment/bin/python" install -q --disable-pip-version-check --no-compile \
+    --no-warn-script-location -c "$work/pins" "$project"
+rm "$root$environment"/lib/python3*/site-packages/weavemesh-*.dist-info/direct_url.json # it names the project's folder
 find "$root$environment/bin" -type f ! -name weavemesh -delete
 sed -i "s|$root||g" "$root$environment/bin/weavemesh" "$root$environment/pyvenv.cfg"
 # Compile the Python files now, because the service may not write there.
@@ -36,6 +34,7 @@ sed -i "s|$root||g" "$root$environment/bin/weavemesh" "$root$environment/pyvenv.
 share=$root$environment/lib/python3.$minor/site-packages/weavemesh/share
 [ -x "$share/cni/weavemesh" ] || { echo "deb: the CNI executable could not be built; install musl-tools" >&2; exit 1; }
 install -D -m 644 "$share/weavemesh.service" "$root/usr/lib/systemd/system/weavemesh.service"
+mkdir -p "$root/etc/weavemesh" # so that the secret can be copied there
 mkdir -p "$root/usr/bin" "$root/usr/share/man/man8" "$root/usr/share/doc/weavemesh"
 ln -s "$environment/bin/weavemesh" "$root/usr/bin/weavemesh"
 gzip -9n <"$root$environment/share/man/man8/weavemesh.8" >"$root/usr/share/man/man8/weavemesh.8.gz"
@@ -43,6 +42,7 @@ rm -r "$root$environment/share"
 gzip -9n <"$project/CHANGELOG.md" >"$root/usr/share/doc/weavemesh/changelog.gz"
 cp "$project/LICENSE" "$root/usr/share/doc/weavemesh/copyright"
 
+# wireguard-tools is not recommended: it recommends a kernel, which apt would install in containers and cloud images.
 mkdir "$root/DEBIAN"
 cat >"$root/DEBIAN/control" <<END
 Package: weavemesh
@@ -53,8 +53,7 @@ Section: net
 Priority: optional
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f1)
 Depends: python3 (>= 3.$minor), python3 (<< 3.$((minor + 1)))
-Recommends: tcpdump, wireguard-tools
-Suggests: wireguard-go
+Recommends: tcpdump, wireguard-go
 Description: encrypted network between hosts and their containers
  Hosts join with one command and a shared secret. Every container gets an address and reaches all others through
  WireGuard. There is no central datastore.

@@ -5,6 +5,7 @@ their own errors for peers that misbehave.
 """
 
 import os
+import sys
 
 import msgspec
 
@@ -38,3 +39,12 @@ def permission_remedy() -> str:
     if os.geteuid() != 0:
         return "run it as root"
     return "root is restricted here: check SELinux, AppArmor, and the capabilities of the container or service"
+
+
+def missing_package(package: str, *, needed_by: str) -> UserError:
+    """The error for a Python package that cannot be imported. With its exit status, systemd does not try again."""
+    return UserError(
+        f"{needed_by} needs the Python package {package}, which is not installed",
+        remedy=f"run `{sys.executable} -m pip install {package}`",
+        exit_status=2,
+    )

@@ -13,21 +13,28 @@ docs/guides/container-runtimes.md.
 """
 
 import argparse
+import errno
 import json
 import os
+import re
 import secrets
+import subprocess
+import tempfile
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import combinations
 from pathlib import Path
 
 import weavemesh
 from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import unwritable
 from weavemesh.cli.output import print_note, print_sentences
 
 PACKAGE = Path(weavemesh.__file__).parent
 EXECUTABLES = (PACKAGE / "share" / "cni" / "weavemesh", PACKAGE.parent / "build" / "cni" / "weavemesh")
 """The place in an installed wheel, and the place in a source folder after `make setup`."""
+BUILD_SCRIPTS = (PACKAGE / "share" / "build.sh", PACKAGE.parent / "deploy" / "cni" / "build.sh")
 CONFIGURATIONS = (
     PACKAGE / "share" / "10-weavemesh.conflist",
     PACKAGE.parent / "deploy" / "cni" / "10-weavemesh.conflist",
@@ -42,6 +49,10 @@ CHAINED_PLUGINS = {
 """Standard plugins that runtimes need after ours: the capability of each, and the effect if it is missing."""
 RESULTS = Path("/var/lib/cni/results")
 """The cache folder of libcni, unless the runtime sets another one."""
+FOLDERS_FILE = Path("/var/lib/cni/weavemesh-folders")
+"""The folders into which `cni install` has written, one on each line."""
+USUAL_FOLDERS = ("/etc/cni/net.d", "/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni")
+"""Earlier releases did not write that file."""
 RETIRED = "99-weavemesh.conflist"
 """Name of the configuration during an uninstallation. Runtimes use the first file by name."""
 _FORMER = {
@@ -53,6 +64,7 @@ _FORMER = {
 _TEMPORARY = ".weavemesh-new-"
 """Prefix of unfinished files. Runtimes do not load them, because their names have no known suffix."""
 _STALE_S = 60.0
+_USES_PLUGIN = re.compile(rb'"type"\s*:\s*"weavemesh(-ipam)?"')
 
 
 def install(arguments: argparse.Namespace) -> int:
@@ -61,21 +73,51 @@ def install(arguments: argparse.Namespace) -> int:
     _first(CONFIGURATIONS)  # fail before the executables are installed
     chain, missing = chained_plugins(bin_dir)
     sentences = install_executables(bin_dir) + install_configuration(conf_dir, force=arguments.force, chain=chain)
+    _remember(bin_dir, conf_dir)
     print_sentences(sentences, as_json=arguments.json)
     for sentence in missing:
         print_note(sentence)
     return 0
 
 
+def _remember(*used: Path) -> None:
+    # Without the file, only `weavemesh uninstall` misses these folders.
+    with suppress(OSError):
+        if new := {folder.resolve() for folder in used} - set(_folders()):
+            FOLDERS_FILE.parent.mkdir(parents=True, exist_ok=True)
+            with FOLDERS_FILE.open("ab") as file:
+                file.writelines(os.fsencode(folder) + b"\n" for folder in new)
+
+
+def _folders() -> list[Path]:
+    """The existing folders that may have files of ours."""
+    lines = FOLDERS_FILE.read_bytes().splitlines() if FOLDERS_FILE.exists() else []
+    return [Path(name) for name in dict.fromkeys((*USUAL_FOLDERS, *map(os.fsdecode, lines))) if os.path.isdir(name)]
+
+
 def install_executables(bin_dir: Path) -> list[str]:
     """Install both plugins. Returns a sentence for each. UserError."""
-    binary = _first(EXECUTABLES).read_bytes()
     try:
         bin_dir.mkdir(parents=True, exist_ok=True)
         _remove_unfinished(bin_dir)
+        binary = next((path.read_bytes() for path in EXECUTABLES if path.is_file()), None) or _build(bin_dir)
         return [_install_file(bin_dir / name, binary, mode=0o755) for name in (NAME, IPAM_NAME)]
     except OSError as error:
-        raise _unwritable(error) from error
+        raise _unwritable(bin_dir, error) from error
+
+
+def _build(bin_dir: Path) -> bytes:
+    """Build the executable, if weavemesh was installed without a C compiler. UserError."""
+    # The script runs its result, which /tmp may forbid.
+    with tempfile.TemporaryDirectory(prefix=".weavemesh-build-", dir=bin_dir) as folder:
+        command = ("sh", _first(BUILD_SCRIPTS), folder, PACKAGE / "cni" / "shim.c")
+        if subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode != 0:
+            raise UserError(
+                "the CNI executable must be built, and this host has no C compiler that can do it",
+                remedy="run `apt-get install gcc libc6-dev` (on Fedora: `dnf install gcc glibc-static`), then this "
+                "command again",
+            )
+        return Path(folder, NAME).read_bytes()
 
 
 def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mapping[str, object]] = ()) -> list[str]:
@@ -95,7 +137,7 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
         (conf_dir / RETIRED).unlink(missing_ok=True)
         others = [one.name for one in _configurations(conf_dir) if one.name < config.name]
     except OSError as error:
-        raise _unwritable(error) from error
+        raise _unwritable(conf_dir, error) from error
     if others:
         sentences.append(f"{conf_dir} also contains {', '.join(others)}, which runtimes use instead")
     return sentences
@@ -160,6 +202,32 @@ def uninstall(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def remove_everywhere() -> list[str]:
+    """Remove the plugin from all folders into which it was installed. Returns sentences. UserError.
+
+    Runtimes fail as long as a configuration names a missing plugin. So a changed one is renamed.
+    """
+    sentences = []
+    for folder in _folders():
+        config = folder / _first(CONFIGURATIONS).name
+        try:
+            if config.exists() and not _is_unchanged(config, _chain(CHAINED_PLUGINS)):
+                kept = config.rename(f"{config}.disabled")
+                sentences.append(f"renamed {config}, which was changed, to {kept.name}")
+            sentences += remove_configuration(folder, force=False)
+            sentences += [
+                f"kept {path}, which no longer works because it uses weavemesh; remove or change it"
+                for path in _configurations(folder)
+                if path.is_file() and _USES_PLUGIN.search(path.read_bytes())
+            ]
+        except OSError as error:
+            raise _unwritable(folder, error) from error
+    for folder in _folders():
+        sentences += remove_executables(folder)
+    FOLDERS_FILE.unlink(missing_ok=True)
+    return sentences + remove_results(RESULTS)
+
+
 def retire_configuration(conf_dir: Path) -> list[str]:
     """Rename our configuration, so that runtimes prefer that of any other network.
 
@@ -173,7 +241,7 @@ def retire_configuration(conf_dir: Path) -> list[str]:
         _install_file(retired, config.read_bytes(), mode=0o644)
         config.unlink()
     except OSError as error:
-        raise _unwritable(error) from error
+        raise _unwritable(conf_dir, error) from error
     return [f"renamed {config} to {retired.name}, so that runtimes prefer another network"]
 
 
@@ -196,7 +264,7 @@ def remove_configuration(conf_dir: Path, *, force: bool) -> list[str]:
         config.unlink()
         return [f"removed {config}"]
     except OSError as error:
-        raise _unwritable(error) from error
+        raise _unwritable(conf_dir, error) from error
 
 
 def remove_executables(bin_dir: Path) -> list[str]:
@@ -212,7 +280,7 @@ def remove_executables(bin_dir: Path) -> list[str]:
                 sentences.append(f"removed {path}")
         return sentences
     except OSError as error:
-        raise _unwritable(error) from error
+        raise _unwritable(bin_dir, error) from error
 
 
 def remove_results(folder: Path) -> list[str]:
@@ -226,7 +294,7 @@ def remove_results(folder: Path) -> list[str]:
         for path in results:
             path.unlink(missing_ok=True)
     except OSError as error:
-        raise _unwritable(error) from error
+        raise _unwritable(folder, error) from error
     return [f"removed {len(results)} cached results of deleted pods from {folder}"] if results else []
 
 
@@ -280,8 +348,13 @@ def _configurations(folder: Path) -> list[Path]:
     return sorted(path for path in folder.iterdir() if path.suffix in (".conf", ".conflist", ".json"))
 
 
-def _unwritable(error: OSError) -> UserError:
-    return UserError(f"{error.filename} cannot be written ({error.strerror})", remedy="run it as root")
+def _unwritable(folder: Path, error: OSError) -> UserError:
+    if error.errno == errno.EROFS:
+        return UserError(
+            f"{folder} is on a read-only file system",
+            remedy="mount it writable, or give the runtime another folder and name that with --bin-dir or --conf-dir",
+        )
+    return unwritable(folder / NAME, error)
 
 
 def _first(candidates: tuple[Path, ...]) -> Path:
@@ -289,7 +362,4 @@ def _first(candidates: tuple[Path, ...]) -> Path:
     for path in candidates:
         if path.is_file():
             return path
-    raise UserError(
-        "this installation has no CNI executable",
-        remedy="build it in the source folder with `deploy/cni/build.sh build/cni` (this needs a C compiler)",
-    )
+    raise UserError(f"this installation lacks the file {candidates[0]}", remedy="install weavemesh again")

@@ -1,6 +1,6 @@
-"""`weavemesh stop`, `down`, `down --leave` and `reset`: stop the agent, and remove what it has made on this host.
+"""`weavemesh stop`, `down`, `reset` and `uninstall`: stop the agent, and remove what it has made on this host.
 
-All but `--leave` also work if the agent was killed, hangs, or never ran. They find the process by its lock
+All but `down --leave` also work if the agent was killed, hangs, or never ran. They find the process by its lock
 (`weavemesh.api.agent_process`), and devices, routes and rules by their names and marks (`weavemesh.agent.cleanup`).
 If a systemd service is in charge of the agent, they stop that (`weavemesh.agent.systemd_service`).
 """
@@ -79,6 +79,20 @@ def reset(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def uninstall(arguments: argparse.Namespace) -> int:
+    """Remove all that would fail without the program. The state, the secret and the options stay."""
+    from weavemesh.cli import cni
+
+    _require_root()
+    sentences = _stop_agent(run_dir(arguments))
+    # First, because other containers of the host fail as long as it is there.
+    sentences += cni.remove_everywhere()
+    sentences += _remove_network(arguments, keep_pods=False, all_docker_networks=True)
+    sentences += _remove_run_files(run_dir(arguments)) + _remove_deferred_deletes()
+    print_sentences(sentences, as_json=arguments.json)
+    return 0
+
+
 def _refuse_foreign_files(state: Path) -> None:
     if foreign := _foreign_files(state):
         raise UserError(
@@ -118,20 +132,26 @@ def _stop_agent(run: Path) -> list[str]:
     return sentences
 
 
+def _require_root() -> None:
+    if os.geteuid() != 0:
+        raise UserError("only root can remove tunnels", remedy="try: sudo weavemesh …")
+
+
 def _down(arguments: argparse.Namespace, *, keep_pods: bool = False) -> list[str]:
+    _require_root()
+    return _stop_agent(run_dir(arguments)) + _remove_network(arguments, keep_pods=keep_pods, all_docker_networks=False)
+
+
+def _remove_network(arguments: argparse.Namespace, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
     from weavemesh.agent.cleanup import remove_everything, restore_settings
     from weavemesh.docker import service as docker
 
-    if os.geteuid() != 0:
-        raise UserError("only root can remove tunnels", remedy="try: sudo weavemesh …")
-    interface = _interface(arguments)
-    sentences = _stop_agent(run_dir(arguments))
-    removed = asyncio.run(docker.remove_network())
-    removed += asyncio.run(remove_everything(interface, keep_pods=keep_pods))
+    removed = asyncio.run(docker.remove_networks(also_of_users=all_docker_networks))
+    removed += asyncio.run(remove_everything(_interface(arguments), keep_pods=keep_pods))
     removed += restore_settings(run_dir(arguments))
     for name in _SOCKETS:
         (run_dir(arguments) / name).unlink(missing_ok=True)
-    return sentences + (removed or ["there were no tunnels, routes or rules to remove"])
+    return removed or ["there were no tunnels, routes or rules to remove"]
 
 
 def _interface(arguments: argparse.Namespace) -> str:

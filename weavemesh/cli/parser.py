@@ -329,7 +329,16 @@ def _add_down(commands: Commands) -> None:
         more="The next `weavemesh up` starts as a new peer. Nothing is deleted if the state folder contains files of "
         "other programs.",
     )
-    for command in (down, reset):
+    uninstall = _add(
+        commands,
+        "uninstall",
+        "down:uninstall",
+        "like down, but also remove the containers' interfaces, the Docker networks and the CNI plugin",
+        example="weavemesh uninstall",
+        more="Run it before you delete the program. The Debian package does that. Identity, addresses, secret and "
+        "options stay.",
+    )
+    for command in (down, reset, uninstall):
         _add_json(command)
         _add_state_dir(command)
         command.add_argument("--interface", help="name of the WireGuard device (default: that of the last start)")

@@ -58,12 +58,17 @@ async def _move(container_id: str) -> None:
     await ask("POST", f"/networks/{NETWORK}/connect", {"Container": container_id, "EndpointConfig": settings})
 
 
-async def remove() -> list[str]:
-    """Disconnect the containers from the network and remove it. Returns what was done, as sentences.
+async def remove_all() -> list[str]:
+    """Remove all networks of our driver, also those that users have created. Returns what was done, as sentences."""
+    return [sentence for listed in await engine_api.networks() for sentence in await remove(listed.id)]
+
+
+async def remove(name_or_id: str) -> list[str]:
+    """Disconnect the containers from a network of our driver and remove it. Returns what was done, as sentences.
 
     The plugin must answer dockerd meanwhile.
     """
-    found = await engine_api.network(NETWORK)
+    found = await engine_api.network(name_or_id)
     if found is None or found.driver != NETWORK:
         return []
     sentences = []
@@ -71,4 +76,4 @@ async def remove() -> list[str]:
         await ask("POST", f"/networks/{found.id}/disconnect", {"Container": member.name, "Force": True})
         sentences.append(f"disconnected the Docker container {member.name} from the mesh")
     await ask("DELETE", f"/networks/{found.id}")
-    return [*sentences, f"removed the Docker network {NETWORK}"]
+    return [*sentences, f"removed the Docker network {found.name}"]

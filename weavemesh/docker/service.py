@@ -5,6 +5,7 @@ On a host without Docker, it only checks at intervals whether dockerd runs.
 
 import asyncio
 import logging
+import shutil
 from contextlib import aclosing, closing, suppress
 from pathlib import Path
 
@@ -177,13 +178,15 @@ def _with_remedy(sentence: str, remedy: str) -> str:
     return sentence if "; " in sentence else f"{sentence}; {remedy}"
 
 
-async def remove_network() -> list[str]:
-    """Remove the network from Docker after the agent has ended. Returns what was done, as sentences.
+async def remove_networks(*, also_of_users: bool) -> list[str]:
+    """Remove our network from Docker after the agent has ended, or all of our driver. Returns sentences.
 
     dockerd cannot remove a network whose plugin does not answer, and would wait for the plugin at each start. So this
     function answers as the plugin meanwhile.
     """
     if daemon.process_id() is None:
+        if also_of_users and shutil.which("dockerd"):
+            return [f"Docker does not run and keeps its networks; after its start, run `docker network rm {NETWORK}`"]
         return []
     try:
         listener = _open()
@@ -193,7 +196,7 @@ async def remove_network() -> list[str]:
         async with asyncio.TaskGroup() as group:
             serving = group.create_task(HttpServer(fixed_answer, body_bytes_max=BODY_BYTES_MAX).serve(listener.accept))
             try:
-                return await network.remove()
+                return await (network.remove_all() if also_of_users else network.remove(NETWORK))
             except (EngineError, OSError) as error:
                 return [f"the Docker network {NETWORK} could not be removed: {error}"]
             finally:

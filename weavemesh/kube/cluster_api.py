@@ -14,6 +14,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Struct
 
+from weavemesh.base.errors import missing_package
 from weavemesh.kube.founder_record import NAME, ConfigMap, FounderRecord, config_map
 from weavemesh.kube.node import Node, read_node
 from weavemesh.kube.objects import ObjectList, WatchEvent
@@ -94,8 +95,11 @@ class Cluster:
     def of_this_pod(cls) -> "Cluster":
         """Connect with the service account of this pod. ClusterError outside a pod."""
         # Imported here, because the client takes about 25 MiB, and agents outside Kubernetes do not need it.
-        from kubernetes.client import ApiClient, Configuration
-        from kubernetes.config import ConfigException, load_incluster_config
+        try:
+            from kubernetes.client import ApiClient, Configuration
+            from kubernetes.config import ConfigException, load_incluster_config
+        except ImportError as error:
+            raise missing_package("kubernetes", needed_by="an agent of a Kubernetes node") from error
 
         configuration = Configuration()
         try:

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, Self
 
 from weavemesh.api.http_server import Answer, HttpServer, Refused, Request
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, missing_package
 from weavemesh.base.types import Endpoint
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.status.report import StatusReport
@@ -43,10 +43,7 @@ class MetricsServer:
         try:
             from weavemesh.metrics import prometheus
         except ImportError as error:
-            raise UserError(
-                f"--metrics-addr needs the Python package prometheus-client, which is not installed ({error})",
-                remedy="install it (`pip install prometheus-client`), or leave the option out",
-            ) from error
+            raise missing_package("prometheus-client", needed_by="--metrics-addr") from error
         return cls(_listen(address), prometheus.exposition, prometheus.CONTENT_TYPE)
 
     def __enter__(self) -> Self:

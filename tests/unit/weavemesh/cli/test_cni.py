@@ -13,6 +13,13 @@ from weavemesh.cli.main import main
 FIRST, SECOND = b"#!/bin/sh\n# WMC1\nexec sleep 60\n", b"#!/bin/sh\n# WMC1, another\n"
 
 
+@pytest.fixture(autouse=True)
+def _no_files_of_this_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cni, "FOLDERS_FILE", tmp_path / "folders")
+    monkeypatch.setattr(cni, "USUAL_FOLDERS", ())
+    monkeypatch.setattr(cni, "RESULTS", tmp_path / "results")
+
+
 @pytest.fixture
 def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "plugin").write_bytes(FIRST)
@@ -115,10 +122,40 @@ def test_install_removes_old_temporary_files(package: Path) -> None:
     assert listing(package / "conf") == [".weavemesh-new-11", "10-weavemesh.conflist"]
 
 
-def test_a_missing_executable_is_an_error_with_the_remedy(package: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_missing_executable_is_built_once_there_is_a_compiler(
+    package: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     (package / "plugin").unlink()
-    assert run("install", package) == 1
-    assert "deploy/cni/build.sh" in capsys.readouterr().err
+    with monkeypatch.context() as patch:
+        (package / "path").mkdir()
+        for program in ("sh", "mkdir", "rm"):
+            (package / "path" / program).symlink_to(f"/bin/{program}")
+        patch.setenv("PATH", str(package / "path"))
+        assert run("install", package) == 1
+    assert "`apt-get install gcc libc6-dev`" in capsys.readouterr().err
+    assert listing(package / "bin") == []
+    assert not (package / "conf").exists()
+
+    assert run("install", package) == 0
+    assert listing(package / "bin") == ["weavemesh", "weavemesh-ipam"]
+    answer = subprocess.check_output(package / "bin" / "weavemesh", env={"CNI_COMMAND": "VERSION"})
+    assert "0.4.0" in json.loads(answer)["supportedVersions"]
+
+
+def test_the_plugin_is_removed_from_all_folders_and_users_lose_no_file(package: Path) -> None:
+    first, second = package / "first", package / "second"
+    for folder in (first, second):
+        assert run("install", folder) == 0
+    (second / "conf" / "10-weavemesh.conflist").write_text('{"mine": 1}')
+    (second / "conf" / "blue.conflist").write_text('{"ipam": {"type": "weavemesh-ipam"}}')
+    (second / "conf" / "podman.conflist").write_text('{"type": "bridge"}')
+    sentences = cni.remove_everywhere()
+    assert listing(first / "bin") == listing(first / "conf") == listing(second / "bin") == []
+    assert listing(second / "conf") == ["10-weavemesh.conflist.disabled", "blue.conflist", "podman.conflist"]
+    assert [sentence.partition(",")[0] for sentence in sentences if sentence.startswith("kept")] == [
+        f"kept {second}/conf/blue.conflist"
+    ]
+    assert cni.remove_everywhere() == []
 
 
 def test_the_magic_bytes_are_those_of_the_source() -> None:

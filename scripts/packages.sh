@@ -1,0 +1,21 @@
+#!/bin/sh
+# Installs the Debian packages whose program or file is missing: packages.sh PROGRAM:PACKAGE…
+# It needs root only if something is missing. Python's module venv is always installed.
+set -eu
+# `su` and sudo may leave these folders out.
+PATH=$PATH:/usr/sbin:/sbin
+
+missing=""
+for pair in python3:python3 "$@"; do
+    command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
+done
+python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
+[ -n "$missing" ] || exit 0
+command -v apt-get >/dev/null 2>&1 || {
+    echo "set-up: these packages are missing, and there is no apt-get to install them:$missing" >&2
+    exit 1
+}
+[ "$(id -u)" = 0 ] || { echo "set-up: these packages are missing; run: sudo apt-get install$missing" >&2; exit 1; }
+echo "set-up: installing$missing"
+apt-get update -qq
+DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null

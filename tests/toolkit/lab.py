@@ -352,7 +352,9 @@ class Lab:
                 # The link is new, so duplicate address detection is not needed.
                 nodad = "nodad" if ip_interface(address).version == 6 else ""
                 lines.insert(0, f"address add {ip_interface(address)} dev {interface} {nodad}")
-            machine.run("ip", "-batch", "-", stdin="\n".join(lines))
+            # With the `ip` of the real host, because a machine with a root of its own may have none.
+            batch = ["nsenter", "-t", str(machine.init_pid), "-n", "ip", "-batch", "-"]
+            subprocess.run(batch, input="\n".join(lines), text=True, check=True)
 
     def lan(self, *names: str) -> list[Machine]:
         """Machines on one switch. Their eth0 have the addresses 192.0.2.1/24 and following."""

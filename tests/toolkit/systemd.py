@@ -41,18 +41,26 @@ exec unshare --cgroup sh -ec '
 @contextmanager
 def systemd_machine(name: str) -> Iterator[Machine]:
     """The machine, in a control group of its own. Skips the test if that is not possible."""
+    if not _PROGRAM.exists():
+        pytest.skip("needs systemd")
+    with control_group() as cgroup, Lab() as lab:
+        arguments = (cgroup, PROJECT / "deploy/systemd/weavemesh.service", BIN, LOG, _PROGRAM)
+        machine = lab.machine(name, folders=PRIVATE_FOLDERS + _BOOT, arguments=list(map(str, arguments)))
+        wait_until(lambda: machine.run("systemctl", "is-system-running", check=False).returncode == 0, what="boot")
+        yield machine
+
+
+@contextmanager
+def control_group() -> Iterator[Path]:
+    """A new control group for a systemd, which must have ended at the end. Skips the test if that is not possible."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     root = next((mount[1] for mount in mounts if mount[2] == "cgroup2" and os.access(mount[1], os.W_OK)), None)
-    if root is None or not _PROGRAM.exists():
-        pytest.skip("needs systemd, and control groups of version 2 that can be changed")
+    if root is None:
+        pytest.skip("needs control groups of version 2 that can be changed")
     own = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
     cgroup = Path(tempfile.mkdtemp(prefix="wm", dir=root + own))
     try:
-        with Lab() as lab:
-            arguments = (cgroup, PROJECT / "deploy/systemd/weavemesh.service", BIN, LOG, _PROGRAM)
-            machine = lab.machine(name, folders=PRIVATE_FOLDERS + _BOOT, arguments=list(map(str, arguments)))
-            wait_until(lambda: machine.run("systemctl", "is-system-running", check=False).returncode == 0, what="boot")
-            yield machine
+        yield cgroup
     finally:
         wait_until(lambda: _remove(cgroup), what="the end of the machine's processes")
 

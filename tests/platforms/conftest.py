@@ -1,0 +1,31 @@
+"""The roots of Debian, each made when a test first needs it."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.platforms.debian import Hosts, boot, copy_project, make_root
+
+
+@pytest.fixture(scope="session")
+def roots() -> Iterator[Callable[[int], Path]]:
+    """The root of a release. Its copy of the repository has the sdist in dist/, and the wheel built from that."""
+    if os.geteuid() != 0:
+        pytest.skip("needs root: namespaces")
+    with tempfile.TemporaryDirectory(prefix="wm") as folder:
+        project = copy_project(Path(folder, "project"))
+        subprocess.run([sys.executable, "-m", "build", "--quiet", "--no-isolation"], cwd=project, check=True)
+        yield cache(lambda release: make_root(release, Path(folder, str(release)), project=project))
+
+
+@pytest.fixture
+def hosts(roots: Callable[[int], Path], release: int) -> Iterator[Hosts]:
+    """Two fresh hosts with the test's parameter `release`."""
+    with boot(roots(release)) as hosts:
+        yield hosts

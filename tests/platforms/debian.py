@@ -1,0 +1,168 @@
+"""Fresh Debian hosts: machines of the lab that boot a root of their own, with nothing but systemd and sshd.
+
+Their network ends in the lab. Only commands that install something use the network of the real host.
+"""
+
+import os
+import shutil
+import ssl
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.toolkit.lab import PROJECT, Lab, LabError, Machine, wait_until
+from tests.toolkit.pages import blocks
+from tests.toolkit.systemd import control_group
+
+RELEASES = {12: "bookworm", 13: "trixie"}
+ADDRESSES = {"host1": "192.0.2.1", "host2": "192.0.2.2"}
+COPY = "/root/weavemesh"
+"""Each host has a copy of the repository here, and runs commands in it."""
+
+_COMMAND_S = 900
+_AUTHORITIES = "/etc/wm-authorities.pem"
+"""Those that the real host trusts, because a proxy on the way to the packages may have its own."""
+_VARIABLES = {
+    "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin",
+    "HOME": "/root",
+    "DEBIAN_FRONTEND": "noninteractive",
+    **dict.fromkeys(("PIP_CERT", "SSL_CERT_FILE", "CURL_CA_BUNDLE"), _AUTHORITIES),
+}
+_PROXY_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL")
+_APT_SETTINGS = ("Acquire::http", "Acquire::https", "Acquire::Check-Valid-Until", "Acquire::Check-Date")
+
+_PREPARE = r"""
+ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
+cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
+echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/root/.ssh/known_hosts
+for unit in apt-daily.timer apt-daily-upgrade.timer getty.target; do ln -s /dev/null /etc/systemd/system/$unit; done
+"""
+_BOOT = r"""
+set -e
+base=$1 folder=$2 cgroup=$3
+ip link set lo up
+echo 0 >"$cgroup/cgroup.procs"
+mkdir "$folder/upper" "$folder/work" "$folder/root"
+mount -t overlay wm -o "lowerdir=$base,upperdir=$folder/upper,workdir=$folder/work" "$folder/root"
+cd "$folder/root"
+echo "$0" >etc/hostname
+# systemd must not change the settings or the devices of the real host.
+mount -t proc wm proc
+mount --bind proc/sys proc/sys; mount --bind proc/sys/net proc/sys/net; mount -o remount,bind,ro proc/sys
+mount -t sysfs -o ro wm sys
+mount -t tmpfs -o mode=755 wm dev
+cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
+mkdir dev/net dev/pts; cp -a /dev/net/tun dev/net
+mount -t devpts -o newinstance,ptmxmode=666 wm dev/pts; ln -s pts/ptmx dev/ptmx
+mount -t tmpfs -o mode=755 wm run
+pivot_root . mnt; umount -l /mnt
+exec unshare --cgroup setpriv --bounding-set=-sys_time,-sys_module,-sys_rawio,-audit_control,-audit_read sh -ec '
+    mount -t cgroup2 wm /sys/fs/cgroup
+    mkdir /run/wm-private; : >/run/wm-private/ready
+    exec env -i container=wm /lib/systemd/systemd'
+"""
+
+
+@dataclass(frozen=True)
+class Host:
+    """A booted root."""
+
+    machine: Machine
+
+    def __call__(self, script: str, *, online: bool = False, status: int = 0) -> str:
+        """What these commands print. LabError if they end with another status.
+
+        With `online`, they have the network of the real host, and must not start an agent.
+        """
+        proxies = {name: os.environ[name] for name in _PROXY_VARIABLES if name in os.environ}
+        namespaces = ("-m", "-u", "-i", "-p", *(() if online else ("-n",)))
+        enter = (shutil.which("nsenter") or "nsenter", "-t", str(self.machine.init_pid), *namespaces)
+        done = subprocess.run(
+            (*enter, "sh", "-ec", f"cd {COPY}\n{script}"),
+            env=_VARIABLES | (proxies if online else {}),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=_COMMAND_S,
+            check=False,
+        )
+        if done.returncode != status:
+            raise LabError(f"{self.machine.name}: {script} → {done.returncode}\n{done.stdout}")
+        return done.stdout
+
+    def path(self, path: str) -> Path:
+        """Where this process finds a file of the host."""
+        return Path(f"/proc/{self.machine.init_pid}/root{path}")
+
+
+@dataclass(frozen=True)
+class Hosts:
+    """host1 and host2, on one wire. They know each other's names, and root can log in with ssh."""
+
+    host1: Host
+    host2: Host
+
+    def __iter__(self) -> Iterator[Host]:
+        return iter((self.host1, self.host2))
+
+    def install(self, script: str) -> None:
+        """Run these commands on both hosts at once, with the network of the real host."""
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda host: host(script, online=True), self))
+
+    def follow(self, page: str, heading: str) -> None:
+        """Run the commands under a heading, each on the host of its prompt. They must print what the page shows."""
+        for block in blocks(page, heading):
+            for command in block.commands():
+                assert command.host is not None
+                printed = getattr(self, command.host)(command.line)
+                assert command.shows(printed), f"{command.line}\n{printed}\nbut the page shows:\n{command.output}"
+
+
+def copy_project(folder: Path) -> Path:
+    """Copy the project's files as they are now, without what was built. The copy is a git repository."""
+    listed = subprocess.check_output(["git", "ls-files", "-zco", "--exclude-standard"], cwd=PROJECT, text=True)
+    for name in listed.split("\0"):
+        if (PROJECT / name).is_file():
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(PROJECT / name, folder / name)
+    commit = "git init -q && git add -A && git -c user.name=wm -c user.email=wm@localhost commit -qm copy"
+    subprocess.run(["sh", "-c", commit], cwd=folder, check=True)
+    return folder
+
+
+def make_root(release: int, folder: Path, *, project: Path) -> Path:
+    """Install the smallest Debian that has systemd and sshd. Unlike a real host, it lacks `ip` and `ping`."""
+    settings = subprocess.check_output(["apt-config", "dump", "--no-empty", *_APT_SETTINGS], text=True)
+    options = [f"--aptopt={line}" for line in settings.splitlines()]
+    packages = ("--variant=minbase", "--include=systemd-sysv,openssh-server")
+    subprocess.run(["mmdebstrap", "--quiet", *packages, *options, RELEASES[release], folder], check=True)
+    subprocess.run(["chroot", folder, "sh", "-ec", _PREPARE], check=True)
+    names = "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
+    (folder / "etc/hosts").write_text(f"127.0.0.1 localhost\n{names}")
+    authorities = ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
+    shutil.copyfile(authorities, f"{folder}{_AUTHORITIES}")
+    shutil.copytree(project, f"{folder}{COPY}")
+    return folder
+
+
+@contextmanager
+def boot(root: Path) -> Iterator[Hosts]:
+    """Two hosts with this root. Their changes are on the same disk, and end with them."""
+    with ExitStack() as stack:
+        folders = [stack.enter_context(tempfile.TemporaryDirectory(prefix="wm", dir=root.parent)) for _ in ADDRESSES]
+        cgroups = [stack.enter_context(control_group()) for _ in ADDRESSES]
+        lab = stack.enter_context(Lab())
+        one, other = (
+            lab.machine(name, folders=_BOOT, arguments=(str(root), folder, str(cgroup)))
+            for name, folder, cgroup in zip(ADDRESSES, folders, cgroups, strict=True)
+        )
+        lab.wire(one, f"eth0={ADDRESSES['host1']}/24", other, f"eth0={ADDRESSES['host2']}/24")
+        hosts = Hosts(Host(one), Host(other))
+        wait_until(lambda: all("running" in host("systemctl is-system-running || :") for host in hosts), what="boot")
+        yield hosts

@@ -1,0 +1,150 @@
+"""Each way to install works on fresh hosts, by the commands of its page."""
+
+import json
+import re
+import shutil
+import subprocess
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from tests.platforms.debian import COPY, RELEASES, Host, Hosts
+from tests.toolkit.lab import CNI_CONFIG, wait_until
+from tests.toolkit.pages import blocks
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
+each_release = pytest.mark.parametrize("release", RELEASES, ids="debian{}".format)
+
+START = "docs/getting-started.md"
+INSTALL = "docs/guides/install.md"
+TOOLS = "apt-get install -y --no-install-recommends iproute2 iputils-ping"
+LACKING = "import os, signal; vars(os).pop('memfd_create', 0), vars(os).pop('pidfd_open', 0), \
+vars(signal).pop('pidfd_send_signal', 0)"
+"""As a line of a .pth file, it removes what conda-forge's Python lacks, even if a later build has it."""
+
+
+def commands(page: str, heading: str, number: int = 1) -> str:
+    return blocks(page, heading)[number - 1].text
+
+
+@each_release
+def test_getting_started(hosts: Hosts) -> None:
+    hosts.install(commands(START, "Install"))
+    assert_hosts_connect(hosts)
+    assert_cni_plugin_works(hosts)
+    assert_service_runs(hosts)
+    hosts.host2(commands(INSTALL, "Uninstall", 2))
+    assert leftovers(hosts.host2) == []
+
+
+@each_release
+def test_wheel_needs_no_compiler(hosts: Hosts) -> None:
+    hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "Wheel") + TOOLS)
+    assert_hosts_connect(hosts)
+    assert_cni_plugin_works(hosts)
+
+
+@each_release
+def test_sdist_without_a_compiler_says_how_to_get_the_cni_plugin(hosts: Hosts) -> None:
+    hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "sdist") + TOOLS)
+    assert_hosts_connect(hosts)
+    remedy = re.search(r"`(apt-get install .+?)`", hosts.host2("weavemesh cni install", status=1))
+    assert remedy is not None
+    hosts.host2(f"{remedy[1]} -y --no-install-recommends", online=True)
+    assert_cni_plugin_works(hosts)
+
+
+@each_release
+def test_git_repository(hosts: Hosts) -> None:
+    repository = f"mkdir -p /srv/git; cp -r {COPY}/.git /srv/git/weavemesh\n"
+    hosts.install(repository + commands(INSTALL, "With pip") + commands(INSTALL, "git") + TOOLS)
+    assert_hosts_connect(hosts)
+
+
+@each_release
+def test_debian_package_brings_no_kernel_and_leaves_nothing(hosts: Hosts) -> None:
+    builder, other = hosts
+    builder(commands(INSTALL, "Debian package", 1), online=True)
+    (package,) = builder.path(f"{COPY}/dist").glob("*.deb")
+    shutil.copy(package, other.path(f"{COPY}/dist"))
+    hosts.install(commands(INSTALL, "Debian package", 2) + TOOLS)
+    assert not re.findall(r"linux-image\S*|\S*dkms", other("dpkg-query --show"))
+    assert_hosts_connect(hosts)
+    assert_cni_plugin_works(hosts, "--bin-dir /srv/plugins")
+    other("systemctl enable --now weavemesh")
+    before = other("systemctl show --value -p MainPID weavemesh")
+    other("dpkg -i dist/*.deb")
+    assert other("systemctl show --value -p MainPID weavemesh") not in (before, "0\n"), "an upgrade restarts the agent"
+    other("ip netns exec db ping -c1 -w60 10.32.0.2")
+
+    other(commands(INSTALL, "Uninstall", 1))
+    assert leftovers(other) == []
+
+    builder("apt-get remove -y weavemesh; dpkg -i dist/*.deb")
+    assert "has 10.32.0.1 in the mesh" in builder("weavemesh up --nickname again")
+    assert builder("weavemesh status peers").count("(host1)") == 0, "it is the same peer"
+    builder("rm /opt/weavemesh/bin/python*; apt-get purge -y weavemesh")
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"], ids="python{}".format)
+@pytest.mark.parametrize("release", [13], ids="debian{}".format)
+def test_python_of_conda_forge(hosts: Hosts, version: str) -> None:
+    micromamba = shutil.which("micromamba")
+    if micromamba is None:
+        pytest.skip("needs micromamba, which installs the versions of Python")
+    for host in hosts:
+        shutil.copy(micromamba, host.path("/usr/local/bin"))
+    python = re.sub(r"python=[\d.]+", f"python={version}", commands(INSTALL, "Another Python"))
+    hosts.install(f"{python}{commands(INSTALL, 'sdist')}apt-get update\n{TOOLS} wireguard-go")
+    for host in hosts:
+        assert json.loads(host("weavemesh version --json"))["python"].startswith(f"{version}.")
+        if version == "3.13":
+            host.path("/opt/weavemesh/lib/python3.13/site-packages/wm.pth").write_text(LACKING)
+    assert_hosts_connect(hosts)
+    assert_service_runs(hosts)
+
+
+def assert_hosts_connect(hosts: Hosts) -> None:
+    """A second host joins, and two containers talk. The parts that the agent loads only on demand work, too."""
+    hosts.follow(START, "Connect two hosts")
+    hosts.follow(START, "Connect containers")
+    host = hosts.host1
+    host("weavemesh check")
+    host("weavemesh stop; weavemesh up --metrics-addr 127.0.0.1:6782")
+    metrics = host.machine.call(lambda: build_opener(ProxyHandler({})).open("http://127.0.0.1:6782/metrics").read())
+    assert b"weavemesh_internal_errors_total 0" in metrics
+    host("echo 'policies: {closed: {for: any, in: none}}' >/run/policy.yaml; weavemesh policy apply /run/policy.yaml")
+    hosts.host2("ip netns exec db ping -c1 -W1 10.32.0.2", status=1)
+    host("weavemesh policy delete closed")
+    hosts.host2("ip netns exec db ping -c1 -w60 10.32.0.2")
+    assert "kind: DaemonSet" in host("weavemesh manifest")
+    for host in hosts:
+        assert "internal-error" not in host("cat /run/weavemesh/agent.log")
+
+
+def assert_cni_plugin_works(hosts: Hosts, options: str = "") -> None:
+    installed = re.search(r"installed (\S+/weavemesh)\n", hosts.host2(f"weavemesh cni install {options}"))
+    assert installed is not None
+    variables = "CNI_COMMAND=ADD CNI_CONTAINERID=wm CNI_NETNS=/run/netns/pod CNI_IFNAME=eth0"
+    hosts.host2(f"ip netns add pod; echo '{json.dumps(CNI_CONFIG)}' | {variables} {installed[1]}")
+    hosts.host2("ip netns exec pod ping -c1 -w60 10.32.0.2")
+
+
+def assert_service_runs(hosts: Hosts) -> None:
+    """With the restrictions of the unit, under this systemd and this Python."""
+    hosts.follow(START, "Start at boot")
+    host = hosts.host2
+    pid = json.loads(host("weavemesh status --json || :"))["agent"]["pid"]
+    assert host("systemctl show --value -p MainPID weavemesh") == f"{pid}\n"
+    host("ip netns add late; weavemesh attach late; ip netns exec late ping -c1 -w60 10.32.0.2")
+    wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
+
+
+def leftovers(host: Host) -> list[str]:
+    """Files, interfaces, routes, tables and processes of weavemesh."""
+    files = host("find /etc /opt /run /srv /usr /var -name '*weavemesh*' ! -path '/run/systemd/*'")
+    network = host("ip -o link; ip route show table all; ip -6 route show table all")
+    processes = host("cat /proc/[0-9]*/comm 2>/dev/null || :")
+    tables = host.machine.call(lambda: subprocess.check_output(["nft", "list", "tables"], text=True))
+    lines = (files + network + processes + tables).splitlines()
+    return [line for line in lines if re.search(r"weavemesh|wireguard|\bwm|proto 87", line)]

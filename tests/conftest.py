@@ -7,11 +7,10 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.toolkit.agent import SECRET_FILE, logged_internal_errors
+from tests.toolkit.agent import logged_internal_errors, share_secret
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab, Machine
 from tests.toolkit.simulator import seed_count
 from weavemesh.base import supervision
-from weavemesh.credentials.cluster_secret import ClusterSecret
 
 EXAMPLES = 40
 """Of each property; WEAVEMESH_SEEDS makes them more. They are others in each run."""
@@ -67,9 +66,7 @@ def pair(lab: Lab) -> tuple[Machine, Machine]:
     """Two hosts on one wire, with the same secret: `one` is 192.0.2.1, `other` 192.0.2.2. No agent runs."""
     one, other = lab.machine("one"), lab.machine("other")
     lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
-    secret = ClusterSecret.generate().text()
-    for machine in (one, other):
-        machine.write_file(SECRET_FILE, secret)
+    share_secret(one, other)
     return one, other
 
 
@@ -77,7 +74,5 @@ def pair(lab: Lab) -> tuple[Machine, Machine]:
 def trio(lab: Lab) -> tuple[Machine, Machine, Machine]:
     """Three hosts on one switch, 192.0.2.1 to 192.0.2.3, with the same secret. No agent runs."""
     one, two, three = lab.lan("one", "two", "three")
-    secret = ClusterSecret.generate().text()
-    for machine in (one, two, three):
-        machine.write_file(SECRET_FILE, secret)
+    share_secret(one, two, three)
     return one, two, three

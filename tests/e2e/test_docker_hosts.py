@@ -1,10 +1,13 @@
 """Docker as hosts have it: pruned by scripts, started before the agent, and with other settings."""
 
+from contextlib import ExitStack
+
 import pytest
 
-from tests.toolkit.agent import wait_until_well
+from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd, missing_programs
 from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.pings import every_ping_answered
 
 pytestmark = [
     pytest.mark.root,
@@ -66,3 +69,30 @@ def test_status_names_address_pools_in_the_range_of_the_mesh(pair: tuple[Machine
         host.run(*remedy.split())
         docker(*run)
         wait_until_well(host)
+
+
+def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair: tuple[Machine, Machine]) -> None:
+    host, other = pair
+    other.weavemesh("up")
+    host.weavemesh("up", "192.0.2.2")
+    far = other.add_pod("far")
+    with ExitStack() as pings:
+        with dockerd(host, "--live-restore") as docker:
+            docker.wait_for_network()
+            docker.start("web")
+            address = docker.address("web")
+            wait_until(lambda: resolve(far, "web") == [address], what="its name")
+            pings.enter_context(every_ping_answered(far, address, docker.endpoint("web")["GlobalIPv6Address"]))
+            docker.stop_daemon()
+        host.weavemesh("stop")
+        host.weavemesh("up")
+        assert resolve(far, "web") == [address]
+        with dockerd(host, "--live-restore") as docker:
+            docker.start("later")
+            assert docker.address("web") == address != docker.address("later")
+            assert docker.answers("later", address) and docker.answers("web", "192.0.2.2")
+            assert resolve(far, "web") == [address]
+            wait_until_well(host)
+            pings.close()
+            docker("rm", "-f", "web", "later")
+            wait_until(lambda: not pod_leftovers(host), what="the addresses and interfaces to be removed")

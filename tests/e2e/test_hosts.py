@@ -1,8 +1,10 @@
-"""Hosts after a power cut, restored from an old backup, and with thousands of addresses."""
+"""Hosts after a power cut, restored from an old backup, renamed, with few programs or thousands of addresses."""
+
+import json
 
 import pytest
 
-from tests.toolkit.agent import bring_up, wait_until_well
+from tests.toolkit.agent import bring_up, leftovers, resolve, undisturbed, wait_until_connected, wait_until_well
 from tests.toolkit.lab import BIN, Machine, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -10,6 +12,15 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 NAME = "ip-10-0-0-7.eu-central-1.compute.internal.a-name-that-is-as-long"
 """A host name can have 64 characters."""
 STATE = "/var/lib/weavemesh"
+HIDE_PROGRAMS = """
+mkdir -p /run/usr/upper/bin /run/usr/upper/sbin /run/usr/work
+cd /usr
+for program in bin/ip sbin/ip bin/wg sbin/nft sbin/sysctl sbin/conntrack sbin/ip*tables* sbin/xtables*; do
+    mknod /run/usr/upper/$program c 0 0
+done
+mount -t overlay wm -o lowerdir=/usr,upperdir=/run/usr/upper,workdir=/run/usr/work /usr
+"""
+"""A device with the number 0 in the upper layer of an overlay hides the file below it."""
 
 
 def cut_power(machine: Machine) -> None:
@@ -47,6 +58,49 @@ def test_a_host_restored_from_a_backup_learns_its_present_blocks(pair: tuple[Mac
     wait_until_well(*pair)
     wait_until(lambda: far.answers(str(near.ipv4), seconds=1), what="the pod that the backup does not know")
     assert one.add_pod("pod2").answers(str(far.ipv4))
+
+
+def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair: tuple[Machine, Machine]) -> None:
+    def peers() -> dict[str, tuple[str, list[str]]]:
+        return {peer["nickname"]: (peer["name"], peer["owned"]) for peer in other.status()["peers"]}
+
+    one, other = pair
+    near, far = bring_up(*pair)
+    wait_until(lambda: resolve(far, "pod1.one"), what="the old name")
+    before = peers()
+    one.run("sh", "-c", "echo web3.example.com >/proc/sys/kernel/hostname")
+    wait_until_well(one)
+    with undisturbed(far, near):
+        one.weavemesh("stop")
+        one.weavemesh("up")
+        wait_until(lambda: resolve(far, "pod1.web3") == [str(near.ipv4)], what="the new name")
+    assert not resolve(far, "pod1.one")
+    assert peers() == {"web3.example.com": before["one"], "other": before["other"]}
+    wait_until_well(*pair)
+
+
+def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair: tuple[Machine, Machine]) -> None:
+    one, other = pair
+    db = one.add_netns("db")
+    one.add_netns("guest")
+    one.run("sh", "-ec", HIDE_PROGRAMS)
+    assert not one.run("sh", "-c", "command -v ip || command -v nft || command -v iptables", check=False).stdout
+    one.weavemesh("up")
+    other.weavemesh("up", "192.0.2.1")
+    db.add()
+    far = other.add_pod("far")
+    wait_until_connected(db, far)
+    assert db.answers("192.0.2.2"), "the outside"
+    (address, _) = json.loads(one.weavemesh("attach", "guest", "--label=app=guest", "--json").stdout)["addresses"]
+    assert far.answers(address)
+    one.write_file("/etc/policy.yaml", "policies: {closed: {for: app=guest, in: none}}")
+    one.weavemesh("policy", "apply", "/etc/policy.yaml")
+    assert not far.answers(address, seconds=1)
+    one.weavemesh("check")
+    wait_until_well(*pair)
+    one.weavemesh("reset")
+    one.run("umount", "--lazy", "/usr")
+    assert not leftovers(one) and not one.nft("list ruleset")
 
 
 def test_hosts_with_many_addresses_equal_names_and_no_ipv6(pair: tuple[Machine, Machine]) -> None:

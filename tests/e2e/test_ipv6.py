@@ -2,38 +2,24 @@
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, mtu_of, path_of, wait_until_well
-from tests.toolkit.lab import Lab, Machine, wait_until
-from weavemesh.credentials.cluster_secret import ClusterSecret
+from tests.toolkit.agent import endpoint_of, mtu_of, path_of, share_secret, wait_until_well
+from tests.toolkit.lab import Lab, wait_until
 
 pytestmark = pytest.mark.timeout(600)
-
-
-def write_secret(*machines: Machine) -> None:
-    """Write the same new secret to all machines."""
-    secret = ClusterSecret.generate().text()
-    for machine in machines:
-        machine.write_file(SECRET_FILE, secret)
-
-
-def peer_of(machine: Machine, other: Machine) -> dict[str, object]:
-    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
-    assert isinstance(peer, dict)
-    return peer
 
 
 def test_pods_have_ipv4_and_ipv6_over_an_ipv6_only_network(lab: Lab) -> None:
     one, other = lab.machine("one"), lab.machine("other")
     lab.wire(one, "eth0=2001:db8:1::1/64", other, "eth0=2001:db8:1::2/64")
-    write_secret(one, other)
+    share_secret(one, other)
     one.weavemesh("up")
     other.weavemesh("up", "2001:db8:1::1")
-    assert "IPv4" not in one.ip("-4", "-o", "address", "show", "dev", "eth0")
+    assert not one.ip("-4", "-o", "address", "show", "dev", "eth0")
     wait_until(lambda: path_of(one, other) == path_of(other, one) == ("direct", "live"), what="a direct path")
     a, b = one.add_pod("a"), other.add_pod("b")
     assert a.answers(str(b.ipv4)) and a.answers(str(b.ipv6))
     assert b.answers(str(a.ipv4)) and b.answers(str(a.ipv6))
-    assert peer_of(one, other)["endpoint"] == "[2001:db8:1::2]:6783"
+    assert endpoint_of(one, other) == "[2001:db8:1::2]:6783"
     wait_until(lambda: mtu_of(one, other) == (1420, True), what="the MTU")
     shown = one.weavemesh("status", "connections").stdout
     assert "[2001:db8:1::2]:6783" in shown and "direct" in shown
@@ -46,7 +32,7 @@ def test_an_ipv4_host_and_an_ipv6_host_use_a_relay_with_both(lab: Lab) -> None:
     hub, four, six = lab.machine("hub"), lab.machine("four"), lab.machine("six")
     lab.wire(four, "eth0=192.0.2.4/24", hub, "eth0=192.0.2.1/24")
     lab.wire(six, "eth0=2001:db8:1::6/64", hub, "eth1=2001:db8:1::1/64")
-    write_secret(hub, four, six)
+    share_secret(hub, four, six)
     hub.weavemesh("up")
     four.weavemesh("up", "192.0.2.1")
     six.weavemesh("up", "2001:db8:1::1")

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, mtu_of, path_of
+from tests.toolkit.agent import bring_up, kill_agent, mtu_of, path_of, share_secret, wait_until_well
 from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
 from tests.toolkit.nat import NatLab
 from tests.toolkit.transfer import Transfer
@@ -81,6 +81,25 @@ def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats: NatLab)
     assert segment_bytes(a, b, str(b.ipv4)) == PASSES - 40
     assert segment_bytes(b, a, str(a.ipv6)) == PASSES - 60
     assert mtu_of(one, nats.hub) == (1420, True), "the MTU of the other path must not change"
+
+
+def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab: Lab) -> None:
+    """The MTU of clouds whose networks are made with VXLAN."""
+    one, other = lab.lan("one", "other")
+    share_secret(one, other)
+    for machine in (one, other):
+        machine.ip("link", "set", "eth0", "mtu", "1450")
+    a, b = bring_up(one, other)
+    assert "mtu 1370" in a.run("ip", "link", "show", "eth0").stdout
+    wait_for_mtu(one, other, 1370)
+    for address in (str(b.ipv4), str(b.ipv6)):
+        with Transfer(a, b, address, total_bytes=1_000_000) as transfer:
+            transfer.finish(seconds=60)
+    counters = one.run("nstat", "-asz", "IpFragCreates").stdout
+    assert counters.split()[-2] == "0", "packets of the tunnel were too long for the network"
+    for address in (str(b.ipv4), str(b.ipv6)):
+        a.run("ping", "-n", "-c1", "-W10", "-s4000", address)
+    wait_until_well(one, other)
 
 
 def test_a_restarted_agent_keeps_the_path_mtu(nats: NatLab) -> None:

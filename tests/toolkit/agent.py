@@ -4,10 +4,13 @@ import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
+from itertools import permutations
 from pathlib import Path
 
 from tests.toolkit.lab import LabError, Machine, Pod, wait_until
 from tests.toolkit.pings import every_ping_answered
+from weavemesh.credentials.cluster_secret import ClusterSecret
 
 SECRET_FILE = "/etc/weavemesh/secret"
 DEFERRED_DELETES = "/var/lib/cni/weavemesh-tombstones"
@@ -34,6 +37,21 @@ def bring_up(one: Machine, other: Machine) -> tuple[Pod, Pod]:
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
     return one.add_pod("pod1"), other.add_pod("pod1")
+
+
+def wait_until_connected(*pods: Pod) -> None:
+    """Wait until all pods reach each other, in IPv4 and IPv6."""
+    for one, other in permutations(pods, 2):
+        for address in (str(other.ipv4), str(other.ipv6)):
+            what = f"{one.name} on {one.machine.name} to reach {address}"
+            wait_until(partial(one.answers, address, seconds=1), what=what)
+
+
+def share_secret(*machines: Machine) -> None:
+    """Write the same new secret to all machines."""
+    secret = ClusterSecret.generate().text()
+    for machine in machines:
+        machine.write_file(SECRET_FILE, secret)
 
 
 def kill_agent(machine: Machine) -> None:
@@ -68,6 +86,11 @@ def addresses_of(machine: Machine) -> list[str]:
     return list(ours["addresses"])
 
 
+def resolve(place: Machine | Pod, name: str) -> list[str]:
+    """The IPv4 addresses of a name in the mesh's domain, from the agent of this host."""
+    return place.run("dig", "+short", "@169.254.1.1", f"{name}.mesh.internal").stdout.split()
+
+
 def file_of(machine: Machine, path: str) -> Path:
     """The path of a file on a machine, as this process sees it."""
     return Path(f"/proc/{machine.init_pid}/root{path}")
@@ -95,6 +118,13 @@ def path_of(machine: Machine, other: Machine) -> tuple[str | None, str]:
     names = {peer["name"]: peer["nickname"] for peer in status["peers"]}
     (peer,) = [peer for peer in status["peers"] if peer["nickname"] == other.name]
     return names.get(peer["via"], peer["via"]), peer["tunnel"]
+
+
+def endpoint_of(machine: Machine, other: Machine) -> str | None:
+    """The address and port to which one machine sends the tunnel's packets for the other."""
+    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
+    endpoint: str | None = peer["endpoint"]
+    return endpoint
 
 
 def mtu_of(machine: Machine, other: Machine) -> tuple[int, bool]:

@@ -66,14 +66,14 @@ def test_ctr_runs_a_container_in_the_mesh(one: Machine, runtime: Containerd) -> 
 
 
 def test_a_container_killed_without_del_is_cleaned_up(one: Machine, runtime: Containerd) -> None:
-    runtime.ctr("run", "-d", "--cni", "--snapshotter", "native", NAME, "forgotten", "sleep", "3600")
+    runtime.run_container("forgotten", "sleep", "3600", detach=True)
     assert len(pods(one)) == 1
     runtime.ctr("task", "kill", "-s", "9", "forgotten")  # this causes no DEL
     wait_until(lambda: not pods(one) and not links(one), what="the address of the killed container")
 
 
 def test_pod_sandboxes_are_connected_and_removed(one: Machine, runtime: Containerd) -> None:
-    with Cri(runtime.socket) as cri:
+    with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         assert cri.network_is_ready() == (True, "")
         first, second = cri.run_sandbox("first"), cri.run_sandbox("second")
         assert len(first.addresses) == 2 and set(first.addresses).isdisjoint(second.addresses)
@@ -90,7 +90,7 @@ def test_pod_sandboxes_are_connected_and_removed(one: Machine, runtime: Containe
 
 
 def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one: Machine, runtime: Containerd) -> None:
-    with Cri(runtime.socket) as cri:
+    with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         sandbox = cri.run_sandbox("lonely")
         one.weavemesh("stop")
         cri.stop_sandbox(sandbox)
@@ -101,7 +101,7 @@ def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one: Machine, ru
 
 
 def test_containerd_notices_the_installed_configuration(one: Machine, runtime: Containerd) -> None:
-    with Cri(runtime.socket) as cri:
+    with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         one.weavemesh("cni", "uninstall")
         wait_until(lambda: not cri.network_is_ready()[0], what="containerd to miss the configuration")
         one.weavemesh("cni", "install")
@@ -109,7 +109,7 @@ def test_containerd_notices_the_installed_configuration(one: Machine, runtime: C
 
 
 def test_a_host_port_is_reached_from_outside(one: Machine, runtime: Containerd, outside: Machine) -> None:
-    with Cri(runtime.socket) as cri:
+    with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         wait_until(lambda: cri.network_is_ready()[0], what="containerd to read the configuration")
         web = cri.run_sandbox("web", ports={HOST_PORT: POD_PORT})
         server = cri.run_container(web, NAME, "httpd", "-f", "-p", str(POD_PORT), "-h", "/www")

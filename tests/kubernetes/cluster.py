@@ -26,12 +26,11 @@ from tests.kubernetes.node import (
     make_cgroups,
     make_machine,
     program_path,
-    remove_cgroups,
     write_configurations,
 )
 from tests.kubernetes.service import Services
 from tests.kubernetes.tunnel import KubeletTunnel
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.lab import Lab, Machine, remove_cgroups, wait_until
 from tests.toolkit.nat import Internet, NatKind, Site
 
 GATEWAY = "10.200.0.1"

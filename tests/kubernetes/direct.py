@@ -16,10 +16,10 @@ def made_directly(node: Node, count: int) -> Iterator[list[Sandbox]]:
     made: list[Sandbox] = []
     node.services.stop("kubelet")
     try:
-        with Cri(node.socket) as runtime:
+        with Cri(node.socket, cgroup=node.cgroup) as runtime:
             try:
                 for number in range(count):
-                    made.append(runtime.run_sandbox(f"direct{number}", parent=node.cgroup))  # noqa: PERF401 - one by one
+                    made.append(runtime.run_sandbox(f"direct{number}"))  # noqa: PERF401 - one by one
                 yield made
             finally:
                 for sandbox in made:

@@ -5,7 +5,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -18,10 +17,9 @@ from tests.kubernetes.folder import HERE, PROJECT, binaries_folder
 from tests.kubernetes.image import PAUSE, copy_store
 from tests.kubernetes.pki import Authority
 from tests.kubernetes.service import Services
-from tests.toolkit.lab import BIN, Lab, LabError, Machine, wait_until
+from tests.toolkit.lab import BIN, CGROUPS, Lab, LabError, Machine, remove_cgroups, wait_until
 
 IptablesKind = Literal["nft", "legacy"]
-CGROUPS = Path("/sys/fs/cgroup")
 _HIERARCHIES = ("cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "systemd")
 _CONTAINERD = f"""
 version = 2
@@ -193,19 +191,6 @@ def make_cgroups(name: str) -> None:
             (CGROUPS / hierarchy / name).mkdir(exist_ok=True)
     for file in ("cpuset.cpus", "cpuset.mems"):
         (CGROUPS / "cpuset" / name / file).write_text((CGROUPS / "cpuset" / file).read_text())
-
-
-def remove_cgroups(name: str) -> None:
-    """Remove the control groups of a node. Those that still have processes after five seconds stay."""
-    deadline = time.monotonic() + 5
-    while found := [root / name for root in CGROUPS.iterdir() if (root / name).is_dir()]:
-        for folder in found:
-            subprocess.run(
-                ["find", folder, "-depth", "-type", "d", "-exec", "rmdir", "{}", ";"], check=False, capture_output=True
-            )
-        if time.monotonic() > deadline:
-            return
-        time.sleep(0.05)
 
 
 def is_running(pid: int) -> bool:

@@ -11,9 +11,8 @@ from typing import Any
 
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.image import AGNHOST
-from tests.kubernetes.node import CGROUPS
 from tests.kubernetes.tunnel import socket_in
-from tests.toolkit.lab import LabError, Machine, wait_until
+from tests.toolkit.lab import CGROUPS, LabError, Machine, wait_until
 
 WEB_PORT = 8080
 """The port of agnhost's `netexec`, which returns the address of the client (/clientip) and its own name (/hostname)."""

@@ -8,9 +8,9 @@ import pytest
 from tests.kubernetes.bridge import install_bridge
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import clusters_folder
-from tests.kubernetes.node import CGROUPS, is_running
+from tests.kubernetes.node import is_running
 from tests.kubernetes.pod import start_pods, unanswered, web
-from tests.toolkit.lab import Machine
+from tests.toolkit.lab import CGROUPS, Machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

@@ -54,9 +54,12 @@ class Containerd:
         program = ("ctr", "-a", "/run/containerd/containerd.sock", "-n", namespace)
         return self.machine.run(*program, *words, check=check)
 
-    def run_container(self, name: str, *command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run a container with CNI until it ends, and remove it. Return its output."""
-        return self.ctr("run", "--rm", "--cni", "--snapshotter", "native", NAME, name, *command, check=check)
+    def run_container(
+        self, name: str, *command: str, check: bool = True, detach: bool = False
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a container with CNI. Unless it is detached, wait for its end, remove it and return its output."""
+        options = ("--cni", "--snapshotter=native", f"--cgroup=/{self.machine.cgroup}/{name}")
+        return self.ctr("run", "-d" if detach else "--rm", *options, NAME, name, *command, check=check)
 
 
 def prepare_plugins(machine: Machine) -> None:
@@ -76,7 +79,6 @@ def prepare_plugins(machine: Machine) -> None:
 def containerd(machine: Machine, *, namespaces: Sequence[str] = ("default", "k8s.io")) -> Iterator[Containerd]:
     """A running containerd that has the test image in these namespaces."""
     machine.write_file("/run/containerd.toml", _CONFIG.format(image=NAME))
-    # The machines of the lab share the cgroup file systems of the host; only what is below /run is private.
     process = machine.start("sh", "-c", "exec containerd --config /run/containerd.toml >/run/containerd.log 2>&1")
     with running(process):
         runtime = Containerd(machine)

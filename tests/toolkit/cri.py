@@ -77,9 +77,10 @@ class Sandbox:
 
 
 class Cri:
-    """A connection to the runtime service at a unix socket."""
+    """A connection to the runtime service at a unix socket. Its pods are below the control group `cgroup`."""
 
-    def __init__(self, socket: Path) -> None:
+    def __init__(self, socket: Path, *, cgroup: str) -> None:
+        self._cgroup = cgroup
         self._channel = grpc.insecure_channel(f"unix://{socket}", options=[("grpc.enable_http_proxy", 0)])
 
     def __enter__(self) -> Self:
@@ -96,15 +97,13 @@ class Cri:
                 return bool(condition.get(2, [0])[0]), _text(condition, 4)
         return False, "the runtime reports no such condition"
 
-    def run_sandbox(self, name: str, *, ports: Mapping[int, int] | None = None, parent: str = "") -> Sandbox:
-        """Start a pod sandbox. `ports` maps ports of the host to ports of the container. Its cgroup is made below that
-        of `parent`. Raises grpc.RpcError.
-        """
+    def run_sandbox(self, name: str, *, ports: Mapping[int, int] | None = None) -> Sandbox:
+        """Start a pod sandbox. `ports` maps ports of the host to ports of the container. Raises grpc.RpcError."""
         config: dict[int, Value] = {
             1: {1: name, 2: f"uid-{name}", 3: SANDBOX_NAMESPACE, 4: 0},
             2: name,
             5: [{1: 0, 2: container, 3: host} for host, container in (ports or {}).items()],
-            8: {1: f"{parent and '/'}{parent}/wm-{name}", 2: {}},
+            8: {1: f"/{self._cgroup}/wm-{name}", 2: {}},
         }
         sandbox = Sandbox(name, config)
         sandbox.id = _text(self._call("RunPodSandbox", {1: config}), 1)

@@ -67,7 +67,7 @@ class Docker:
 @contextmanager
 def dockerd(machine: Machine, *options: str) -> Iterator[Docker]:
     """A running dockerd. A later one on the same machine finds the same data."""
-    with running(machine.start("sh", "-c", _DAEMON, "sh", *options)):
+    with running(machine.start("sh", "-c", _DAEMON, "sh", f"--cgroup-parent=/{machine.cgroup}", *options)):
         docker = Docker(machine)
         # It waits for missing plugins for minutes before it answers.
         wait_until(lambda: docker("info", check=False, timeout_s=600).returncode == 0, what="dockerd")

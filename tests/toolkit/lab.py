@@ -30,6 +30,7 @@ _ENVIRONMENT = {"PYTHONDONTWRITEBYTECODE": ""}
 """For each command: Python keeps its bytecode, as for an installed program."""
 BIN = Path(sys.executable).parent
 CNI_PLUGIN = PROJECT / "build" / "cni" / "weavemesh"
+CGROUPS = Path("/sys/fs/cgroup")
 CNI_CONFIG = {"cniVersion": "1.0.0", "name": "weavemesh", "type": "weavemesh"}
 
 PRIVATE_FOLDERS = """
@@ -198,6 +199,11 @@ class Machine(NetworkNamespace):
     def netns(self) -> Path:
         return Path(f"/proc/{self.init_pid}/ns/net")
 
+    @property
+    def cgroup(self) -> str:
+        """The control group for its containers, which is removed with it. All machines share the host's hierarchies."""
+        return f"wm-{self.init_pid}"
+
     def write_file(self, path: str, text: str, *, mode: int = 0o600) -> None:
         """Write a file, and create its folder. The text goes through a pipe, because arguments have a limited
         length.
@@ -313,6 +319,8 @@ class Lab:
 
     def __exit__(self, *_: object) -> None:
         self._stack.close()
+        for machine in self.machines:
+            remove_cgroups(machine.cgroup)
 
     def machine(
         self, name: str, *, forwarding: bool = False, folders: str = PRIVATE_FOLDERS, arguments: Sequence[str] = ()
@@ -409,6 +417,19 @@ def end(process: subprocess.Popen[str], *, stop: int = signal.SIGTERM) -> None:
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
+
+
+def remove_cgroups(name: str) -> None:
+    """Remove a control group and those below it, in all hierarchies. Those that have processes after 5 s stay."""
+    deadline = time.monotonic() + 5
+    while found := [*CGROUPS.glob(name), *CGROUPS.glob(f"*/{name}")]:
+        for group in found:
+            for folder, _, _ in os.walk(group, topdown=False):
+                with suppress(OSError):
+                    Path(folder).rmdir()
+        if time.monotonic() > deadline:
+            return
+        time.sleep(0.05)
 
 
 def resident_mib(machine: Machine, pids: Sequence[int]) -> float:

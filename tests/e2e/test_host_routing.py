@@ -133,9 +133,12 @@ def test_the_second_uplink_is_used_while_the_first_one_is_down(
 
 
 def test_a_virtual_address_moves_to_another_host(trio: tuple[Machine, Machine, Machine]) -> None:
-    """As with keepalived. The third host knows only that address, and its tunnel uses it."""
+    """As with keepalived. The client has joined through that address, and its tunnel uses it."""
     active, standby, client = trio
     active.ip("address", "add", f"{VIRTUAL}/32", "dev", "eth0")
+    # Until the move, the client must not use the host's own address. The route ends with its source address.
+    active.ip("route", "add", "192.0.2.3", "dev", "eth0", "src", VIRTUAL)
+    client.ip("route", "add", "blackhole", "192.0.2.1")
     active.weavemesh("up", "--advertise", VIRTUAL)
     standby.weavemesh("up", "192.0.2.1")
     client.weavemesh("up", VIRTUAL)
@@ -145,6 +148,7 @@ def test_a_virtual_address_moves_to_another_host(trio: tuple[Machine, Machine, M
 
     active.ip("address", "delete", f"{VIRTUAL}/32", "dev", "eth0")
     standby.ip("address", "add", f"{VIRTUAL}/32", "dev", "eth0")
+    client.ip("route", "delete", "blackhole", "192.0.2.1")
     client.ip("neighbour", "flush", "dev", "eth0")  # the effect of a gratuitous ARP
     wait_until_connected(*pods)
     wait_for_endpoint(client, active, "192.0.2.1")

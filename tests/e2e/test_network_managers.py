@@ -49,13 +49,15 @@ def wait_until_all_are_taken(machine: Machine) -> None:
 def test_pods_stay_connected_when_networkd_takes_all_interfaces(pair: tuple[Machine, Machine]) -> None:
     one, _ = pair
     mine, theirs = bring_up(*pair)
+    wait_until_connected(mine, theirs)
     routes = one.ip("route", "show", "proto", "87").splitlines()
     log = file_of(one, "/run/weavemesh/agent.log")
+    added = log.read_text().count("adding the route")
     with running(start_networkd(one)):
         wait_until_all_are_taken(one)
         later = one.add_pod("later")
         wait_until_all_are_taken(one)
-        wait_until(lambda: "another program (systemd-network) changed" in log.read_text(), what="a repair")
+        wait_until(lambda: log.read_text().count("adding the route") > added, what="a route that networkd has removed")
         wait_until_connected(mine, theirs, later)
         wait_until(lambda: set(routes) <= set(one.ip("route", "show", "proto", "87").splitlines()), what="all routes")
         wait_until_well(one)

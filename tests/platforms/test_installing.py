@@ -37,6 +37,12 @@ def test_getting_started(hosts: Hosts) -> None:
     assert leftovers(hosts.host2) == []
 
 
+@pytest.mark.parametrize("release", [13], ids="debian{}".format)
+def test_readme(hosts: Hosts) -> None:
+    hosts.install(commands("README.md", "weavemesh"))
+    hosts.follow(START, "Connect two hosts")
+
+
 @each_release
 def test_wheel_needs_no_compiler(hosts: Hosts) -> None:
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "Wheel") + TOOLS)

@@ -1,7 +1,6 @@
 """Reads the code blocks of the documentation, and compares the output that they show with real output."""
 
 import re
-import textwrap
 from collections import Counter
 from typing import Final
 
@@ -10,10 +9,12 @@ from msgspec import Struct
 from tests.toolkit.lab import PROJECT
 
 _HEADING_OR_BLOCK: Final = re.compile(
-    r"^#+ (?P<heading>[^\n]+)$|^ *```(?P<language>\w*)\n(?P<text>.*?)^ *```$", re.MULTILINE | re.DOTALL
+    r"^#+ (?P<heading>[^\n]+)$|^(?P<indent> *)```(?P<language>\w*)\n(?P<text>.*?)^ *```$", re.MULTILINE | re.DOTALL
 )
 _PROMPT: Final = re.compile(r"([a-z][a-z0-9]*)[#$] (.+)")
 _CONTINUED: Final = ("|", "\\", "&&")
+_PROGRESS: Final = re.compile(r"^  .+ …\n", re.MULTILINE)
+"""In a terminal, `weavemesh up` names the steps that take long."""
 
 _VARYING: Final = (
     r"\b[a-z2-7]{16}\b",  # the name of a peer
@@ -83,7 +84,8 @@ def blocks(page: str, heading: str | None = None) -> list[Block]:
             current = match["heading"]
         elif heading in (None, current):
             counts[current] += 1
-            found.append(Block(page, current, counts[current], match["language"], textwrap.dedent(match["text"])))
+            text = re.sub(f"^{match['indent']}", "", match["text"], flags=re.MULTILINE)
+            found.append(Block(page, current, counts[current], match["language"], text))
     if heading and not found:
         raise LookupError(f"{page} has no code block under the heading {heading!r}")
     return found
@@ -91,7 +93,7 @@ def blocks(page: str, heading: str | None = None) -> list[Block]:
 
 def _general(text: str, varying: tuple[str, ...]) -> str:
     """The text without what may differ."""
-    text = "\n".join(" ".join(line.split()) for line in text.strip().splitlines())
+    text = "\n".join(" ".join(line.split()) for line in _PROGRESS.sub("", text).strip().splitlines())
     for number, pattern in enumerate((*varying, *_VARYING)):
         text = re.sub(pattern, f"<{number}>", text)
     return text

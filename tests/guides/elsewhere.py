@@ -1,0 +1,90 @@
+"""The blocks of the README, of getting started and of the guides that no test in this folder runs."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from tests.toolkit.pages import Block
+
+NOT_TRIED: Final = "not tried"
+
+ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
+    # make test-platforms
+    "tests/platforms/test_installing.py": {
+        "README.md": {"weavemesh": (1,)},
+        "docs/getting-started.md": {"Install": (1,), "Start at boot": (1,)},
+        "docs/guides/install.md": {
+            "Debian package": (1, 2),
+            "With pip": (1,),
+            "Wheel": (1,),
+            "sdist": (1,),
+            "git": (1,),
+            "Another Python": (1,),
+            "Uninstall": (1, 2),
+        },
+    },
+    # It runs `make test`, and a test in this folder `make demo`.
+    ".ci/run": {"README.md": {"weavemesh": (2,)}},
+    # make test-system
+    "tests/e2e/test_policy_recipes.py": {
+        "docs/guides/network-policy.md": {
+            "Default deny": (1, 2),
+            "One namespace": (1, 2),
+            "A database": (1, 2),
+            "Only DNS and the own namespace": (1, 2),
+            "A baseline for a cluster": (1,),
+        },
+    },
+    # make test-kubernetes
+    "tests/kubernetes/test_guides.py": {
+        "docs/getting-started.md": {"Kubernetes": (1,)},
+        "docs/guides/captures.md": {"Capture packets": (2,)},
+        "docs/guides/cluster-secret.md": {"Hosts outside the cluster": (1,)},
+        "docs/guides/compromised-host.md": {"Kubernetes": (2,)},
+        "docs/guides/kubernetes.md": {
+            "Install": (1, 2, 3),
+            "Nodes in several clouds": (1,),
+            "Webhooks and metrics-server": (1,),
+            "Add a host outside the cluster": (1,),
+            "Upgrade": (1,),
+            "Uninstall": (1, 2),
+        },
+        "docs/guides/map.md": {"From another machine": (2, 3)},
+        "docs/guides/monitoring.md": {"Dashboard": (1,)},
+    },
+    "tests/kubernetes/test_secret.py": {
+        "docs/guides/cluster-secret.md": {"Kubernetes": (1, 2, 3)},
+        "docs/guides/compromised-host.md": {"Kubernetes": (1,)},
+    },
+    # Against a simulation of Weave Net, which has no package.
+    "tests/kubernetes/test_migrating.py": {
+        "docs/guides/migrating-from-weave-net.md": {
+            "Migrate node by node": (1, 2, 3, 4, 5, 6, 7),
+            "Migrate all at once": (1,),
+            "Go back": (1,),
+        },
+    },
+    NOT_TRIED: {
+        # The clusters of the tests have no CoreDNS.
+        "docs/guides/dns.md": {"Kubernetes": (1,)},
+        # Nor are they dual-stack.
+        "docs/guides/kubernetes.md": {"Set options": (1,)},
+        # Nor do they have the Prometheus Operator, and Debian's Prometheus cannot discover pods.
+        "docs/guides/monitoring.md": {"Prometheus on Kubernetes": (1, 2, 3)},
+    },
+}
+"""Where they are tried, their page, the heading above them, and their numbers under this heading."""
+
+
+def listed() -> list[tuple[str, str, int]]:
+    """Page, heading and number of each block in the list."""
+    return [
+        (page, heading, number)
+        for pages in ELSEWHERE.values()
+        for page, headings in pages.items()
+        for heading, numbers in headings.items()
+        for number in numbers
+    ]
+
+
+def is_listed(block: Block) -> bool:
+    return (block.page, block.heading, block.number) in listed()

@@ -1,0 +1,103 @@
+"""The guides about the cluster secret, removing hosts, the map and monitoring."""
+
+import json
+import re
+from typing import Any
+
+import pytest
+
+from tests.guides.guide import Guide, follows
+from tests.guides.hosts import Hosts, connect, require, share_secret, ssh_server
+from tests.guides.terminal import HOME
+from tests.toolkit.agent import SECRET_FILE, kill_agent, undisturbed, wait_until_well
+from tests.toolkit.lab import PROJECT, Machine, running, wait_until
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+def peer(machine: Machine, nickname: str) -> Any:
+    """What this host knows of another one."""
+    return next(peer for peer in machine.status()["peers"] if peer["nickname"] == nickname)
+
+
+def removed(machine: Machine) -> list[str]:
+    """The hosts that this one lists as removed."""
+    return re.findall(r"(host\d).*\bremoved\b", machine.weavemesh("status", "peers", check=False).stdout)
+
+
+def fetch(machine: Machine, url: str) -> str:
+    return machine.run("busybox", "wget", "-qO-", url, check=False).stdout
+
+
+@follows("docs/guides/cluster-secret.md", "Hosts without Kubernetes")
+def test_changing_the_secret(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
+    host1, host2 = mesh
+    old = host1.run("cat", SECRET_FILE).stdout
+    pods = host1.add_pod("web"), host2.add_pod("db")
+    with ssh_server(host2, client=host1), undisturbed(*pods):
+        guide.run("scp")
+        guide.run("secret rotate")
+        for machine in mesh:
+            wait_until(lambda: "not accepted" not in machine.weavemesh("status", check=False).stdout, what="step 2")  # noqa: B023
+        guide.run()
+        wait_until_well(*mesh)
+    assert host1.run("cat", SECRET_FILE).stdout == host2.run("cat", SECRET_FILE).stdout != old
+
+
+@follows("docs/guides/compromised-host.md", "Hosts without Kubernetes")
+def test_excluding_a_compromised_host(guide: Guide, hosts: Hosts) -> None:
+    host1, host2 = hosts["host1"], hosts["host2"]
+    connect(host1, host2)
+    host2.ip("link", "set", "eth0", "down")
+    host1.weavemesh("secret", "rotate")
+    assert "host2" in host1.weavemesh("secret", "rotate", "--forget").stdout
+    guide.run()
+    assert removed(host1) == ["host2"]
+
+
+@follows("docs/guides/removing-a-host.md", "A host that is dead", "Hosts that come and go")
+def test_removing_dead_hosts(guide: Guide, hosts: Hosts) -> None:
+    require("jq")
+    host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
+    connect(host1, host2, host3)
+    kill_agent(host3)
+    wait_until(lambda: not peer(host1, "host3")["reachable"], what="host3 to be missed")
+    guide.run("rmpeer host3", varying=[r"its \d+ addresses"])
+    assert removed(host1) == ["host3"]
+    kill_agent(host2)
+    wait_until(lambda: not peer(host1, "host2")["reachable"], what="host2 to be missed")
+    guide.run()
+    assert sorted(removed(host1)) == ["host2", "host3"]
+
+
+@follows("docs/guides/map.md", "The live map", "From another machine")
+def test_the_map(guide: Guide, host1: Machine, hosts: Hosts) -> None:
+    token = r"(?<=6786/)[\w-]+"
+    with guide.running("weavemesh ui", varying=[token]) as terminal:
+        url = terminal.wait_for("Ctrl-C").split()[1]
+        assert "<title>" in fetch(host1, url)
+    with ssh_server(host1, client=hosts["laptop"]), guide.running("ssh") as terminal:
+        url = terminal.wait_for("Ctrl-C").split()[1]
+        assert "<title>" in fetch(hosts["laptop"], url)
+    wait_until(lambda: not host1.processes("weavemesh ui"), what="the end of the command")
+
+
+@follows("docs/guides/monitoring.md", "Prometheus on plain hosts", "Large meshes")
+def test_prometheus(guide: Guide, hosts: Hosts) -> None:
+    require("prometheus")
+    host1, host2, laptop = hosts["host1"], hosts["host2"], hosts["laptop"]
+    share_secret(host1, host2)
+    guide.run_inline("weavemesh up --metrics-addr")
+    host2.weavemesh("up", "--metrics-addr", "0.0.0.0:6782", "host1")
+    laptop.write_file(f"{HOME}/alerts.yaml", (PROJECT / "deploy/monitoring/alerts.yaml").read_text())
+    laptop.write_file(f"{HOME}/prometheus.yml", f"global: {{scrape_interval: 2s}}\n{guide.file()}{guide.file()}")
+
+    def ask(path: str) -> Any:
+        return json.loads(fetch(laptop, f"http://127.0.0.1:9090/api/v1/{path}") or "{}").get("data", [])
+
+    options = (f"--config.file={HOME}/prometheus.yml", f"--storage.tsdb.path={HOME}/data")
+    with running(laptop.start("prometheus", *options)):
+        wait_until(lambda: len(ask("series?match[]=weavemesh_peer_live")) == 2, what="the metrics of both hosts")
+        assert ask("rules")["groups"]
+        assert "weavemesh_peer_rx_bytes_total" in fetch(laptop, "http://host1:6782/metrics")
+        assert "weavemesh_peer_rx_bytes_total" not in ask("label/__name__/values")

@@ -1,0 +1,120 @@
+"""The guides about captures, firewalls and network policies."""
+
+import json
+from functools import partial
+
+import msgspec
+import pytest
+
+from tests.guides.guide import Guide, follows
+from tests.guides.hosts import Hosts, connect, docker_with_images, require, ssh_server, wait_for_name
+from tests.guides.terminal import HOME
+from tests.toolkit.agent import file_of
+from tests.toolkit.lab import Machine, Pod, wait_until
+from tests.toolkit.policy_recipes import recipes
+from weavemesh.api.client import ApiClient
+from weavemesh.api.messages import ClusterPoliciesRequest, PodsRequest
+from weavemesh.directory.model import PodDetails
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+def attach(machine: Machine, name: str, address: str) -> Pod:
+    """A container with an address that a page names."""
+    pod = machine.add_netns(name)
+    machine.weavemesh("attach", name, "--default-route", "--address", address)
+    return pod
+
+
+@follows("docs/guides/captures.md", "Capture packets")
+def test_captures(guide: Guide, host1: Machine, hosts: Hosts) -> None:
+    require("tcpdump")
+    _, (address, _) = host1.add_container("web")
+    request = f"> {address}.80: Flags [S]"
+
+    def read_file() -> str:
+        return host1.run("tcpdump", "-nr", f"{HOME}/web.pcap", check=False).stdout
+
+    with guide.running(">web.pcap"):
+        wait_until(lambda: host1.reaches(address, 80) and request in read_file(), what="a packet in the file")
+    with guide.running("| tcpdump") as terminal:
+        wait_until(
+            lambda: host1.answers(address) and host1.reaches(address, 80) and request in terminal.printed,
+            what="a packet on the screen",
+        )
+    # Wireshark needs a screen, so tcpdump reads the stream in its place.
+    hosts["laptop"].write_file("/usr/local/sbin/wireshark", "#!/bin/sh\nexec tcpdump -nr -\n", mode=0o755)
+    with ssh_server(host1, client=hosts["laptop"]):
+        with guide.running("ssh") as terminal:
+            wait_until(lambda: host1.reaches(address, 80) and request in terminal.printed, what="a packet by ssh")
+        wait_until(lambda: not host1.processes("tcpdump"), what="the end of all captures")
+
+
+@follows("docs/guides/captures.md", "Copy packets to a collector")
+def test_mirroring(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
+    require("tcpdump")
+    host1, host2 = mesh
+    _, (address, _) = host1.add_container("web")
+    guide.others.append(attach(host2, "suricata", "10.32.64.2"))
+    wait_for_name(host1, "suricata")
+    guide.run("copies up")
+    with guide.running("tcpdump") as terminal:
+        wait_until(lambda: host1.answers(address) and f"> {address}: ICMP echo" in terminal.printed, what="a copy")
+    guide.run()
+    assert json.loads(host1.weavemesh("mirror", "--json").stdout) == []
+
+
+@follows("docs/guides/firewalls.md", "Restrict pods")
+def test_firewalls(guide: Guide, hosts: Hosts) -> None:
+    require("ufw")
+    host1, host2, laptop = hosts["host1"], hosts["host2"], "192.0.2.4"
+    with docker_with_images(host1):
+        host1.run("sh", "-c", "sed -i s/^ENABLED=.*/ENABLED=yes/ /etc/ufw/ufw.conf; ufw --force enable")
+        guide.run_inline("ufw allow")
+        connect(host1, host2)
+        named, (other, _) = attach(host1, "db", "10.32.0.7"), host1.add_container("other")
+        far, (far_address, _) = host2.add_container("far")
+        for rule, works in (
+            ("ufw route deny", partial(far.reaches, "10.32.0.7", 5432)),
+            ("DOCKER-USER", partial(named.answers, far_address)),
+            ("FORWARD", partial(other.answers, laptop)),
+        ):
+            wait_until(works, what=f"a connection before {rule}")
+            guide.run(rule)
+            assert not works(seconds=1), rule
+        assert other.answers(far_address)
+
+
+@follows("docs/guides/network-policy.md", "Policies without Kubernetes")
+def test_policies_of_a_host(guide: Guide, host1: Machine) -> None:
+    (tool, _), (_, (db, _)) = host1.add_container("tool"), host1.add_container("db")
+    host1.write_file(f"{HOME}/policies.yaml", guide.file())
+    guide.run("policy list")
+    assert not tool.reaches(db, 5432, seconds=1)
+    guide.run()
+    assert tool.reaches(db, 5432)
+
+
+def add_pod(machine: Machine, namespace: str, name: str) -> Pod:
+    pod = machine.add_netns(name)
+    added = pod.cni("ADD", CNI_ARGS=f"IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name}")
+    pod.result = json.loads(added.stdout)
+    return pod
+
+
+@follows("docs/guides/network-policy.md", "Find out why a connection fails")
+def test_finding_the_policy_that_denies(guide: Guide, hosts: Hosts) -> None:
+    """The test tells the agent what it would read from the API server of Kubernetes."""
+    host2 = hosts["host2"]
+    connect(host2)
+    tool, db = add_pod(host2, "lab", "tool"), add_pod(host2, "shop", "db")
+    pods = PodDetails("lab", "tool", {"app": "tool"}, ()), PodDetails("shop", "db", {"app": "db"}, ())
+    recipe = next(recipe for recipe in recipes() if recipe.heading == "A database" and recipe.is_for_kubernetes)
+    policy = msgspec.Raw(msgspec.json.encode(recipe.document))
+    api = ApiClient(file_of(host2, "/run/weavemesh/agent.sock"))
+    api.set_pods(PodsRequest(pods=pods))
+    api.set_cluster_policies(ClusterPoliciesRequest(objects=(policy,), namespaces={"lab": {}, "shop": {}}))
+    assert not tool.reaches(str(db.ipv4), 5432, seconds=2)
+    with guide.running("policy watch", varying=[r" \N{MULTIPLICATION SIGN}\d+"]) as terminal:
+        terminal.wait_for("\n")
+    guide.run()

@@ -1,0 +1,40 @@
+"""The README and getting started. tests/platforms has the installation."""
+
+import subprocess
+
+import pytest
+
+from tests.guides.guide import Guide, follows
+from tests.guides.hosts import Hosts, ssh_server
+from tests.toolkit.docker import Docker
+from tests.toolkit.lab import PROJECT
+from tests.toolkit.pages import blocks
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+@follows("docs/getting-started.md", "Connect two hosts", "Connect containers", "Docker")
+@pytest.mark.usefixtures("dockers")
+def test_getting_started(guide: Guide, hosts: Hosts) -> None:
+    with ssh_server(hosts["host2"], client=hosts["host1"]):
+        guide.run("ip netns exec")
+    address = guide.run("docker inspect").strip()
+    assert f"bytes from {address}:" in guide.run()
+
+
+@follows("README.md", "weavemesh")
+def test_readme(guide: Guide, hosts: Hosts, dockers: tuple[Docker, Docker]) -> None:
+    with ssh_server(hosts["host2"], client=hosts["host1"]):
+        guide.run()
+    for docker in dockers:
+        docker.start("box")
+    endpoint = dockers[0].endpoint("box")
+    assert dockers[1].answers("box", endpoint["IPAddress"])
+    assert dockers[1].answers("box", endpoint["GlobalIPv6Address"])
+
+
+@pytest.mark.usefixtures("lab")
+def test_the_demo_of_the_readme() -> None:
+    demo, _ = blocks("README.md", "weavemesh")[1].commands()
+    assert demo.line.startswith("make demo ")
+    subprocess.run(["sh", "-c", demo.line], cwd=PROJECT, stdin=subprocess.DEVNULL, check=True)

@@ -1,0 +1,109 @@
+"""The guides about NATs and troubleshooting."""
+
+import socket
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from tests.guides.guide import Guide, follows
+from tests.guides.hosts import Hosts, connect, install, wait_for_name
+from tests.toolkit.agent import wait_until_well
+from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.nat import Internet
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+PATHS = (r"host[12]", r"\d+ %", r"no answer from .+")
+"""What varies in a path: which of the public hosts relays, the loss, and the addresses that were tried."""
+STRICT = "add table inet filter; add chain inet filter forward { type filter hook forward priority 0; policy drop; }"
+FORWARDED_PORT = """
+add table ip router
+add chain ip router in { type nat hook prerouting priority dstnat; }
+add chain ip router out { type nat hook postrouting priority srcnat; }
+add rule ip router in iif wan meta l4proto { tcp, udp } th dport 7000 dnat to 10.101.0.2:6783
+add rule ip router out oif wan masquerade random
+"""
+NO_OTHER_UDP = """
+add chain ip router through { type filter hook forward priority filter; }
+add rule ip router through ct status dnat accept
+add rule ip router through meta l4proto udp drop
+"""
+
+
+@pytest.fixture
+def internet(lab: Lab) -> Internet:
+    return Internet(lab)
+
+
+@pytest.fixture
+def clouds(internet: Internet) -> Hosts:
+    """A mesh of two public hosts, and two behind NATs that allow no direct path between them."""
+    addresses = {machine: internet.address(machine) for machine in map(internet.public, ("host1", "host2"))}
+    sites = {"host3": internet.site("nat3", "port-restricted"), "host4": internet.site("nat4", "symmetric")}
+    for name, site in sites.items():
+        machine = internet.host(name, site)
+        addresses[machine] = site.inside_address(machine)
+    hosts = install(addresses)
+    connect(*hosts.values())
+    return hosts
+
+
+@follows("docs/guides/nat.md", "Check the result")
+@pytest.mark.usefixtures("clouds")
+def test_checking_paths(guide: Guide) -> None:
+    guide.repeat("netcheck", varying=PATHS)
+    guide.repeat("status connections", varying=PATHS)
+
+
+@follows("docs/guides/nat.md", "Set the address of a host")
+def test_a_forwarded_port(guide: Guide, lab: Lab) -> None:
+    host1, router, host2 = lab.machine("host1"), lab.machine("router", forwarding=True), lab.machine("host2")
+    lab.wire(host1, "wan=198.51.100.2/24", router, "wan=198.51.100.7/24")
+    lab.wire(host2, "wan=10.101.0.2/24", router, "lan=10.101.0.1/24")
+    host2.ip("route", "add", "default", "via", "10.101.0.1")
+    router.nft(FORWARDED_PORT)
+    install({host1: "198.51.100.2", host2: "10.101.0.2"})
+    connect(host1, host2)
+    router.nft(NO_OTHER_UDP)
+    guide.run()
+    connections = partial(host1.weavemesh, "status", "connections", check=False)
+    wait_until(lambda: "198.51.100.7:7000" in connections().stdout, what="a path to the forwarded port")
+    wait_until_well(host1, host2)
+
+
+@follows("docs/guides/troubleshooting.md", "Test the network with real packets", "Understand a path", "Troubleshooting")
+def test_finding_faults(guide: Guide, clouds: Hosts, internet: Internet) -> None:
+    host1 = clouds["host1"]
+    guide.run("check")
+    host1.nft(STRICT)
+    guide.run("check", status=1)
+    host1.nft("delete table inet filter")
+    guide.repeat("why", varying=PATHS)
+    internet.isolate(internet.address(clouds["host2"]), allowed=[])
+    guide.repeat("status", status=1)
+
+
+@follows("docs/guides/troubleshooting.md", "See who talks with whom")
+def test_flows(guide: Guide, mesh: tuple[Machine, Machine], hosts: Hosts) -> None:
+    host1, host2 = mesh
+    (web, _), (tool, _), (db, (db_address, _)) = map(host1.add_container, ("web", "tool", "db"))
+    cache, (cache_address, _) = host2.add_container("cache")
+    wait_for_name(host1, "cache")
+    host1.write_file("/run/policy.yaml", "policies: {database: {for: app=db, in: [{from: app=web}]}}")
+    host1.weavemesh("policy", "apply", "/run/policy.yaml")
+    guide.run_inline("sysctl -w")
+    assert not tool.reaches(db_address, 5432, seconds=0.5)
+    with ExitStack() as sockets:
+        for server, address, count in (
+            (db, (db_address, 5432), 5),
+            (cache, (cache_address, 6379), 1),
+            (hosts["laptop"], ("192.0.2.4", 443), 1),
+        ):
+            sockets.enter_context(server.call(partial(socket.create_server, address)))
+            for _ in range(count):
+                client = sockets.enter_context(web.call(partial(socket.create_connection, address)))
+                # The lines are sorted by traffic.
+                if server is cache:
+                    client.send(b"?")
+        guide.repeat("flows", varying=[r"\d+ [\d.]+ (?:B|KiB)"])

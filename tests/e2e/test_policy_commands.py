@@ -3,8 +3,12 @@
 import json
 
 import pytest
+import yaml
 
+from tests.toolkit.agent import file_of
 from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.policy_shapes import returned
+from tests.toolkit.saved_text import WAYS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -45,3 +49,17 @@ def test_policies_are_applied_explained_and_deleted(pair: tuple[Machine, Machine
     assert one.weavemesh("policy", "delete", "database").stdout == "policy/database deleted\n"
     assert one.weavemesh("policy", "list").stdout == ""
     assert "ingress is allowed" in one.weavemesh("why", "guest", "db", "tcp/5433").stdout
+
+
+def test_policies_that_powershell_has_saved_from_kubectl_are_enforced(pair: tuple[Machine, Machine]) -> None:
+    one = pair[0]
+    one.weavemesh("up")
+    address = one.add_container("db")[1][0]
+    web, guest = (one.add_container(name)[0] for name in ("web", "guest"))
+    item = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", **returned("from-an-application")}
+    for version, outcome in (("1", "created"), ("2", "unchanged")):
+        item["metadata"]["resourceVersion"] = version
+        file_of(one, "/etc/x").write_bytes(WAYS["powershell"](yaml.dump({"kind": "List", "items": [item]})))
+        assert one.weavemesh("policy", "apply", "/etc/x").stdout == f"policy/from-an-application {outcome}\n"
+    assert web.answers(address)
+    assert not guest.answers(address, seconds=1)

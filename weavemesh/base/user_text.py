@@ -2,6 +2,7 @@
 
 import codecs
 import re
+import sys
 from typing import Final
 
 from weavemesh.base.errors import UserError
@@ -34,6 +35,13 @@ def decode(content: bytes, *, what: str) -> str:
     text = re.sub(r"\r\r?\n|\r", "\n", text)
     # Files that were joined with `cat` have these marks between their parts, too.
     return re.sub(rf"(?m)^[\ufeff{_END_OF_FILE}]+|{_END_OF_FILE}$", "", text)
+
+
+def standard_input(bytes_max: int) -> bytes:
+    """The beginning of standard input, not yet decoded. Empty if it is closed."""
+    stream = getattr(sys.stdin, "buffer", sys.stdin)
+    content = stream.read(bytes_max) if stream else b""
+    return content.encode() if isinstance(content, str) else content
 
 
 def _unicode_encoding(content: bytes) -> str:

@@ -58,6 +58,9 @@ class _Parser(argparse.ArgumentParser):
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         # argparse would report unknown arguments with the usage of the whole program, not with that of the command.
         found, unknown = super().parse_known_args(args, namespace)
+        if hasattr(found, "files"):  # `-f one -f other`, as for kubectl
+            found.files = [*found.files, *(word for word in unknown if word == "-" or not word.startswith("-"))]
+            unknown = [word for word in unknown if word not in found.files]
         if unknown:
             self.error(f"unrecognized arguments: {' '.join(unknown)}")
         return found, unknown
@@ -471,11 +474,16 @@ def _add_policy(commands: Commands) -> None:
         "policy:apply",
         "add network policies to this host, or replace those of the same name",
         example=_POLICY_EXAMPLE,
-        more="A file can contain NetworkPolicies, ClusterNetworkPolicies, and policies in a short form. They count for "
+        more="A file can contain NetworkPolicies, ClusterNetworkPolicies, and policies in a short form, also in lists "
+        "as `kubectl get -o yaml` prints them. Other objects of Kubernetes are skipped. The policies count for "
         "the containers of this host, and of hosts that run with `--policy-from` and the name of this host.",
     )
     apply.add_argument("-f", action="store_true", help=argparse.SUPPRESS)  # kubectl needs it before a file
-    apply.add_argument("files", nargs="+", metavar="FILE", help="a file of YAML or JSON (-: standard input)")
+    apply.add_argument("--filename", action="append", help=argparse.SUPPRESS)
+    apply.add_argument("-R", "--recursive", action="store_true", help="also read the folders in a folder")
+    apply.add_argument(
+        "files", nargs="*", metavar="FILE", help="YAML or JSON: a file, a folder, or - for standard input"
+    )
     delete = _add(
         actions,
         "delete",

@@ -1,31 +1,46 @@
 """`weavemesh policy`: network policies on hosts without Kubernetes."""
 
 import argparse
-import sys
-from collections.abc import Iterator
+import glob
+import os
 from pathlib import Path
-from typing import Any
 
 from tabulate import tabulate
 
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME, ApplyRequest, DeleteRequest
+from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
-from weavemesh.policy.fields import PolicyInvalid
-from weavemesh.policy.read import read
 
-_HELP = "see `weavemesh policy apply --help`"
+_SUFFIXES = (".json", ".yaml", ".yml")
+_FILE_BYTES_MAX = 64 << 20
+"""All objects of a large Helm chart have some MiB."""
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 
 
 def apply(arguments: argparse.Namespace) -> int:
     """Add or replace the policies of some files, all or none."""
-    documents = tuple(document for name in arguments.files for document in _documents(name))
-    applied = ApiClient(run_dir(arguments) / SOCKET_NAME).apply_policies(ApplyRequest(documents=documents))
-    if not applied.policies:
-        raise UserError(f"no network policy is in {', '.join(arguments.files)}", remedy=_HELP)
+    from weavemesh.policy.files import PolicyFiles  # not at the top: YAML takes 20 ms to load
+
+    names = [*arguments.files, *(arguments.filename or ())]
+    if not names:
+        raise UserError("no file is given", remedy="name one, or - for standard input", exit_status=2)
+    found = PolicyFiles()
+    for name in dict.fromkeys(file for given in names for file in _files(given, is_recursive=arguments.recursive)):
+        found.add(_text(name), name=_shown(name))
+    for note in found.notes():
+        print_note(note)
+    if not found.documents:
+        has_folder = not arguments.recursive and any(map(os.path.isdir, names))
+        raise UserError(
+            f"no network policy is in {', '.join(map(_shown, names))}",
+            remedy=f"only files that end in {', '.join(_SUFFIXES)} are read, and inner folders only with -R"
+            if has_folder
+            else "see `weavemesh policy apply --help`",
+        )
+    applied = ApiClient(run_dir(arguments) / SOCKET_NAME).apply_policies(ApplyRequest(documents=tuple(found.documents)))
     if arguments.json:
         print_json(applied)
     else:
@@ -57,36 +72,49 @@ def list_policies(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _documents(name: str) -> Iterator[dict[str, Any]]:
-    """The documents in a file of YAML or JSON. UserError."""
-    import yaml  # 20 ms, and only this command needs it
+def _files(name: str, *, is_recursive: bool) -> list[str]:
+    """The files that kubectl reads for this argument of `-f`. UserError."""
+    if "://" in name:
+        raise UserError(f"{name} is not a file", remedy="run `curl -fsSL URL | weavemesh policy apply -`")
+    if name == "-" or os.path.isfile(name):
+        return [name]
+    if os.path.isdir(name):
+        folder = Path(name)
+        if (folder / "Chart.yaml").exists():
+            raise UserError(f"{name} is a Helm chart", remedy=f"run `helm template {name} | weavemesh policy apply -`")
+        try:
+            entries = sorted(folder.iterdir())
+        except OSError as error:
+            raise _unreadable(name, error) from error
+        files = [str(path) for path in entries if path.suffix.lower() in _SUFFIXES and not path.is_dir()]
+        inner = [str(path) for path in entries if is_recursive and path.is_dir() and not path.is_symlink()]
+        return files + [file for path in inner for file in _files(path, is_recursive=True)]
+    if not os.path.exists(name) and (parts := name.split(",") if "," in name else sorted(glob.glob(name))):
+        return [file for part in parts for file in _files(part, is_recursive=is_recursive)]
+    return [name]
 
-    class Loader(yaml.SafeLoader):  # type: ignore[misc]  # yaml has no types
-        """Refuses equal keys, of which only the last one would count. Reads keys as text, `no` included."""
 
-        def compose_mapping_node(self, anchor: Any) -> Any:
-            node = super().compose_mapping_node(anchor)
-            keys = set()
-            for key, _ in node.value:
-                if isinstance(key, yaml.ScalarNode) and key.value != "<<":
-                    if key.value in keys:
-                        raise yaml.MarkedYAMLError(problem=f"{key.value!r} is there twice", problem_mark=key.start_mark)
-                    keys.add(key.value)
-                    key.tag = "tag:yaml.org,2002:str"
-            return node
-
+def _text(name: str) -> str:
+    """UserError."""
     try:
-        text = sys.stdin.read() if name == "-" else Path(name).read_text("utf-8")
-        for document in yaml.load_all(text, Loader):
-            if isinstance(document, dict):
-                read(document, is_local=True)  # the agent would not know the name of the file
-                yield document
-            elif document is not None:
-                raise UserError(f"{name} has no network policies", remedy=_HELP)
-    except PolicyInvalid as error:
-        raise UserError(f"{name}: {error.sentence}", remedy=error.remedy) from error
-    except (OSError, UnicodeDecodeError) as error:
-        raise UserError(f"{name} cannot be read: {error}", remedy="check its name") from error
-    except yaml.YAMLError as error:
-        reason = " ".join(str(error).split())
-        raise UserError(f"{name} is not valid YAML: {reason}", remedy="correct it") from error
+        if name == "-":
+            content = user_text.standard_input(_FILE_BYTES_MAX + 1)
+        else:
+            with open(name, "rb") as file:
+                content = file.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise _unreadable(name, error) from error
+    if len(content) > _FILE_BYTES_MAX:
+        raise UserError(
+            f"{_shown(name)} is larger than {_FILE_BYTES_MAX >> 20} MiB", remedy="check that this is the right file"
+        )
+    return user_text.decode(content, what=_shown(name))
+
+
+def _shown(name: str) -> str:
+    return "standard input" if name == "-" else name
+
+
+def _unreadable(name: str, error: OSError) -> UserError:
+    remedy = "run this as a user who may read it" if isinstance(error, PermissionError) else "check its name"
+    return UserError(f"{_shown(name)} cannot be read: {error.strerror}", remedy=remedy)

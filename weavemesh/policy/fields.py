@@ -41,9 +41,11 @@ _MISSING_FIELD = re.compile(r"Object missing required field (`[^`]+`)")
 class PolicyInvalid(UserError):
     """A policy that cannot be used. Names the field and the remedy."""
 
-    def __init__(self, sentence: str, *, remedy: str) -> None:
+    def __init__(self, sentence: str, *, remedy: str, at: str = "") -> None:
         # Other hosts can send policies, and the sentence can contain parts of them.
         super().__init__(printable(sentence[:SENTENCE_CHARACTERS_MAX]), remedy=remedy)
+        self.at = at
+        """The path of the field, such as `spec.ingress[0].from`. Empty if it is not known."""
 
 
 def convert(document: object, kind: type[T], *, at: str = "") -> T:
@@ -57,7 +59,10 @@ def convert(document: object, kind: type[T], *, at: str = "") -> T:
         text = str(error)
         path = _PATH.search(text)
         at += path[1] if path else ""
-        raise _explained(_PATH.sub("", text), at.removeprefix(".")) from error
+        invalid = _explained(_PATH.sub("", text), at.removeprefix("."))
+        unknown = _UNKNOWN_FIELD.match(text)
+        invalid.at = f"{at}.{unknown[1].strip('`')}" if unknown else at
+        raise invalid from error
 
 
 def _explained(text: str, at: str) -> PolicyInvalid:

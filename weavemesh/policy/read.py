@@ -36,7 +36,7 @@ def read(document: Mapping[str, Any], *, is_local: bool = False) -> tuple[Policy
         policies = _read(document, is_strict=is_local)
         return tuple(map(_checked, policies)) if is_local else policies
     except PolicyInvalid as invalid:
-        raise PolicyInvalid(f"{_title(document)}: {invalid.sentence}", remedy=invalid.remedy) from invalid
+        raise PolicyInvalid(f"{title(document)}: {invalid.sentence}", remedy=invalid.remedy, at=invalid.at) from invalid
 
 
 def _read(document: Mapping[str, Any], *, is_strict: bool) -> tuple[Policy, ...]:
@@ -53,7 +53,7 @@ def _read(document: Mapping[str, Any], *, is_strict: bool) -> tuple[Policy, ...]
     )
 
 
-def _title(document: Mapping[str, Any]) -> str:
+def title(document: Mapping[str, Any]) -> str:
     """The document for people."""
     match document:
         case {"kind": kind, "metadata": {"name": name, "namespace": namespace}}:
@@ -75,8 +75,9 @@ def _checked(policy: Policy) -> Policy:
     def pods(given: Pods) -> Pods:
         if given.namespace or given.namespaces != EVERYTHING:
             raise PolicyInvalid(
-                "it selects a namespace, but containers on hosts without Kubernetes have none",
-                remedy="remove `namespace` and all namespace selectors",
+                f"it selects a namespace ({given.namespace or given.namespaces}), but containers on hosts without "
+                "Kubernetes have none",
+                remedy="remove `namespace` and all namespace selectors, and select labels or addresses instead",
             )
         return Pods(given.pods, namespace="")
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.toolkit.saved_text import WAYS
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api.messages import SOCKET_NAME, ConnectionRequest
 from weavemesh.api.server import ApiServer
@@ -77,6 +78,44 @@ def test_an_unusable_file_is_an_error_in_one_line(
     (line,) = capsys.readouterr().err.splitlines()
     assert f"{bad} {message}" in line
     assert not agent.policy_api.documents
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_file_and_standard_input_are_read_however_they_were_saved(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    agent, file = SampleAgent(), tmp_path / "two.yaml"
+    file.write_bytes(WAYS[way](f"# Zürich\n{TWO}"))
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(WAYS[way](CLUSTER))))
+    assert run(tmp_path, agent, "policy", "apply", "-f", str(file), "-f", "-") == 0
+    assert list(agent.policy_api.documents) == [one for one in yaml.safe_load_all(f"{TWO}---{CLUSTER}") if one]
+
+
+@pytest.mark.parametrize(
+    ("words", "names"),
+    [
+        ("-f .", "ab"),
+        ("-R -f .", "abc"),
+        ("-f a.yaml,inner -f b.json", "acb"),
+        ("--filename=*.json a.yaml ./a.yaml", "ab"),
+    ],
+)
+def test_files_are_named_as_for_kubectl(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str, names: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("inner").mkdir()
+    for file in map(Path, ("a.yaml", "b.json", "inner/c.yml", "d.txt")):
+        file.write_text(json.dumps({"policies": {file.stem: {"for": "any", "in": "none"}}}))
+    agent = SampleAgent()
+    assert run(tmp_path, agent, "policy", "apply", *words.split()) == 0
+    assert "".join(name for one in agent.policy_api.documents for name in one["policies"]) == names
+
+
+def test_a_chart_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "Chart.yaml").write_text("name: shop")
+    assert run(tmp_path, SampleAgent(), "policy", "apply", str(tmp_path)) == 1
+    assert f"helm template {tmp_path} |" in capsys.readouterr().err
 
 
 def test_names_that_yaml_reads_as_something_else_are_text(tmp_path: Path) -> None:

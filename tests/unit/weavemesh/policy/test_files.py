@@ -1,0 +1,137 @@
+"""Files that kubectl reads or writes have the same policies for us. Other files get an error with the cause."""
+
+import json
+from typing import Any
+
+import pytest
+import yaml
+
+from tests.toolkit.policy_shapes import SHAPES, returned
+from weavemesh.base.errors import UserError
+from weavemesh.policy.files import PolicyFiles
+from weavemesh.policy.read import read
+
+TEXT = """\
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: db
+spec:
+  podSelector:
+    matchLabels:
+      app: db
+  ingress:
+    - ports:
+        - port: 5432
+"""
+POLICY = yaml.safe_load(TEXT)
+JSON = json.dumps(POLICY)
+SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: db, annotations: {text: '“{{ x }}”'}}\n"
+
+
+def files(text: str) -> PolicyFiles:
+    found = PolicyFiles()
+    found.add(text, name="x")
+    return found
+
+
+def with_metadata(lines: str) -> str:
+    return TEXT.replace("  name: db\n", f"  name: db\n{lines}\n")
+
+
+SAME = {
+    "list": yaml.dump({"apiVersion": "v1", "kind": "List", "items": [POLICY], "metadata": {"resourceVersion": ""}}),
+    "nested lists": yaml.dump({"kind": "List", "items": [{"kind": "List", "items": [POLICY]}, None]}),
+    "empty lists": f"kind: List\nitems:\n---\nkind: NetworkPolicyList\n---\n{TEXT}",
+    "array": f"[{JSON}]",
+    "json with tabs": json.dumps(POLICY, indent="\t"),
+    "json with escapes": JSON.replace("/", "\\/").replace('"name"', '"annotations": {"a": "\\ud83d\\ude00"}, "name"'),
+    "json with a point": JSON.replace("5432", "5432.0"),
+    "joined json": f'{{"kind": "Service"}}{JSON}\nnull\n{JSON}',
+    "json in yaml": f"# a comment\n{json.dumps(POLICY, indent=chr(9))}\n---\n{SERVICE}",
+    "empty documents": f"---\n# Source: a.yaml\n---#b\n{TEXT}...\n--- # c\nnull\n---\n",
+    "other kinds": f"{SERVICE}---\n{TEXT}---\n{SERVICE}",
+    "twice the same": f"{TEXT}---\n{TEXT}",
+    "namespace": with_metadata("  namespace: default\n  creationTimestamp: null") + "status: {}\n",
+    "dates and tags": with_metadata("  creationTimestamp: 2026-03-02T14:02:11Z\n  labels: {a: !x y, b: =, a: c}"),
+    "anchors": with_metadata("  labels: &l {app: x}\n  annotations: &l {app: db}").replace("app: db\n", "<<: *l\n"),
+    "merge keys": with_metadata("  labels: &l {app: x}").replace("app: db\n", "<<: [*l]\n      app: db\n"),
+    "tabs within lines": TEXT.replace(": ", ":\t").replace("\n", "\t\n\t\n\t# a comment\n"),
+    "non-breaking spaces": TEXT.replace(" ", "\xa0").replace("\n", "\u200b\n"),
+    "no last line end": TEXT.rstrip(),
+    **{f"port {port}": TEXT.replace("5432", port) for port in ("5432.0", "0x1538", "0o12470", "012470", "5_432")},
+}
+
+
+@pytest.mark.parametrize("form", SAME)
+def test_the_policy_is_the_same_in_each_form(form: str) -> None:
+    assert json.dumps(files(SAME[form]).documents, sort_keys=True) == json.dumps([POLICY], sort_keys=True)
+
+
+@pytest.mark.parametrize("value", ["2026-03-02", "1:30", "=", "1.10", "no", "007", ""])
+def test_a_label_is_the_text_that_was_written(value: str) -> None:
+    (document,) = files(TEXT.replace("app: db", f"app: {value}")).documents
+    assert document["spec"]["podSelector"]["matchLabels"] == {"app": value}
+
+
+@pytest.mark.parametrize("dump", [json.dumps, yaml.dump])
+def test_a_list_of_the_api_server_has_the_policies_that_were_written(dump: Any) -> None:
+    names = [name for name, spec in SHAPES.items() if "'namespaceSelector': {'" not in str(spec)]
+    found = files(dump({"kind": "NetworkPolicyList", "items": [returned(name) for name in names]}))
+    assert [read(document, is_local=True) for document in found.documents] == [
+        read({"kind": "NetworkPolicy", "metadata": {"name": name}, "spec": SHAPES[name]}, is_local=True)
+        for name in names
+    ]
+    assert "namespace shop" in next(found.notes())
+
+
+def test_what_is_skipped_or_surprising_is_noted() -> None:
+    found = files(f"{TEXT}    -\n---\n{SERVICE}---\nkind: NetworkPolicy\nmetadata: {{name: closed}}")
+    assert [document["spec"].get("ingress") for document in found.documents] == [[*POLICY["spec"]["ingress"], {}], None]
+    assert list(found.notes()) == [
+        "skipped what is no network policy: 1 Service",
+        "x: line 9: an empty item of `ingress` allows as much as {}, as in Kubernetes",
+        "x: line 18: NetworkPolicy closed has no `spec`, so it denies all connections to all containers",
+    ]
+
+
+BOMB = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n},' * 9}]\n" for n in range(9))
+REFUSED = {
+    "template: line 1 .*helm template": "{{- if .Values.enabled }}\n" + TEXT + "{{- end }}\n",
+    "template: line 4 .*helm template": TEXT.replace("name: db", 'name: {{ include "name" . }}'),
+    "line 8: .*placeholder.*helm template": TEXT.replace("app: db", 'app: "{{ .Values.app }}"'),
+    "line 11: .*placeholder.*envsubst": TEXT.replace("5432", "${PORT}"),
+    "kustomization; run `kubectl kustomize": "resources: [a.yaml]",
+    "kubectl prints for people.*-o yaml": "NAME   POD-SELECTOR   AGE\ndb     app=db         3d\n",
+    "kubectl prints for people": "Name:         db\nNamespace:    shop\nCreated on:   2026\n",
+    "fence of Markdown": f"```yaml\n{TEXT}```",
+    "comment with / in line 1": f"// a: b: c\n{JSON}",
+    "web page": "\n<!DOCTYPE html>\n<html>",
+    "tab in line 4": TEXT.replace("  name", "\tname"),
+    "line 8: .*character “": TEXT.replace("app: db", "app: “db”"),
+    "character “": JSON.replace('"kind"', "“kind”"),
+    "line 11: .*character \u2013": TEXT.replace("- port:", "\u2013 port:"),
+    "U\\+001B in line 2": TEXT.replace("kind", "\x1b[0mkind"),
+    "not valid JSON: .* in line 3": '{\n"kind": "List"\n"items": []}',
+    "not valid YAML: .* in line 9": TEXT.replace("  ingress", " ingress"),
+    "twice in line .*---": TEXT + TEXT.replace("db", "web"),
+    "'ingress' is there twice in line 12": TEXT + "  ingress: []\n",
+    "line 12: .*`egress` is in the wrong place": TEXT + "egress: []\n",
+    "line 11: .*unknown field `prot`": TEXT.replace("port: 5432", "prot: 5432"),
+    "line 11: .*port` is too large": TEXT.replace("5432", "70000"),
+    "no field `spec`": TEXT.replace("spec", "Spec"),
+    "line 1: .*no `kind`": TEXT.replace("kind", "Kind"),
+    "kind NetworkPolcy .*not supported": TEXT.replace("NetworkPolicy", "NetworkPolcy"),
+    "kind CiliumNetworkPolicy .*not supported": TEXT.replace("NetworkPolicy", "CiliumNetworkPolicy"),
+    "of projectcalico.org is not supported": TEXT.replace("networking.k8s.io", "projectcalico.org"),
+    "namespaces a and b.*-n NAMESPACE": f"{with_metadata('  namespace: a')}---\n{with_metadata('  namespace: b')}",
+    "line 13: another policy has the name db, too .x, line 1": f"{TEXT}---\n{TEXT.replace('5432', '80')}",
+    "aliases make more than": BOMB,
+    "nested too deeply": "[" * 5000,
+}
+
+
+@pytest.mark.parametrize("message", REFUSED)
+def test_the_error_names_the_cause(message: str) -> None:
+    with pytest.raises(UserError, match=message):
+        files(REFUSED[message])

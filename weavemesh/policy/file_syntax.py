@@ -1,0 +1,202 @@
+"""Parses a file of YAML or JSON as kubectl does, and says why it cannot. Pure.
+
+PyYAML only makes the events. Its own loader refuses much that kubectl reads, such as a tag, a second anchor of the same
+name, or a date as a label, and it forgets the lines.
+"""
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+import yaml
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
+
+ALIASED_VALUES_MAX: Final = 1_000_000
+"""Aliases of aliases can make billions of values from a few lines. A usual policy has fifty."""
+
+TEMPLATE: Final = re.compile(r"\{\{|\{%|\$\{")
+TEMPLATE_REMEDY: Final = (
+    "fill it in first: for a Helm chart, run `helm template CHART | weavemesh policy apply -`; for ${…}, use envsubst"
+)
+TYPOGRAPHIC: Final = re.compile(r"(?<!\w)[\u2010-\u2015\u2018-\u201f\u2212«»]|[\u201c-\u201f«»]")
+TYPOGRAPHIC_REMEDY: Final = "type plain quotes and hyphens instead; word processors and web pages replace them"
+
+_LOADER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+"""Only the one in C takes a tab for a space within a line, as kubectl does."""
+_NULLS: Final = ("", "~", "null", "Null", "NULL")
+_SPACES: Final = r"[\xa0\u2000-\u200a\u202f\u3000]"
+_OTHER_OUTPUTS: Final = (
+    (
+        r"(NAMESPACE +)?NAME +(POD-SELECTOR|TIER|AGE)|Name: +\S+\nNamespace: |networkpolicy\.networking\.k8s\.io/",
+        "is what kubectl prints for people, without the complete policies",
+        "save them with `kubectl get networkpolicy -o yaml`",
+    ),
+    (r"(?i)<!doctype html|<html", "is a web page", "download the raw file"),
+    (r"```", "begins with a fence of Markdown", "remove the lines with ```"),
+    (r"\{\\rtf", "is a document of a word processor", "save it as plain text"),
+)
+
+
+class Table(dict[str, Any]):
+    """A mapping that knows where its keys are."""
+
+    def __init__(self) -> None:
+        self.lines: dict[str, int] = {}
+        """Empty for JSON."""
+        self.repeated: list[str] = []
+        """Keys that have several different values. The last one counts."""
+
+    def add(self, key: str, value: Any) -> None:
+        """Add a key that is written in this mapping."""
+        if self.get(key, value) != value:
+            self.repeated.append(key)
+        self[key] = value
+
+
+class Unquoted(str):
+    """A scalar of YAML that is a number where a number is expected, and text elsewhere."""
+
+
+def parse(text: str, *, name: str) -> list[Any]:
+    """The documents in the file of this name. UserError."""
+    for pattern, sentence, remedy in _OTHER_OUTPUTS:
+        if re.match(pattern, text.lstrip()):
+            raise UserError(f"{name} {sentence}", remedy=remedy)
+    text = _without_invisible(text)
+    try:
+        try:
+            return list(_json_documents(text))
+        except json.JSONDecodeError as error:
+            not_json = error
+        return _Builder(text).documents()
+    except (RecursionError, ValueError) as error:
+        raise UserError(
+            f"{name} is nested too deeply, or has a huge number", remedy="check that this is the right file"
+        ) from error
+    except yaml.reader.ReaderError as error:
+        line = text.count("\n", 0, text.find(chr(error.character))) + 1
+        raise UserError(
+            f"{name} has the control character U+{error.character:04X} in line {line}",
+            remedy="remove it; if it is from the colours of a terminal, write the file without them",
+        ) from error
+    except yaml.MarkedYAMLError as error:
+        if re.match(r'\s*(\[\s*)?\{\s*"', text) and "\n---" not in text:
+            raise _explained(text, name, "JSON", not_json.msg.removesuffix(" at"), not_json.lineno) from error
+        problem = error.problem
+        if error.context_mark is not None and error.context_mark.line != error.problem_mark.line:
+            problem = f"{error.context} from line {error.context_mark.line + 1}, {problem}"
+        raise _explained(text, name, "YAML", problem, error.problem_mark.line + 1) from error
+
+
+def _without_invisible(text: str) -> str:
+    """The text as it looks. Copies from web pages have other spaces, and editors indent empty lines with tabs."""
+    text = re.sub(r"[\u200b\u2060\ufeff]", "", text)
+    text = re.sub(rf"(?<!\w){_SPACES}|{_SPACES}(?!\w)", " ", text)
+    text = re.sub(r"(?m)^[ \t]+(?=#|$)", lambda found: found[0].expandtabs(), text)
+    return text.replace("\n---#", "\n--- #")
+
+
+def _json_documents(text: str) -> Iterator[Any]:
+    """Several documents simply follow each other."""
+
+    def table(pairs: list[tuple[str, Any]]) -> Table:
+        made = Table()
+        for key, value in pairs:
+            made.add(key, value)
+        return made
+
+    decoder, start, end = json.JSONDecoder(object_pairs_hook=table), re.compile(r"\S"), 0
+    while found := start.search(text, end):
+        document, end = decoder.raw_decode(text, found.start())
+        yield document
+
+
+class _Builder:
+    """Makes values of the events of YAML."""
+
+    def __init__(self, text: str) -> None:
+        self._events = yaml.parse(text, _LOADER)
+        self._anchors: dict[str, tuple[Any, int]] = {}
+        """The value of each, and the number of values in it."""
+        self._written = self._aliased = 0
+
+    def documents(self) -> list[Any]:
+        return [self._value(next(self._events)) for event in self._events if isinstance(event, yaml.DocumentStartEvent)]
+
+    def _value(self, event: Any) -> Any:
+        if isinstance(event, yaml.AliasEvent):
+            return self._alias(event)
+        before = self._written + self._aliased
+        self._written += 1
+        value: Any
+        if isinstance(event, yaml.MappingStartEvent):
+            value = self._table()
+        elif isinstance(event, yaml.SequenceStartEvent):
+            value = [self._value(item) for item in self._until_end()]
+        elif (event.style and event.tag is None) or event.tag == "tag:yaml.org,2002:str":
+            value = event.value
+        else:
+            value = None if event.value in _NULLS else Unquoted(event.value)
+        if event.anchor is not None:
+            self._anchors[event.anchor] = value, self._written + self._aliased - before
+        return value
+
+    def _alias(self, event: Any) -> Any:
+        if event.anchor not in self._anchors:
+            raise _invalid(f"*{event.anchor} has no anchor before it", event)
+        value, size = self._anchors[event.anchor]
+        self._aliased += size
+        if self._aliased > ALIASED_VALUES_MAX:
+            raise _invalid(f"its aliases make more than {ALIASED_VALUES_MAX} values", event)
+        return value
+
+    def _table(self) -> Table:
+        table, merged = Table(), []
+        for event in self._until_end():
+            key, value = self._value(event), self._value(next(self._events))
+            if isinstance(event, yaml.ScalarEvent):
+                key = event.value
+            if not isinstance(key, str):
+                raise _invalid("a key is not text", event)
+            if key == "<<":
+                merged += value if isinstance(value, list) else [value]
+                if not all(isinstance(other, Table) for other in merged):
+                    raise _invalid("<< needs a mapping or a list of mappings", event)
+            else:
+                table.add(str(key), value)
+                table.lines[key] = event.start_mark.line + 1
+        for other in merged:
+            for key in [key for key in other if key not in table]:
+                table[key], table.lines[key] = other[key], other.lines[key]
+        return table
+
+    def _until_end(self) -> Iterator[Any]:
+        while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
+            yield event
+
+
+def _invalid(problem: str, event: Any) -> Any:
+    return yaml.MarkedYAMLError(problem=problem, problem_mark=event.start_mark)
+
+
+def _explained(text: str, name: str, language: str, problem: str, line: int) -> UserError:
+    """The error for a problem of syntax. Its cause is often in an earlier line of the same document."""
+    lines = text.split("\n")[:line]
+    first = max((number for number, content in enumerate(lines[:-1], 1) if content.startswith("---")), default=0)
+    numbered = [
+        (number, re.sub(r"(^|\s)#.*", "", content)) for number, content in enumerate(lines, 1) if number > first
+    ]
+    for number, content in numbered:
+        if TEMPLATE.search(content):
+            return UserError(f"{name} is a template: line {number} has a placeholder", remedy=TEMPLATE_REMEDY)
+    for number, content in numbered:
+        if language == "YAML" and number >= line - 1 and re.match(r"[ -]*\t", content):
+            return UserError(f"{name} is indented with a tab in line {number}", remedy="YAML needs spaces there")
+        if content.lstrip().startswith(("//", "/*")):
+            return UserError(f"{name} has a comment with / in line {number}", remedy="remove it, or begin it with #")
+        if found := TYPOGRAPHIC.search(content):
+            return UserError(f"{name} has the character {found[0]} in line {number}", remedy=TYPOGRAPHIC_REMEDY)
+    return UserError(f"{name} is not valid {language}: {printable(problem)} in line {line}", remedy="correct it")

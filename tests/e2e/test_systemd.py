@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, pod_leftovers, undisturbed, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, file_of, kill_agent, leftovers, pod_leftovers, undisturbed, wait_until_well
 from tests.toolkit.lab import BIN, Lab, Machine, wait_until
+from tests.toolkit.saved_text import WAYS
 from tests.toolkit.systemd import LOG, OPTIONS_FILE, shown, systemd_machine
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -90,6 +91,21 @@ def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host: Machin
     host.write_file(OPTIONS_FILE, "#WEAVEMESH_POLICY=observe\n")
     assert any("WEAVEMESH_POLICY" in problem["sentence"] for problem in host.status()["problems"])
     assert "still runs with --policy=observe" in host.weavemesh("up").stderr
+
+
+def test_the_service_gets_its_options_however_they_were_saved(host: Machine) -> None:
+    path, secret = file_of(host, OPTIONS_FILE), file_of(host, SECRET_FILE)
+    secret.write_bytes(WAYS["powershell"](secret.read_text()))
+    for way in ("notepad", "powershell", "windows-1252"):
+        path.write_bytes(
+            WAYS[way]("WEAVEMESH_POLICY=observe\nexport WEAVEMESH_NICKNAME=zürich\nWEAVEMESH_NO_DNS=1 # c")
+        )
+        host.run("systemctl", "restart", "weavemesh")
+        assert host.status()["agent"]["options"] == ["--no-dns", "--policy=observe", "--nickname=zürich"], way
+    path.write_bytes(b"WEAVEMESH_POLICY=observe\n" + WAYS["powershell"]("WEAVEMESH_NO_DNS=1\n"))
+    host.run("systemctl", "restart", "weavemesh", check=False)
+    assert_stopped(host)
+    assert f"{OPTIONS_FILE} is not text" in host.run("cat", LOG).stdout
 
 
 def test_up_tells_why_the_service_fails_and_keeps_nothing(host: Machine, peer: Machine) -> None:

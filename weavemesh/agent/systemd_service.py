@@ -4,7 +4,7 @@ systemd passes nothing between a command and the agent. So they use files in the
 """
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableMapping
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -16,6 +16,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder, write_private
 from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options
+from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
 from weavemesh.linux.systemd import Unit, service_of
 
 UNIT: Final = "weavemesh.service"
@@ -117,6 +118,19 @@ class Service:
 def is_this_process(environment: Mapping[str, str]) -> bool:
     """Whether systemd has started this process as a service."""
     return "INVOCATION_ID" in environment and os.getppid() == 1 and os.getsid(0) == os.getpid()
+
+
+def add_skipped_variables(environment: MutableMapping[str, str]) -> None:
+    """Set the variables of this service that systemd has skipped in its files. UserError if a file is no text."""
+    name = service_of(os.getpid())
+    unit = Unit.named(name) if name else None
+    paths = unit.variable_files if unit else ()
+    written = {name: value for path in paths for name, value in options_file.read(path).items()}
+    # systemd may have a value from a file that the service cannot see. And the secret must stay exactly as it was.
+    are_all_known = all(os.access(path, os.R_OK) for path in paths)
+    for name, value in written.items():
+        if name.startswith("WEAVEMESH_") and (name not in environment or (are_all_known and name != SECRET_VARIABLE)):
+            environment[name] = value
 
 
 def start_request(run_dir: Path) -> StartRequest:

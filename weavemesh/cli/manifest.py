@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 import weavemesh
+from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import parsed_options, variable
@@ -26,7 +27,7 @@ FOLDERS: Final = (PACKAGE / "share", PACKAGE.parent / "deploy" / "kubernetes")
 _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 """RFC 1123, §2.1: what Kubernetes accepts as the name of a namespace."""
 _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
-_STDIN_CHARACTERS_MAX: Final = 8192
+_STDIN_BYTES_MAX: Final = 8192
 
 
 def manifest(arguments: argparse.Namespace) -> int:
@@ -59,7 +60,8 @@ def manifest(arguments: argparse.Namespace) -> int:
 
 def _secret(file: str, *, force: bool) -> ClusterSecret:
     if file == "-":
-        return ClusterSecret.parse(sys.stdin.read(_STDIN_CHARACTERS_MAX), force=force)
+        content = user_text.standard_input(_STDIN_BYTES_MAX)
+        return ClusterSecret.parse(user_text.decode(content, what="the cluster secret on standard input"), force=force)
     return ClusterSecret.load(Path(file), environment={}, force=force)
 
 

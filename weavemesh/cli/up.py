@@ -48,19 +48,22 @@ def up(arguments: argparse.Namespace) -> int:
     from weavemesh.agent.foreground import REPORT_ENV
 
     _check_rights()
+    is_service = arguments.foreground and REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ)
+    if is_service:
+        _complete_environment(arguments)
     written = merge(parsed_options(arguments), environment_options(os.environ))
     if written.secret_file:
         # The agent changes to the root folder, and a later start may come from any folder.
         written = replace(written, secret_file=os.path.abspath(written.secret_file))
+    if is_service:
+        return _be_service(arguments, written)
     if arguments.foreground:
-        if REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ):
-            return _be_service(arguments, written)
         return _foreground(_prepare(arguments, written, os.environ))
     running = RunningAgent.find(run_dir(arguments))
     service = Service.in_charge(run_dir(arguments), agent_pid=running.pid if running else None)
     if running is not None and not (service and service.is_failing):
-        is_service = service is not None and service.unit.main_pid == running.pid
-        _compare_with_running(arguments, written, running.pid, service if is_service else None)
+        runs_it = service is not None and service.unit.main_pid == running.pid
+        _compare_with_running(arguments, written, running.pid, service if runs_it else None)
         return _connect_running(arguments, parsed_options(arguments), running.pid)
     if service is not None:
         return _start_service(arguments, written, service)
@@ -234,6 +237,15 @@ def _await_service(arguments: argparse.Namespace, service: Service) -> None:
         time.sleep(_SERVICE_POLL_S)
     service.stop()
     raise failure
+
+
+def _complete_environment(arguments: argparse.Namespace) -> None:
+    try:
+        systemd_service.add_skipped_variables(os.environ)
+    except UserError as error:
+        error.exit_status = _NO_RESTART_STATUS
+        systemd_service.report_failure(run_dir(arguments), error=error)
+        raise
 
 
 def _be_service(arguments: argparse.Namespace, written: Options) -> int:

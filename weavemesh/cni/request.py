@@ -5,13 +5,16 @@ Keys of the configuration match in upper and lower case, as in Go. Runtimes do s
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from enum import StrEnum
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import UNSET, Struct, field
 from msgspec.structs import replace
 
+from weavemesh.base import user_text
+from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
 from weavemesh.cni.frame import Call
 from weavemesh.cni.pod_options import PodOptions, decode_ip, decode_pod_options
@@ -246,7 +249,7 @@ def _decode_add(request: Request, config: _Config, call: Call) -> Request:
 
 
 def _decode_bridge(stdin: bytes) -> Bridge:
-    settings = _convert(_lower_keys(msgspec.json.decode(stdin), 0), _Bridge)
+    settings = _convert(_lower_keys(_json(stdin), 0), _Bridge)
     return Bridge(
         name=settings.bridge or "cni0",
         vlan=settings.vlan or 0,
@@ -258,7 +261,7 @@ def _decode_bridge(stdin: bytes) -> Bridge:
 
 def _chained(stdin: bytes) -> Mapping[str, object] | None:
     """The result of the earlier plugins, with its keys unchanged."""
-    whole = msgspec.json.decode(stdin)
+    whole = _json(stdin)
     return next((value for key, value in whole.items() if str(key).lower() == "prevresult"), None)
 
 
@@ -292,11 +295,16 @@ def _decode_command(environment: Mapping[str, str]) -> Command:
 
 
 def _decode_config(stdin: bytes) -> _Config:
+    return _convert(_lower_keys(_json(stdin), 0), _Config)
+
+
+def _json(stdin: bytes) -> Any:
     try:
-        whole = msgspec.json.decode(stdin)
-    except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+        with suppress(msgspec.DecodeError):  # runtimes send plain UTF-8, but a person may pass a file
+            return msgspec.json.decode(stdin)
+        return msgspec.json.decode(user_text.decode(stdin, what="it"))
+    except (msgspec.MsgspecError, UnicodeError, UserError, RecursionError) as error:
         raise CniError(ErrorCode.DECODING_FAILURE, _UNREADABLE, str(error)) from error
-    return _convert(_lower_keys(whole, 0), _Config)
 
 
 def _convert(value: object, kind: type[T]) -> T:

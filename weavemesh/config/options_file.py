@@ -1,16 +1,23 @@
-"""Reads the file from which systemd sets the variables of the service (EnvironmentFile= in systemd.exec(5))."""
+"""Reads the file from which systemd sets the variables of the service (EnvironmentFile= in systemd.exec(5)).
+
+systemd skips a line that begins with a byte order mark or with `export`, and all of a file in UTF-16. The agent would
+start without these options, perhaps as a mesh of its own. So it reads the file, too.
+"""
 
 import re
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base import user_text
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.config.options import Options, environment_options, variable
 
 PATH: Final = Path("/etc/weavemesh/options")
 
 _ASSIGNMENT: Final = re.compile(
-    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:\\.|[^"\\])*)")?[ \t]*((?:\\.|[^\n\\])*)""", re.MULTILINE | re.DOTALL
+    r"^[^\S\n]*(?:export[^\S\n]+(?=WEAVEMESH_))?(\w+)[^\S\n]*=[^\S\n]*"
+    r"""(?:'([^']*)'|"((?:\\.|[^"\\])*)")?[ \t]*((?:\\.|[^\n\\])*)""",
+    re.MULTILINE | re.DOTALL,
 )
 """A name, a part in single or double quotes, and a part without quotes."""
 
@@ -18,13 +25,44 @@ _ASSIGNMENT: Final = re.compile(
 def variables(path: Path = PATH) -> dict[str, str]:
     """The variables in the file. Empty if it cannot be read."""
     try:
-        text = path.read_text(errors="replace")
-    except OSError:
+        return read(path)
+    except UserError:
         return {}
+
+
+def read(path: Path) -> dict[str, str]:
+    """The same, but UserError if the file is no text."""
     return {
-        name: single + re.sub(r'\\\n|\\(["\\`$])', r"\1", double) + re.sub(r"\\\n|\\(.)", r"\1", plain.rstrip())
-        for name, single, double, plain in _ASSIGNMENT.findall(text)
+        name: single + re.sub(r'\\\n|\\(["\\`$])', r"\1", double) + _unquoted(plain, name=name)
+        for name, single, double, plain in _ASSIGNMENT.findall(_text(path))
     }
+
+
+def _unquoted(text: str, *, name: str) -> str:
+    # systemd takes a comment at the end of a line for a part of the value. Only in these can it be one.
+    if name not in ("WEAVEMESH_SECRET", "WEAVEMESH_NICKNAME"):
+        text = re.split(r"(?:^|\s)#", text)[0]
+    return re.sub(r"\\\n|\\(.)", r"\1", text.rstrip())
+
+
+def _text(path: Path) -> str:
+    try:
+        return user_text.decode(path.read_bytes(), what=str(path))
+    except OSError:
+        return ""
+
+
+def _lines_without_effect(path: Path) -> list[Problem]:
+    """They are not quoted, because one may contain the secret."""
+    rest = _ASSIGNMENT.sub(lambda found: "\n" * found[0].count("\n"), _text(path))
+    return [
+        Problem(
+            sentence=f"line {number} of {path} has no effect, because it is not NAME=VALUE",
+            remedy='write it like WEAVEMESH_TARGETS="host1 host2", or begin it with #',
+        )
+        for number, line in enumerate(rest.split("\n"), 1)
+        if re.search(r"(?i)weavemesh_|^\s*--", line) and not line.lstrip().startswith(("#", ";"))
+    ][:1]
 
 
 def lines(options: Options) -> list[str]:
@@ -41,6 +79,11 @@ def problems(at_start: Options | None, *, path: Path = PATH) -> list[Problem]:
     """A problem if the file no longer has the options that it had at the start. None: the agent does not use it."""
     if at_start is None:
         return []
+    try:
+        if without_effect := _lines_without_effect(path):
+            return without_effect
+    except UserError as error:
+        return [Problem(sentence=error.sentence, remedy=error.remedy)]
     try:
         now = environment_options(variables(path))
     except UserError as error:

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
+from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_folder, read_private, write_private
 from weavemesh.base.types import PresharedKey, PublicKey
@@ -48,6 +49,10 @@ memory would need more than the agent itself."""
 _SALT: Final = b"weavemesh/1 cluster secret"
 """The same for all clusters, because peers must derive the same keys before they have exchanged anything."""
 
+_INVISIBLE: Final = r"\s\u200b\u2060\ufeff"
+_AROUND: Final = re.compile(rf"\A[{_INVISIBLE}]+|[{_INVISIBLE}\x1a]+\Z")
+"""Variables have byte order marks, too, if they were set from a file."""
+_QUOTES: Final = "\"'\u2018\u201c\u201e"
 _HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/_-]{42}[AEIMQUYcgkosw048]=")
 """RANDOM_BYTES in both alphabets of RFC 4648. The padding is required, because 43 letters may be a sentence."""
@@ -79,7 +84,7 @@ class ClusterSecret:
         The latter are hex or base64. UserError if the text is empty, too long, or weak, if it contains control
         characters, or if it has a typo: secrets that begin with `wm1-` have a checksum. `force` allows weak texts.
         """
-        text = text.strip()
+        text = _AROUND.sub("", text)
         if not text:
             raise UserError("the cluster secret is empty", remedy="make one with `weavemesh secret`")
         if text.lower().startswith(PREFIX):
@@ -89,10 +94,22 @@ class ClusterSecret:
                 f"the cluster secret has more than {CHARACTERS_MAX} characters",
                 remedy="shorten it, or check that this is the right file",
             )
-        if not text.isprintable():
+        if len(text.splitlines()) > 1:
             raise UserError(
-                "the cluster secret contains a line break or another control character",
-                remedy="write it on one line; it must be the same on all hosts",
+                "the cluster secret contains a line break",
+                remedy="write it on one line, with nothing else; it must be the same on all hosts",
+            )
+        if not text.isprintable():
+            place = next(number for number, letter in enumerate(text, 1) if not letter.isprintable())
+            raise UserError(
+                f"the cluster secret contains an invisible or control character at position {place}",
+                remedy="remove it, or copy the file again from another host of the mesh",
+            )
+        if not force and (text[0] in _QUOTES or re.search(r"(?i)wm1\W+\w{8}\W", text)):
+            # To remove them would change the keys of hosts that use this text with `force`.
+            raise UserError(
+                "the cluster secret has quotes or other text around it, or typographic dashes",
+                remedy="write only the secret itself, as `weavemesh secret` has printed it",
             )
         if not force and not _is_random(text):
             raise UserError(
@@ -120,16 +137,12 @@ class ClusterSecret:
                 remedy="copy this file from another host of the mesh, or make the first secret with `weavemesh "
                 f"secret`, or set {ENVIRONMENT}",
             )
-        if not content.strip():
+        text = user_text.decode(content, what=f"the cluster secret in {path}")
+        if not text.strip():
             raise UserError(
                 f"the cluster secret in {path} is empty", remedy="copy the file again from another host of the mesh"
             )
-        try:
-            return cls.parse(content.decode(), force=force)
-        except UnicodeDecodeError as error:
-            raise UserError(
-                f"the cluster secret in {path} is not text", remedy="check that this is the right file"
-            ) from error
+        return cls.parse(text, force=force)
 
     def write(self, path: Path, *, force: bool = False) -> None:
         """Write it to a private file. UserError if the file exists and `force` is not set."""
@@ -191,7 +204,7 @@ def _render(raw: bytes) -> str:
 
 def _repair(text: str) -> str:
     """A generated secret in its usual form. UserError if its checksum is wrong."""
-    letters = re.sub(r"[\s-]", "", text[len(PREFIX) :]).upper()
+    letters = re.sub(rf"[{_INVISIBLE}\xad\u2010-\u2015-]", "", text[len(PREFIX) :]).upper()
     try:
         content = b32decode(letters)
     except ValueError:

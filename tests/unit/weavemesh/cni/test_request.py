@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.toolkit.saved_text import WAYS
 from tests.unit.weavemesh.cni.fakes import call, config
 from weavemesh.cni.pod_options import PodOptions
 from weavemesh.cni.request import CONFIG_DEPTH_MAX, Command, PreviousAddress, Request, decode, is_attachment, version_of
@@ -29,6 +30,11 @@ def test_add_is_decoded() -> None:
         pod_options=PodOptions(label="shop/web-1", uid="u"),
         pod_ifname="eth0",
     )
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_configuration_is_read_however_it_was_saved(way: str) -> None:
+    assert decode(call("ADD", WAYS[way](call("ADD").stdin.decode() + "\n"))) == decode(call("ADD"))
 
 
 def test_ident_does_not_contain_the_namespace_path() -> None:

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.toolkit.saved_text import WAYS
 from weavemesh.config import options_file
 from weavemesh.config.options import Options
 
@@ -16,6 +17,8 @@ from weavemesh.config.options import Options
         ("A='a\\b'", "a\\b"),
         ('A="a\n b\\""', 'a\n b"'),
         ("A=a \\\nb", "a b"),
+        ('A="a #b" # c', "a #b"),
+        ("A=a#b # c", "a#b"),
         ("A=a\nA=\nB=b", ""),
         ("#A=a\n;A=b\nexport A=c", None),
     ],
@@ -33,3 +36,24 @@ def test_only_a_change_of_options_is_a_problem(tmp_path: Path) -> None:
     assert options_file.problems(at_start, path=path) == []
     path.write_text("WEAVEMESH_NO_DNS=maybe")
     assert "neither yes nor no" in options_file.problems(at_start, path=path)[0].sentence
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_options_are_the_same_however_they_were_saved(tmp_path: Path, way: str) -> None:
+    path = tmp_path / "options"
+    path.write_bytes(WAYS[way]('WEAVEMESH_TARGETS="a \\\nb"\n# Zürich\n\xa0export WEAVEMESH_NO_DNS=yes\n'))
+    assert options_file.variables(path) == {"WEAVEMESH_TARGETS": "a b", "WEAVEMESH_NO_DNS": "yes"}
+    assert options_file.problems(Options(targets=("a", "b"), no_dns=True), path=path) == []
+
+
+@pytest.mark.parametrize("line", ["WEAVEMESH_SECRET: hidden", '$env:WEAVEMESH_SECRET="hidden"', "--policy observe"])
+def test_a_line_without_effect_is_a_problem(tmp_path: Path, line: str) -> None:
+    path = tmp_path / "options"
+    path.write_text(f'A="a\nb"\n# WEAVEMESH_PORT\n{line}\n')
+    (problem,) = options_file.problems(Options(), path=path)
+    assert problem.sentence == f"line 4 of {path} has no effect, because it is not NAME=VALUE"
+
+
+def test_a_secret_has_no_comment(tmp_path: Path) -> None:
+    (tmp_path / "options").write_text("WEAVEMESH_SECRET=a # b")
+    assert options_file.variables(tmp_path / "options") == {"WEAVEMESH_SECRET": "a # b"}

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.toolkit.saved_text import WAYS
 from weavemesh.base.errors import UserError
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, PREFIX, ClusterSecret
 from weavemesh.credentials.identity import Identity
@@ -161,3 +162,26 @@ def test_unusable_secret_file_is_reported_with_a_remedy(tmp_path: Path) -> None:
     path.unlink()
     path.mkdir()
     assert "is a folder" in failure()
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("text", [ClusterSecret.generate().text(), '"pässword €"'], ids=["generated", "chosen"])
+def test_the_secret_is_the_same_however_it_was_saved(tmp_path: Path, way: str, text: str) -> None:
+    path = tmp_path / "secret"
+    path.touch(mode=0o600)
+    path.write_bytes(WAYS[way](f"{text} \n"))
+    assert ClusterSecret.load(path, environment={}, force=True).text() == text
+
+
+def test_invisible_characters_of_a_copy_do_not_change_the_secret() -> None:
+    secret = ClusterSecret.generate()
+    copied = "\ufeffwm1-" + secret.text()[4:].replace("-", "\u2011\u200b") + "\xa0\r\n"
+    assert ClusterSecret.load(Path("none"), environment={"WEAVEMESH_SECRET": copied}) == secret
+
+
+@pytest.mark.parametrize(
+    ("form", "cause"), [('"{}"', "quotes"), ("WEAVEMESH_SECRET={}", "other text"), ("a\u200b{}", "at position 2")]
+)
+def test_text_around_the_secret_is_named_as_the_cause(form: str, cause: str) -> None:
+    with pytest.raises(UserError, match=cause):
+        ClusterSecret.parse(form.format(ClusterSecret.generate().text()))

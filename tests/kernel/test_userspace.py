@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +14,7 @@ from tests.toolkit.pings import every_ping_answered
 from tests.toolkit.tunnel import TunnelHost
 from weavemesh.agent.cleanup import remove_everything
 from weavemesh.base.errors import UserError
+from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import SOCKET_FOLDER, Userspace
 from weavemesh.tunnel.apply import Kernel
 
@@ -176,3 +178,12 @@ def test_a_restart_of_the_agent_loses_no_packet(ends: tuple[TunnelHost, ...]) ->
         for _ in range(10):
             one.join(two)
     assert processes(one) == before
+
+
+def test_the_reason_of_a_refusal_is_reported(ends: tuple[TunnelHost, ...]) -> None:
+    one, two = ends
+    one.join(two)
+    with one.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as other_program:
+        other_program.bind(("0.0.0.0", 7000))
+        with pytest.raises(DeviceError, match="port is taken by another program"):
+            one.call_async(lambda: Userspace(one.interface).configure(private_key=None, listen_port=7000))

@@ -5,6 +5,8 @@
 
 _UNITS = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
+_PROGRAM_ERROR_CHARACTERS_MAX = 400
+
 
 def duration(seconds: float) -> str:
     """The two largest units of a duration. Less than a second is "0 s".
@@ -69,3 +71,18 @@ def printable(text: str) -> str:
     'n1\\x1b[2J\\n'
     """
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+
+
+def program_error(output: str, *, status: int) -> str:
+    r"""Why another program has failed, from its standard error, in one line. The reason is often not in the first.
+
+    >>> program_error("# Warning: old tables\niptables-restore: \nline 2: no such chain\nTry `-h' for help.", status=1)
+    'iptables-restore: line 2: no such chain'
+    >>> program_error("", status=-9)
+    'signal 9'
+    """
+    lines = [line.strip() for line in output.splitlines() if not line.startswith(("# Warning", "Warning", "Try `"))]
+    reason = " ".join(filter(None, lines)) or output.strip()
+    return printable(reason[:_PROGRAM_ERROR_CHARACTERS_MAX]) or (
+        f"signal {-status}" if status < 0 else f"exit status {status}"
+    )

@@ -26,7 +26,7 @@ def reason(error: BaseException) -> str:
         case DeviceError():
             return error.reason
         case OSError():
-            return error.strerror or "unknown error"
+            return error.strerror or str(error) or type(error).__name__
         case _:
             return str(error)
 

@@ -3,7 +3,11 @@
 import shutil
 import subprocess
 from collections.abc import Sequence
+from logging import WARNING
 from typing import Final
+
+from weavemesh.base.formatting import program_error
+from weavemesh.base.logs import Event, log
 
 TABLE: Final = "firewalld"
 """The name of firewalld's table in nftables."""
@@ -14,16 +18,16 @@ _TIMEOUT_S: Final = 20
 def trust(prefixes: Sequence[str]) -> bool:
     """Add the interfaces with these name prefixes to the zone `trusted`, until firewalld reloads its files.
 
-    False if firewalld refuses, or `firewall-cmd` is not installed.
+    False if firewalld refuses, or `firewall-cmd` is not installed. The log has the reason.
     """
-    return _call("--zone=trusted", *_options("add", prefixes))
+    if reason := _failure("--zone=trusted", *_options("add", prefixes)):
+        log(WARNING, Event.KERNEL_FAILED, reason=f"`{_PROGRAM}` failed: {reason}")
+    return reason is None
 
 
 def distrust(prefixes: Sequence[str]) -> bool:
     """Remove the interfaces from the zone. False if they were not in it."""
-    return _call("--zone=trusted", *_options("query", prefixes)) and _call(
-        "--zone=trusted", *_options("remove", prefixes)
-    )
+    return not any(_failure("--zone=trusted", *_options(verb, prefixes)) for verb in ("query", "remove"))
 
 
 def remedy(prefixes: Sequence[str]) -> str:
@@ -36,12 +40,12 @@ def _options(verb: str, prefixes: Sequence[str]) -> list[str]:
     return [f"--{verb}-interface={prefix}+" for prefix in prefixes]
 
 
-def _call(*arguments: str) -> bool:
+def _failure(*arguments: str) -> str | None:
+    """Why the program has failed. None if it has not."""
     if shutil.which(_PROGRAM) is None:
-        return False
+        return "it is not installed"
     try:
-        return (
-            subprocess.run([_PROGRAM, *arguments], capture_output=True, timeout=_TIMEOUT_S, check=False).returncode == 0
-        )
-    except (OSError, subprocess.TimeoutExpired):
-        return False
+        done = subprocess.run([_PROGRAM, *arguments], capture_output=True, text=True, timeout=_TIMEOUT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    return program_error(done.stderr or done.stdout, status=done.returncode) if done.returncode else None

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork
 
 Variant = Literal["nft", "legacy"]
@@ -120,7 +121,7 @@ def _call(*command: str, stdin: str = "") -> str:
             command, input=stdin, capture_output=True, text=True, timeout=_TIMEOUT_S, check=True
         ).stdout
     except subprocess.CalledProcessError as error:
-        reason = (error.stderr.strip().splitlines() or [f"exit status {error.returncode}"])[0]
+        reason = program_error(error.stderr, status=error.returncode)
     except (OSError, subprocess.TimeoutExpired) as error:
         reason = str(error)
     raise UserError(f"`{' '.join(command)}` failed: {reason}", remedy="run that command as root to see why")

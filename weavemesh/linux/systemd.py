@@ -10,6 +10,7 @@ from typing import Final, Self
 from msgspec import Struct
 
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.formatting import program_error
 
 _BOOTED: Final = Path("/run/systemd/system")
 """See sd_booted(3)."""
@@ -80,7 +81,7 @@ def _systemctl(*arguments: str) -> str:
     try:
         return subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_S, check=True).stdout
     except (OSError, subprocess.SubprocessError) as error:
-        reason = str(getattr(error, "stderr", None) or error).strip().partition("\n")[0]
+        reason = program_error(str(getattr(error, "stderr", None) or error), status=1)
         raise UserError(
             f"`systemctl {' '.join(arguments)}` failed: {reason}",
             remedy=f"see `systemctl status {arguments[-1]}`" if os.geteuid() == 0 else permission_remedy(),

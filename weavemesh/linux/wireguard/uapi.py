@@ -83,7 +83,7 @@ def decode_errno(text: str) -> int:
     key, _, value = text.rstrip("\n").rpartition("\n")[2].partition("=")  # it is the last line
     if key != "errno":
         raise UapiViolation("errno is missing")
-    return _integer(key, value)
+    return _integer(key, value.removeprefix("-"))  # wireguard-go makes it negative, other implementations do not
 
 
 class StateReader:

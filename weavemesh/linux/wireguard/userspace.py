@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork, PrivateKey, PublicKey
 from weavemesh.linux import rtnetlink
 from weavemesh.linux.wireguard.device import DeviceError, DeviceState, SetPeer
@@ -111,7 +112,9 @@ class Userspace:
             await process.wait()
             raise DeviceError(f"{PROGRAM} did not start within {_START_TIMEOUT_S:.0f} s") from None
         if process.returncode != 0:
-            raise DeviceError(f"{PROGRAM} did not start: {_last_line(output)}")
+            # It begins with a banner if the kernel has WireGuard, too.
+            last_line = output.decode(errors="replace").strip().rpartition("\n")[2]
+            raise DeviceError(f"{PROGRAM} did not start: {program_error(last_line, status=await process.wait())}")
         await self.read()
 
     async def _wait_until_served(self) -> bool:
@@ -237,8 +240,11 @@ class Userspace:
         try:
             async with self._socket_lock, asyncio.timeout(_ANSWER_TIMEOUT_S):
                 answer = await self._exchange(request.encode("ascii"))
-        except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
+        except TimeoutError as error:
             raise DeviceError(f"{PROGRAM} does not answer on {self._path}") from error
+        except (OSError, asyncio.IncompleteReadError) as error:
+            reason = getattr(error, "strerror", None) or "it has closed the connection"
+            raise DeviceError(f"{PROGRAM} does not answer on {self._path} ({reason})") from error
         except asyncio.LimitOverrunError as error:
             raise DeviceError(f"{PROGRAM} answered with more than {_ANSWER_BYTES_MAX} bytes") from error
         try:
@@ -249,7 +255,7 @@ class Userspace:
         if number == errno.EADDRINUSE:
             raise DeviceError("the UDP port is taken by another program")
         if number:
-            raise DeviceError(f"{PROGRAM} refused: {os.strerror(abs(number))}")
+            raise DeviceError(f"{PROGRAM} refused: {os.strerror(number)}")
         return text
 
     async def _exchange(self, request: bytes) -> bytes:
@@ -277,8 +283,3 @@ class Userspace:
 def is_installed() -> bool:
     """True if the program is in PATH."""
     return shutil.which(PROGRAM) is not None
-
-
-def _last_line(output: bytes) -> str:
-    lines = output.decode("utf-8", errors="replace").strip().splitlines()
-    return lines[-1].strip() if lines else "it gave no reason"

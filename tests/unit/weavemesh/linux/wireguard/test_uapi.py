@@ -134,7 +134,7 @@ def test_the_text_of_a_violation_has_no_secret_key() -> None:
 def test_the_errno_of_an_answer_is_decoded() -> None:
     assert decode_errno("errno=0\n\n") == 0
     assert decode_errno(ANSWER) == 0
-    assert decode_errno("errno=98\n\n") == 98
+    assert decode_errno("errno=98\n\n") == decode_errno("errno=-98\n\n") == 98
     with pytest.raises(UapiViolation, match="not in WireGuard's configuration protocol"):
         decode_errno("listen_port=1\n\n")
 

@@ -6,13 +6,15 @@ The server is `weavemesh.api.server`.
 import os
 import socket
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, ClassVar, NamedTuple, TypeVar, cast
 
 import msgspec
 
 from weavemesh.api.agent_process import is_alive
+from weavemesh.api.build import HEADER, RESTART_REMEDY, build
 from weavemesh.api.messages import (
     ANSWER_BYTES_MAX,
     CHECK_ANSWER_S,
@@ -99,8 +101,17 @@ class AgentStarting(AgentNotRunning):
         self.remedy = "`weavemesh up` waits until it is ready"
 
 
+class _Response(NamedTuple):
+    status: int
+    content: bytes
+    build: str | None
+
+
 class ApiClient:
     """Sends requests to the agent. Each method raises AgentNotRunning, or UserError with the agent's own error."""
+
+    on_other_build: ClassVar[Callable[[str], None] | None] = None
+    """Gets a sentence when the agent has other code than this process, and so may ignore parts of a request."""
 
     def __init__(self, path: Path, *, timeout_s: float = STARTING_S) -> None:
         """`timeout_s` is how long to wait for an agent that is starting."""
@@ -256,19 +267,27 @@ class ApiClient:
         timeout_s: float = TIMEOUT_S,
     ) -> AnswerT:
         body = b"" if request is None else msgspec.json.encode(request)
-        status, content = self._exchange(method, target, body, timeout_s)
+        status, content, agent_build = self._exchange(method, target, body, timeout_s)
+        if status in (404, 405):  # no release removes a path
+            raise UserError("the running agent is older than this command, and cannot do this", remedy=RESTART_REMEDY)
+        other = None
+        if agent_build != build():
+            other = f"the running agent is {'another build' if agent_build else 'older'} than this command"
         try:
-            if status == 200:
-                return msgspec.json.decode(content, type=answer)
-            failure = msgspec.json.decode(content, type=FailureAnswer).error
+            decoded: Any = msgspec.json.decode(content, type=answer if status == 200 else FailureAnswer)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise UserError(
-                f"the agent's answer cannot be understood: {error}",
-                remedy="it may be another release: restart it with `weavemesh stop` and `weavemesh up`",
-            ) from error
-        raise UserError(failure.sentence, remedy=failure.remedy)
+            sentence = f"the agent's answer cannot be understood: {error}"
+            raise UserError(f"{other}, and {sentence}" if other else sentence, remedy=RESTART_REMEDY) from error
+        # An agent also fails if it loads a module that an upgrade has replaced.
+        if other and status in (400, 500):
+            raise UserError(f"{other}, and says: {decoded.error.sentence}", remedy=RESTART_REMEDY)
+        if other and ApiClient.on_other_build and (status != 200 or target not in ("/v1/ring/leave", "/v1/stop")):
+            ApiClient.on_other_build(f"{other}; {RESTART_REMEDY}")
+        if status != 200:
+            raise UserError(decoded.error.sentence, remedy=decoded.error.remedy)
+        return cast("AnswerT", decoded)
 
-    def _exchange(self, method: str, target: str, body: bytes, timeout_s: float) -> tuple[int, bytes]:
+    def _exchange(self, method: str, target: str, body: bytes, timeout_s: float) -> _Response:
         until = time.monotonic() + self._timeout_s
         while True:
             try:
@@ -280,7 +299,7 @@ class ApiClient:
                     raise AgentStarting(self._path) from error
                 time.sleep(STARTING_INTERVAL_S)
 
-    def _try(self, method: str, target: str, body: bytes, timeout_s: float) -> tuple[int, bytes]:
+    def _try(self, method: str, target: str, body: bytes, timeout_s: float) -> _Response:
         try:
             with socket.socket(socket.AF_UNIX) as connection:
                 connection.settimeout(timeout_s)
@@ -303,8 +322,8 @@ class ApiClient:
             ) from error
 
 
-def _request(connection: socket.socket, method: str, target: str, body: bytes) -> tuple[int, bytes]:
-    """The status and the content of the answer. OSError if the agent closes the connection or does not speak HTTP."""
+def _request(connection: socket.socket, method: str, target: str, body: bytes) -> _Response:
+    """The answer. OSError if the agent closes the connection or does not speak HTTP."""
     import h11  # not at the top, because the agent imports this module, too, but sends no requests
 
     http = h11.Connection(h11.CLIENT)
@@ -314,7 +333,7 @@ def _request(connection: socket.socket, method: str, target: str, body: bytes) -
     http.send(h11.EndOfMessage())
     with suppress(BrokenPipeError):  # the agent has refused a large request before its end
         connection.sendall(head + body)
-    status, content = 0, bytearray()
+    status, content, agent_build = 0, bytearray(), None
     while True:
         try:
             event = http.next_event()
@@ -323,13 +342,13 @@ def _request(connection: socket.socket, method: str, target: str, body: bytes) -
         match event:
             case h11.NEED_DATA:
                 http.receive_data(connection.recv(_RECEIVE_BYTES))
-            case h11.Response(status_code=status):
-                pass
+            case h11.Response(status_code=status, headers=received):
+                agent_build = dict(received).get(HEADER.lower().encode(), b"").decode("latin-1") or None
             case h11.Data(data=data):
                 content += data
                 if len(content) > ANSWER_BYTES_MAX:
                     raise ConnectionError(f"its answer is larger than {ANSWER_BYTES_MAX} bytes")
             case h11.EndOfMessage():
-                return status, bytes(content)
+                return _Response(status, bytes(content), agent_build)
             case _:
                 raise ConnectionResetError("it closed the connection")

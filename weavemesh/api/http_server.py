@@ -74,8 +74,15 @@ class _Phase(Enum):
 class HttpServer:
     """Answers requests on a listening socket."""
 
-    def __init__(self, answer: Callable[[Request], Awaitable[Answer]], *, body_bytes_max: int) -> None:
-        """`answer` may raise Refused. If `body_bytes_max` is 0, bodies are not read."""
+    def __init__(
+        self,
+        answer: Callable[[Request], Awaitable[Answer]],
+        *,
+        body_bytes_max: int,
+        headers: tuple[tuple[str, str], ...] = (),
+    ) -> None:
+        """`answer` may raise Refused. If `body_bytes_max` is 0, bodies are not read. All answers get the `headers`."""
+        self._headers = headers
         self._answer = answer
         self._body_bytes_max = body_bytes_max
         self._clients: dict[socket.socket, _Phase] = {}
@@ -108,11 +115,11 @@ class HttpServer:
             with supervision.contained("an HTTP request"), connection, suppress(OSError, TimeoutError):
                 if connection not in self._clients:
                     busy = Refused(503, "the agent has too many connections", "try again in a moment")
-                    await _send(connection, busy.answer)
+                    await _send(connection, busy.answer, self._headers)
                     return
                 answer = await self._receive_and_answer(connection)
                 self._enter(connection, _Phase.SENDING)
-                await _send(connection, answer)
+                await _send(connection, answer, self._headers)
                 if answer.afterwards is not None:
                     await answer.afterwards()
         finally:
@@ -184,7 +191,7 @@ class HttpServer:
                 return replace(head, body=bytes(body))
 
 
-async def _send(connection: socket.socket, answer: Answer) -> None:
+async def _send(connection: socket.socket, answer: Answer, common_headers: tuple[tuple[str, str], ...]) -> None:
     import h11  # see `_receive`
 
     headers = [
@@ -192,6 +199,7 @@ async def _send(connection: socket.socket, answer: Answer) -> None:
         ("Content-Length", str(len(answer.body))),
         ("Connection", "close"),
         ("Cache-Control", "no-store"),
+        *common_headers,
         *answer.headers,
     ]
     # A new h11 connection can respond without having seen the request (RFC 9110, §15.5.9).

@@ -11,6 +11,7 @@ from urllib.parse import parse_qs
 
 import msgspec
 
+from weavemesh.api import build
 from weavemesh.api.http_server import Answer, HttpServer, Refused, Request
 from weavemesh.api.messages import (
     BODY_BYTES_MAX,
@@ -122,6 +123,7 @@ class ApiServer:
 
     def __init__(self, listener: LocalSocket) -> None:
         self._listener = listener
+        self._headers = ((build.HEADER, build.build()),)
 
     @classmethod
     def open(cls, path: Path) -> Self:
@@ -130,7 +132,8 @@ class ApiServer:
 
     async def serve(self, agent: AgentApi) -> None:
         """Answer requests until cancelled. Current requests are then cancelled, too."""
-        await HttpServer(partial(_answer, agent), body_bytes_max=BODY_BYTES_MAX).serve(self._listener.accept)
+        server = HttpServer(partial(_answer, agent), body_bytes_max=BODY_BYTES_MAX, headers=self._headers)
+        await server.serve(self._listener.accept)
 
     def close(self) -> None:
         """Stop listening and remove the socket. Calling it again does nothing."""

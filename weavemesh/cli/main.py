@@ -8,6 +8,7 @@ import io
 import os
 import sys
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import cast
 
 from weavemesh.base.errors import UserError
@@ -28,7 +29,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     _prepare()
     try:
         arguments = _parse(sys.argv[1:] if argv is None else argv)
-        status = _command(arguments.run)(arguments)
+        command = _command(arguments.run)
+        # Not all commands need the client, which takes long to load.
+        if client := sys.modules.get("weavemesh.api.client"):
+            client.ApiClient.on_other_build = cache(lambda sentence: print(f"weavemesh: {sentence}", file=sys.stderr))
+        status = command(arguments)
         sys.stdout.flush()
     except UserError as error:
         print(f"weavemesh: {error}", file=sys.stderr)

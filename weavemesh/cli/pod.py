@@ -13,7 +13,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import compress
 from pathlib import Path
 
@@ -22,7 +22,7 @@ from tabulate import tabulate
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.messages import SOCKET_NAME, ExposeRequest
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import printable
+from weavemesh.base.formatting import printable, program_error
 from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
 from weavemesh.cni.frame import Answer, FrameError, decode_answer, encode_request
 from weavemesh.cni.manual_attachment import NETWORK, NETWORK_WITH_DEFAULT_ROUTE, NETWORKS, Attachment
@@ -43,6 +43,8 @@ ENGINES: dict[str, Callable[[str], list[str]]] = {
     "crictl": lambda name: ["crictl", "inspect", "-o", "go-template", "--template", "{{.info.pid}}", name],
 }
 """Programs that print the id of a container's first process."""
+
+_UNKNOWN_CONTAINER = re.compile(r"(?i)no such (container|object)|not ?found")
 
 _RECEIVE_BYTES = 65536
 
@@ -72,6 +74,8 @@ def attach(arguments: argparse.Namespace) -> int:
         labels = usable_labels(container.config.labels or {}) if container else {}
         labels |= dict(arguments.label)
         call = attachment.call("ADD", netns=path, label=label, labels=labels, address=arguments.address)
+        with suppress(UserError):  # only the API tells of an older agent, which would ignore what it does not know
+            ApiClient(run_dir(arguments) / SOCKET_NAME, timeout_s=0).ready(known=0, wait_s=0)
         answer = _request(arguments, call, netns)
     result = json.loads(answer.stdout)
     addresses = [entry["address"].partition("/")[0] for entry in result["ips"]]
@@ -206,18 +210,23 @@ def _process_of(container: str) -> int:
     installed = [name for name in ENGINES if shutil.which(name)]
     if container.startswith("-"):  # the engines would read it as an option
         installed = []
+    failures = []
     for program in installed:
         try:
             done = subprocess.run(
                 ENGINES[program](container), capture_output=True, text=True, timeout=INSPECT_TIMEOUT_S, check=False
             )
-        except (OSError, subprocess.SubprocessError):
+        except (OSError, subprocess.SubprocessError) as error:
+            failures.append(f"{program}: {getattr(error, 'strerror', None) or 'it does not answer'}")
             continue
+        if done.returncode != 0 and done.stderr and not _UNKNOWN_CONTAINER.search(done.stderr):
+            failures.append(f"{program}: {program_error(done.stderr, status=done.returncode)}")
         if done.returncode == 0 and re.fullmatch(r"[1-9][0-9]*", done.stdout.strip()):
             return int(done.stdout)
     if os.geteuid() != 0:  # the engines may have refused to answer
         raise _not_root()
     engines = f", nor a running container of {' or '.join(installed)}" if installed else ""
+    engines += "".join(f" ({failure})" for failure in failures)
     raise UserError(
         f"{container!r} is neither a network namespace nor a process id{engines}",
         remedy="give a path, a name of `ip netns`, a process id or a container",

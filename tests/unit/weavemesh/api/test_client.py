@@ -149,3 +149,21 @@ def test_hanging_agent_is_reported_with_a_remedy(tmp_path: Path, monkeypatch: py
         ApiClient(path).ready(known=0, wait_s=0.0)
     assert "weavemesh stop" in caught.value.remedy
     thread.join()
+
+
+def test_a_path_that_the_agent_lacks_asks_for_a_restart(tmp_path: Path) -> None:
+    def question(agent: ApiClient) -> None:
+        with pytest.raises(UserError, match="agent is older than this command, and cannot do this; restart it"):
+            agent._ask("GET", "/v1/of-a-newer-release", None, Changed)
+
+    asked(tmp_path, question)
+
+
+def test_only_an_agent_of_another_build_is_noted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    notes: list[str] = []
+    monkeypatch.setattr(ApiClient, "on_other_build", notes.append)
+    asked(tmp_path, ApiClient.status)
+    assert not notes
+    monkeypatch.setattr(client, "build", lambda: "other")
+    assert asked(tmp_path, ApiClient.status) == sound_report()
+    assert "another build than this command; restart it" in notes[0]

@@ -39,6 +39,12 @@ def test_an_unknown_container_is_an_error(programs: Path, script: str, capsys: p
     assert "docker" in capsys.readouterr().err
 
 
+def test_the_failure_of_an_engine_is_reported(programs: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    engine(programs, "docker", "echo Cannot connect to the Docker daemon >&2; exit 1")
+    assert attach(programs, "web") == 1
+    assert "(docker: Cannot connect to the Docker daemon)" in capsys.readouterr().err
+
+
 def test_without_root_the_error_says_so(
     programs: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -5,7 +5,15 @@ agent carries the messages and performs the outputs.
 """
 
 from ipam_crdt.allocator import Allocator
-from ipam_crdt.errors import IpamError, LocalMisuse, RemoteViolation, SnapshotCorrupt, SnapshotForeign, UniverseMismatch
+from ipam_crdt.errors import (
+    IpamError,
+    LocalMisuse,
+    RemoteViolation,
+    SnapshotCorrupt,
+    SnapshotForeign,
+    SnapshotTooNew,
+    UniverseMismatch,
+)
 from ipam_crdt.events import (
     Allocate,
     Allocated,
@@ -65,6 +73,7 @@ __all__ = [
     "Send",
     "SnapshotCorrupt",
     "SnapshotForeign",
+    "SnapshotTooNew",
     "StatementReceived",
     "UniverseMismatch",
     "WaitingStatus",

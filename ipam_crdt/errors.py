@@ -36,6 +36,10 @@ class SnapshotCorrupt(_Reasoned):
         return f"the ring file cannot be used: {self.reason}"
 
 
+class SnapshotTooNew(SnapshotCorrupt):
+    """The snapshot is not damaged, but has the format of a later release."""
+
+
 class SnapshotForeign(SnapshotCorrupt):
     """The snapshot belongs to another peer."""
 

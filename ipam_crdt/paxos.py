@@ -44,7 +44,7 @@ from random import Random
 from msgspec.structs import replace
 
 from ipam_crdt.electorate import explain, voters
-from ipam_crdt.errors import LocalMisuse, RemoteViolation, SnapshotCorrupt
+from ipam_crdt.errors import LocalMisuse, RemoteViolation, SnapshotTooNew
 from ipam_crdt.ring import RING_ID_BYTES
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner, is_owner_name
 from ipam_crdt.votes import (
@@ -369,4 +369,4 @@ def _restored(snapshot: bytes) -> dict[Owner, Vote]:
     try:
         return {vote.name: vote for vote in decode_votes(snapshot)}
     except RemoteViolation as violation:
-        raise SnapshotCorrupt(str(violation)) from violation
+        raise SnapshotTooNew(str(violation)) from violation  # the checksum of the file is right

@@ -4,6 +4,7 @@ It begins with a text that contains the format number. The length and the CRC-32
 the file atomically; the checksum also finds damage by the disk.
 """
 
+import re
 import struct
 from collections.abc import Mapping, Sequence
 from typing import Annotated
@@ -13,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from ipam_crdt.block import ADDRESS_BITS, Block
-from ipam_crdt.errors import RemoteViolation, SnapshotCorrupt
+from ipam_crdt.errors import RemoteViolation, SnapshotCorrupt, SnapshotTooNew
 from ipam_crdt.ring import Ring
 from ipam_crdt.types import Owner
 from ipam_crdt.wire import Statement, decode_ring, decode_statement
@@ -72,7 +73,7 @@ def read_snapshot(content: bytes) -> Restored:
         ring, universe = decode_ring(kept.ring)
         statement = decode_statement(kept.statement, universe)
     except (msgspec.MsgspecError, UnicodeDecodeError, RemoteViolation) as error:
-        raise SnapshotCorrupt(str(error)) from error
+        raise SnapshotTooNew(str(error)) from error  # its checksum is right
     if ring is None:
         raise SnapshotCorrupt("it has no ring")
     if len({*kept.allocations.values()}) != len(kept.allocations):
@@ -98,6 +99,10 @@ def _seal(magic: bytes, body: bytes) -> bytes:
 
 
 def _unseal(magic: bytes, content: bytes) -> bytes:
+    if head := re.match(rb"weavemesh (ring|vote) (\d{1,9})\n", content):
+        known = int((_MAGIC if head[1] == b"ring" else _VOTES_MAGIC).split()[2])
+        if int(head[2]) > known:
+            raise SnapshotTooNew(f"format {int(head[2])}, and this release reads {known}")
     if not content.startswith(magic):
         raise SnapshotCorrupt("it is not a ring file of this release")
     begin = len(magic) + _HEADER.size

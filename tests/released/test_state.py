@@ -1,7 +1,6 @@
 """An upgrade keeps everything that agents of a release have stored, and old and new agents run in one mesh."""
 
 import json
-import subprocess
 from itertools import product
 from pathlib import Path
 
@@ -38,19 +37,6 @@ def test_commands_print_the_json_of_a_release(lab: Lab, release: str) -> None:
     released = json.loads((FOLDER / release / "outputs.json").read_text())
     missing = offers.broken(released, state.outputs(one))
     assert not missing, "\n".join(missing)
-
-
-@pytest.fixture
-def old_source(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """The packages of a release, from the history of this repository."""
-    commit = (FOLDER / request.param / "commit").read_text().strip()
-    packed = subprocess.run(
-        ["git", "-C", PROJECT, "archive", commit, "weavemesh", "gossip", "ipam_crdt"], capture_output=True, check=False
-    )
-    if packed.returncode:
-        pytest.skip(f"the history of this clone does not contain commit {commit}")
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=packed.stdout, check=True)
-    return tmp_path
 
 
 @pytest.mark.slow

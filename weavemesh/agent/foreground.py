@@ -15,11 +15,12 @@ import msgspec
 
 from weavemesh.agent import systemd_service
 from weavemesh.api.agent_process import AgentLock
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
+from weavemesh.base.private_file import write_private
 from weavemesh.base.state_folder import LOCK_FILE, StateFolder
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig
 from weavemesh.config.folders import keep_state_dir
-from weavemesh.config.options import LastStart, Options, confirm_start, last_start, save_start
+from weavemesh.config.options import OPTIONS_FILE, LastStart, Options, confirm_start, last_start, save_start
 
 REPORT_ENV = "WEAVEMESH_REPORT_FD"
 """Number of the file descriptor for the `StartReport`."""
@@ -145,8 +146,14 @@ class _SavedOptions:
     def __enter__(self) -> "_SavedOptions":
         self._was_there = self._state_dir.exists()
         with StateFolder.open(self._state_dir):
-            with suppress(UserError):  # unreadable options are replaced, because the user has given new ones
+            try:
                 self.last = last_start(self._state_dir)
+            except NewerState:
+                raise
+            except UserError:
+                pass  # damaged options are replaced, because the user has given new ones
+            # The file may have options that only a newer release knows.
+            self._content = None if self.last is None else (self._state_dir / OPTIONS_FILE).read_bytes()
             before = None if self.last is None else self.last.succeeded
             try:
                 save_start(self._state_dir, LastStart(options=self._options, was_ready=False, before=before))
@@ -164,7 +171,10 @@ class _SavedOptions:
         if self._was_ready or failure is None:
             return
         with suppress(UserError), StateFolder.open(self._state_dir):
-            save_start(self._state_dir, self.last)
+            if self._content is None:
+                save_start(self._state_dir, None)
+            else:
+                write_private(self._state_dir / OPTIONS_FILE, self._content, overwrite=True)
             self._remove_if_empty()
 
     def _remove_if_empty(self) -> None:

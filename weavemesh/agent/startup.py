@@ -19,7 +19,7 @@ from gossip import Mesh, MeshOptions, PeerName, PeerView, Target, TargetView
 from ipam_crdt import Allocator, Electorate, Owner
 from weavemesh import __version__
 from weavemesh.base.autosave import Autosave
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
@@ -130,7 +130,8 @@ def open_mesh(
 ) -> Mesh:
     """The gossip core for this run of the agent.
 
-    Its file only saves time, because other peers send its content again. So an unusable file is ignored.
+    Its file only saves time, because other peers send its content again. So an unusable file is ignored,
+    also one of a newer release.
     """
 
     def mesh(snapshot: bytes | None) -> Mesh:
@@ -148,17 +149,19 @@ def open_mesh(
     try:
         return mesh(folder.read(MESH_FILE))
     except (UserError, gossip.SnapshotCorrupt) as error:
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / MESH_FILE, reason=error)
+        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / MESH_FILE, reason=getattr(error, "sentence", error))
         return mesh(None)
 
 
 def open_relay(config: AgentConfig, folder: StateFolder) -> tuple[Relay, Autosave]:
-    """The relay with its stored state, and what saves this state. An unusable file is ignored."""
+    """The relay with its stored state, and what saves this state. A damaged file is ignored. NewerState."""
     heard: dict[PeerName, int] = {}
     try:
         heard = msgspec.json.decode(folder.read(RELAY_FILE) or b"{}", type=dict[PeerName, int])
+    except NewerState:
+        raise
     except (UserError, msgspec.DecodeError) as error:
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / RELAY_FILE, reason=error)
+        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / RELAY_FILE, reason=getattr(error, "sentence", error))
     relay = Relay(enabled=config.relay, last_nonces=heard)
     return relay, Autosave(
         lambda: msgspec.json.encode(relay.last_nonces()), lambda content: folder.write(RELAY_FILE, content)
@@ -201,6 +204,8 @@ def open_allocator(
             f"{config.state_dir / RING_FILE} belongs to the peer {error.belongs_to}, but this one is {identity.name}",
             remedy="restore all files of one peer, or run `weavemesh reset` to start as a new peer",
         ) from error
+    except ipam_crdt.SnapshotTooNew as error:
+        raise NewerState(config.state_dir / RING_FILE, error.reason) from error
     except ipam_crdt.SnapshotCorrupt as error:
         raise UserError(
             f"{config.state_dir / RING_FILE}: {error}",

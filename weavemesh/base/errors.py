@@ -48,3 +48,14 @@ def missing_package(package: str, *, needed_by: str) -> UserError:
         remedy=f"run `{sys.executable} -m pip install {package}`",
         exit_status=2,
     )
+
+
+class NewerState(UserError):
+    """A stored file has a format of a later release. It is not damaged, so it must stay as it is."""
+
+    def __init__(self, path: object, reason: object, *, otherwise: str = "") -> None:
+        """`otherwise`: how to do without that release."""
+        super().__init__(
+            f"{path} was written by a newer weavemesh ({reason})",
+            remedy="install that release again, or upgrade to a later one" + (f"; or {otherwise}" if otherwise else ""),
+        )

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.private_file import (
     PRIVATE_FOLDER_MODE,
     PRIVATE_MODE,
@@ -94,7 +94,10 @@ class StateFolder:
             self._lock = -1
 
     def read(self, name: str) -> bytes | None:
-        """The content that was last written under this name; None if there is none. UserError if it is damaged."""
+        """The content that was last written under this name; None if there is none. UserError if it is damaged.
+
+        The checksum shows that weavemesh wrote the content. So if the caller cannot decode it, that is NewerState.
+        """
         path = self.path / name
         sealed = read_private(path, what="the state", bytes_max=FILE_BYTES_MAX)
         if sealed is None:
@@ -102,9 +105,7 @@ class StateFolder:
         try:
             return unseal(sealed)
         except SealTooNew as error:
-            raise UserError(
-                f"{path} was written by a newer weavemesh ({error})", remedy="upgrade weavemesh on this host"
-            ) from error
+            raise NewerState(path, error) from error
         except SealBroken as error:
             raise UserError(
                 f"{path} is damaged: {error}",

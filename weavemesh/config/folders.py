@@ -5,8 +5,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base.errors import NewerState
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder, write_private
-from weavemesh.base.state_folder import DEFAULT_FOLDER, seal, unseal
+from weavemesh.base.state_folder import DEFAULT_FOLDER, SealTooNew, seal, unseal
 from weavemesh.config.options import DEFAULT_RUN_DIR
 
 STATE_DIR_FILE: Final = "state-folder"
@@ -14,9 +15,11 @@ STATE_DIR_FILE: Final = "state-folder"
 
 
 def kept_state_dir(run_dir: Path) -> Path:
-    """The state folder with which the agent of this run folder was last ready."""
+    """The state folder with which the agent of this run folder was last ready. NewerState."""
     try:
         return Path(os.fsdecode(unseal(_state_dir_file(run_dir).read_bytes())))
+    except SealTooNew as error:  # with the default folder, this host would become another peer
+        raise NewerState(_state_dir_file(run_dir), error) from error
     except (OSError, ValueError):
         return DEFAULT_FOLDER
 

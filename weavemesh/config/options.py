@@ -12,7 +12,8 @@ from typing import Annotated, Final, get_args, get_type_hints
 
 import msgspec
 
-from weavemesh.base.errors import UserError
+from weavemesh.base import user_text
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.private_file import read_private, write_private
 
 DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
@@ -20,6 +21,7 @@ DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 OPTIONS_FILE = "last-options.json"
 """The file in the state folder with the options of the last start. It contains no secret."""
 
+_FORMAT = 1
 _OPTIONS_BYTES_MAX = 1024 * 1024
 """Enough for a thousand host names with 253 characters each, the longest possible ones."""
 
@@ -214,11 +216,15 @@ def parsed_options(arguments: argparse.Namespace) -> Options:
     return msgspec.convert(values, Options)
 
 
+class _Format(msgspec.Struct, frozen=True):
+    format: int = _FORMAT
+
+
 class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     """The content of OPTIONS_FILE. `weavemesh.config.kept` says what the next start uses of it."""
 
     options: Options
-    format: int = 1
+    format: int = _FORMAT
     was_ready: bool = True
     before: Options | None = None
     """Until the agent is ready: the options of the last agent that was."""
@@ -283,12 +289,16 @@ def last_start(state_dir: Path) -> LastStart | None:
     if content is None:
         return None
     try:
-        return msgspec.json.decode(content, type=LastStart)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        text = user_text.decode(content, what="it")
+        if (number := msgspec.json.decode(text, type=_Format).format) <= _FORMAT:
+            return msgspec.json.decode(text, type=LastStart)
+    except (msgspec.DecodeError, UserError) as error:
+        reason = error.sentence if isinstance(error, UserError) else error
         raise UserError(
-            f"the options of the last start in {path} cannot be read: {error}",
+            f"the options of the last start in {path} cannot be read: {reason}",
             remedy=f"give all options again with `weavemesh up --no-resume …`, or remove {path}",
         ) from error
+    raise NewerState(path, f"format {number}")
 
 
 def save_options(state_dir: Path, options: Options | None) -> None:

@@ -10,6 +10,7 @@ compute the public WireGuard key, because both curves are the same in other coor
 
 import binascii
 import hashlib
+import re
 import socket
 from base64 import b32encode, b64decode, b64encode
 from functools import lru_cache
@@ -20,7 +21,8 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from gossip import PeerName
-from weavemesh.base.errors import UserError
+from weavemesh.base import user_text
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.private_file import read_private, write_private
 from weavemesh.base.types import PrivateKey, PublicKey
 
@@ -178,6 +180,8 @@ def _load_or_create(path: Path, *, kind: str) -> bytes:
             content = read_private(path, what=what, bytes_max=_FILE_BYTES_MAX) or b""
         else:
             return private
+    if (head := re.match(rb"weavemesh \w+ key (\d+)\s", content)) and int(head[1]) > 1:
+        raise NewerState(path, f"format {int(head[1])}")
     known = _parse(kind, content)
     if known is None:
         raise UserError(
@@ -197,7 +201,11 @@ def _render(kind: str, private: bytes) -> bytes:
 
 
 def _parse(kind: str, content: bytes) -> bytes | None:
-    """The private key. None if the content is not exactly what `_render` writes."""
+    """The private key. None if the content is not what `_render` writes, as an editor may save it."""
+    try:
+        content = user_text.decode(content, what="the key").encode()
+    except UserError:
+        return None
     words = content.split()
     if len(words) != 8:
         return None

@@ -19,7 +19,7 @@ from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import IPAddress
@@ -435,7 +435,6 @@ def _read(folder: StateFolder) -> dict[str, Entry]:
     try:
         return saved.decode(folder.read(FILE) or b"\x80")
     except msgspec.DecodeError as error:
-        raise UserError(
-            f"{folder.path / FILE} cannot be read: {error}",
-            remedy="remove it; then containers have names again when they are created again",
+        raise NewerState(
+            folder.path / FILE, error, otherwise="remove it, and create the containers again to give them names"
         ) from error

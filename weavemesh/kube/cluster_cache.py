@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState
 from weavemesh.base.private_file import write_private
 from weavemesh.base.state_folder import StateFolder, seal
 
@@ -42,7 +42,6 @@ def load_cache(folder: StateFolder) -> ClusterCache | None:
     try:
         return msgspec.json.decode(content, type=ClusterCache)
     except msgspec.DecodeError as error:
-        raise UserError(
-            f"{folder.path / FILE} cannot be read: {error}",
-            remedy=f"remove {folder.path / FILE}; the agent gets its content from the API server again",
+        raise NewerState(
+            folder.path / FILE, error, otherwise="remove it, because the API server has its content"
         ) from error

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base import supervision
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
@@ -208,4 +208,4 @@ def _read(folder: StateFolder) -> tuple[Mirror, ...]:
     try:
         return msgspec.msgpack.decode(folder.read(FILE) or b"\x90", type=tuple[Mirror, ...])
     except msgspec.DecodeError as error:
-        raise UserError(f"{folder.path / FILE} cannot be read: {error}", remedy="remove it") from error
+        raise NewerState(folder.path / FILE, error, otherwise="remove it, and start the mirrors again") from error

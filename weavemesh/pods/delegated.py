@@ -20,9 +20,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.state_folder import StateFolder, unseal
+from weavemesh.base.state_folder import SealTooNew, StateFolder, unseal
 from weavemesh.base.types import IPAddress, IPInterface
 from weavemesh.linux.rtnetlink import in_thread
 from weavemesh.pods import delegated_links
@@ -187,11 +187,13 @@ class DelegatedPods:
 
 
 def _load(state_dir: Path) -> _Stored:
-    """A damaged file is no reason not to start: without it, no address is released."""
+    """A damaged file is no reason not to start: without it, no address is released. NewerState."""
     try:
         return msgspec.msgpack.decode(unseal((state_dir / FILE).read_bytes()), type=_Stored)
     except (FileNotFoundError, NotADirectoryError):
         pass
-    except (OSError, ValueError, msgspec.DecodeError) as error:
+    except (SealTooNew, msgspec.DecodeError) as error:
+        raise NewerState(state_dir / FILE, error) from error
+    except (OSError, ValueError) as error:
         log(logging.WARNING, Event.CONTAINER_FAILED, file=state_dir / FILE, reason=f"it is ignored: {error}")
     return _Stored()

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from gossip import Mesh, PeerName, is_peer_name
 from weavemesh.base.autosave import Autosave
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.directory import document
@@ -316,11 +316,16 @@ class PolicySources:
 
 def _load(folder: StateFolder) -> _Saved:
     try:
-        return msgspec.json.decode(folder.read(FILE) or b"{}", type=_Saved)
-    except msgspec.DecodeError as error:
-        raise UserError(
-            f"{folder.path / FILE} cannot be read: {error}", remedy="remove it, and apply the network policies again"
+        saved = msgspec.json.decode(folder.read(FILE) or b"{}", type=_Saved)
+        # Each was valid when it was applied. To start without one would open its containers.
+        for content in saved.sources.get(LOCAL, Source()).objects:
+            read(msgspec.json.decode(content, type=dict[str, Any]), is_local=True)
+    except (msgspec.DecodeError, PolicyInvalid) as error:
+        reason = error.sentence if isinstance(error, PolicyInvalid) else error
+        raise NewerState(
+            folder.path / FILE, reason, otherwise="remove it, and apply the network policies again"
         ) from error
+    return saved
 
 
 def _published(content: bytes | None) -> Source:

@@ -95,6 +95,17 @@ def test_policies_of_a_host(guide: Guide, host1: Machine) -> None:
     assert tool.reaches(db, 5432)
 
 
+@follows("docs/guides/network-policy.md", "Files of Kubernetes")
+def test_policies_from_kubectl(guide: Guide, host1: Machine) -> None:
+    # There is no cluster here, so a script prints what kubectl would.
+    printed = json.dumps({"apiVersion": "v1", "kind": "List", "items": [recipes()[0].document]})
+    host1.write_file("/usr/local/sbin/kubectl", f"#!/bin/sh\necho '{printed}'\n", mode=0o755)
+    (tool, _), (_, (db, _)) = host1.add_container("tool"), host1.add_container("db")
+    assert tool.reaches(db, 5432)
+    guide.run()
+    assert not tool.reaches(db, 5432, seconds=1)
+
+
 def add_pod(machine: Machine, namespace: str, name: str) -> Pod:
     pod = machine.add_netns(name)
     added = pod.cni("ADD", CNI_ARGS=f"IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name}")

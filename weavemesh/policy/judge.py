@@ -25,11 +25,10 @@ from weavemesh.policy.model import (
     Tier,
     has_known_namespace,
 )
+from weavemesh.policy.stable_labels import stable_labels
 
 _NAMES_MAX: Final = 3
 """As many policies are named in a sentence."""
-_TELLING_LABELS: Final = ("app.kubernetes.io/name", "app", "k8s-app", "name")
-"""Labels that people select by, the best first."""
 
 
 class End(Struct, frozen=True):
@@ -184,11 +183,12 @@ def _judge_isolation(connection: _Connection) -> Decision | None:
     names = tuple(sorted(name for name, _ in isolating))
     ports = ", without ports," if connection.port is None else f" and {connection.protocol}/{connection.port}"
     best = min(isolating, key=lambda one: (not one[1], one[0]))[0]  # rather than one that denies everything
+    first, peer = _selection(connection)
     return Decision(
         False,
         names,
         f"{_listed(names)} {'restricts' if len(names) == 1 else 'restrict'} {connection.title}, and no rule allows it",
-        f"add an {connection.direction} rule for {_peer_title(connection)}{ports} to {best}",
+        f"{first}add an {connection.direction} rule for {peer}{ports} to {best}",
     )
 
 
@@ -197,13 +197,17 @@ def _listed(names: Sequence[str]) -> str:
     return f"{', '.join(first)} and {last}" if first else last
 
 
-def _peer_title(connection: _Connection) -> str:
-    """The other end, as a rule would select it."""
+def _selection(connection: _Connection) -> tuple[str, str]:
+    """What to do first, if anything, and the other end as a rule would select it."""
     entry = connection.other.entry
     if entry is None or entry.kind not in ("pod", "container"):
-        return f"the network {ip_network(connection.other.address)}"
-    keys = [key for key in _TELLING_LABELS if key in entry.labels] or sorted(entry.labels)
-    pods = f"{keys[0]}={entry.labels[keys[0]]}" if keys else "all pods"
+        return "", f"the network {ip_network(connection.other.address)}"
+    pods = ",".join(f"{key}={value}" for key, value in stable_labels(entry.labels).items())
+    first = ""
+    if not pods:
+        # The names of pods change, too.
+        pods = f"app={entry.name if entry.kind == 'container' else 'NAME'}"
+        first = f"give {entry.title} a label that stays, such as {pods}, and "
     subject = connection.subject.entry
     is_near = subject is not None and subject.namespace == entry.namespace
-    return pods if is_near else f"{pods} in the namespace {entry.namespace}"
+    return first, pods if is_near or not entry.namespace else f"{pods} in the namespace {entry.namespace}"

@@ -3,6 +3,7 @@
 from ipaddress import IPv4Address, ip_address
 from typing import Any
 
+import pytest
 import yaml
 
 from weavemesh.directory.model import Entry, NamedPort
@@ -131,3 +132,32 @@ def test_only_cluster_policies_can_keep_a_pod_from_itself() -> None:
     assert not verdict(DENY_ALL, deny % ("a", "Admin", 1, "Deny"), client=DB).allowed
     assert not verdict(deny % ("a", "Baseline", 1, "Deny"), client=DB).allowed
     assert verdict(DENY_ALL, deny % ("a", "Baseline", 1, "Deny"), client=DB).allowed
+
+
+COMPOSE = {
+    "com.docker.compose.config-hash": "9f2c41d7aa",
+    "com.docker.compose.container-number": "1",
+    "com.docker.compose.project": "shop",
+    "com.docker.compose.service": "web",
+}
+UNLABELLED = "give shop/client a label that stays, such as app=NAME, and add an ingress rule for app=NAME "
+
+
+@pytest.mark.parametrize(
+    ("labels", "advice"),
+    [
+        (COMPOSE, "for com.docker.compose.project=shop,com.docker.compose.service=web "),
+        (COMPOSE | {"app": "front"}, "for app=front "),
+        ({"com.docker.swarm.node.id": "x1", "com.docker.swarm.service.name": "web"}, "swarm.service.name=web "),
+        ({"pod-template-hash": "fbcdwxzvq", "run": "web"}, "for run=web "),
+        ({"apps.kubernetes.io/pod-index": "0", "controller-revision-hash": "db-x", "role": "db"}, "for role=db "),
+        ({"app.kubernetes.io/version": "two", "helm.sh/chart": "web", "tier": "front"}, "for tier=front "),
+        ({"buildDate": "today", "deploy": "3fa9c1d", "maintainer": "nginx", "team": "shop"}, "for team=shop "),
+        ({"batch.kubernetes.io/job-name": "sum-2", "controller-uid": "x", "job-name": "sum-2"}, UNLABELLED),
+        ({"org.opencontainers.image.title": "web", "name": "ubi9", "com.redhat.component": "ubi9"}, UNLABELLED),
+        ({}, UNLABELLED),
+    ],
+)
+def test_remedy_names_labels_that_outlast_a_deployment(labels: dict[str, str], advice: str) -> None:
+    policies = Policies(tuple(read(yaml.safe_load(ONLY_WEB))), NAMESPACES)
+    assert advice in judge(policies, pod(9, "shop/client", **labels), DB, "tcp", 5432, "ingress").remedy

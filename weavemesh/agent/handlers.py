@@ -129,6 +129,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             own_name=self.identity.name,
             attached=self._attached,
             directory=self.directory,
+            domain=self.dns.domain,
         )
 
     @property
@@ -219,7 +220,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
         """Send packets between pods and report where they get lost."""
         peers = []
         for text in request.peers:
-            hosts = {peer for peer, _ in self.directory.titled(text)}
+            hosts = {peer for peer, _ in self.ring.called(text)}
             peers.append(hosts.pop() if len(hosts) == 1 else text)
         return await self.packets.run(CheckRequest(peers=tuple(peers)), self.status)
 

@@ -27,10 +27,12 @@ from weavemesh.base.formatting import duration, printable
 from weavemesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 from weavemesh.control.membership import Membership
 from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT, LEFT, LEFT_REMEDY
-from weavemesh.directory.service import Directory
+from weavemesh.directory.names import Named, called, host_names, relative
+from weavemesh.directory.service import Directory, Found
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.peers.table import with_nicknames
 from weavemesh.pods.model import WiringFailed
+from weavemesh.pods.titles import in_use
 from weavemesh.status.diagnose import title
 
 ALLOCATION_DEADLINE_S = 20.0
@@ -51,6 +53,8 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
     attached: Callable[[], Awaitable[Mapping[str, str]]]
     """The names of this host's pods, by ident. WiringFailed."""
     directory: Directory
+    domain: str | None = None
+    """Of the names of the mesh."""
 
     async def remove(self, request: RemoveRequest) -> Changed:
         """Declare that a peer will not return. On disk when it returns, with what happens to its addresses."""
@@ -124,9 +128,19 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
         named = {HOST_IDENT: "this host", EXPOSED_IDENT: "this host", **await self._attached()}
         return self._holder(address, ident, title=named.get(ident or ""))
 
+    def called(self, text: str) -> list[Found]:
+        """What has this name in the mesh."""
+        nicknames = self.membership.nicknames()
+
+        def names(found: Found) -> Named:
+            peer, entry = found
+            return Named(entry.name, entry.namespace, entry.kind, peer, nicknames.get(peer, ""))
+
+        return called(text, self.directory.entries(), names, domain=self.domain)
+
     def _address_of(self, text: str) -> IPv4Address:
         """The address of what has this name, which may be "namespace/name". UserError if there is none, or several."""
-        found = self.directory.titled(text)
+        found = self.called(text)
         if not found:
             raise UserError(
                 f"nothing in the mesh is called {text!r}", remedy="`weavemesh ps --all` shows all names and addresses"
@@ -150,9 +164,9 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
         """Release the address of an ident. On disk when it returns."""
         if request.ident == HOST_IDENT:
             raise UserError("this is the host's own address", remedy="run `weavemesh down` to release it")
-        if request.ident in await self._attached():
+        if request.ident in (attached := await self._attached()):
             raise UserError(
-                f"{request.ident} is a pod on this host and uses its address",
+                f"{attached[request.ident]} is a pod on this host and uses its address",
                 remedy="delete the pod; its runtime then releases the address",
             )
         address = self.pool.address_of(request.ident)
@@ -188,7 +202,8 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
         try:
             held = await self.pool.allocate(ident, address, deadline_s=ALLOCATION_DEADLINE_S)
         except AllocationRefused as refused:
-            reason, _, remedy = self._named(str(refused)).rpartition("; ")
+            text = in_use(address, self.pool, self.directory, wanted_by=ident) or self._named(str(refused))
+            reason, _, remedy = text.rpartition("; ")
             raise UserError(reason or remedy, remedy=remedy) from refused
         return self._holder(held, ident)
 
@@ -223,9 +238,11 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
         known = {*allocator.owners(), *(Owner(view.name) for view in self.mesh.peers())}
         if text in known:
             return Owner(text)
-        called = sorted(name for name in known if nicknames.get(name) == text)
+        named = sorted(name for name in known if nicknames.get(name) == text) or sorted(
+            name for name in known if relative(text, self.domain) in host_names(name, nicknames.get(name, ""))
+        )
         # If a host was replaced, the old peer with the same nickname stays known for a long time.
-        found = [name for name in called if allocator.owned(name)] or called
+        found = [name for name in named if allocator.owned(name)] or named
         if len(found) > 1:
             raise UserError(f"{text} is the nickname of {self._listed(found)}", remedy="use the name of one of them")
         if found:
@@ -246,6 +263,7 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
             (owner for owner in allocator.owners() if any(address in block for block in allocator.owned(owner))), None
         )
         used = self.directory.at(address)
+        name = used[1].title if used else None
         if used is not None and owner != self.own_name:
             place = f"{address} belongs to {printable(used[1].title)} on {self._title(used[0])}"
         elif owner is None:
@@ -260,8 +278,8 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
             ident=ident,
             peer=owner,
             nickname=self.membership.nicknames().get(owner or "", ""),
-            name=used[1].title if used else None,
-            sentence=place if ident is None else f"{address} belongs to {title or ident} on this host",
+            name=name,
+            sentence=place if ident is None else f"{address} belongs to {title or name or ident} on this host",
         )
 
     def _title(self, owner: str) -> str:

@@ -1,12 +1,13 @@
 """Requests and answers of the local API, and their limits. The status itself is `weavemesh.status.report`."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
 
 from weavemesh.base.errors import Problem
 from weavemesh.directory.model import Labels, NamedPort, PodDetails
+from weavemesh.directory.names import Named, called
 from weavemesh.flows.model import Flows
 from weavemesh.policy.answers import Decision, RecentDenials
 
@@ -171,6 +172,16 @@ class NameStatus(msgspec.Struct, frozen=True, kw_only=True):
     peer: str
     """The host on which it runs."""
     nickname: str
+
+
+def names_called(names: Sequence[NameStatus], text: str, *, domain: str | None) -> list[NameStatus]:
+    """What has this address or name. For a name that a user has added, it is what uses the address."""
+    found = [one for one in names if text in one.addresses] or called(
+        text, names, lambda one: Named(one.name, one.namespace, one.kind, one.peer, one.nickname), domain=domain
+    )
+    users = {one.addresses[0]: one for one in names if one.kind != "custom"}
+    meant = (users.get(one.addresses[0], one) if one.kind == "custom" else one for one in found)
+    return list({(one.kind, one.addresses[0]): one for one in meant}.values())
 
 
 class NameRequest(msgspec.Struct, frozen=True, kw_only=True):

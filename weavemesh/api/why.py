@@ -1,10 +1,14 @@
 """Explains a path, and what the network policies say of a connection, by questions to the agent (`weavemesh why`)."""
 
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
+
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import ConnectionRequest, LookupRequest
+from weavemesh.api.messages import ConnectionRequest, LookupRequest, NameStatus, names_called
+from weavemesh.api.settled_status import settled_status
 from weavemesh.base.formatting import printable
 from weavemesh.policy.answers import Decision
-from weavemesh.status.explain import why
+from weavemesh.status.explain import domain_of, peers_called, why
 from weavemesh.status.report import StatusReport
 
 
@@ -16,8 +20,10 @@ def explain(
     Without `other`, it is this host. `port` is the protocol and the port of the other end.
     UserError for an unknown end.
     """
-    report = client.status()
+    report = settled_status(client)
+    names = client.names()
     other = other or next(peer.name for peer in report.peers if peer.ourselves)
+    one, other = (_peer_or_text(report, names, text) for text in (one, other))
     sentences: list[str] = []
     if port is not None:
         protocol, number = port
@@ -29,9 +35,19 @@ def explain(
         sentences += [_decision("egress", judgement.egress), _decision("ingress", judgement.ingress)]
         if not judgement.in_mesh:
             return sentences
-    names: dict[str, str] = {}
-    ends = [_end(client, report, text, names) for text in (one, other)]
-    return [*sentences, *why(report, *ends, names=names)]
+    titles: dict[str, str] = {}
+    ends = [_end(client, report, text, titles) for text in (one, other)]
+    outside = [end for end in ends if end in titles and ip_address(end) not in ip_network(report.ipam.range)]
+    if outside:
+        return [printable(f"{end} ({titles[end]}) is outside the mesh, so no tunnel leads there") for end in outside]
+    return [*sentences, *why(report, *ends, names=titles)]
+
+
+def _peer_or_text(report: StatusReport, names: Sequence[NameStatus], text: str) -> str:
+    """The name of the peer that the text means, or else the text. Unreachable peers are not among the `names`."""
+    peers = peers_called(report, text)
+    is_other = any(found.kind != "host" for found in names_called(names, text, domain=domain_of(report)))
+    return peers[0].name if len(peers) == 1 and not is_other else text
 
 
 def _address(report: StatusReport, text: str) -> str:
@@ -51,6 +67,6 @@ def _end(client: ApiClient, report: StatusReport, text: str, names: dict[str, st
     if ":" in text or any(text in (peer.name, peer.nickname) for peer in report.peers):
         return text
     holder = client.lookup(LookupRequest(subject=text))
-    if holder.name is not None:
-        names[holder.address] = holder.name
+    if holder.name is not None or text != holder.address:
+        names[holder.address] = holder.name or text
     return holder.address

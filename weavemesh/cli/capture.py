@@ -5,16 +5,16 @@ import os
 import shlex
 import shutil
 import sys
-from collections.abc import Iterable
 from typing import Final, NoReturn
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, NameStatus
+from weavemesh.api.messages import SOCKET_NAME, NameStatus, names_called
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.cli.output import run_dir
 from weavemesh.cli.reader import end_program_with_reader
 from weavemesh.pods.model import short_container_id
+from weavemesh.status.explain import domain_of
 from weavemesh.status.report import PodStatus, StatusReport
 
 PODS_MAX: Final = 3
@@ -48,12 +48,16 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
     UserError if there is none. If it runs on another host, the remedy says how to run `weavemesh COMMAND` there.
     """
     report = client.status()
-    found = [pod for pod in report.pods if text in _names(pod)]
+    named = names_called(client.names(), text, domain=domain_of(report))
+    addresses = {one.addresses[0] for one in named if one.peer == report.agent.name}
+    found = [pod for pod in report.pods if text in _names(pod)] or [
+        pod for pod in report.pods if pod.addresses[0] in addresses
+    ]
     if len(found) > 1:
-        addresses = " and ".join(pod.addresses[0] for pod in found)
-        raise UserError(f"{addresses} are both called {text!r}", remedy="use the address")
+        both = " and ".join(pod.addresses[0] for pod in found)
+        raise UserError(f"{both} are both called {text!r}", remedy="use the address")
     if not found:
-        raise _elsewhere(report, client.names(), text, command)
+        raise _elsewhere(report, named, text, command)
     if found[0].host_interface == "none":
         raise UserError(f"{text!r} has no network interface now", remedy="start it, and try again")
     return found[0]
@@ -64,8 +68,7 @@ def _names(pod: PodStatus) -> tuple[str, ...]:
     return (title, title.rpartition("/")[2], *pod.addresses, pod.ident, short_container_id(pod.ident))
 
 
-def _elsewhere(report: StatusReport, names: tuple[NameStatus, ...], text: str, command: tuple[str, ...]) -> UserError:
-    found = called(names, text)
+def _elsewhere(report: StatusReport, found: list[NameStatus], text: str, command: tuple[str, ...]) -> UserError:
     pods = [one for one in found if one.kind in ("pod", "container")]
     if not pods:
         reason = "is not a pod or container" if found else "is unknown in the mesh"
@@ -79,11 +82,6 @@ def _elsewhere(report: StatusReport, names: tuple[NameStatus, ...], text: str, c
     if there is None or there.node is None:
         return UserError(f"{text!r} runs on {host}", remedy=f"run this there: {again}")
     return UserError(f"{text!r} runs on {host}", remedy=f"run this: {_on_node(there.node.rpartition('/')[2], again)}")
-
-
-def called(names: Iterable[NameStatus], text: str) -> list[NameStatus]:
-    """What has this name or address."""
-    return [one for one in names if text in (one.name, f"{one.namespace}/{one.name}", *one.addresses)]
 
 
 def _on_node(node: str, command: str) -> str:

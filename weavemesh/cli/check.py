@@ -4,6 +4,7 @@ import argparse
 
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME, CheckLine, CheckReport, CheckRequest
+from weavemesh.api.settled_status import settled_status
 from weavemesh.base.formatting import printable
 from weavemesh.cli.output import print_json, run_dir
 
@@ -12,7 +13,9 @@ _RESULTS = {True: "ok", False: "FAILED", None: "-"}
 
 def check(arguments: argparse.Namespace) -> int:
     """Let the agent send packets, and print the result. The exit status is 0 only if all packets arrive."""
-    report = ApiClient(run_dir(arguments) / SOCKET_NAME).check(CheckRequest(peers=tuple(arguments.peers)))
+    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    settled_status(client)
+    report = client.check(CheckRequest(peers=tuple(arguments.peers)))
     if arguments.json:
         print_json(report)
     else:

@@ -2,7 +2,7 @@
 
 import argparse
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, NoReturn
@@ -10,19 +10,22 @@ from typing import Final, NoReturn
 import msgspec
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.messages import SOCKET_NAME, names_called
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, protocol_and_port, size
-from weavemesh.cli.capture import called, pod_of_this_host
+from weavemesh.cli.capture import pod_of_this_host
 from weavemesh.cli.output import NEWS_S, print_json, print_note, run_dir
 from weavemesh.cli.reader import ending_with_reader
 from weavemesh.flows.model import Flow
+from weavemesh.status.explain import domain_of
 
 HEADERS: Final = ("TIME", "STATE", "SOURCE", "DESTINATION", "PORT", "PACKETS", "BYTES", "VERDICT")
 WIDTHS: Final = (8, 10, 24, 24, 8, 7, 8, 0)
 """Of the columns with --follow, until something needs more."""
 MISSED_INTERVAL_S: Final = 1.0
 """Between two lines about missed events."""
+NAMES_INTERVAL_S: Final = 2.0
+"""With --follow, the addresses of a name are looked up again after this time."""
 
 
 def flows(arguments: argparse.Namespace) -> int:
@@ -32,7 +35,8 @@ def flows(arguments: argparse.Namespace) -> int:
         with ending_with_reader():
             _follow(client, arguments)
     answer = client.flows()
-    found = [flow for flow in answer.flows if _is_wanted(flow, arguments)]
+    addresses = _addresses(client, arguments)
+    found = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
     if arguments.json:
         print_json(found)
     elif found:
@@ -55,7 +59,8 @@ def flows(arguments: argparse.Namespace) -> int:
 def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
     widths = list(WIDTHS)
     notes: set[str] = set()
-    missed, next_line_at = 0, 0.0
+    missed, next_line_at, next_names_at = 0, 0.0, 0.0
+    addresses: Mapping[str, set[str]] = {}
     answer = client.flow_news(known=0, wait_s=0)
     if not arguments.json:
         print(*lines([HEADERS], widths), flush=True)
@@ -65,7 +70,9 @@ def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
             if note not in notes:
                 notes.add(note)
                 print_note(note)
-        found = [flow for flow in answer.flows if _is_wanted(flow, arguments)]
+        if answer.flows and time.monotonic() >= next_names_at:
+            addresses, next_names_at = _addresses(client, arguments), time.monotonic() + NAMES_INTERVAL_S
+        found = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
         if found:
             texts = (
                 [msgspec.json.encode(flow).decode() for flow in found]
@@ -80,16 +87,28 @@ def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
         answer = client.flow_news(known=answer.known, wait_s=NEWS_S)
 
 
+def _addresses(client: ApiClient, arguments: argparse.Namespace) -> Mapping[str, set[str]]:
+    """The addresses of the names in --pod and --to."""
+    texts = [text for text in (arguments.pod, arguments.to) if text]
+    if not texts:
+        return {}
+    names, domain = client.names(), domain_of(client.status())
+    return {
+        text: {address for one in names_called(names, text, domain=domain) for address in one.addresses}
+        for text in texts
+    }
+
+
 def _note_other_names(client: ApiClient, arguments: argparse.Namespace) -> None:
     """Say which names nothing has, and on which host the pod runs if it is not this one."""
-    names = client.names()
-    for name in filter(None, (arguments.pod, arguments.to)):
+    addresses = _addresses(client, arguments)
+    for name in addresses:
         with suppress(ValueError):
             ip_address(name)
             continue
-        if not called(names, name):
+        if not addresses[name]:
             print_note(f"nothing in the mesh is called {name!r}; `weavemesh ps --all` lists all names and addresses")
-    if arguments.pod is not None and called(names, arguments.pod):
+    if addresses.get(arguments.pod):
         follow = ("--follow",) if arguments.follow else ()
         try:
             pod_of_this_host(client, arguments.pod, ("flows", *follow, "--pod", arguments.pod))
@@ -97,9 +116,10 @@ def _note_other_names(client: ApiClient, arguments: argparse.Namespace) -> None:
             print_note(str(error))
 
 
-def _is_wanted(flow: Flow, arguments: argparse.Namespace) -> bool:
+def _is_wanted(flow: Flow, arguments: argparse.Namespace, addresses: Mapping[str, set[str]]) -> bool:
     def is_called(name: str, address: str, title: str | None) -> bool:
-        return name == address or (title is not None and name in (title, title.rpartition("/")[2]))
+        has_title = title is not None and name in (title, title.rpartition("/")[2])
+        return has_title or name == address or address in addresses.get(name, ())
 
     is_source = arguments.pod is None or is_called(arguments.pod, flow.source, flow.source_name)
     if arguments.dropped and flow.verdict == "allowed" and flow.state != "unanswered":

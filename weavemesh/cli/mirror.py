@@ -5,11 +5,12 @@ import argparse
 from tabulate import tabulate
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, MirrorRequest, UnmirrorRequest
+from weavemesh.api.messages import SOCKET_NAME, MirrorRequest, UnmirrorRequest, names_called
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.cli.capture import pod_of_this_host
 from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
+from weavemesh.status.explain import domain_of
 
 
 def mirror(arguments: argparse.Namespace) -> int:
@@ -20,8 +21,13 @@ def mirror(arguments: argparse.Namespace) -> int:
             raise UserError("the pod is missing", remedy="write its name after `weavemesh mirror`", exit_status=2)
         return _list(client, as_json=arguments.json)
     if arguments.stop:
-        mirrors = [one.pod for one in client.status().mirrors]
-        named = [pod for pod in mirrors if arguments.name in (pod, pod.rpartition("/")[2])]
+        report = client.status()
+        mirrors = [one.pod for one in report.mirrors]
+        found = names_called(client.names(), arguments.name, domain=domain_of(report))
+        addresses = {one.addresses[0] for one in found}
+        named = [pod for pod in mirrors if arguments.name in (pod, pod.rpartition("/")[2])] or [
+            pod.pod for pod in report.pods if pod.pod and pod.addresses[0] in addresses
+        ]
         changed = client.stop_mirror(UnmirrorRequest(pod=named[0] if len(named) == 1 else arguments.name))
     elif arguments.to is None:
         raise UserError("the collector is missing", remedy="name it with --to", exit_status=2)

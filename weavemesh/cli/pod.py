@@ -20,7 +20,7 @@ from pathlib import Path
 from tabulate import tabulate
 
 from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.api.messages import SOCKET_NAME, ExposeRequest
+from weavemesh.api.messages import SOCKET_NAME, ExposeRequest, names_called
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, program_error
 from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
@@ -30,6 +30,7 @@ from weavemesh.directory.model import usable_labels
 from weavemesh.docker import engine_api
 from weavemesh.docker.engine_api import Container
 from weavemesh.pods.model import short_container_id
+from weavemesh.status.explain import domain_of
 from weavemesh.status.report import PodStatus
 
 CNI_SOCKET = "cni.sock"
@@ -101,8 +102,14 @@ def ps(arguments: argparse.Namespace) -> int:
     """List the pods and containers of this host; with words, only those that contain one of the words."""
     if arguments.all:
         return _ps_all(arguments)
-    pods = ApiClient(run_dir(arguments) / SOCKET_NAME).status().pods
-    shown = [pod for pod in pods if not arguments.words or any(_matches(pod, word) for word in arguments.words)]
+    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    words = arguments.words
+    named = _addresses(client, words)
+    shown = [
+        pod
+        for pod in client.status().pods
+        if not words or pod.addresses[0] in named or any(_matches(pod, word) for word in words)
+    ]
     if arguments.json:
         print_json(shown)
         return 0
@@ -116,7 +123,9 @@ def ps(arguments: argparse.Namespace) -> int:
 
 def _ps_all(arguments: argparse.Namespace) -> int:
     """List what runs in the whole mesh."""
-    names = ApiClient(run_dir(arguments) / SOCKET_NAME).names()
+    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    names, words = client.names(), arguments.words
+    named = _addresses(client, words)
     rows = [
         (
             f"{one.namespace}/{one.name}" if one.namespace else one.name,
@@ -127,7 +136,7 @@ def _ps_all(arguments: argparse.Namespace) -> int:
         )
         for one in names
     ]
-    shown = [not arguments.words or any(word in " ".join(row) for word in arguments.words) for row in rows]
+    shown = [not words or row[3] in named or any(word in " ".join(row) for word in words) for row in rows]
     if arguments.json:
         print_json(list(compress(names, shown)))
     elif any(shown):
@@ -143,6 +152,14 @@ def _ps_all(arguments: argparse.Namespace) -> int:
     else:
         _note_none("no host, pod or container", arguments.words, "`weavemesh status` shows whether hosts are missing")
     return 0
+
+
+def _addresses(client: ApiClient, words: Sequence[str]) -> set[str]:
+    """The IPv4 addresses of those words that are names in the mesh."""
+    if not words:
+        return set()
+    names, domain = client.names(), domain_of(client.status())
+    return {one.addresses[0] for word in words for one in names_called(names, word, domain=domain)}
 
 
 def _note_none(subject: str, words: Sequence[str], hint: str) -> None:

@@ -5,6 +5,7 @@ import sys
 
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.settled_status import settled_status
 from weavemesh.cli.output import print_json, run_dir
 from weavemesh.status import text
 from weavemesh.status.report import StatusReport
@@ -12,7 +13,7 @@ from weavemesh.status.report import StatusReport
 
 def status(arguments: argparse.Namespace) -> int:
     """Print the status. The exit status is 0 only if all is well, whichever part is shown."""
-    report = ApiClient(run_dir(arguments) / SOCKET_NAME).status()
+    report = settled_status(ApiClient(run_dir(arguments) / SOCKET_NAME))
     if arguments.json:
         print_json(_values(report, arguments.part))
     else:

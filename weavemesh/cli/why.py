@@ -5,6 +5,7 @@ import os
 
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.settled_status import settled_status
 from weavemesh.api.why import explain
 from weavemesh.cli.output import print_json, run_dir
 from weavemesh.status.explain import netcheck
@@ -22,7 +23,7 @@ def explain_path(arguments: argparse.Namespace) -> int:
 
 def check_network(arguments: argparse.Namespace) -> int:
     """Print at which addresses other peers see this host."""
-    return _print(arguments, netcheck(ApiClient(run_dir(arguments) / SOCKET_NAME).status()))
+    return _print(arguments, netcheck(settled_status(ApiClient(run_dir(arguments) / SOCKET_NAME))))
 
 
 def _print(arguments: argparse.Namespace, sentences: list[str]) -> int:

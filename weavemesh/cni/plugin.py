@@ -210,7 +210,7 @@ class Plugin:
         async with self._lock.take(host_ifname(request.ident)):
             held = self._addresses.address_of(request.ident)
             if held is None:
-                raise CniError(ErrorCode.ATTACHMENT_BROKEN, f"{request.ident} has no address", _ADD_AGAIN)
+                raise CniError(ErrorCode.ATTACHMENT_BROKEN, "the container has no address", _ADD_AGAIN)
             # Find our interface by its address: in a chain, it may not be the one that CNI_IFNAME names.
             ours = {one.ifname for one in request.previous if one.address == held.ipv4}
             findings = [] if ours else [f"its address {held.ipv4} is not in prevResult"]

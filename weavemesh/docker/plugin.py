@@ -56,6 +56,7 @@ from weavemesh.pods.model import (
     gateway_of,
     host_ifname,
 )
+from weavemesh.pods.titles import title_of
 from weavemesh.pods.wiring import PodWiring
 from weavemesh.policy.service import NotEnforced
 
@@ -241,7 +242,7 @@ class Plugin:
         if ident not in self._starting and _end_of(ident) in _ends_on_host():
             await self._release(ident)
         elif entry := self._addresses.entry_of(ident):
-            raise Refused(f"the container {entry.title} on this host has {address}; stop it, or choose another --ip")
+            raise Refused(f"{title_of(ident, entry)} on this host has {address}; stop it, or choose another --ip")
 
     def _ident_at(self, address: str) -> str | None:
         """The ident of the container with this IPv4 address."""

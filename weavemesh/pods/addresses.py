@@ -11,12 +11,13 @@ from msgspec.structs import replace
 
 from ipam_crdt import Claim
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.control.address_pool import AddressPool
+from weavemesh.control.address_pool import AddressPool, AllocationRefused
 from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
 from weavemesh.directory.model import Entry, container_entry
 from weavemesh.directory.service import Directory
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.pods.model import PodAddress, short_container_id
+from weavemesh.pods.titles import in_use
 from weavemesh.policy.service import PolicyService
 
 
@@ -34,7 +35,13 @@ class PodAddresses:
 
     async def allocate(self, ident: str, wanted: Sequence[IPAddress], *, deadline_s: float) -> PodAddress:
         """See AddressSource."""
-        return self._with_twin(await self._pool.allocate(ident, self._wanted(wanted), deadline_s=deadline_s))
+        address = self._wanted(wanted)
+        try:
+            return self._with_twin(await self._pool.allocate(ident, address, deadline_s=deadline_s))
+        except AllocationRefused as refused:
+            if reason := in_use(address, self._pool, self._directory, wanted_by=ident):
+                raise AllocationRefused(reason) from refused
+            raise
 
     def start_claim(self, ident: str, address: IPv4Address, *, deadline_s: float) -> None:
         """Request this address for `ident`, before all later requests. `allocate` then returns the outcome."""

@@ -26,6 +26,7 @@ from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.summary import Summary, summary_of
 from weavemesh.peers.table import link_host, with_nicknames
 from weavemesh.pods.model import PodLink
+from weavemesh.pods.titles import title_of
 from weavemesh.status import report as status_report
 from weavemesh.status.places import places
 
@@ -88,6 +89,10 @@ def _peer_status(
     tunnel = None if ourselves or key is None else known.tunnels.get(key)
     health = None if ourselves else known.health(view.name)
     path = None if ourselves else known.path(view.name)
+    state = "none" if ourselves else _tunnel_state(known, tunnel, health)
+    # The path finder keeps its last path until it has another one.
+    is_lost = state == "silent" or (state != "live" and not view.reachable)
+    used = None if is_lost else path
     answers = [view.last_heard, health.last_answer if health else None]
     last_seen = max((time for time in answers if time is not None), default=None)
     return status_report.PeerStatus(
@@ -98,8 +103,8 @@ def _peer_status(
         public_key=key.text() if key else None,
         reachable=view.reachable,
         links=tuple(view.links),
-        via=None if ourselves or path is None else path.via,
-        path_since_s=None if path is None or path.since is None else max(0.0, known.now - path.since),
+        via=None if used is None else used.via,
+        path_since_s=None if used is None else _since(known.now, used.since),
         why_not_direct=None if path is None or not path.reason else path.reason,
         loss=health.loss if health else None,
         mtu=None if ourselves else known.mtus.mtu(ProbeName(view.name), _ranges(known, view.name)),
@@ -107,10 +112,10 @@ def _peer_status(
         datapath=summary.datapath if summary else None,
         endpoint=tunnel.endpoint.text() if tunnel and tunnel.endpoint else None,
         endpoint_source=_endpoint_source(tunnel, view, summary),
-        tunnel="none" if ourselves else _tunnel_state(known, tunnel, health),
+        tunnel=state,
         last_seen_s=None if ourselves or last_seen is None else max(0.0, known.now - last_seen),
         last_handshake_s=_since(known.unix_now, tunnel.last_handshake) if tunnel else None,
-        rtt_ms=_milliseconds(health.rtt_s) if health else None,
+        rtt_ms=_milliseconds(health.rtt_s) if health and not is_lost else None,
         control_rtt_ms=_milliseconds(view.linked.rtt_s) if view.linked else None,
         rx_bytes=tunnel.rx_bytes if tunnel else 0,
         tx_bytes=tunnel.tx_bytes if tunnel else 0,
@@ -124,6 +129,7 @@ def _peer_status(
         found_instead=view.found_instead,
         node=summary.node if summary else None,
         place=place,
+        uptime_s=_since(known.unix_now, summary.started_at) if summary else None,
     )
 
 
@@ -219,12 +225,13 @@ def own_endpoints(known: StatusInputs) -> tuple[str, ...]:
 
 
 def indirect_paths(known: StatusInputs) -> tuple[status_report.PathStatus, ...]:
-    """All paths in the mesh that are not direct, as reported by their first peer."""
+    """All paths in the mesh that are not direct, as reported by their first peer if that is still reachable."""
     return tuple(
         status_report.PathStatus(
             origin=view.name, peer=report.peer, relay=report.relay, reason=printable(report.reason)
         )
         for view in known.peers
+        if view.reachable
         for report in view.reports
     )
 
@@ -287,6 +294,7 @@ def ipam_status(
                 reason=with_nicknames(waiting.reason, names),
                 waiting_s=0.0,
                 claims=None if waiting.address is None else str(waiting.address),
+                title=title_of(waiting.ident),
             )
             for waiting in ring.pending
         ),

@@ -302,6 +302,6 @@ def _ipam_problems(ipam: IpamStatus, *, attached: Collection[str], is_reported: 
         reason, remedy = _split_remedy(pending.reason)
         waits = f"has waited {duration(pending.waiting_s)}" if pending.waiting_s >= 1 else "waits"
         yield Problem(
-            sentence=f"{pending.ident} {waits} for an address: {reason}",
+            sentence=f"{pending.title or pending.ident} {waits} for an address: {reason}",
             remedy=remedy or "start hosts that own free addresses, or remove some pods",
         )

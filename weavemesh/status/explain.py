@@ -5,10 +5,11 @@ The status has all details of this host's own paths. Of paths between other peer
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Address, ip_address, ip_network
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable, round_trip
+from weavemesh.directory.names import host_names, relative
 from weavemesh.status.diagnose import removed_peers, title
 from weavemesh.status.report import PeerStatus, StatusReport
 
@@ -33,17 +34,20 @@ def why(report: StatusReport, one: str, other: str, *, names: Mapping[str, str] 
 def netcheck(report: StatusReport) -> list[str]:
     """What other peers see of this host's address, and which NAT that means."""
     names = {peer.name: _title(peer) for peer in report.peers}
-    seen = report.router.seen_as
+    removed = removed_peers(report.peers, report.ipam)
+    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
+    reached = {peer.name: peer.via for peer in others if peer.via is not None and peer.tunnel == "live"}
+    seen = [one for one in report.router.seen_as if one.peer in reached]
     own = report.router.own_endpoints
     sentences = [f"this host's own addresses: {', '.join(own) or 'none that others can reach'}"]
     sentences += [f"{names.get(one.peer, one.peer)} sees this host at {one.endpoint}" for one in seen]
-    sentences.append(_conclusion(own, [one.endpoint for one in seen], has_peers=len(report.peers) > 1))
-    removed = removed_peers(report.peers, report.ipam)
-    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
-    direct = sum(peer.via == "direct" for peer in others)
-    relayed = sum(peer.via not in ("direct", None) for peer in others)
+    sentences.append(_conclusion(own, [one.endpoint for one in seen], peers=len(others), reached=len(reached)))
+    direct = sum(via == "direct" for via in reached.values())
     if others:
-        sentences.append(f"{direct} of {len(others)} peers are reached directly, {relayed} through a relay")
+        rest = f", {len(others) - len(reached)} not at all" if len(reached) < len(others) else ""
+        sentences.append(
+            f"{direct} of {len(others)} peers are reached directly, {len(reached) - direct} through a relay{rest}"
+        )
     for pair in report.router.relayed:
         sentences.append(
             f"this host is a relay for {names.get(pair.one, pair.one)} and {names.get(pair.other, pair.other)}: "
@@ -52,9 +56,11 @@ def netcheck(report: StatusReport) -> list[str]:
     return [printable(sentence) for sentence in sentences]
 
 
-def _conclusion(own: Sequence[str], seen: Sequence[str], *, has_peers: bool) -> str:
+def _conclusion(own: Sequence[str], seen: Sequence[str], *, peers: int, reached: int) -> str:
     if not seen:
-        if not has_peers:
+        if reached:
+            return "no peer that answers has told at which address it sees this host, so the type of NAT is unknown"
+        if not peers:
             return "there is no other peer yet, so the type of NAT is unknown"
         return "no peer answers this host's packets: a firewall may block UDP, or the other agents are down"
     by_family = [[one for one in seen if one.startswith("[") == is_ipv6] for is_ipv6 in (False, True)]
@@ -81,7 +87,7 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
         figures.append(f"packets of up to {peer.mtu} bytes{'' if peer.mtu_proven else ', not measured yet'}")
     details = f" ({', '.join(figures)})" if figures else ""
     if peer.via is None:
-        sentences = [f"no path to {name} has been found yet"]
+        sentences = [f"no path to {name} {'works now' if peer.tunnel == 'silent' else 'has been found yet'}"]
     elif peer.via == "direct":
         sentences = [f"packets to {name} go directly to {peer.endpoint}{details}"]
     else:
@@ -101,6 +107,8 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
 def _reported_path(report: StatusReport, start: PeerStatus, end: PeerStatus) -> list[str]:
     names = {peer.name: _title(peer) for peer in report.peers}
     paths = [path for path in report.router.indirect if {path.origin, path.peer} == {start.name, end.name}]
+    if lost := [peer for peer in (start, end) if not peer.reachable]:
+        return [f"the path between them is unknown, because {_title(peer)} is unreachable" for peer in lost]
     if not paths:
         return [f"packets go directly, because neither {_title(start)} nor {_title(end)} reports another path"]
     return [
@@ -116,7 +124,7 @@ def find_peer(report: StatusReport, text: str) -> PeerStatus:
 
     Raises UserError for none.
     """
-    named = [peer for peer in report.peers if text in (peer.name, peer.nickname)]
+    named = [peer for peer in report.peers if text in (peer.name, peer.nickname)] or peers_called(report, text)
     if len(named) > 1:
         raise UserError(
             f"{len(named)} peers are called {text}", remedy="use the full name from `weavemesh status peers`"
@@ -130,10 +138,23 @@ def find_peer(report: StatusReport, text: str) -> PeerStatus:
             f"no peer is called {text}",
             remedy="use a name from `weavemesh status peers`, or the address of a pod",
         ) from None
+    if report.ipam.ipv6_range and address in ip_network(report.ipam.ipv6_range):
+        address = IPv4Address(int(address) & 0xFFFFFFFF)
     for peer in report.peers:
         if text in peer.addresses or any(address in ip_network(block) for block in peer.owned):
             return peer
     raise UserError(f"no peer owns {text}", remedy="run `weavemesh status ipam` to see the owners")
+
+
+def peers_called(report: StatusReport, text: str) -> list[PeerStatus]:
+    """The peers that have this name in DNS, also those that are unreachable."""
+    name = relative(text, domain_of(report))
+    return [peer for peer in report.peers if name in host_names(peer.name, peer.nickname)]
+
+
+def domain_of(report: StatusReport) -> str | None:
+    """The domain of the mesh. None if this host does not answer DNS questions."""
+    return None if report.dns is None else report.dns.domain
 
 
 def _location(text: str, peer: PeerStatus, names: Mapping[str, str]) -> str:

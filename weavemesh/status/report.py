@@ -163,7 +163,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     links: tuple[str, ...]
     """The names of the peers with which it has control links."""
     via: str | None
-    """The path of packets: "direct", the name of a relay, or None while there is no path."""
+    """The path of packets: "direct", the name of a relay, or None while there is no path that answers."""
     datapath: str | None
     endpoint: str | None
     """The "address:port" to which WireGuard sends packets."""
@@ -207,6 +207,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The Kubernetes cluster and node on which it runs, as "uid/name". None outside Kubernetes."""
     place: str | None = None
     """Its region and zone in a cloud, or else what its address says about its network. None if nothing is known."""
+    uptime_s: float | None = None
+    """How long ago its agent has started, if the clocks of both hosts agree. None if it is unknown."""
 
 
 class IpamEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -242,6 +244,8 @@ class IpamPending(msgspec.Struct, frozen=True, kw_only=True):
     waiting_s: float
     claims: str | None = None
     """The requested address. None if any address will do."""
+    title: str | None = None
+    """What waits, for people."""
 
 
 class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -163,7 +163,7 @@ def _error_counts(router: RouterStatus) -> str:
 
 def _peer_count(peers: Sequence[PeerStatus], removed: Collection[str]) -> str:
     """Like Weave Net, counts each connection once for each of its two peers."""
-    links = sum(len(peer.links) for peer in peers)
+    links = sum(len(peer.links) for peer in peers if peer.reachable or peer.ourselves)
     absent = [
         "removed" if peer.name in removed else "unreachable" for peer in peers if not (peer.reachable or peer.ourselves)
     ]
@@ -325,7 +325,7 @@ def ipam(report: StatusReport) -> str:
     head = f"{report.ipam.status}; range {report.ipam.range}, IPv6 {report.ipam.ipv6_range or 'none yet'}"
     removed = removed_peers(report.peers, report.ipam)
     body = _table((), [_ipam_row(entry, is_removed=entry.peer in removed) for entry in order], right=1) if order else ""
-    lines = [f"{wait.ident} waits for an address: {wait.reason}" for wait in report.ipam.pending]
+    lines = [f"{wait.title or wait.ident} waits for an address: {wait.reason}" for wait in report.ipam.pending]
     lines += [
         f"{title(nickname=gone.nickname, name=gone.peer)} was removed; others use its addresses in "
         f"{duration(gone.free_in_s)} at the earliest"

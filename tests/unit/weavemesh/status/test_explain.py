@@ -69,7 +69,7 @@ def test_unknown_peers_and_addresses_are_refused(text: str) -> None:
 @pytest.mark.parametrize(
     ("own", "seen", "conclusion"),
     [
-        ("192.0.2.1:6783", {}, "may block UDP"),
+        ("192.0.2.1:6783", {}, "the type of NAT is unknown"),
         ("192.0.2.1:6783", {B: "192.0.2.1:6783", C: "192.0.2.1:6783"}, "not behind a NAT"),
         ("10.0.0.1:6783", {B: "192.0.2.1:20000", C: "192.0.2.1:20000"}, "allows direct paths to most peers"),
         ("10.0.0.1:6783", {B: "192.0.2.1:20000", C: "192.0.2.1:30000"}, "symmetric NAT"),
@@ -83,3 +83,17 @@ def test_type_of_nat(own: str, seen: dict[str, str], conclusion: str) -> None:
     assert any(conclusion in sentence for sentence in sentences)
     for peer, endpoint in seen.items():
         assert any(peer in sentence and endpoint in sentence for sentence in sentences)
+
+
+def test_netcheck_counts_only_peers_that_answer() -> None:
+    report = changed(tunnel="silent", reachable=False)
+    seen = (SeenStatus(peer=B, endpoint="192.0.2.1:6783"),)
+    sentences = netcheck(msgspec.structs.replace(report, router=msgspec.structs.replace(report.router, seen_as=seen)))
+    assert "1 of 2 peers are reached directly, 0 through a relay, 1 not at all" in sentences
+    assert not any("sees this host at" in sentence or "no peer answers" in sentence for sentence in sentences)
+
+
+def test_path_to_an_unreachable_peer_is_not_called_direct() -> None:
+    assert why(changed(reachable=False), "n3", "n2") == [
+        f"the path between them is unknown, because {B}(n2) is unreachable"
+    ]

@@ -1,0 +1,42 @@
+"""What a user means by a name. Commands take each name that DNS finds (`weavemesh.dns.zone`). Pure."""
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+
+class Named(NamedTuple):
+    """The names of an entry of the directory."""
+
+    name: str
+    namespace: str
+    kind: str
+    peer: str
+    nickname: str
+    """Of the peer."""
+
+
+def called(text: str, entries: Iterable[T], names: Callable[[T], Named], *, domain: str | None) -> list[T]:
+    """The entries with exactly this name or "namespace/name". If there are none, those that have this name in DNS."""
+    named = [(entry, names(entry)) for entry in entries]
+    exact = [entry for entry, its in named if text in (its.name, f"{its.namespace}/{its.name}")]
+    name = relative(text, domain)
+    return exact or [entry for entry, its in named if name in _all_names(its)]
+
+
+def relative(text: str, domain: str | None) -> str:
+    """A name in lower case, without the domain of the mesh."""
+    name = text.lower().removesuffix(".")
+    return name.removesuffix(f".{domain.lower()}") if domain else name
+
+
+def host_names(peer: str, nickname: str) -> tuple[str, ...]:
+    """The names of a host: that of its peer, and its nickname with and without a domain."""
+    return tuple(filter(None, (peer, nickname.lower(), nickname.lower().partition(".")[0])))
+
+
+def _all_names(its: Named) -> tuple[str, ...]:
+    name, hosts = its.name.lower(), host_names(its.peer, its.nickname)
+    on_host = (f"{name}.{host}" for host in hosts)
+    return (name, f"{its.namespace}/{name}", *on_host, *(hosts if its.kind == "host" else ()))

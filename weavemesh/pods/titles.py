@@ -1,0 +1,48 @@
+"""Names for people of what has an address on this host. The address pool knows only idents."""
+
+from ipaddress import IPv4Address
+
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
+from weavemesh.directory.model import Entry
+from weavemesh.directory.service import Directory
+from weavemesh.pods.model import DOCKER_IDENT, short_container_id
+
+
+def title_of(ident: str, entry: Entry | None = None) -> str:
+    """The subject of a sentence. An ident of `weavemesh ipam allocate` stays as its user wrote it."""
+    if ident in (HOST_IDENT, EXPOSED_IDENT):
+        return "this host"
+    name = short_container_id(ident) if entry is None else entry.title
+    if ident.startswith(DOCKER_IDENT) and name == short_container_id(ident):
+        return "a Docker container"  # dockerd tells its name after it has started
+    if entry is None and ident.count("/") < 2:
+        return ident
+    return f"the {'container' if entry is None else entry.kind} {name}"
+
+
+def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory, *, wanted_by: str) -> str | None:
+    """Why an ident cannot have this address, with the remedy. None if the cause is not a used address."""
+    if address is None or (held := pool.address_of(wanted_by)) == address:
+        return None
+    if held is not None:
+        remedy = "run `weavemesh hide` first" if wanted_by == EXPOSED_IDENT else "release that first"
+        return f"{title_of(wanted_by, directory.own(wanted_by))} already has {held}; {remedy}"
+    holder = next((ident for ident, used in pool.allocator.allocations().items() if used == address), None)
+    if holder is None:
+        found = directory.user(address)
+        return None if found is None else _in_use_elsewhere(address, found[1], directory.users(found[0]))
+    title = title_of(holder, directory.own(holder))
+    if holder == HOST_IDENT:
+        remedy = ""
+    elif holder == EXPOSED_IDENT:
+        remedy = ", or run `weavemesh hide`"
+    else:
+        remedy = f", or run `weavemesh ipam release {holder}`" if title == holder else ", or remove that first"
+    return f"{address} is in use here by {title}; choose another address{remedy}"
+
+
+def _in_use_elsewhere(address: IPv4Address, user: Entry, neighbours: tuple[Entry, ...]) -> str:
+    host = next((entry.name for entry in neighbours if entry.kind == "host"), "another host")
+    place = "" if user.kind == "host" else f" on {host}"
+    return f"{address} is in use by the {user.kind} {user.title}{place}; choose another address"

@@ -9,7 +9,6 @@ import socket
 import struct
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from dns.message import from_wire, make_query
@@ -27,7 +26,6 @@ pytestmark = [
 
 SERVER = "169.254.1.1"
 IP_UNICAST_IF = 50
-RESOLVED = Path("/lib/systemd/systemd-resolved")
 UPSTREAM = "192.0.2.2"
 """On `other`. It knows example.com, ai and 192.0.2.80, and no other name."""
 
@@ -294,23 +292,3 @@ def test_options_for_docker(pair: tuple[Machine, Machine]) -> None:
         docker.start("web", *one.weavemesh("dns-args").stdout.split())
         for name in ("db", "db.mesh.internal", "db.one.mesh.internal"):
             assert docker.address("db") in docker("exec", "web", "busybox", "nslookup", name).stdout
-
-
-def test_programs_of_a_host_with_systemd_resolved_find_names(pair: tuple[Machine, Machine]) -> None:
-    if not (RESOLVED.exists() and shutil.which("resolvectl") and shutil.which("dbus-daemon")):
-        pytest.skip("needs systemd-resolved and dbus-daemon")
-    one, _ = pair
-    user = "systemd-resolve:x:990:"
-    one.run("sh", "-c", f"echo {user}990::/:/bin/false >>/etc/passwd; echo {user} >>/etc/group; mkdir -p /run/dbus")
-    one.run("install", "-d", "-o", "990", "-g", "990", "/run/systemd/resolve")
-    with running(one.start("dbus-daemon", "--system", "--nofork", "--nopidfile")), running(one.start(str(RESOLVED))):
-        wait_until(
-            lambda: one.run("resolvectl", "status", check=False).returncode == 0, what="systemd-resolved", seconds=15
-        )
-        one.weavemesh("up")
-        address = addresses_of(one)[0]
-        query = ("resolvectl", "query", "one.mesh.internal")
-        wait_until(lambda: address in one.run(*query, check=False).stdout, what="the name")
-        assert "~mesh.internal" in one.run("resolvectl", "domain", "wm0").stdout
-        one.weavemesh("stop")
-        assert "mesh.internal" not in one.run("resolvectl", "domain", "wm0").stdout

@@ -7,6 +7,7 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of
 from tests.toolkit.lab import Lab, Machine, wait_until
+from weavemesh.api.settled_status import LINK_S
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -75,7 +76,7 @@ def test_used_address_is_refused_with_the_name_of_its_user(mesh: tuple[Machine, 
     for address, user in users.items():
         for command in (f"attach late --address {address}", f"ipam claim late {address}"):
             assert re.search(f"is in use (here )?by (the container |the pod )?{user}", said(one, command))
-    assert "this host already has" in said(one, "expose --address 10.32.0.200")
+    assert "this host already has" in said(one, "expose 10.32.0.200")
 
 
 def test_status_is_well_on_all_hosts_right_after_up(trio: tuple[Machine, Machine, Machine]) -> None:
@@ -85,8 +86,8 @@ def test_status_is_well_on_all_hosts_right_after_up(trio: tuple[Machine, Machine
         if before:
             machine.weavemesh(before)
         machine.weavemesh("up", "192.0.2.1")
-        one.weavemesh("status")
-        machine.weavemesh("status")
+        problems = [*one.status()["problems"], *machine.status()["problems"]]
+        assert not problems or machine.status()["agent"]["uptime_s"] > LINK_S, "only a slow machine needs longer"
 
 
 def test_peer_that_is_down_has_no_path(pair: tuple[Machine, Machine]) -> None:

@@ -144,6 +144,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
 
     async def status(self) -> StatusReport:
         """The status, with the problems that follow from it."""
+        filters = await self.pod_services.other_filters.problems()
         findings = [*self.secrets.failures, *(one for service in self.services for one in service.failures)]
         device = await self._device(findings)
         known = self._known(device)
@@ -197,7 +198,8 @@ class Handlers(Struct, frozen=True, kw_only=True):
                 *self._clone_problems(known.now),
                 *supervision.errors.problems(),
                 *options_file.problems(self.config.options_file),
-                *self.pod_services.other_filters.problems,
+                *filters,
+                *self.dns.problems(),
                 *await self.mirror_api.problems(),
                 *collect.problems_of(findings),
                 *await self._unmet_needs(

@@ -22,7 +22,7 @@ from weavemesh.cni.plugin import Plugin
 from weavemesh.cni.result import Dns
 from weavemesh.cni.server import CniServer
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import EXPOSED_IDENT
+from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.directory.service import Directory
 from weavemesh.dns.client_options import NDOTS
 from weavemesh.docker.plugin import Plugin as DockerPlugin
@@ -92,6 +92,7 @@ class PodServices:
         self._bridges: tuple[str, ...] = ()
         self._control_port = control_port
         self._masquerade = masquerade
+        self._has_dns = dns_domain is not None
         self._failures: tuple[str, ...] = ()
         self._repairs = Repairs()
         self._server: CniServer | None = None
@@ -217,7 +218,7 @@ class PodServices:
             masquerade=self._masquerade,
         )
         self._table.declare(wanted.table())
-        self.other_filters.declare(mesh)
+        self.other_filters.declare(mesh, host=self._pool.address_of(HOST_IDENT), has_dns=self._has_dns)
         try:
             if exposed is not None:
                 await asyncio.to_thread(exposed_address.expose, exposed)

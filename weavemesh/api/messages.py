@@ -364,3 +364,5 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     ok: bool
     lines: tuple[CheckLine, ...]
     problems: tuple[Problem, ...] = ()
+    names: tuple[CheckLine, ...] = ()
+    """What happened to questions to the DNS server of this host. Empty if pods do not use it."""

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from weavemesh.api.messages import CheckLine, CheckReport
 from weavemesh.base.errors import Problem
+from weavemesh.pods.model import GATEWAY_IPV4
 from weavemesh.status.diagnose import title
 from weavemesh.status.report import PeerStatus, StatusReport
 
@@ -18,6 +19,8 @@ SMALL_BYTES: Final = 100
 
 HERE: Final = "this host"
 OUTSIDE: Final = "outside the mesh"
+MESH_NAMES: Final = "names of the mesh"
+OTHER_NAMES: Final = "other names"
 _REMEDY: Final = "find the rule with `nft list ruleset`, `iptables -S`, `ip6tables -S` or `ip rule`"
 
 
@@ -54,8 +57,21 @@ class OutsideResult(Struct, frozen=True):
     connected: bool
 
 
+class NamesResult(Struct, frozen=True, kw_only=True):
+    """Whether a pod has found a name of the mesh, and got an answer about a name outside."""
+
+    over_udp: bool
+    over_tcp: bool
+    finds_outside: bool | None
+    """None if that was not tried."""
+
+
 def diagnose(
-    local: PeerResult, peers: Sequence[PeerResult], outside: Sequence[OutsideResult], status: StatusReport
+    local: PeerResult,
+    peers: Sequence[PeerResult],
+    outside: Sequence[OutsideResult],
+    status: StatusReport,
+    names: NamesResult | None = None,
 ) -> CheckReport:
     """Make the report.
 
@@ -64,9 +80,11 @@ def diagnose(
     passing_locally = {_kind(probe) for probe in local.probes if probe.from_pod}
     results = [_peer_line(result, passing_locally, status) for result in (local, *peers)]
     results.append(_outside_line(outside, status))
-    problems = dict.fromkeys(problem for _, causes in results for problem in causes)
+    of_names = [] if names is None else [_mesh_names_line(names, status), _outside_names_line(names, status)]
+    problems = dict.fromkeys(problem for _, causes in (*results, *of_names) for problem in causes)
     return CheckReport(
-        ok=all(line.ok is not False for line, _ in results),
+        ok=all(line.ok is not False for line, _ in (*results, *of_names)),
+        names=tuple(line for line, _ in of_names),
         lines=tuple(line for line, _ in results),
         problems=tuple(problems),
     )
@@ -118,6 +136,29 @@ def _outside_line(outside: Sequence[OutsideResult], status: StatusReport) -> tup
         return CheckLine(destination=OUTSIDE, ok=None, sentence=sentence), ()
     reached = " and ".join(one.address for one in outside)
     return CheckLine(destination=OUTSIDE, ok=True, sentence=reached), ()
+
+
+def _mesh_names_line(names: NamesResult, status: StatusReport) -> tuple[CheckLine, tuple[Problem, ...]]:
+    if names.over_udp and names.over_tcp:
+        return CheckLine(destination=MESH_NAMES, ok=True, sentence=f"found at {GATEWAY_IPV4}, over UDP and TCP"), ()
+    failed = " or ".join(name for name, works in (("UDP", names.over_udp), ("TCP", names.over_tcp)) if not works)
+    line = CheckLine(destination=MESH_NAMES, ok=False, sentence=f"not found at {GATEWAY_IPV4} over {failed}")
+    return line, _own_problems(status)
+
+
+def _outside_names_line(names: NamesResult, status: StatusReport) -> tuple[CheckLine, tuple[Problem, ...]]:
+    servers = " and ".join(status.dns.upstream if status.dns else ())
+    if names.finds_outside:
+        return CheckLine(destination=OTHER_NAMES, ok=True, sentence=f"answered by {servers}"), ()
+    if status.dns is not None and status.dns.problem is not None:
+        return CheckLine(destination=OTHER_NAMES, ok=False, sentence="not found"), (status.dns.problem,)
+    if not names.over_udp:
+        sentence = "not tested: the DNS server does not answer"
+    elif names.finds_outside is None:
+        sentence = f"not tested: this host has no route to {servers}"
+    else:
+        sentence = f"not found, but this host itself gets no answer from {servers}"
+    return CheckLine(destination=OTHER_NAMES, ok=None, sentence=sentence), ()
 
 
 def _kind(probe: ProbeResult) -> tuple[int, bool]:

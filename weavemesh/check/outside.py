@@ -6,14 +6,12 @@ connect there.
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
-from ipaddress import ip_address
-from pathlib import Path
 from typing import Final
 
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.check.diagnose import OutsideResult
 from weavemesh.check.probe_packets import can_connect
+from weavemesh.linux import resolv_conf
 from weavemesh.status.report import StatusReport
 
 CANDIDATES_MAX: Final = 8
@@ -53,11 +51,6 @@ def _hosts(report: StatusReport) -> Iterator[tuple[IPAddress, int]]:
 
 
 def _name_servers() -> Iterator[tuple[IPAddress, int]]:
-    with suppress(OSError):
-        for line in Path("/etc/resolv.conf").read_text(encoding="utf-8", errors="replace").splitlines():
-            words = line.split()
-            if len(words) > 1 and words[0] == "nameserver":
-                with suppress(ValueError):
-                    address = ip_address(words[1])
-                    if not address.is_loopback and not address.is_link_local:
-                        yield address, _DNS_PORT
+    for address in resolv_conf.read().servers:
+        if not address.is_loopback and not address.is_link_local:
+            yield address, _DNS_PORT

@@ -36,7 +36,7 @@ class ProbeSender(asyncio.DatagramProtocol):
         Raises OSError without this IP version.
         """
         _, sender = await asyncio.get_running_loop().create_datagram_endpoint(
-            cls, sock=await _socket_in(netns_fd, version)
+            cls, sock=await socket_in(netns_fd, version)
         )
         return sender
 
@@ -79,7 +79,7 @@ class ProbeResponder(asyncio.DatagramProtocol):
         transports: list[asyncio.BaseTransport] = []
         for version, anywhere in _ANYWHERE.items():
             with suppress(OSError):
-                plain = await _socket_in(netns_fd, version)
+                plain = await socket_in(netns_fd, version)
                 plain.bind((anywhere, PROBE_PORT))
                 transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(cls, sock=plain)
                 transports.append(transport)
@@ -97,14 +97,16 @@ class ProbeResponder(asyncio.DatagramProtocol):
 
 async def can_connect(address: IPAddress, port: int, *, netns_fd: int | None, timeout_s: float) -> bool:
     """Whether a TCP connection can be opened."""
-    with suppress(OSError, TimeoutError), await _socket_in(netns_fd, address.version, socket.SOCK_STREAM) as plain:
+    with suppress(OSError, TimeoutError), await socket_in(netns_fd, address.version, socket.SOCK_STREAM) as plain:
         async with asyncio.timeout(timeout_s):
             await asyncio.get_running_loop().sock_connect(plain, (str(address), port))
             return True
     return False
 
 
-async def _socket_in(netns_fd: int | None, version: int, kind: int = socket.SOCK_DGRAM) -> socket.socket:
+async def socket_in(netns_fd: int | None, version: int, kind: int = socket.SOCK_DGRAM) -> socket.socket:
+    """A socket that does not block, in a network namespace or on this host."""
+
     def make() -> socket.socket:
         plain = socket.socket(_FAMILIES[version], kind)
         plain.setblocking(False)

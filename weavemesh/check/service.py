@@ -13,6 +13,7 @@ from weavemesh.api.messages import CheckLine, CheckReport, CheckRequest
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.types import IPAddress
 from weavemesh.check.diagnose import HERE, SMALL_BYTES, OutsideResult, PeerResult, ProbeResult, diagnose
+from weavemesh.check.names import check_names
 from weavemesh.check.outside import check_outside
 from weavemesh.check.pod import CheckPod, Perform, attached
 from weavemesh.check.pod_exchange import PodExchange
@@ -80,11 +81,13 @@ class PacketCheck:
         async with self._running:
             try:
                 async with attached(self._perform, "asks", self._tasks) as pod, _open_senders(pod) as senders:
-                    local, peer_results, outside = await self._send_all(report, (ourselves, *others), pod, senders)
+                    (local, peer_results, outside), names = await asyncio.gather(
+                        self._send_all(report, (ourselves, *others), pod, senders), check_names(report, pod.netns_fd)
+                    )
             except UserError as error:
                 return _no_pod_report(error, await status())
-        result = diagnose(local, peer_results, outside, report)
-        return result if result.ok else diagnose(local, peer_results, outside, await status())
+        result = diagnose(local, peer_results, outside, report, names)
+        return result if result.ok else diagnose(local, peer_results, outside, await status(), names)
 
     async def _send_all(
         self, report: StatusReport, peers: Sequence[PeerStatus], pod: CheckPod, senders: _Senders

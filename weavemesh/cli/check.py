@@ -25,8 +25,9 @@ def check(arguments: argparse.Namespace) -> int:
 
 def _print(report: CheckReport) -> None:
     print("from a pod on this host to")
-    width = max(len(line.destination) for line in report.lines)
-    for line in report.lines:
+    lines = (*report.lines, *report.names)
+    width = max(len(line.destination) for line in lines)
+    for line in lines:
         print(_line(line, width))
     for problem in report.problems:
         print(f"\nProblem: {printable(problem.sentence)}")

@@ -9,13 +9,15 @@ from logging import WARNING
 from typing import TYPE_CHECKING, Final
 
 from gossip import Mesh
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.service import Directory
-from weavemesh.dns import redirect, systemd_resolved
+from weavemesh.dns import redirect
 from weavemesh.dns.host_names import HostNames
+from weavemesh.dns.resolver_problem import problem_of
 from weavemesh.dns.sockets import PORT, open_first_free
+from weavemesh.dns.systemd_resolved import Resolved
 from weavemesh.linux import nftables
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.linux.nftables import NftablesError
@@ -26,10 +28,13 @@ from weavemesh.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
 from weavemesh.status.report import DnsStatus
 
 if TYPE_CHECKING:
+    from weavemesh.dns.forwarder import Forwarder
     from weavemesh.dns.server import Server
 
 CHECK_INTERVAL_S: Final = 5.0
 """In case another program has released the port, removed the gateway's address, or replaced the tunnel device."""
+TEST_PAUSE_S: Final = 1.0
+"""At least between two tests of the host's resolvers."""
 
 _NAME: Final = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 _NAME_CHARACTERS_MAX: Final = 253
@@ -59,8 +64,8 @@ class DnsService:
         """Whether the kernel accepts the table. None until that is tried."""
         self._served: dict[IPv4Address, tuple[int, asyncio.Task[None]]] = {}
         """The port of the sockets at each address, and the task that answers there."""
-        self._informed: tuple[IPv4Address, int] | None = None
-        """The address and the device that systemd-resolved knows."""
+        self._forwarder: Forwarder | None = None
+        self._resolved = Resolved(interface)
         self._device: tuple[IPv4Address | None, int] | None = None
         """The address and the device at the last change of the peers. Most changes leave them as they are."""
         self._changed = asyncio.Event()
@@ -70,6 +75,14 @@ class DnsService:
     def failures(self) -> tuple[str, ...]:
         """Problems as sentences with remedies."""
         return (*self._failures.values(), *self._table.failures)
+
+    def problems(self) -> list[Problem]:
+        """Why containers find no names outside the mesh, or programs of this host none in it."""
+        return [problem for problem in (self._resolver_problem(), self._resolved.problem) if problem is not None]
+
+    def _resolver_problem(self) -> Problem | None:
+        # In Kubernetes, pods ask the DNS server of the cluster.
+        return None if self._forwarder is None or self._directory.is_node else problem_of(self._forwarder.state())
 
     def status(self) -> DnsStatus | None:
         """None if this host does not answer."""
@@ -82,6 +95,7 @@ class DnsService:
             answered=self._server.answered,
             dropped=self._server.dropped,
             shared_names=self._hosts.shared(),
+            problem=self._resolver_problem(),
         )
 
     def relative(self, name: str) -> str:
@@ -98,21 +112,33 @@ class DnsService:
             self._table.declare(None)
             await self._table.run()
             return
-        server = self._server = self._open_server(self.domain)
+        server, forwarder = self._server, self._forwarder = self._open_server(self.domain)
         self._served = {}
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._table.run())
+                group.create_task(self._test_resolvers(forwarder))
                 while True:
                     self._changed.clear()
                     await self._listen(server, group)
-                    await self._inform_resolved(self.domain)
+                    if (own := self._peers.own_address) is not None and (index := self._device_index()):
+                        await self._resolved.update(index, own, self.domain)
                     with suppress(TimeoutError):
                         async with asyncio.timeout(CHECK_INTERVAL_S):
                             await self._changed.wait()
         finally:
-            self._server = None
-            await asyncio.to_thread(systemd_resolved.withdraw, self._interface)
+            self._server = self._forwarder = None
+            await self._resolved.withdraw()
+
+    async def _test_resolvers(self, forwarder: "Forwarder") -> None:
+        """Test the host's resolvers if they may not work, and again and again while that is a problem."""
+        while True:
+            if self._served and (self._resolver_problem() is not None or forwarder.test_due.is_set()):
+                await forwarder.test()
+            await asyncio.sleep(TEST_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL_S):
+                    await forwarder.test_due.wait()
 
     async def _listen(self, server: "Server", group: asyncio.TaskGroup) -> None:
         """Answer at the present addresses, and at no others."""
@@ -128,13 +154,14 @@ class DnsService:
         if self._can_redirect:
             self._table.declare(redirect.table({address: port for address, (port, _) in self._served.items()}))
 
-    def _open_server(self, domain: str) -> "Server":
+    def _open_server(self, domain: str) -> tuple["Server", "Forwarder"]:
         from weavemesh.dns.forwarder import Forwarder  # not at the top: they load dnspython
         from weavemesh.dns.server import Server
         from weavemesh.dns.zone import Zone
 
         zone = Zone(self._directory, self._hosts, domain=domain, mesh=self._pods.mesh)
-        return Server(zone, Forwarder(self._addresses), serves=self._serves)
+        forwarder = Forwarder(self._addresses)
+        return Server(zone, forwarder, serves=self._serves), forwarder
 
     def _addresses(self) -> set[IPv4Address]:
         own = self._peers.own_address
@@ -163,17 +190,6 @@ class DnsService:
             return None
         self._failures.pop(address, None)
         return sockets
-
-    async def _inform_resolved(self, domain: str) -> None:
-        """Keep the settings of systemd-resolved. They belong to the device, and contain the host's address."""
-        own, index = self._peers.own_address, self._device_index()
-        if (
-            own is not None
-            and index
-            and self._informed != (own, index)
-            and await asyncio.to_thread(systemd_resolved.announce, self._interface, own, domain)
-        ):
-            self._informed = (own, index)
 
     def _device_index(self) -> int:
         try:

@@ -1,57 +1,100 @@
 """Tells systemd-resolved to send questions about the domain of the mesh, and no others, to the agent.
 
-The settings belong to the tunnel device. systemd-resolved forgets them when the device is removed.
+The settings belong to the tunnel device. systemd-resolved forgets them when the device is removed, and some of them
+when it restarts.
 """
 
+import asyncio
 import shutil
+import socket
 import subprocess
+from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base.errors import Problem
 from weavemesh.base.logs import Event, log
 
 _RUNS: Final = Path("/run/systemd/resolve")
+_SOCKET: Final = _RUNS / "io.systemd.Resolve"
+"""Made at each start, since version 246."""
 _PROGRAM: Final = "resolvectl"
 _TIMEOUT_S: Final = 5
 
 
-def announce(interface: str, server: IPv4Address, domain: str) -> bool:
-    """Set the server for the domain. False if that is not possible now. Blocking.
+class Resolved:
+    """Keeps the settings for one device."""
 
-    `server` must be an address of the interface: systemd-resolved sends its questions through that.
-    """
-    if not _is_there():
-        return True
-    done = all(
-        _call(*command)
-        for command in (
-            ("dns", interface, str(server)),
-            ("domain", interface, f"~{domain}"),
-            ("default-route", interface, "false"),
-        )
-    )
-    if done:
-        log(INFO, Event.KERNEL_CHANGED, action=f"systemd-resolved asks {server} about {domain}")
-    return done
+    def __init__(self, interface: str) -> None:
+        self._interface = interface
+        self._told: object = None
+        """The settings that systemd-resolved has got, and its files after that."""
+        self.problem: Problem | None = None
+
+    async def update(self, index: int, server: IPv4Address, domain: str) -> None:
+        """Set the server for the domain, unless that is done. `index` is that of the device.
+
+        `server` must be an address of the device: systemd-resolved sends its questions through that.
+        """
+        if not _is_running():
+            self.problem = None
+        elif self._told != (index, server, _files(index)):
+            problem = await asyncio.to_thread(self._announce, server, domain)
+            if problem is None:
+                self._told = (index, server, _files(index))
+                log(INFO, Event.KERNEL_CHANGED, action=f"systemd-resolved asks {server} about {domain}")
+            elif problem != self.problem:
+                log(WARNING, Event.KERNEL_FAILED, reason=problem.sentence)
+            self.problem = problem
+
+    async def withdraw(self) -> None:
+        """Remove the settings."""
+        self._told = None
+        if _is_running():
+            await asyncio.to_thread(_failure, "revert", self._interface)
+
+    def _announce(self, server: IPv4Address, domain: str) -> Problem | None:
+        # The agent has neither TLS nor signatures. The settings for other devices stay as they are.
+        settings = {"dnsovertls": "no", "dnssec": "no", "domain": f"~{domain}", "default-route": "no", "dns": server}
+        for name, value in settings.items():
+            if failure := _failure(name, self._interface, str(value)):
+                return Problem(
+                    sentence=f"programs of this host find no names of the mesh: {failure}",
+                    remedy="check that `resolvectl status` works as root, which needs D-Bus",
+                )
+        return None
 
 
-def withdraw(interface: str) -> None:
-    """Remove the settings. Blocking."""
-    if _is_there():
-        _call("revert", interface)
+def _is_running() -> bool:
+    if not _RUNS.exists() or shutil.which(_PROGRAM) is None:
+        return False
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
+        try:
+            client.connect(str(_SOCKET))
+        except ConnectionRefusedError:  # its files stay after its end
+            return False
+        except OSError:
+            return (_RUNS / "resolv.conf").exists()
+    return True
 
 
-def _is_there() -> bool:
-    return _RUNS.exists() and shutil.which(_PROGRAM) is not None
+def _files(index: int) -> list[tuple[int, int]]:
+    """What changes if systemd-resolved restarts, or if another program changes the settings of the device."""
+    versions = []
+    for path in (_SOCKET, _RUNS / "netif" / str(index)):
+        with suppress(OSError):
+            status = path.stat()
+            versions.append((status.st_ino, status.st_mtime_ns))
+    return versions
 
 
-def _call(*arguments: str) -> bool:
+def _failure(*arguments: str) -> str | None:
+    """Run resolvectl, and return why it has failed. Blocking."""
     try:
         subprocess.run((_PROGRAM, *arguments), capture_output=True, text=True, timeout=_TIMEOUT_S, check=True)
     except (OSError, subprocess.SubprocessError) as error:
         reason = (getattr(error, "stderr", None) or str(error)).strip()
-        log(WARNING, Event.KERNEL_FAILED, reason=f"`{_PROGRAM} {' '.join(arguments)}` failed: {reason}")
-        return False
-    return True
+        return f"`{_PROGRAM} {' '.join(arguments)}` failed: {reason}"
+    return None

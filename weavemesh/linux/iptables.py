@@ -1,12 +1,14 @@
 """Adds rules to iptables that accept packets of pods, with the host's own programs. Blocking.
 
-The rules in the chain FORWARD are for all packets of pods, those in INPUT for their questions to the DNS server.
+The rules in the chain FORWARD are for all packets of pods, those in INPUT and OUTPUT for their questions to the DNS
+server and for the probes that test the tunnels.
 """
 
 import re
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Final, Literal
 
@@ -22,6 +24,8 @@ COMMENT: Final = "weavemesh"
 """The comment on each rule that we add to a chain of another program."""
 DNS_SERVER: Final = "169.254.1.1"
 """The gateway of all pods (`weavemesh.pods.model`)."""
+PROBE_PORT: Final = 6784
+"""Of the probes in tunnels (`weavemesh.connectivity.probe_service`)."""
 _NAMES: Final[dict[Version, str]] = {4: "iptables", 6: "ip6tables"}
 _LEGACY_TABLES: Final[dict[Version, Path]] = {
     4: Path("/proc/net/ip_tables_names"),
@@ -32,30 +36,32 @@ _RELAYED: Final = "0x67000000/0xff000000"
 _WAIT: Final = ("-w", "5")
 """Wait up to 5 s while another program changes rules."""
 _TIMEOUT_S: Final = 10
-_DROPS_ALL: Final = re.compile(
-    r'-A \w+ (-m comment --comment (\S+|".*") )?-j (DROP|REJECT( --reject-with \S+)?|ufw6?-reject-(forward|input))'
-)
-"""If ufw rejects packets, its chain `ufw-reject-forward` or `ufw-reject-input` has a REJECT rule."""
-_CHAINS: Final = ("FORWARD", "INPUT")
+_FOR_ALL: Final = r'-A \S+ (! -[io] lo )?(-m comment --comment (\S+|".*") )?'
+_JUMP: Final = re.compile(_FOR_ALL + r"-[jg] (?P<chain>\S+)")
+_DROPS_ALL: Final = re.compile(_FOR_ALL + r"-j (DROP|REJECT( --reject-with \S+)?|ufw6?-reject-(forward|input|output))")
+"""If ufw rejects packets, its chains `ufw-reject-…` have a REJECT rule."""
+_CHAINS: Final = ("FORWARD", "INPUT", "OUTPUT")
 
 
-def changes(listing: str, networks: Sequence[IPNetwork]) -> list[str]:
+def changes(listing: str, networks: Sequence[IPNetwork], *, table: Sequence[str] = ()) -> list[str]:
     """The lines for `iptables-restore`, if `iptables -S` prints this listing for one of the chains.
 
     Our rules come before the first rule that drops everything, or at the end if only the policy does. So the rules of
-    others about certain packets still apply. Without networks, our rules are removed.
+    others about certain packets still apply. Without networks, our rules are removed. `table` has the rules of
+    all chains, for jumps to a chain that drops everything.
     """
     policy, *rules = listing.splitlines()
     chain = policy.split()[1]
     ours = [rule for rule in rules if f" --comment {COMMENT} " in rule]
     others = [rule for rule in rules if rule not in ours]
-    drops = [number for number, rule in enumerate(others) if _DROPS_ALL.fullmatch(rule)]
+    # In FORWARD, rules before such a jump would skip what the other chain says about certain pods.
+    jumps = () if chain == "FORWARD" else table
+    drops = [number for number, rule in enumerate(others) if _drops_all(rule, jumps)]
     if policy.endswith(" DROP"):
         drops.append(len(others))
     wanted: list[str] = []
     if drops and networks:
-        matches = _forwarded(networks) if chain == "FORWARD" else _questions(networks)
-        wanted = [f"-A {chain} {match} -m comment --comment {COMMENT} -j ACCEPT" for match in matches]
+        wanted = [f"-A {chain} {match} -m comment --comment {COMMENT} -j ACCEPT" for match in _matches(chain, networks)]
     first = min(drops, default=0)
     if rules == [*others[:first], *wanted, *others[first:]]:
         return []
@@ -65,19 +71,40 @@ def changes(listing: str, networks: Sequence[IPNetwork]) -> list[str]:
     ]
 
 
+def remedy(version: Version, chain: str, networks: Sequence[IPNetwork]) -> str:
+    """The commands with which a person lets our packets pass before all other rules of a chain of iptables-nft."""
+    matches = _matches(chain, [network for network in networks if network.version == version])
+    commands = "; ".join(f"{_NAMES[version]} -I {chain} {match} -j ACCEPT" for match in matches)
+    return f"run `{commands}`, and add these rules to the configuration of your firewall"
+
+
+def _matches(chain: str, networks: Sequence[IPNetwork]) -> Iterable[str]:
+    return _forwarded(networks) if chain == "FORWARD" else _local(networks, is_input=chain == "INPUT")
+
+
 def _forwarded(networks: Sequence[IPNetwork]) -> list[str]:
     """All packets of pods, and what this host forwards as a relay."""
     return [f"-{end} {network}" for network in networks for end in "sd"] + [f"-m mark --mark {_RELAYED}"]
 
 
-def _questions(networks: Sequence[IPNetwork]) -> list[str]:
-    """Questions of pods to the DNS server at their gateway, which has only an IPv4 address."""
-    return [
-        f"-s {network} -d {DNS_SERVER}/32 -p {protocol} -m {protocol} --dport 53"
-        for network in networks
-        if network.version == 4
-        for protocol in ("udp", "tcp")
-    ]
+def _local(networks: Sequence[IPNetwork], *, is_input: bool) -> Iterator[str]:
+    """DNS between pods and their gateway, and the probes. Both use only IPv4."""
+    for network in (network for network in networks if network.version == 4):
+        ends = f"-s {network} -d {DNS_SERVER}/32" if is_input else f"-s {DNS_SERVER}/32 -d {network}"
+        for protocol in ("udp", "tcp"):
+            yield f"{ends} -p {protocol} -m {protocol} --{'d' if is_input else 's'}port 53"
+        yield f"-s {network} -d {network} -p udp -m udp --dport {PROBE_PORT}"
+
+
+def _drops_all(rule: str, table: Sequence[str]) -> bool:
+    """Whether the rule drops all that reaches it, itself or at the end of another chain."""
+    if _DROPS_ALL.fullmatch(rule):
+        return True
+    jump = _JUMP.fullmatch(rule)
+    if jump is None:
+        return False
+    rules = (other for other in table if other.startswith(f"-A {jump['chain']} "))
+    return any(_drops_all(other, table) for other in takewhile(lambda other: not other.endswith(" -j RETURN"), rules))
 
 
 def legacy_versions() -> list[Version]:
@@ -99,7 +126,11 @@ def update(version: Version, variant: Variant, networks: Sequence[IPNetwork]) ->
             remedy="install the package iptables",
         )
     networks = [network for network in networks if network.version == version]
-    lines = [line for chain in _CHAINS for line in changes(_call(program, *_WAIT, "-S", chain), networks)]
+    table = _call(program, *_WAIT, "-S").splitlines()
+    lines: list[str] = []
+    for chain in _CHAINS:
+        listing = "\n".join(line for line in table if line.startswith((f"-P {chain} ", f"-A {chain} ")))
+        lines += changes(listing, networks, table=table)
     if lines:
         _call(f"{program}-restore", *_WAIT, "--noflush", stdin="\n".join(("*filter", *lines, "COMMIT", "")))
     return bool(lines)

@@ -44,6 +44,8 @@ _RECEIVE_BYTES: Final = 1 << 18
 DUMP_ATTEMPTS: Final = 20
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
+_KIND_MASK: Final = 0x3FFF
+"""The other bits of an attribute's kind are flags."""
 _OUR_SOCKETS: Final = 1 << 10
 _PORTS: Final = (1 << 21 | secrets.randbits(21)) * _OUR_SOCKETS
 """The first netlink port of our sockets. The kernel's messages have the port of the program that made a change."""
@@ -123,6 +125,15 @@ def raw_attribute(content: memoryview, offset: int, kind: int) -> bytes | None:
     return None
 
 
+def raw_attributes(content: bytes | memoryview) -> Iterator[tuple[int, bytes]]:
+    """The kind and the content of each attribute."""
+    offset = 0
+    while offset + _ATTRIBUTE.size <= len(content):
+        length, kind = _ATTRIBUTE.unpack_from(content, offset)
+        yield kind & _KIND_MASK, bytes(content[offset + _ATTRIBUTE.size : offset + length])
+        offset += max(length, _ATTRIBUTE.size) + 3 & ~3
+
+
 def pack_attribute(kind: int, content: bytes) -> bytes:
     """An attribute with its padding."""
     return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(content), kind) + content + bytes(-len(content) % 4)
@@ -195,6 +206,15 @@ class NetlinkSocket:
         if failure is not None:
             raise failure
         return _decode(request, answers[0])
+
+    def ask_raw(self, kind: int, content: bytes) -> RawMessage:
+        """Like `ask`, but without encoding and decoding. KernelError."""
+        self._socket.send(pack_message(kind, NLM_F_REQUEST, 0, content))
+        (answer,) = self._receive()
+        if answer.kind == NLMSG_ERROR:
+            (code,) = struct.unpack_from("=i", answer.content)
+            raise KernelError(-code, os.strerror(-code))
+        return answer
 
     def dump(self, request: Request, *, wanted: Callable[[memoryview], bool] = lambda _: True) -> list[Message]:
         """List all objects of a kind. KernelError.

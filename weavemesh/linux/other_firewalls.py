@@ -2,19 +2,22 @@
 
 Another table can drop a packet that our own table accepts. So the agent adds rules to the chains of iptables, which
 Docker and ufw use, and adds its interfaces to the zone `trusted` of firewalld. If another table of nftables drops
-packets of pods, only a person can change it: this is reported with its remedy.
+packets that the mesh needs, only a person can change it: this is reported with its remedy.
 """
 
 import asyncio
+import shlex
 import socket
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from ipaddress import IPv4Address
 from logging import INFO, WARNING
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
-from pyroute2.netlink import nlmsg_atoms
+from msgspec.structs import replace
+from pyroute2.netlink import NETLINK_NETFILTER, nlmsg_atoms
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import Problem, UserError
@@ -22,9 +25,11 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import firewalld, iptables, nftables
 from weavemesh.linux.failures import describe_failure
-from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.iptables import COMMENT, Variant, Version
+from weavemesh.linux.needed_packets import Need, Traffic, prefixes
+from weavemesh.linux.netlink import KernelError, NetlinkSocket
 from weavemesh.linux.nft_rules import HOOKS, PREFIX
+from weavemesh.linux.nft_verdict import Table
 
 PAUSE_S: Final = 0.5
 """Between two checks, however fast rules change."""
@@ -32,8 +37,11 @@ INTERVAL_S: Final = 10.0
 """Between two checks if the kernel reports no change."""
 LEGACY_INTERVAL_S: Final = 2.0
 """The same if there is a table of iptables-legacy: the kernel does not report its changes."""
+WAIT_S: Final = 1.5
+"""How long the status waits for a check that is due."""
 _NFTA_CHAIN_HOOK: Final = 4
-_HOOKS: Final = {HOOKS[hook]: hook for hook in ("forward", "input")}
+_FAMILY_OF_VERSION: Final = {4: nft.NFPROTO_IPV4, 6: nft.NFPROTO_IPV6}
+_HOOKS: Final = {HOOKS[hook]: hook for hook in ("forward", "input", "output")}
 _FAMILIES: Final = {nft.NFPROTO_INET: "inet", nft.NFPROTO_IPV4: "ip", nft.NFPROTO_IPV6: "ip6"}
 
 
@@ -42,16 +50,25 @@ class OtherFilters:
 
     def __init__(self, interface: str) -> None:
         """`interface` is the tunnel device."""
-        self._prefixes = _prefixes(interface)
-        self._mesh: tuple[IPNetwork, ...] = ()
+        self._traffic = Traffic(interface=interface)
         self._is_due = asyncio.Event()
-        self.problems: tuple[Problem, ...] = ()
+        self._is_checking = False
+        self._checked = asyncio.Event()
+        self._problems: tuple[Problem, ...] = ()
 
-    def declare(self, mesh: tuple[IPNetwork, ...]) -> None:
-        """Set the networks of pods."""
-        if mesh != self._mesh:
-            self._mesh = mesh
+    def declare(self, mesh: tuple[IPNetwork, ...], *, host: IPv4Address | None, has_dns: bool) -> None:
+        """Set the networks of pods, this host's address in them, and whether pods look up names at this host."""
+        before, self._traffic = self._traffic, replace(self._traffic, mesh=mesh, host=host, has_dns=has_dns)
+        if self._traffic != before:
             self._is_due.set()
+
+    async def problems(self) -> tuple[Problem, ...]:
+        """What the filters drop. If rules have just changed, it waits a moment for their check."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                for _ in range(self._is_checking + self._is_due.is_set()):
+                    await self._checked.wait()
+        return self._problems
 
     async def run(self) -> None:
         """Check until cancelled."""
@@ -69,15 +86,18 @@ class OtherFilters:
             async with asyncio.timeout(LEGACY_INTERVAL_S if iptables.legacy_versions() else INTERVAL_S):
                 await self._is_due.wait()
         self._is_due.clear()
-        if self._mesh:
-            self._found(await asyncio.to_thread(lambda: list(_check(self._mesh, self._prefixes))))
+        if self._traffic.mesh:
+            self._is_checking = True
+            self._found(await asyncio.to_thread(lambda: list(_check(self._traffic))))
             await asyncio.sleep(PAUSE_S)
 
     def _found(self, problems: Sequence[Problem]) -> None:
         for problem in problems:
-            if problem not in self.problems:
+            if problem not in self._problems:
                 log(WARNING, Event.KERNEL_FAILED, reason=problem.sentence)
-        self.problems = tuple(problems)
+        self._problems, self._is_checking = tuple(problems), False
+        self._checked.set()
+        self._checked = asyncio.Event()
 
 
 async def remove(interface: str) -> list[str]:
@@ -85,7 +105,7 @@ async def remove(interface: str) -> list[str]:
 
     UserError, OSError.
     """
-    return await asyncio.to_thread(lambda: list(_remove(_prefixes(interface))))
+    return await asyncio.to_thread(lambda: list(_remove(prefixes(interface))))
 
 
 # -- in a thread ---------------------------------------------------------------------------------------
@@ -110,24 +130,38 @@ class _Chain(Struct, frozen=True):
         return self.family != nft.NFPROTO_INET and (self.table, self.name) == ("filter", self.hook.upper())
 
 
-def _check(mesh: Sequence[IPNetwork], prefixes: Sequence[str]) -> Iterator[Problem]:
-    chains = _chains()
+def _check(traffic: Traffic) -> Iterator[Problem]:
+    chains, names = _chains(), prefixes(traffic.interface)
     for version, variant in _iptables_chains(chains):
-        try:
-            if iptables.update(version, variant, mesh):
-                action = f"setting our rules in iptables-{variant} for IPv{version}"
-                log(INFO, Event.KERNEL_CHANGED, action=action)
-        except UserError as error:
-            yield _problem(error)
+        its = [chain for chain in chains if chain.is_of_iptables and chain.family == _FAMILY_OF_VERSION[version]]
+        yield from _update_iptables(version, variant, its if variant == "nft" else [], traffic)
     for chain in chains:
-        if chain.table == firewalld.TABLE:
-            if not _names_all(chain, prefixes) and not firewalld.trust(prefixes):
-                yield Problem(
-                    sentence="firewalld drops packets of pods, and the agent cannot change its zones",
-                    remedy=firewalld.remedy(prefixes),
-                )
-        elif chain.hook == "forward" and not chain.is_of_iptables:
-            yield from _problems_of(chain, prefixes)
+        if chain.table != firewalld.TABLE and not chain.is_of_iptables:
+            yield from _problems_of(chain, traffic)
+    zones = {chain.family: chain for chain in chains if chain.table == firewalld.TABLE}.values()
+    if not all(_names_all(chain, names) for chain in zones) and not firewalld.trust(names):
+        yield Problem(
+            sentence="firewalld drops packets of pods, and the agent cannot change its zones",
+            remedy=firewalld.remedy(names),
+        )
+
+
+def _update_iptables(
+    version: Version, variant: Variant, chains: Sequence[_Chain], traffic: Traffic
+) -> Iterator[Problem]:
+    """Set our rules. `chains` are the same chains in nftables; a chain that they jump to may still drop packets."""
+    try:
+        if iptables.update(version, variant, traffic.mesh):
+            log(INFO, Event.KERNEL_CHANGED, action=f"setting our rules in iptables-{variant} for IPv{version}")
+    except UserError as error:
+        if chains and all(map(_is_native, chains)):
+            yield from (problem for chain in chains for problem in _problems_of(chain, traffic))
+        else:
+            yield _problem(error)
+        return
+    for chain in chains:
+        remedy = iptables.remedy(version, chain.name, traffic.mesh)
+        yield from _problems_of(chain, traffic, remedy=remedy)
 
 
 def _remove(prefixes: Sequence[str]) -> Iterator[str]:
@@ -147,39 +181,59 @@ def _iptables_chains(chains: Sequence[_Chain]) -> list[tuple[Version, Variant]]:
     return sorted(found) + [(version, "legacy") for version in iptables.legacy_versions()]
 
 
-def _problems_of(chain: _Chain, prefixes: Sequence[str]) -> Iterator[Problem]:
-    """A problem if the chain drops packets that no rule accepts, and the rules with our comment are missing."""
-    rules = _rules(chain.family, chain.table, chain.name)
-    if not chain.policy_drops and not (rules and _drops_all(rules[-1])):
+def _is_native(chain: _Chain) -> bool:
+    """Whether nft(8) has made this chain, although it has the name of one of iptables."""
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        rules = Table(kernel, chain.family, chain.table).rules(chain.name)
+    return not any(rule.is_of_iptables for rule in rules)
+
+
+def _problems_of(chain: _Chain, traffic: Traffic, *, remedy: str = "") -> Iterator[Problem]:
+    """A problem if the chain drops packets that the mesh needs."""
+    needs = traffic.needs(chain.hook)
+    try:
+        with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            losses = _losses(chain, Table(kernel, chain.family, chain.table), needs)
+    except KernelError:  # usually the table has just changed, so another check follows
         return
-    commands = [
-        f'`nft insert rule {chain.title} {end} "{prefix}*" accept comment "{COMMENT}"`'
-        for prefix in prefixes
-        for end in ("iifname", "oifname")
-    ]
-    if sum(COMMENT.encode() in (rule.get_attr("NFTA_RULE_USERDATA") or b"") for rule in rules) < len(commands):
+    if losses:
         yield Problem(
-            sentence=f"the chain {chain.title} of nftables drops packets of pods, unless a rule there accepts them",
-            remedy=f"run {' and '.join(commands)}, and add these rules to the file that defines the table",
+            sentence=f"the chain {chain.title} of nftables drops {' and '.join(losses)}",
+            remedy=remedy or _remedy(chain, needs),
         )
 
 
-def _drops_all(rule: Any) -> bool:
-    """True if the rule drops or rejects all packets."""
-    expressions = {one.get_attr("NFTA_EXPR_NAME"): one for one in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ()}
-    if not expressions.keys() <= {"counter", "log", "immediate", "reject"}:
-        return False
-    verdict = ("NFTA_EXPR_DATA", "NFTA_IMMEDIATE_DATA", "NFTA_DATA_VERDICT", "NFTA_VERDICT_CODE")
-    return "reject" in expressions or (
-        "immediate" in expressions and expressions["immediate"].get_nested(*verdict) == "NF_DROP"
-    )
+def _remedy(chain: _Chain, needs: Sequence[Need]) -> str:
+    matches = (match for need in needs for match in need.matches)
+    rules = "; ".join(f'insert rule {chain.title} {match} accept comment "{COMMENT}"' for match in matches)
+    return f"run `nft {shlex.quote(rules)}`, and add these rules to the file that defines the table"
+
+
+def _losses(chain: _Chain, table: Table, needs: Sequence[Need]) -> list[str]:
+    if table.is_dormant():
+        return []
+    counting = {"all", "some"}
+    if chain.hook == "forward":
+        # People restrict pods on purpose: with rules for certain packets, or with their own versions of our rules.
+        counting = {"all"}
+        if sum(COMMENT.encode() in rule.userdata for rule in table.rules(chain.name)) >= len(needs[0].matches):
+            return []
+    return [
+        need.loss
+        for need in needs
+        if any(
+            table.drops(chain.name, packet, policy_drops=chain.policy_drops) in counting
+            for packet in need.packets
+            if chain.family in (nft.NFPROTO_INET, _FAMILY_OF_VERSION[packet.source.version])
+        )
+    ]
 
 
 def _names_all(chain: _Chain, prefixes: Sequence[str]) -> bool:
     """True if rules of this table match interfaces with each of these name prefixes."""
     compared = {
         one.get_nested("NFTA_EXPR_DATA", "NFTA_CMP_DATA", "NFTA_DATA_VALUE")
-        for rule in _rules(chain.family, chain.table)
+        for rule in nftables.dump(_RuleMessage, nft.NFT_MSG_GETRULE, {"TABLE": chain.table}, family=chain.family)
         for one in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ()
         if one.get_attr("NFTA_EXPR_NAME") == "cmp"
     }
@@ -193,7 +247,7 @@ class _RuleMessage(nft.nft_rule_msg):  # type: ignore[misc]
 
 
 def _chains() -> list[_Chain]:
-    """The base chains of all other programs for packets to pods and to this host."""
+    """The base chains of all other programs for forwarded packets, and for those to and from this host."""
     found = nftables.dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN, family=socket.AF_UNSPEC, wanted=_has_hook)
     return [
         _Chain(
@@ -219,18 +273,6 @@ def _has_hook(content: memoryview) -> bool:
     for _ in range(3):
         offset += (struct.unpack_from("=H", content, offset)[0] + 3) & ~3
     return len(content) > offset + 4 and struct.unpack_from("=H", content, offset + 2)[0] & 0x3FFF == _NFTA_CHAIN_HOOK
-
-
-def _rules(family: int, table: str, chain: str | None = None) -> list[Any]:
-    """The rules of one chain, or of the whole table."""
-    which = {"TABLE": table} | ({"CHAIN": chain} if chain else {})
-    return nftables.dump(_RuleMessage, nft.NFT_MSG_GETRULE, which, family=family)
-
-
-def _prefixes(interface: str) -> tuple[str, ...]:
-    """The prefixes that the names of our interfaces have."""
-    short = HOST_PREFIX[:2]
-    return (short,) if interface.startswith(short) else (HOST_PREFIX, interface)
 
 
 def _problem(error: UserError | OSError) -> Problem:

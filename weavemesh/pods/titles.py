@@ -33,13 +33,11 @@ def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory,
         found = directory.user(address)
         return None if found is None else _in_use_elsewhere(address, found[1], directory.users(found[0]))
     title = title_of(holder, directory.own(holder))
-    if holder == HOST_IDENT:
-        remedy = ""
-    elif holder == EXPOSED_IDENT:
-        remedy = ", or run `weavemesh hide`"
-    else:
-        remedy = f", or run `weavemesh ipam release {holder}`" if title == holder else ", or remove that first"
-    return f"{address} is in use here by {title}; choose another address{remedy}"
+    if holder in (HOST_IDENT, EXPOSED_IDENT):
+        remedy = ", or run `weavemesh hide`" if holder == EXPOSED_IDENT else ""
+        return f"{address} is in use by this host itself; choose another address{remedy}"
+    remedy = f"run `weavemesh ipam release {holder}`" if title == holder else f"remove {title}"
+    return f"{address} is in use here by {title}; choose another address, or {remedy}"
 
 
 def _in_use_elsewhere(address: IPv4Address, user: Entry, neighbours: tuple[Entry, ...]) -> str:

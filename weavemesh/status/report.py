@@ -292,6 +292,8 @@ class DnsStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The number of questions that were not answered, because there were too many."""
     shared_names: Mapping[str, tuple[str, ...]] = {}
     """The names that several hosts have, with the names of their peers. Nobody is found at NAME.HOST there."""
+    problem: Problem | None = None
+    """Why containers find no names outside the mesh."""
 
 
 class PolicyStatus(msgspec.Struct, frozen=True, kw_only=True):

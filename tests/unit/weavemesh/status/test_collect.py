@@ -6,12 +6,13 @@ from random import Random
 from msgspec.structs import replace
 
 from gossip import PathReport, PeerView, Target, TargetPhase, TargetView
-from ipam_crdt import IpamStatus, Owner, OwnerStatus
+from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.tunnel_prober import SILENT_AFTER_S, TunnelHealth
+from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.clones import Clones
@@ -204,3 +205,12 @@ def test_relayed_path_has_a_reason() -> None:
         5.0,
         "no answer from 198.51.100.7:6783",
     )
+
+
+def test_waiting_requests_are_named_for_people() -> None:
+    idents = {HOST_IDENT: "this host", "_docker/0242ac110002/eth": "a Docker container", "printer": "printer"}
+    idents[f"weavemesh/{'ab' * 32}/eth0"] = "the container abababababab"
+    at = known(view(summary().encode()))
+    waiting = tuple(WaitingStatus(ident, None, 0.0, "no peer answers") for ident in idents)
+    ipam = collect.ipam_status(replace(at, ring=replace(at.ring, pending=waiting)), waiting_for="", allocations={})
+    assert {pending.ident: pending.title for pending in ipam.pending} == idents

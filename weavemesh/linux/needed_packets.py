@@ -1,0 +1,107 @@
+"""The packets that other programs' filters must accept, and the rules of nftables that accept them. Pure."""
+
+import socket
+from collections.abc import Iterator
+from ipaddress import IPv4Address, ip_address
+from typing import Final
+
+from msgspec import Struct
+
+from weavemesh.base.types import IPNetwork
+from weavemesh.linux.interface_names import HOST_PREFIX
+from weavemesh.linux.iptables import DNS_SERVER, PROBE_PORT
+from weavemesh.linux.nft_verdict import Packet
+
+_POD: Final = f"{HOST_PREFIX}0123456789"
+_CLIENT_PORT: Final = 49999
+_OUTSIDE: Final = {4: ip_address("203.0.113.1"), 6: ip_address("2001:db8::1")}
+
+
+class Need(Struct, frozen=True):
+    """Packets that a chain must accept for one purpose."""
+
+    loss: str
+    """For people: what the chain does if it drops them."""
+    packets: tuple[Packet, ...]
+    matches: tuple[str, ...]
+    """For each rule that accepts them."""
+
+
+class Traffic(Struct, frozen=True, kw_only=True):
+    """What the packets depend on."""
+
+    interface: str
+    """The tunnel device."""
+    mesh: tuple[IPNetwork, ...] = ()
+    """IPv4 first."""
+    host: IPv4Address | None = None
+    """This host's address in the mesh."""
+    has_dns: bool = False
+    """Whether pods look up names at this host."""
+
+    def needs(self, hook: str) -> tuple[Need, ...]:
+        """What the chains at this hook must accept."""
+        if hook == "forward":
+            matches = tuple(f'{end} "{one}*"' for one in prefixes(self.interface) for end in ("iifname", "oifname"))
+            return (Need("packets of pods", tuple(self._forwarded()), matches),)
+        return (*([self._names(hook)] if self.has_dns else []), self._probes(hook))
+
+    def _forwarded(self) -> Iterator[Packet]:
+        for network in self.mesh:
+            pod, other = network[self._pod_number()], network[-2]
+            for destination, interface in ((other, _POD), (other, self.interface), (_OUTSIDE[network.version], None)):
+                ports = (_CLIENT_PORT, PROBE_PORT)
+                yield Packet(source=pod, destination=destination, ports=ports, interfaces=(_POD, interface))
+                yield Packet(
+                    source=destination,
+                    destination=pod,
+                    ports=ports,
+                    interfaces=(interface, _POD),
+                    is_answer=interface is None,
+                )
+
+    def _names(self, hook: str) -> Need:
+        network, server = self.mesh[0], ip_address(DNS_SERVER)
+        pod, is_answer = network[self._pod_number()], hook == "output"
+        packets = tuple(
+            Packet(
+                source=server if is_answer else pod,
+                destination=pod if is_answer else server,
+                protocol=protocol,
+                ports=(53, _CLIENT_PORT) if is_answer else (_CLIENT_PORT, 53),
+                interfaces=("", _POD) if is_answer else (_POD, ""),
+                is_answer=is_answer,
+            )
+            for protocol in (socket.IPPROTO_UDP, socket.IPPROTO_TCP)
+        )
+        ends = f"ip saddr {server} ip daddr {network}" if is_answer else f"ip saddr {network} ip daddr {server}"
+        return Need(
+            f"DNS {'answers to' if is_answer else 'questions of'} containers (UDP or TCP)",
+            packets,
+            tuple(f"{ends} {protocol} {'sport' if is_answer else 'dport'} 53" for protocol in ("udp", "tcp")),
+        )
+
+    def _probes(self, hook: str) -> Need:
+        """Both ends send probes between the same ports, so those of a peer count as answers."""
+        network = self.mesh[0]
+        own, peer, is_answer = self.host or network[1], network[-2], hook == "input"
+        packet = Packet(
+            source=peer if is_answer else own,
+            destination=own if is_answer else peer,
+            ports=(PROBE_PORT, PROBE_PORT),
+            interfaces=(self.interface, "") if is_answer else ("", self.interface),
+            is_answer=is_answer,
+        )
+        match = f"ip saddr {network} ip daddr {network} udp dport {PROBE_PORT}"
+        return Need("the probes that test the tunnels", (packet,), (match,))
+
+    def _pod_number(self) -> int:
+        """The place in the range of an address that a pod of this host may have."""
+        network = self.mesh[0]
+        return (int(self.host or network[1]) - int(network[0]) + 1) % network.num_addresses
+
+
+def prefixes(interface: str) -> tuple[str, ...]:
+    """The prefixes that the names of our interfaces have. `interface` is the tunnel device."""
+    short = HOST_PREFIX[:2]
+    return (short,) if interface.startswith(short) else (HOST_PREFIX, interface)

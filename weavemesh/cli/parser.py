@@ -171,7 +171,7 @@ def _add_check(commands: Commands) -> None:
         "send packets between pods and to the outside, and show where they stop",
         example="weavemesh check web3",
         more="The agent creates test pods on this host and on the others for some seconds. The exit status is 0 only "
-        "if all packets arrive.",
+        "if all packets arrive and a test pod finds names.",
     )
     check.add_argument(
         "peers",

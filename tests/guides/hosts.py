@@ -24,7 +24,7 @@ mkdir -m 700 {HOME}
 sed -i '/^root:/c root:x:0:0::{HOME}:/bin/bash' /etc/passwd
 ln -s "$2/deploy" {HOME}/
 printf '127.0.0.1 localhost\\n%s\\n' "$3" >/etc/hosts
-rm -f /etc/resolv.conf; echo 'nameserver 127.0.0.1' >/etc/resolv.conf
+rm -f /etc/resolv.conf; echo "nameserver $4" >/etc/resolv.conf
 """
 _IMAGES = {"nginx": "trap exit TERM; httpd -f -h /www & wait", "alpine": "sh"}
 """Their commands. Both are busybox."""
@@ -36,11 +36,11 @@ def require(*programs: str) -> None:
             pytest.skip(f"needs the program {program}: see CONTRIBUTING.md")
 
 
-def install(addresses: Mapping[Machine, str]) -> Hosts:
+def install(addresses: Mapping[Machine, str], *, resolver: str = "127.0.0.1") -> Hosts:
     """Give these machines the command weavemesh, and the names of each other."""
     names = "\n".join(f"{address} {machine.name}" for machine, address in addresses.items())
     for machine in addresses:
-        machine.run("sh", "-ec", _INSTALL, "sh", str(BIN), str(PROJECT), names)
+        machine.run("sh", "-ec", _INSTALL, "sh", str(BIN), str(PROJECT), names, resolver)
     return {machine.name: machine for machine in addresses}
 
 

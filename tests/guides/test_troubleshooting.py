@@ -1,6 +1,8 @@
 """The guides about NATs and troubleshooting."""
 
 import socket
+import sys
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 
@@ -9,13 +11,14 @@ import pytest
 from tests.guides.guide import Guide, follows
 from tests.guides.hosts import Hosts, connect, install, wait_for_name
 from tests.toolkit.agent import wait_until_well
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.lab import PROJECT, Lab, Machine, running, wait_until
 from tests.toolkit.nat import Internet
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 PATHS = (r"host[12]", r"\d+ %", r"no answer from .+")
 """What varies in a path: which of the public hosts relays, the loss, and the addresses that were tried."""
+RESOLVER = "198.51.100.53"
 STRICT = "add table inet filter; add chain inet filter forward { type filter hook forward priority 0; policy drop; }"
 FORWARDED_PORT = """
 add table ip router
@@ -32,8 +35,12 @@ add rule ip router through meta l4proto udp drop
 
 
 @pytest.fixture
-def internet(lab: Lab) -> Internet:
-    return Internet(lab)
+def internet(lab: Lab) -> Iterator[Internet]:
+    """With a resolver."""
+    internet = Internet(lab)
+    internet.core.ip("address", "add", RESOLVER, "dev", "lo")
+    with running(internet.core.start(sys.executable, str(PROJECT / "tests/toolkit/dns_upstream.py"), RESOLVER)):
+        yield internet
 
 
 @pytest.fixture
@@ -44,7 +51,7 @@ def clouds(internet: Internet) -> Hosts:
     for name, site in sites.items():
         machine = internet.host(name, site)
         addresses[machine] = site.inside_address(machine)
-    hosts = install(addresses)
+    hosts = install(addresses, resolver=RESOLVER)
     connect(*hosts.values())
     return hosts
 

@@ -9,6 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.platforms.debian import COPY, RELEASES, Host, Hosts
+from tests.toolkit.containerimage import build_root
 from tests.toolkit.lab import CNI_CONFIG, wait_until
 from tests.toolkit.pages import blocks
 
@@ -21,6 +22,14 @@ TOOLS = "apt-get install -y --no-install-recommends iproute2 iputils-ping"
 LACKING = "import os, signal; vars(os).pop('memfd_create', 0), vars(os).pop('pidfd_open', 0), \
 vars(signal).pop('pidfd_send_signal', 0)"
 """As a line of a .pth file, it removes what conda-forge's Python lacks, even if a later build has it."""
+
+RUNTIME_SETTINGS = """
+mkdir /etc/docker /etc/containers
+echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json
+mount -t tmpfs wm $(mkdir /var/lib/containers; echo /var/lib/containers)
+printf '[containers]\\ncgroups = "disabled"\\n' >/etc/containers/containers.conf
+"""
+"""The root of a host is an overlay, and its control group may have no controllers."""
 
 
 def commands(page: str, heading: str, number: int = 1) -> str:
@@ -90,6 +99,35 @@ def test_debian_package_brings_no_kernel_and_leaves_nothing(hosts: Hosts) -> Non
     assert "has 10.32.0.1 in the mesh" in builder("weavemesh up --nickname again")
     assert builder("weavemesh status peers").count("(host1)") == 0, "it is the same peer"
     builder("rm /opt/weavemesh/bin/python*; apt-get purge -y weavemesh")
+
+
+@each_release
+def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts: Hosts, release: int) -> None:
+    host, has_cni = hosts.host2, release == 12
+    hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "Wheel") + TOOLS)
+    host(RUNTIME_SETTINGS + ("echo '[network]\nnetwork_backend = \"cni\"' >>/etc/containers/containers.conf" * has_cni))
+    runtimes = "docker.io podman iptables dbus " + ("containernetworking-plugins" if has_cni else "docker-cli nftables")
+    host(f"apt-get install -y --no-install-recommends {runtimes}", online=True)
+    host.path("/run/image.tar").write_bytes(build_root())
+    host("docker import /run/image.tar box; podman import /run/image.tar box")
+    assert_hosts_connect(hosts)
+
+    wait_until(lambda: "weavemesh" in host("docker network ls"), what="Docker's network")
+    host(commands("docs/guides/docker.md", "Create another network"))
+    host("docker run -d --name stays --network backend box sleep 9999; docker exec stays ping -c1 -w60 10.32.0.2")
+    host("docker run --rm $(weavemesh dns-args) --network weavemesh box ping -c1 -w60 web")
+    host("weavemesh cni install --bin-dir /usr/lib/cni")
+    if has_cni:
+        host("podman run --rm --network weavemesh box ping -c1 -w60 web")
+    else:
+        host("podman run -d --name stays box sleep 9999; weavemesh attach $(podman inspect -f '{{.State.Pid}}' stays)")
+        host("podman exec stays ping -c1 -w60 10.32.0.2")
+    wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
+
+    host(commands(INSTALL, "Uninstall", 2).partition("\n")[2])
+    assert leftovers(host) == []
+    assert "weavemesh" not in host("docker network ls; podman network ls")
+    host("docker run --rm box ping -c1 -w60 192.0.2.1; podman run --rm box ping -c1 -w60 192.0.2.1")
 
 
 @pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"], ids="python{}".format)

@@ -89,7 +89,7 @@ dist: setup
 	@$(BIN)/python -m build --quiet --no-isolation
 
 deb:
-	@scripts/packages.sh musl-gcc:musl-tools
+	@scripts/packages.sh gcc:gcc musl-gcc:musl-tools
 	@deploy/debian/build.sh dist
 
 image: setup

@@ -32,7 +32,7 @@ sed -i "s|$root||g" "$root$environment/bin/weavemesh" "$root$environment/pyvenv.
 
 # Put the other files where Debian expects them.
 share=$root$environment/lib/python3.$minor/site-packages/weavemesh/share
-[ -x "$share/cni/weavemesh" ] || { echo "deb: the CNI executable could not be built; install musl-tools" >&2; exit 1; }
+[ -x "$share/cni/weavemesh" ] || { echo "deb: the CNI executable could not be built; install gcc and musl-tools" >&2; exit 1; }
 install -D -m 644 "$share/weavemesh.service" "$root/usr/lib/systemd/system/weavemesh.service"
 mkdir -p "$root/etc/weavemesh" # so that the secret can be copied there
 mkdir -p "$root/usr/bin" "$root/usr/share/man/man8" "$root/usr/share/doc/weavemesh"

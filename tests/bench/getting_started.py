@@ -17,7 +17,7 @@ PAGE = "docs/getting-started.md"
 def main() -> None:
     with tempfile.TemporaryDirectory(prefix="wm") as folder:
         root = make_root(13, Path(folder, "root"), project=copy_project(Path(folder, "project")))
-        with boot(root) as hosts:
+        with boot(root, place="disk") as hosts:
             began = time.monotonic()
             for host in hosts:
                 host(blocks(PAGE, "Install")[0].text, online=True)

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 from tests.toolkit.lab import PROJECT, Lab, LabError, Machine, wait_until
 from tests.toolkit.pages import blocks
@@ -30,7 +31,13 @@ _VARIABLES = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin",
     "HOME": "/root",
     "DEBIAN_FRONTEND": "noninteractive",
-    **dict.fromkeys(("PIP_CERT", "SSL_CERT_FILE", "CURL_CA_BUNDLE"), _AUTHORITIES),
+    **dict.fromkeys(
+        (
+            "PIP_CERT",
+            "SSL_CERT_FILE",
+        ),
+        _AUTHORITIES,
+    ),
 }
 _PROXY_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL")
 _APT_SETTINGS = ("Acquire::http", "Acquire::https", "Acquire::Check-Valid-Until", "Acquire::Check-Date")
@@ -43,9 +50,10 @@ for unit in apt-daily.timer apt-daily-upgrade.timer getty.target; do ln -s /dev/
 """
 _BOOT = r"""
 set -e
-base=$1 folder=$2 cgroup=$3
+base=$1 folder=$2 cgroup=$3 place=$4
 ip link set lo up
 echo 0 >"$cgroup/cgroup.procs"
+if [ "$place" = memory ]; then mount -t tmpfs wm "$folder"; fi
 mkdir "$folder/upper" "$folder/work" "$folder/root"
 mount -t overlay wm -o "lowerdir=$base,upperdir=$folder/upper,workdir=$folder/work" "$folder/root"
 cd "$folder/root"
@@ -76,7 +84,7 @@ class Host:
     def __call__(self, script: str, *, online: bool = False, status: int = 0) -> str:
         """What these commands print. LabError if they end with another status.
 
-        With `online`, they have the network of the real host, and must not start an agent.
+        With `online`, they have the network of the real host, and must not start an agent outside a lab.
         """
         proxies = {name: os.environ[name] for name in _PROXY_VARIABLES if name in os.environ}
         namespaces = ("-m", "-u", "-i", "-p", *(() if online else ("-n",)))
@@ -152,14 +160,14 @@ def make_root(release: int, folder: Path, *, project: Path) -> Path:
 
 
 @contextmanager
-def boot(root: Path) -> Iterator[Hosts]:
-    """Two hosts with this root. Their changes are on the same disk, and end with them."""
+def boot(root: Path, *, place: Literal["memory", "disk"] = "memory") -> Iterator[Hosts]:
+    """Two hosts with this root. Their changes are kept in this place, and end with them."""
     with ExitStack() as stack:
         folders = [stack.enter_context(tempfile.TemporaryDirectory(prefix="wm", dir=root.parent)) for _ in ADDRESSES]
         cgroups = [stack.enter_context(control_group()) for _ in ADDRESSES]
         lab = stack.enter_context(Lab())
         one, other = (
-            lab.machine(name, folders=_BOOT, arguments=(str(root), folder, str(cgroup)))
+            lab.machine(name, folders=_BOOT, arguments=(str(root), folder, str(cgroup), place))
             for name, folder, cgroup in zip(ADDRESSES, folders, cgroups, strict=True)
         )
         lab.wire(one, f"eth0={ADDRESSES['host1']}/24", other, f"eth0={ADDRESSES['host2']}/24")

@@ -49,7 +49,10 @@ def test_getting_started(hosts: Hosts) -> None:
 @pytest.mark.parametrize("release", [13], ids="debian{}".format)
 def test_readme(hosts: Hosts) -> None:
     hosts.install(commands("README.md", "weavemesh"))
-    hosts.follow(START, "Connect two hosts")
+    for command in blocks("README.md", "weavemesh")[2].commands():
+        getattr(hosts, str(command.host))(command.line)
+    hosts.host2("weavemesh check")
+    hosts.host1("make demo", online=True)
 
 
 @each_release
@@ -95,10 +98,12 @@ def test_debian_package_brings_no_kernel_and_leaves_nothing(hosts: Hosts) -> Non
     other(commands(INSTALL, "Uninstall", 1))
     assert leftovers(other) == []
 
+    identity = builder("sha256sum /var/lib/weavemesh/identity.key")
     builder("apt-get remove -y weavemesh; dpkg -i dist/*.deb")
-    assert "has 10.32.0.1 in the mesh" in builder("weavemesh up --nickname again")
-    assert builder("weavemesh status peers").count("(host1)") == 0, "it is the same peer"
-    builder("rm /opt/weavemesh/bin/python*; apt-get purge -y weavemesh")
+    assert "has 10.32.0.1 in the mesh" in builder("weavemesh up")
+    assert builder("sha256sum /var/lib/weavemesh/identity.key") == identity
+    # As after an upgrade of the system, which has replaced Python.
+    assert "may have stayed" in builder("rm /opt/weavemesh/bin/python*; apt-get purge -y weavemesh")
 
 
 @each_release
@@ -106,7 +111,9 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts: Ho
     host, has_cni = hosts.host2, release == 12
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "Wheel") + TOOLS)
     host(RUNTIME_SETTINGS + ("echo '[network]\nnetwork_backend = \"cni\"' >>/etc/containers/containers.conf" * has_cni))
-    runtimes = "docker.io podman iptables dbus " + ("containernetworking-plugins" if has_cni else "docker-cli nftables")
+    runtimes = "docker.io podman crun iptables dbus " + (
+        "containernetworking-plugins" if has_cni else "docker-cli nftables"
+    )
     host(f"apt-get install -y --no-install-recommends {runtimes}", online=True)
     host.path("/run/image.tar").write_bytes(build_root())
     host("docker import /run/image.tar box; podman import /run/image.tar box")
@@ -118,16 +125,16 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts: Ho
     host("docker run --rm $(weavemesh dns-args) --network weavemesh box ping -c1 -w60 web")
     host("weavemesh cni install --bin-dir /usr/lib/cni")
     if has_cni:
-        host("podman run --rm --network weavemesh box ping -c1 -w60 web")
+        host("podman run --rm --cap-add NET_RAW --network weavemesh box ping -c1 -w60 web")
     else:
-        host("podman run -d --name stays box sleep 9999; weavemesh attach $(podman inspect -f '{{.State.Pid}}' stays)")
-        host("podman exec stays ping -c1 -w60 10.32.0.2")
+        host("podman run -d --cap-add NET_RAW --name other box sleep 9999; weavemesh attach other")
+        host("podman exec other ping -c1 -w60 10.32.0.2")
     wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
 
     host(commands(INSTALL, "Uninstall", 2).partition("\n")[2])
     assert leftovers(host) == []
     assert "weavemesh" not in host("docker network ls; podman network ls")
-    host("docker run --rm box ping -c1 -w60 192.0.2.1; podman run --rm box ping -c1 -w60 192.0.2.1")
+    host("docker run --rm box ping -c1 -w60 192.0.2.1; podman run --rm --cap-add NET_RAW box ping -c1 -w60 192.0.2.1")
 
 
 @pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"], ids="python{}".format)
@@ -138,6 +145,7 @@ def test_python_of_conda_forge(hosts: Hosts, version: str) -> None:
         pytest.skip("needs micromamba, which installs the versions of Python")
     for host in hosts:
         shutil.copy(micromamba, host.path("/usr/local/bin"))
+        host("install -D $SSL_CERT_FILE /etc/ssl/certs/ca-certificates.crt")
     python = re.sub(r"python=[\d.]+", f"python={version}", commands(INSTALL, "Another Python"))
     hosts.install(f"{python}{commands(INSTALL, 'sdist')}apt-get update\n{TOOLS} wireguard-go")
     for host in hosts:
@@ -186,7 +194,7 @@ def assert_service_runs(hosts: Hosts) -> None:
 
 def leftovers(host: Host) -> list[str]:
     """Files, interfaces, routes, tables and processes of weavemesh."""
-    files = host("find /etc /opt /run /srv /usr /var -name '*weavemesh*' ! -path '/run/systemd/*'")
+    files = host("find / /run -xdev -name '*weavemesh*' ! -path '/run/systemd/*' ! -path '/root/*'")
     network = host("ip -o link; ip route show table all; ip -6 route show table all")
     processes = host("cat /proc/[0-9]*/comm 2>/dev/null || :")
     tables = host.machine.call(lambda: subprocess.check_output(["nft", "list", "tables"], text=True))

@@ -5,7 +5,7 @@
 # make test             lint, the tests that need no root, and a small mesh of real agents (at most 8 minutes)
 # make check            the part of `make test` that needs no root
 # make test-system      all other tests for this machine's kernel: NATs, pods, failures, the image
-# make test-platforms   installs in each way on fresh Debian 12 and 13, and with each Python (10 minutes)
+# make test-platforms   installs in each way on fresh Debian 12 and 13, and with each Python (15 minutes)
 # make test-kernel      the tests with a kernel, in a virtual machine with WireGuard (the first run builds its kernel)
 # make test-nat         agents behind all pairs of NAT types (10 minutes)
 # make test-kubernetes  the manifest on a real Kubernetes (40 minutes; the first run also builds Kubernetes)
@@ -41,7 +41,7 @@ lint: setup
 
 # Tests that need no root. They run on all processors.
 PURE := $(BIN)/pytest -q -n auto --dist worksteal tests/simulation tests/property tests/unit tests/architecture \
-	tests/released
+	tests/released tests/guides/test_coverage.py
 
 check: lint
 	@WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(PURE) -m 'not slow and not smoke'
@@ -52,11 +52,12 @@ test: check
 test-system: setup
 	@$(PURE) -m slow
 	@$(BIN)/pytest -q tests/kernel tests/image
-	@$(BIN)/pytest -q -n auto --dist loadfile -m 'not smoke' tests/e2e
+	@$(BIN)/pytest -q -n auto --dist loadfile -m 'not smoke' tests/e2e tests/guides
 
+# PLATFORMS selects tests, as `pytest -k` does.
 test-platforms: setup
 	@scripts/packages.sh mmdebstrap:mmdebstrap git:git
-	@$(BIN)/pytest -q tests/platforms
+	@$(BIN)/pytest -q tests/platforms -k '$(PLATFORMS)'
 
 test-kernel: setup
 	@$(BIN)/python -m tests.vm kernel

@@ -134,7 +134,9 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts: Ho
     host(commands(INSTALL, "Uninstall", 2).partition("\n")[2])
     assert leftovers(host) == []
     assert "weavemesh" not in host("docker network ls; podman network ls")
-    host("docker run --rm box ping -c1 -w60 192.0.2.1; podman run --rm --cap-add NET_RAW box ping -c1 -w60 192.0.2.1")
+    host("docker run --rm box ping -c1 -w60 192.0.2.1")
+    # Only its own host: Docker's chain FORWARD drops the other packets of podman 5.
+    host("podman run --rm --cap-add NET_RAW box ping -c1 -w60 192.0.2.2")
 
 
 @pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"], ids="python{}".format)

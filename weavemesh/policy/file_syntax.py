@@ -73,9 +73,7 @@ def parse(text: str, *, name: str) -> list[Any]:
             not_json = error
         return _Builder(text).documents()
     except (RecursionError, ValueError) as error:
-        raise UserError(
-            f"{name} is nested too deeply, or has a huge number", remedy="check that this is the right file"
-        ) from error
+        raise too_deep(name) from error
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, text.find(chr(error.character))) + 1
         raise UserError(
@@ -89,6 +87,11 @@ def parse(text: str, *, name: str) -> list[Any]:
         if error.context_mark is not None and error.context_mark.line != error.problem_mark.line:
             problem = f"{error.context} from line {error.context_mark.line + 1}, {problem}"
         raise _explained(text, name, "YAML", problem, error.problem_mark.line + 1) from error
+
+
+def too_deep(name: str) -> UserError:
+    """The error for a file that exceeds a limit of Python."""
+    return UserError(f"{name} is nested too deeply, or has a huge number", remedy="check that this is the right file")
 
 
 def _without_invisible(text: str) -> str:

@@ -21,6 +21,7 @@ from weavemesh.policy.file_syntax import (
     Table,
     Unquoted,
     parse,
+    too_deep,
 )
 from weavemesh.policy.read import read, split, title
 
@@ -47,10 +48,12 @@ class PolicyFiles:
     def add(self, text: str, *, name: str) -> None:
         """Add the policies of the file with this name. UserError."""
         self._file = name
-        for document in parse(text, name=name):
-            for table in self._objects(document):
+        try:
+            for table in self._objects(parse(text, name=name)):
                 if self._is_policy(table):
                     self._add(table)
+        except RecursionError as error:  # since Python 3.12, the parser of JSON goes deeper than functions can
+            raise too_deep(name) from error
 
     def notes(self) -> Iterator[str]:
         """What the user may not expect, as sentences."""

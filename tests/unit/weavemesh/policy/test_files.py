@@ -127,7 +127,8 @@ REFUSED = {
     "namespaces a and b.*-n NAMESPACE": f"{with_metadata('  namespace: a')}---\n{with_metadata('  namespace: b')}",
     "line 13: another policy has the name db, too .x, line 1": f"{TEXT}---\n{TEXT.replace('5432', '80')}",
     "aliases make more than": BOMB,
-    "nested too deeply": "[" * 5000,
+    "nested too deeply|maximum nesting depth": "[" * 5000,
+    "nested too deeply": "[" * 1200 + "]" * 1200,
 }
 
 

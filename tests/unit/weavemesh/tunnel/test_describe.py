@@ -48,7 +48,7 @@ def test_every_failure_has_a_reason() -> None:
         "x failed: wireguard-go does not answer": DeviceError("wireguard-go does not answer"),
         "x failed: it is wrong; do it right": UserError("it is wrong", remedy="do it right"),
         "x failed: No space left on device": OSError(errno.ENOSPC, "No space left on device"),
-        "x failed: unknown error": OSError(),
+        "x failed: OSError": OSError(),
     }
     assert [describe_failure("x", error) for error in failures.values()] == list(failures)
     assert all(isinstance(error, FAILURES) for error in failures.values())

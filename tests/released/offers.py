@@ -136,7 +136,7 @@ def requests() -> dict[str, tuple[list[str], Any, Any]]:
             kind = type(request) if isinstance(request, msgspec.Struct) else request
             found[f"{method} {path}"] = (list(parse_qs(query)), kind, answer)
 
-    for name, method in vars(ApiClient).items():
+    for name, method in dict(vars(ApiClient)).items():
         if not name.startswith("_") and name not in ApiClient.__annotations__:
             hints = {key: hint for key, hint in get_type_hints(method).items() if key != "return"}
             getattr(Recorder(Path()), name)(**{key: hint if key == "request" else 0 for key, hint in hints.items()})

@@ -34,7 +34,7 @@ from weavemesh.linux.nft_verdict import Table
 PAUSE_S: Final = 0.5
 """Between two checks, however fast rules change."""
 INTERVAL_S: Final = 10.0
-"""Between two checks if the kernel reports no change."""
+"""Between two checks while there is a problem. Otherwise only a change is a reason: large tables take long."""
 LEGACY_INTERVAL_S: Final = 2.0
 """The same if there is a table of iptables-legacy: the kernel does not report its changes."""
 WAIT_S: Final = 1.5
@@ -85,8 +85,9 @@ class OtherFilters:
         with suppress(TimeoutError):
             async with asyncio.timeout(LEGACY_INTERVAL_S if iptables.legacy_versions() else INTERVAL_S):
                 await self._is_due.wait()
+        is_due = self._is_due.is_set() or self._problems or iptables.legacy_versions()
         self._is_due.clear()
-        if self._traffic.mesh:
+        if self._traffic.mesh and is_due:
             self._is_checking = True
             self._found(await asyncio.to_thread(lambda: list(_check(self._traffic))))
             await asyncio.sleep(PAUSE_S)

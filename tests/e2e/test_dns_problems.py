@@ -144,11 +144,17 @@ def test_rule_of_iptables_that_comes_before_ours_is_reported(host: Machine, chai
 )
 def test_host_without_a_resolver(host: Machine, client: Pod, content: str | None, cause: str) -> None:
     set_resolv_conf(host, None if content is None else content.encode())
+    assert host.status()["ok"] == ("agent" not in cause), "a host without a default route needs no resolver"
+    if content is None:
+        host.ip("route", "add", "default", "via", UPSTREAM)
+    else:
+        assert not finds(client, "other.example.com")
     problem = problem_of(host)
     assert f"/etc/resolv.conf {cause}" in problem["sentence"] and "nameserver ADDRESS" in problem["remedy"]
     if content is None:
         host.run("ln", "-s", "/run/nothing", "/etc/resolv.conf")
         assert "is a link to a missing file" in problem_of(host)["sentence"]
+        host.ip("route", "delete", "default")
     elif AGENT in content:
         assert checked(host) == ([True, False], [problem])
     set_resolv_conf(host, f"{content or ''}nameserver {UPSTREAM}\n".encode())

@@ -132,7 +132,7 @@ def _outside_line(outside: Sequence[OutsideResult], status: StatusReport) -> tup
         sentence = f"this host can connect to {failed[0].address}, port {failed[0].port}, but its pods cannot"
         return CheckLine(destination=OUTSIDE, ok=False, sentence=sentence), _own_problems(status)
     if not outside:
-        sentence = "not tested: this host can connect neither to another host nor to a name server"
+        sentence = "not tested: no other host and no name server accepts TCP from this host"
         return CheckLine(destination=OUTSIDE, ok=None, sentence=sentence), ()
     reached = " and ".join(one.address for one in outside)
     return CheckLine(destination=OUTSIDE, ok=True, sentence=reached), ()
@@ -147,7 +147,7 @@ def _mesh_names_line(names: NamesResult, status: StatusReport) -> tuple[CheckLin
 
 
 def _outside_names_line(names: NamesResult, status: StatusReport) -> tuple[CheckLine, tuple[Problem, ...]]:
-    servers = " and ".join(status.dns.upstream if status.dns else ())
+    servers = " or ".join(status.dns.upstream if status.dns else ())
     if names.finds_outside:
         return CheckLine(destination=OTHER_NAMES, ok=True, sentence=f"answered by {servers}"), ()
     if status.dns is not None and status.dns.problem is not None:

@@ -1,7 +1,7 @@
 """Says why containers find no names outside the mesh.
 
 Resolvers that do not answer are a problem only while somebody asks them, and not on a host without a route to them:
-many hosts have no internet on purpose.
+many hosts have no internet on purpose. For the same reason, a host without a default route may name no resolver.
 """
 
 import time
@@ -14,6 +14,8 @@ from weavemesh.linux.resolv_conf import PATH, ResolvConf, has_route
 
 REMEMBERED_S: Final = 600.0
 """After the last question that has failed."""
+_INTERNET: Final = ("203.0.113.1", "2001:db8::1")
+"""Addresses for documentation, to which only a default route leads."""
 
 Outcome = Literal["answers", "fails", "loop"]
 """Of a test question. loop: it has failed because it came back to the agent."""
@@ -43,7 +45,7 @@ def problem_of(state: State) -> Problem | None:
     elif state.outcome == "loop":
         cause = f"the resolver at {servers} passes their questions back to the agent"
         remedy = "give it a resolver of your network, and let it ask the agent only about the domain of the mesh"
-    elif not state.file.servers:
+    elif not state.file.servers and (is_needed or has_route(_INTERNET)):
         cause = f"{PATH} {state.file.failure or 'names no resolver'}"
         remedy = f"start the program that writes it, or write it again and {add}" if state.file.failure else add
     elif state.outcome == "fails" and is_needed and has_route(state.servers):

@@ -81,7 +81,7 @@ class PolicyFiles:
             elif document:
                 yield document
         elif document is not None:
-            self._check_text(str(document), None)
+            self._check_text(Unquoted(document), None)
             raise UserError(f"{self._file} has no network policies", remedy=_WRITE_A_POLICY)
 
     def _is_policy(self, table: Table) -> bool:
@@ -167,13 +167,14 @@ class PolicyFiles:
                 value = [Table() if item is None else item for item in value]
             return [self._plain(item, outer, key) for item in value]
         if isinstance(value, str):
-            self._check_text(value, outer.lines.get(key))
+            # The name of a rule is free text.
+            self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
             return _number(value) if isinstance(value, Unquoted) and key in _NUMBERS else str(value)
         return int(value) if isinstance(value, float) and value.is_integer() else value
 
     def _check_keys(self, table: Table) -> None:
         for key in table:
-            self._check_text(key, table.lines.get(key))
+            self._check_text(Unquoted(key), table.lines.get(key))
         for key in table.repeated:
             line = table.lines.get(key)
             where = f"is not valid YAML: {key!r} is there twice in line {line}" if line else f"has {key!r} twice"
@@ -181,10 +182,11 @@ class PolicyFiles:
             remedy = "remove one of them" + (", or put a line with --- between two objects" if is_object else "")
             raise UserError(f"{self._file} {where}", remedy=remedy)
 
-    def _check_text(self, text: str, line: int | None) -> None:
-        if TEMPLATE.search(text):
+    def _check_text(self, text: str, line: int | None, *, is_free: bool = False) -> None:
+        if not is_free and TEMPLATE.search(text):
             raise self._error(f"{text[:80]!r} is a placeholder of a template", TEMPLATE_REMEDY, line)
-        if found := TYPOGRAPHIC.search(text):
+        # Within plain quotes, such characters are meant: a label of Docker can have any value.
+        if not is_free and isinstance(text, Unquoted) and (found := TYPOGRAPHIC.search(text)):
             raise self._error(f"{text[:80]!r} has the character {found[0]}", TYPOGRAPHIC_REMEDY, line)
         if re.search(r"[\ud800-\udfff]", text):
             raise self._error(f"{text[:80]!r} has half of a character", "correct its \\u", line)

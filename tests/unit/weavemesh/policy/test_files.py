@@ -74,6 +74,18 @@ def test_a_label_is_the_text_that_was_written(value: str) -> None:
     assert document["spec"]["podSelector"]["matchLabels"] == {"app": value}
 
 
+def test_a_label_in_plain_quotes_can_have_typographic_characters() -> None:
+    (document,) = files(TEXT.replace("app: db", 'app: "«db»"')).documents
+    assert document["spec"]["podSelector"]["matchLabels"] == {"app": "«db»"}
+
+
+def test_the_name_of_a_rule_is_free_text() -> None:
+    rule = {"name": "deny “all” but ${HOME}", "action": "Deny", "from": [{"namespaces": {}}]}
+    spec = {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "ingress": [rule]}
+    policy = {"kind": "ClusterNetworkPolicy", "metadata": {"name": "p"}, "spec": spec}
+    assert files(yaml.dump(policy, allow_unicode=True)).documents == [policy]
+
+
 @pytest.mark.parametrize("dump", [json.dumps, yaml.dump])
 def test_a_list_of_the_api_server_has_the_policies_that_were_written(dump: Any) -> None:
     names = [name for name, spec in SHAPES.items() if "'namespaceSelector': {'" not in str(spec)]

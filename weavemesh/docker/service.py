@@ -33,7 +33,7 @@ FIRST_CHECK_INTERVAL_S = 0.2
 SILENT_S = 30.0
 """dockerd does not answer while it starts or ends. After this time, that is a problem."""
 JOIN_S = 0.3
-"""dockerd tells a container's name about this time after it has joined the network."""
+"""dockerd tells a container's name about this time after it has joined the network, on a busy host later."""
 BODY_BYTES_MAX = 256 * 1024
 """Enough for all options and published ports of a container."""
 
@@ -146,6 +146,7 @@ class DockerNetwork:
 
     async def _keep_containers(self) -> None:
         """Learn the names of new containers, and clean up after ended ones."""
+        loop, soon_until = asyncio.get_running_loop(), 0.0
         while True:
             self._plugin.joined.clear()
             problem = None
@@ -160,9 +161,11 @@ class DockerNetwork:
             except OSError:
                 pass  # `_check` reports a dockerd that stays silent
             self._report("containers", problem)
+            is_starting = self._plugin.has_unnamed and loop.time() < soon_until
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_INTERVAL_S):
+                async with asyncio.timeout(JOIN_S if is_starting else LOOK_INTERVAL_S):
                     await self._plugin.joined.wait()
+                    soon_until = loop.time() + LOOK_INTERVAL_S
                     await asyncio.sleep(JOIN_S)
 
     def _report(self, step: str, problem: str | None) -> None:

@@ -126,6 +126,19 @@ def test_a_changed_range(pair: tuple[Machine, Machine]) -> None:
     assert "weavemesh reset" in line
 
 
+def test_a_user_who_cannot_read_the_folders(pair: tuple[Machine, Machine]) -> None:
+    one, _ = pair
+    one.run("install", "-d", "-m", "700", "/var/lib/weavemesh", "/run/bin")
+    # The user changes after the imports, because only root may be able to read Python and the project.
+    program = "import os, sys, weavemesh.cli.cni, weavemesh.cli.down, weavemesh.cli.main as cli;"
+    program += "import weavemesh.config.folders; cli.parser(); os.seteuid(65534); sys.exit(cli.main())"
+    for command in ("reset", "down --leave", "cni install --bin-dir /run/bin"):
+        result = one.run(str(BIN / "python"), "-c", program, *command.split(), check=False)
+        assert result.returncode == 1
+        assert result.stderr.startswith("weavemesh: ")
+        assert result.stderr.endswith("; run it as root\n")
+
+
 def test_a_torn_ring_file(pair: tuple[Machine, Machine]) -> None:
     one, _ = pair
     one.weavemesh("up")

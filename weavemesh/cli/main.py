@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import cast
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.cli.parser import UsageError, parser
 
 INTERRUPTED_STATUS = 130
@@ -41,6 +41,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         print("weavemesh: interrupted", file=sys.stderr)
         return INTERRUPTED_STATUS
+    except PermissionError as error:
+        print(f"weavemesh: no permission for {error.filename or 'this'}; {permission_remedy()}", file=sys.stderr)
+        return 1
     except OSError as error:
         if error.errno == errno.ENOSPC:
             print("weavemesh: no space left for the output", file=sys.stderr)
@@ -57,6 +60,7 @@ def _prepare() -> None:
     """Complete PATH, and make sure that all characters can be printed."""
     folders = os.environ.get("PATH", os.defpath).split(os.pathsep)
     os.environ["PATH"] = os.pathsep.join([*folders, *(one for one in _SYSTEM_FOLDERS if one not in folders)])
+    sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - None if the caller has closed it
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack characters of a nickname
 

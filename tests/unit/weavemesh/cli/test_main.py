@@ -68,6 +68,12 @@ def test_a_full_disk_is_one_line() -> None:
     assert (done.returncode, done.stderr) == (1, "weavemesh: no space left for the output\n")
 
 
+def test_a_closed_output_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdout", None)  # as Python does for `weavemesh version >&-`
+    assert main(["version"]) == 0
+    sys.stdout.close()
+
+
 def test_a_short_path_is_completed_and_all_characters_can_be_printed() -> None:
     """`su` and cron leave out the folders of iptables, and may set an encoding without umlauts."""
     program = "import os; from weavemesh.cli.main import main; main(['version']); print(os.environ['PATH'], 'köln')"

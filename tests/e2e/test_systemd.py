@@ -133,6 +133,18 @@ def test_systemd_tries_again_as_long_as_that_can_help(host: Machine) -> None:
     host.weavemesh("secret", "fingerprint")
 
 
+def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host: Machine) -> None:
+    host.run("systemctl", "start", "weavemesh")
+    for line, remedy in {
+        "WEAVEMESH_IPALLOC_RANGE=10.128.0.0/16": "start it with --ipalloc-range 10.32.0.0/12",
+        "WEAVEMESH_STATE_DIR=/var/lib/elsewhere": "ReadWritePaths=",
+    }.items():
+        host.write_file(OPTIONS_FILE, line)
+        host.run("systemctl", "restart", "weavemesh", check=False)
+        assert_stopped(host)
+        assert remedy in host.run("cat", LOG).stdout
+
+
 def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host: Machine) -> None:
     docker = "[Service]\nType=oneshot\nExecStart=/bin/test -S /run/weavemesh/agent.sock\n"
     host.write_file("/etc/systemd/system/docker.service", docker)

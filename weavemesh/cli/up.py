@@ -7,6 +7,7 @@ of the agent, it starts that instead (`weavemesh.agent.systemd_service`).
 
 import argparse
 import asyncio
+import errno
 import os
 import shlex
 import sys
@@ -269,6 +270,9 @@ def _be_service(arguments: argparse.Namespace, written: Options) -> int:
             print_note(f"the service takes over: {running.end()}")
         return _foreground(replace(config, options_file=environment_options(options_file.variables())))
     except UserError as error:
+        if isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EROFS:
+            error.remedy += " (for a folder of your own, create it and add `ReadWritePaths=` with `systemctl edit`)"
+            error.exit_status = _NO_RESTART_STATUS
         systemd_service.report_failure(run, error=error)
         raise
 

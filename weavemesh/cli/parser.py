@@ -455,7 +455,7 @@ def _add_dns(commands: Commands) -> None:
         "dns:dns_args",
         "print the options with which a new container looks up names in the mesh",
         example="weavemesh dns-args",
-        more="They are for `docker run $(weavemesh dns-args) …`, and for the same with podman and nerdctl.",
+        more="They are for `docker run $(weavemesh dns-args) IMAGE`, and for the same with podman and nerdctl.",
     )
     _add_json(dns_args)
 

@@ -1,4 +1,4 @@
-# All targets first install what is missing.
+# All targets first install what is missing. They call scripts with `sh`, because a zip file may lose their modes.
 #
 # make demo             shows a mesh of four hosts in two clouds, in network namespaces
 # make demo-vm          the same with three virtual machines, each with its own kernel and systemd
@@ -24,7 +24,7 @@
 BIN := .venv/bin
 
 setup:
-	@scripts/setup.sh
+	@sh scripts/setup.sh
 
 demo: setup
 	@$(BIN)/python deploy/demo/two_clouds.py
@@ -56,7 +56,7 @@ test-system: setup
 
 # PLATFORMS selects tests, as `pytest -k` does.
 test-platforms: setup
-	@scripts/packages.sh mmdebstrap:mmdebstrap git:git
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git
 	@$(BIN)/pytest -q tests/platforms -k '$(PLATFORMS)'
 
 test-kernel: setup
@@ -90,11 +90,11 @@ dist: setup
 	@$(BIN)/python -m build --quiet --no-isolation
 
 deb:
-	@scripts/packages.sh gcc:gcc musl-gcc:musl-tools
-	@deploy/debian/build.sh dist
+	@sh scripts/packages.sh gcc:gcc musl-gcc:musl-tools
+	@sh deploy/debian/build.sh dist
 
 image: setup
-	@deploy/image/build.sh
+	@sh deploy/image/build.sh
 
 test-nat: setup
 	@WEAVEMESH_NAT_MATRIX=all $(BIN)/pytest -q tests/kernel/test_nat_lab.py tests/e2e/test_nat.py
@@ -104,7 +104,7 @@ bench: setup
 	@$(BIN)/python tests/bench/throughput.py
 	@$(BIN)/python tests/bench/cni.py
 	@$(BIN)/python tests/bench/policy.py 1000
-	@scripts/packages.sh mmdebstrap:mmdebstrap git:git
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git
 	@$(BIN)/python -m tests.bench.getting_started
 
 # Benchmarks with the kernel's WireGuard, in a virtual machine.
@@ -119,7 +119,7 @@ screenshots: setup
 	@$(BIN)/python -m scripts.screenshots
 
 constraints: setup
-	@scripts/constraints.sh
+	@sh scripts/constraints.sh
 
 clean:
 	rm -rf .venv build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

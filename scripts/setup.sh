@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 say() { printf 'set-up: %s\n' "$*"; }
 
-scripts/packages.sh gcc:gcc musl-gcc:musl-tools ip:iproute2 wireguard-go:wireguard-go wg:wireguard-tools \
+sh scripts/packages.sh gcc:gcc musl-gcc:musl-tools ip:iproute2 wireguard-go:wireguard-go wg:wireguard-tools \
     dig:bind9-dnsutils iperf3:iperf3 tcpdump:tcpdump ping:iputils-ping unshare:util-linux ps:procps nft:nftables \
     iptables:iptables containerd:containerd runc:runc busybox:busybox-static \
     /usr/lib/cni/portmap:containernetworking-plugins
@@ -30,6 +30,6 @@ fi
 
 if [ ! -x build/cni/weavemesh-ipam ] || [ weavemesh/cni/shim.c -nt build/cni/weavemesh ]; then
     say "building the CNI executable"
-    deploy/cni/build.sh build/cni
+    sh deploy/cni/build.sh build/cni
 fi
 say "ready"

@@ -198,7 +198,7 @@ def open_allocator(
         raise UserError(
             f"this host's address ring has the range {error.persisted}, but --ipalloc-range is {error.configured}",
             remedy=f"start it with --ipalloc-range {error.persisted}, or run `weavemesh reset` to start as a new peer",
-            exit_status=2,
+            is_permanent=True,
         ) from error
     except ipam_crdt.SnapshotForeign as error:
         raise UserError(

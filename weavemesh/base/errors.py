@@ -21,7 +21,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 class UserError(Exception):
     """An error with its remedy. The command line prints it as `weavemesh: <sentence>; <remedy>`."""
 
-    def __init__(self, sentence: str, *, remedy: str, exit_status: int = 1) -> None:
+    def __init__(self, sentence: str, *, remedy: str, exit_status: int = 1, is_permanent: bool = False) -> None:
         super().__init__(sentence, remedy)
         self.sentence = sentence
         """What is wrong, without a full stop."""
@@ -29,6 +29,8 @@ class UserError(Exception):
         """What to do about it, without a full stop."""
         self.exit_status = exit_status
         """1 for a failure, 2 for wrong usage."""
+        self.is_permanent = is_permanent
+        """Only a person can end it, so systemd need not start the agent again."""
 
     def __str__(self) -> str:
         return f"{self.sentence}; {self.remedy}"
@@ -42,11 +44,11 @@ def permission_remedy() -> str:
 
 
 def missing_package(package: str, *, needed_by: str) -> UserError:
-    """The error for a Python package that cannot be imported. With its exit status, systemd does not try again."""
+    """The error for a Python package that cannot be imported."""
     return UserError(
         f"{needed_by} needs the Python package {package}, which is not installed",
         remedy=f"run `{sys.executable} -m pip install {package}`",
-        exit_status=2,
+        is_permanent=True,
     )
 
 
@@ -58,4 +60,5 @@ class NewerState(UserError):
         super().__init__(
             f"{path} was written by a newer weavemesh ({reason})",
             remedy="install that release again, or upgrade to a later one" + (f"; or {otherwise}" if otherwise else ""),
+            is_permanent=True,
         )

@@ -85,9 +85,10 @@ def uninstall(arguments: argparse.Namespace) -> int:
 
     _require_root()
     sentences = _stop_agent(run_dir(arguments))
-    # First, because other containers of the host fail as long as it is there.
-    sentences += cni.remove_everywhere()
-    sentences += _remove_network(arguments, keep_pods=False, all_docker_networks=True)
+    try:
+        sentences += cni.remove_everywhere()
+    finally:  # the package is removed also after a failure, so neither part may depend on the other
+        sentences += _remove_network(arguments, keep_pods=False, all_docker_networks=True)
     sentences += _remove_run_files(run_dir(arguments)) + _remove_deferred_deletes()
     print_sentences(sentences, as_json=arguments.json)
     return 0

@@ -58,7 +58,8 @@ class Containerd:
         self, name: str, *command: str, check: bool = True, detach: bool = False
     ) -> subprocess.CompletedProcess[str]:
         """Run a container with CNI. Unless it is detached, wait for its end, remove it and return its output."""
-        options = ("--cni", "--snapshotter=native", f"--cgroup=/{self.machine.cgroup}/{name}")
+        # Without shares, it needs no controller `cpu`, which a machine in a container may lack.
+        options = ("--cni", "--snapshotter=native", "--cpu-shares=0", f"--cgroup=/{self.machine.cgroup}/{name}")
         return self.ctr("run", "-d" if detach else "--rm", *options, NAME, name, *command, check=check)
 
 

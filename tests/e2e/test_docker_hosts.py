@@ -86,7 +86,8 @@ def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair:
             docker.stop_daemon()
         host.weavemesh("stop")
         host.weavemesh("up")
-        assert resolve(far, "web") == [address]
+        # After a slow restart, the other host counts the names only when the tunnel has answered again.
+        wait_until(lambda: resolve(far, "web") == [address], what="its name, without dockerd")
         with dockerd(host, "--live-restore") as docker:
             docker.start("later")
             assert docker.address("web") == address != docker.address("later")

@@ -65,7 +65,7 @@ from ipam_crdt.pending_requests import PendingRequest, PendingRequests
 from ipam_crdt.postponed import Postponed
 from ipam_crdt.problems import Findings
 from ipam_crdt.reclaim import Reclaim
-from ipam_crdt.ring import RING_ID_BYTES, Change
+from ipam_crdt.ring import RING_ID_BYTES, Change, Donors
 from ipam_crdt.snapshot import read_votes
 from ipam_crdt.space_requests import SpaceRequests
 from ipam_crdt.state import AllocatorState
@@ -234,6 +234,13 @@ class Allocator:
     def owners(self) -> tuple[Owner, ...]:
         """Return all peers that own a block, sorted."""
         return () if self._state.ring is None else self._state.ring.owners()
+
+    def donors(self) -> Mapping[Owner, Donors]:
+        """Return for each owner the peers through which it got its addresses, the earliest first.
+
+        There are none for a founder, and for an owner of blocks that have not moved since release 0.1.0.
+        """
+        return {} if self._state.ring is None else self._state.ring.donors_by_owner()
 
     @property
     def has_left(self) -> bool:

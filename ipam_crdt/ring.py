@@ -25,9 +25,15 @@ There are two exceptions:
 - A new peer has no ring yet. It copies the ring of the peers that it was told to join (`joining.py`).
 - If an owner is silent for longer than its lease, statements of other peers count, too (`statements.py`). So its
   addresses can be reclaimed (`reclaim.py`).
+
+Donors
+------
+The ring also remembers the former owners of each block, its *donors*. They do not matter for who owns it. They show
+which owners came through which member, so that limits can count invented peers together.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from ipam_crdt.block import ADDRESS_BITS, Block
@@ -39,6 +45,8 @@ DIVISIONS_MAX = 12
 """A block that changes its owner is at least 1/2**12 of the address range: a /24 in a /12. This limits the entries and
 the owners of a ring, even if an attacker invents peers.
 """
+DONORS_MAX = 6
+"""For each block. In a mesh of a thousand peers, a block has had two or three owners."""
 
 
 class Ownership(NamedTuple):
@@ -53,6 +61,8 @@ class Ownership(NamedTuple):
 
 
 OwnershipMap = BlockMap[Ownership]
+Donors = tuple[Owner, ...]
+"""The former owners of a block, the earliest first."""
 
 
 class Change(NamedTuple):
@@ -68,13 +78,21 @@ class Change(NamedTuple):
 class Ring:
     """The ownership of every address of the mesh's address range, which is called the universe."""
 
-    def __init__(self, ring_id: bytes, universe: Block, ownerships: Iterable[tuple[Block, Ownership]]) -> None:
+    def __init__(
+        self,
+        ring_id: bytes,
+        universe: Block,
+        ownerships: Iterable[tuple[Block, Ownership]],
+        donors: Iterable[tuple[Block, Donors]] = (),
+    ) -> None:
         """The ownerships must cover the universe."""
         self.ring_id = ring_id
         self.universe = universe
         self._ownerships = OwnershipMap()
         self._blocks: dict[Owner, BlockMap[None]] = {}
         """The same by owner, without versions."""
+        self.donors = BlockMap[Donors]([(universe, ()), *donors])
+        """Read-only."""
         for block, ownership in ownerships:
             self.put(block, ownership)
 
@@ -127,14 +145,44 @@ class Ring:
         """Return all peers that own a part of this block, sorted."""
         return self.owners() if block == self.universe else tuple(sorted({t.owner for _, t in self.within(block)}))
 
+    def donors_by_owner(self) -> Mapping[Owner, Donors]:
+        """Return the donors of each owner.
+
+        If its blocks have different ones, those with the fewest owners behind them count. Otherwise any peer could
+        make another one count with it, by a transfer that the other has not asked for.
+        """
+        choices: dict[Owner, dict[Donors, None]] = {}
+        for block, donors in self.donors:
+            for _, ownership in self.within(block):
+                choices.setdefault(ownership.owner, {})[donors] = None
+        behind = Counter[Donors]()
+        for donors, count in Counter(donors for choice in choices.values() for donors in choice).items():
+            behind.update(dict.fromkeys(_beginnings(donors), count))
+
+        def crowd(donors: Donors) -> list[int]:
+            return [behind[beginning] for beginning in _beginnings(donors)]
+
+        return {owner: min(it, key=crowd) if len(it) > 1 else next(iter(it)) for owner, it in choices.items()}
+
     def put(self, block: Block, ownership: Ownership) -> None:
         """Set the ownership of a block."""
         for part, before in self.within(block):
             self._blocks[before.owner].remove(part)
             if not self._blocks[before.owner]:
                 del self._blocks[before.owner]
+            for piece, donors in self.donors.within(part) if before.owner != ownership.owner else ():
+                self.donors.put(piece, self._passed_on((*donors, before.owner), to=ownership.owner))
         self._ownerships.put(block, ownership)
         self._blocks.setdefault(ownership.owner, BlockMap()).put(block, None)
+
+    def _passed_on(self, donors: Donors, *, to: Owner) -> Donors:
+        """Return the donors of a block after a transfer. Of too many, one that owns nothing is left out first."""
+        if to in donors:
+            return donors[: donors.index(to)]
+        if len(donors) <= DONORS_MAX:
+            return donors
+        left_out = next((donor for donor in donors if donor not in self._blocks), donors[-1])
+        return tuple(donor for donor in donors if donor != left_out)
 
     def follow(
         self,
@@ -184,6 +232,10 @@ def _newer(block: Block, ownership: Ownership, source: Owner, stated: OwnershipM
         for part, after in stated.within(block)
         if ownership < after and after.version <= latest
     ]
+
+
+def _beginnings(donors: Donors) -> Iterator[Donors]:
+    return (donors[: length + 1] for length in range(len(donors)))
 
 
 def smallest_length(universe: Block) -> int:

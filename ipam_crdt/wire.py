@@ -14,7 +14,16 @@ from msgspec import Struct
 
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.errors import RemoteViolation
-from ipam_crdt.ring import DIVISIONS_MAX, RING_ID_BYTES, Ownership, OwnershipMap, Ring, smallest_length
+from ipam_crdt.ring import (
+    DIVISIONS_MAX,
+    DONORS_MAX,
+    RING_ID_BYTES,
+    Donors,
+    Ownership,
+    OwnershipMap,
+    Ring,
+    smallest_length,
+)
 from ipam_crdt.types import Owner, is_owner_name
 
 RING_FORMAT, STATEMENT_FORMAT, MESSAGE_FORMAT = b"\x03", b"\x04", b"\x05"
@@ -124,6 +133,12 @@ class _WireBlock(Struct, array_like=True, gc=False):
     owner: _Index
 
 
+class _WireDonors(Struct, array_like=True):
+    names: Annotated[list[str], msgspec.Meta(max_length=DONORS_MAX)]
+    blocks: list[tuple[_Address, _Length]]
+    """The blocks that have these donors."""
+
+
 class _WireRing(Struct, array_like=True):
     ring_id: bytes
     """Empty if the sender has no ring."""
@@ -131,6 +146,8 @@ class _WireRing(Struct, array_like=True):
     length: _Length
     names: Annotated[list[str], msgspec.Meta(max_length=2**DIVISIONS_MAX)]
     blocks: Annotated[list[_WireBlock], msgspec.Meta(max_length=2**DIVISIONS_MAX)]
+    donors: Annotated[list[_WireDonors], msgspec.Meta(max_length=2**DIVISIONS_MAX)] = []
+    """Release 0.1.0 ignores them, and sends none."""
 
 
 class _WireHead(Struct, array_like=True):
@@ -157,7 +174,11 @@ _message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Mes
 def encode_ring(ring: Ring | None, universe: Block) -> bytes:
     """Encode a ring for a new peer, or only the universe if there is no ring."""
     names, ownerships = ([], []) if ring is None else _to_wire(ring)
-    return RING_FORMAT + _encoder.encode(_WireRing(ring.ring_id if ring else b"", *universe, names, ownerships))
+    blocks: dict[Donors, list[tuple[int, int]]] = {}
+    for block, donors in ring.donors if ring else ():
+        blocks.setdefault(donors, []).append((block.start, block.length))
+    wire = [_WireDonors([*donors], its) for donors, its in blocks.items() if donors]
+    return RING_FORMAT + _encoder.encode(_WireRing(ring.ring_id if ring else b"", *universe, names, ownerships, wire))
 
 
 def decode_ring(payload: bytes) -> tuple[Ring | None, Block]:
@@ -173,7 +194,7 @@ def decode_ring(payload: bytes) -> tuple[Ring | None, Block]:
     ownerships = _from_wire(wire.names, wire.blocks, universe)
     if sum(block.size for block, _ in ownerships) != universe.size:
         raise RemoteViolation("ring with gaps")
-    return Ring(wire.ring_id, universe, ownerships), universe
+    return Ring(wire.ring_id, universe, ownerships, _donors_from_wire(wire.donors, universe)), universe
 
 
 def encode_statement(statement: Statement) -> bytes:
@@ -244,17 +265,29 @@ def _to_wire(ownerships: Iterable[tuple[Block, Ownership]]) -> tuple[list[str], 
 def _from_wire(names: list[str], wire: list[_WireBlock], universe: Block) -> list[tuple[Block, Ownership]]:
     """Decode ownerships. The blocks must be in order, must not overlap, and must not be too small."""
     owners = [_owner(name) for name in names]
-    smallest, position = smallest_length(universe), universe.start
+    position = universe.start
     ownerships = []
     for item in wire:
-        block = Block(item.start, item.length)
-        if not block.is_aligned or not universe.covers(block) or block.length > smallest or block.start < position:
-            raise RemoteViolation(f"invalid block: {item.start}/{item.length}")
+        block = _block(item.start, item.length, universe, not_before=position)
         if item.owner >= len(owners):
             raise RemoteViolation("block without an owner")
         ownerships.append((block, Ownership(item.version, owners[item.owner])))
         position = block.end
     return ownerships
+
+
+def _donors_from_wire(wire: list[_WireDonors], universe: Block) -> list[tuple[Block, Donors]]:
+    if sum(len(item.blocks) for item in wire) > 2**DIVISIONS_MAX:
+        raise RemoteViolation("donors of too many blocks")
+    named = [(tuple(map(_owner, item.names)), item.blocks) for item in wire]
+    return sorted((_block(*block, universe), donors) for donors, blocks in named for block in blocks)
+
+
+def _block(start: int, length: int, universe: Block, *, not_before: int = 0) -> Block:
+    block = Block(start, length)
+    if not block.is_aligned or not universe.covers(block) or length > smallest_length(universe) or start < not_before:
+        raise RemoteViolation(f"invalid block: {start}/{length}")
+    return block
 
 
 def _owner(name: str) -> Owner:

@@ -34,6 +34,7 @@ from gossip.events import (
     SendUnicast,
     TargetResolved,
 )
+from gossip.fair_share import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, FairBucket, FairShare, Lineage
 from gossip.mesh import Mesh
 from gossip.record import (
     ADDRESSES_BYTES_MAX,
@@ -54,9 +55,12 @@ __all__ = [
     "ADDRESSES_BYTES_MAX",
     "DOCUMENT_BYTES_MAX",
     "FRAME_BYTES_MAX",
+    "NO_ADDRESSES",
     "PAYLOAD_BYTES_MAX",
     "REPORTS_MAX",
     "SUMMARY_BYTES_MAX",
+    "UNPROVEN",
+    "UNPROVEN_MAX",
     "CloneView",
     "CloseLink",
     "ConnectTargets",
@@ -65,6 +69,8 @@ __all__ = [
     "Dial",
     "DialFailed",
     "DocumentChanged",
+    "FairBucket",
+    "FairShare",
     "ForgetTargets",
     "FrameReceived",
     "GossipError",
@@ -72,6 +78,7 @@ __all__ = [
     "Gossiper",
     "Input",
     "IsMember",
+    "Lineage",
     "LinkBlocked",
     "LinkClosed",
     "LinkFree",

@@ -39,5 +39,9 @@ class MeshOptions(Struct, frozen=True, kw_only=True):
     """(peer, its summary, its addresses) → when it was last active, by its own clock. Of too many peers without
     addresses, the earliest are forgotten. It must accept any bytes.
     """
+    document_weight: Callable[[bytes], int] = len
+    """The content of a document → how many bytes of memory it needs, with all that the caller makes of it. It also
+    stands for the work that the document causes. It must accept any bytes.
+    """
     discovery: bool = True
     """False: dial only targets, never other known peers."""

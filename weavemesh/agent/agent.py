@@ -18,6 +18,7 @@ from gossip import ConnectTargets, Target
 from ipam_crdt import Electorate
 from weavemesh import __version__
 from weavemesh.agent import startup
+from weavemesh.agent.answered_peers import follow_answers, read_answered
 from weavemesh.agent.handlers import Handlers
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.planner import TunnelPlanner
@@ -104,7 +105,7 @@ class Agent:
 
         self._config, self._secrets, self._identity, self._kernel = config, secrets, identity, kernel
         self._started_at = started_at
-        self._peers = PeerTable(core, identity, secrets)
+        self._peers = PeerTable(core, identity, secrets, answered=read_answered(folder))
         self._mesh = MeshService(
             core,
             StreamTransport(secrets.issuer(identity)),
@@ -130,6 +131,7 @@ class Agent:
         self._peers.watch(self._membership.update)
 
         self._probes = TunnelProbes(Prober(rng=random.Random()), mtus)
+        self._answered = follow_answers(self._probes, self._peers, folder)
         self._paths = ConnectivityService(
             self._mesh,
             self._peers,
@@ -298,6 +300,7 @@ class Agent:
                 self._policy,
                 self._denials,
                 self._mirrors,
+                self._peers.excess,
             ),
             stop_agent=stopped.set,
         )
@@ -314,6 +317,7 @@ class Agent:
                 partial(self._reconciler.watch_device, self._config.interface),
                 self._rotation.run,
                 self._paths.run,
+                self._answered.run,
                 self._pods.run,
                 self._dns.run,
                 self._denials.run,

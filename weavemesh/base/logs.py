@@ -41,6 +41,7 @@ class Event(StrEnum):
     PEER_UNREACHABLE = "peer-unreachable"
     PEER_CHANGED = "peer-changed"
     PEER_INVALID = "peer-invalid"
+    LIMIT_REACHED = "limit-reached"
     TARGET_ADDED = "target-added"
     TARGET_FORGOTTEN = "target-forgotten"
     RING_FOUNDED = "ring-founded"

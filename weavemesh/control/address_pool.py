@@ -17,7 +17,7 @@ from msgspec import Struct
 
 import gossip
 import ipam_crdt
-from gossip import PeerName
+from gossip import Lineage, PeerName
 from ipam_crdt import Allocator
 from weavemesh.base import supervision
 from weavemesh.base.debounce import interval_after
@@ -63,13 +63,13 @@ class AddressPool:
         ipv6_range: IPv6Network | None = None,
         save: Callable[[bytes], None],
         feed: Callable[[gossip.Input], None],
-        ranges_changed: Callable[[Mapping[PeerName, tuple[IPv4Network, ...]]], None],
+        ranges_changed: Callable[[Mapping[PeerName, tuple[IPv4Network, ...]], Mapping[PeerName, Lineage]], None],
     ) -> None:
         """`save` writes a snapshot to disk. It blocks and runs in a thread. After a UserError it is tried again.
 
         `ipv6_range` is the /96 of the pods' IPv6 addresses if the user chose one. `feed` passes events to the gossip
-        core. `ranges_changed` receives the blocks of each owner. What the allocator must store at the start is written
-        at once: UserError if that fails.
+        core. `ranges_changed` receives the blocks and the donors of each owner. What the allocator must store at the
+        start is written at once: UserError if that fails.
         """
         self.allocator = allocator
         self.problem: UserError | None = None
@@ -223,7 +223,7 @@ class AddressPool:
         for snapshot in _snapshots(outputs):
             await self._make_durable(snapshot)
         self._published = published
-        for output in outputs:
+        for output in _once_each(outputs):
             with supervision.contained("the address pool"):
                 self._perform(output)
         for waiter in self._disk_waiters[:waiter_count]:
@@ -294,8 +294,8 @@ class AddressPool:
                 assert_never(output)
 
     def _report_ranges(self) -> None:
-        owners = self.allocator.owners()
-        self._ranges_changed({PeerName(owner): self.allocator.owned(owner) for owner in owners})
+        donors = {PeerName(owner): its for owner, its in self.allocator.donors().items()}
+        self._ranges_changed({owner: self.allocator.owned(ipam_crdt.Owner(owner)) for owner in donors}, donors)
 
     def _answers(self, ident: str) -> list[asyncio.Future[IPv4Address]]:
         return [answer for answer in self._waiting.pop(ident, []) if not answer.done()]
@@ -311,3 +311,9 @@ class AddressPool:
 def _snapshots(outputs: Iterable[ipam_crdt.Output]) -> list[bytes]:
     """The snapshot that must be on disk before the other outputs are performed, if there is one."""
     return [output.snapshot for output in outputs if isinstance(output, ipam_crdt.Persist)]
+
+
+def _once_each(outputs: list[ipam_crdt.Output]) -> list[ipam_crdt.Output]:
+    """The outputs with only the first `OwnershipChanged`: it reports the whole ring as it is now."""
+    first = next((output for output in outputs if isinstance(output, ipam_crdt.OwnershipChanged)), None)
+    return [output for output in outputs if output is first or not isinstance(output, ipam_crdt.OwnershipChanged)]

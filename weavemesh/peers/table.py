@@ -5,13 +5,13 @@ when its peer has changed: otherwise each piece of news would cost a pass over t
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import Mesh, PeerName, PeerView, Target
+from gossip import Lineage, Mesh, PeerName, PeerView, Target
 from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.host_port import split_address
@@ -19,6 +19,8 @@ from weavemesh.base.types import Endpoint, PublicKey
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, wireguard_key_of
 from weavemesh.peers.clones import Clones
+from weavemesh.peers.excess import Excess
+from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
 from weavemesh.peers.summary import Summary, summary_in, summary_of
 
@@ -39,8 +41,13 @@ class _Entry(Struct, frozen=True):
 class PeerTable:
     """All other peers that have published a valid summary and have an accepted secret, once they have addresses."""
 
-    def __init__(self, mesh: Mesh, identity: Identity, secrets: AcceptedSecrets) -> None:
-        """The preshared keys depend on our own WireGuard key and on the accepted secrets."""
+    def __init__(
+        self, mesh: Mesh, identity: Identity, secrets: AcceptedSecrets, *, answered: Iterable[PeerName] = ()
+    ) -> None:
+        """The preshared keys depend on our own WireGuard key and on the accepted secrets.
+
+        `answered` are the peers whose tunnels have answered in earlier runs.
+        """
         self._mesh, self._identity, self._secrets = mesh, identity, secrets
         self.own_name = identity.name
         self.own_address: IPv4Address | None = None
@@ -48,7 +55,13 @@ class PeerTable:
         self.has_left = False
         """This host has left the mesh, or is a copy of another machine."""
         self.clones = Clones()
+        self.lineages = Lineages(answered)
+        """With whom each peer counts in limits that all share."""
+        self.excess = Excess(self._nickname)
+        """The parts note here who has lost at such a limit."""
+        self._all_ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
+        """Only those of the owners that have a place (`Lineages`)."""
         self._chosen: dict[PeerName, Endpoint] = {}
         self._entries: dict[PeerName, _Entry] = {}
         self._stale: set[PeerName] = {view.name for view in mesh.peers()}
@@ -73,9 +86,27 @@ class PeerTable:
         """Something has changed that does not belong to one peer."""
         self._watchers_call.trigger()
 
-    def set_ranges(self, ranges: Mapping[PeerName, tuple[IPv4Network, ...]]) -> None:
-        """Set the blocks that each peer owns."""
-        self._stale |= ranges.keys() - self._ranges.keys()
+    def set_ranges(
+        self, ranges: Mapping[PeerName, tuple[IPv4Network, ...]], donors: Mapping[PeerName, Lineage] | None = None
+    ) -> None:
+        """Set the blocks that each peer owns, and the peers through which it got them."""
+        self._all_ranges = ranges
+        self.lineages.set_donors(donors or dict.fromkeys(ranges, ()), own=self.own_name)
+        self._keep_placed()
+
+    def answered(self, peer: PeerName) -> bool:
+        """The tunnel to a peer has answered. Returns whether it had never done so before."""
+        is_new = self.lineages.note_answer(peer)
+        if is_new:
+            self._keep_placed()
+        return is_new
+
+    def _keep_placed(self) -> None:
+        placed = self.lineages.placed
+        if placed.keys() != self._all_ranges.keys():
+            self.excess.note(self.lineages.largest(), "hosts")
+        ranges = {owner: blocks for owner, blocks in self._all_ranges.items() if owner in placed}
+        self._stale |= ranges.keys() ^ self._ranges.keys()
         self._ranges = ranges
         self.notify()
 
@@ -139,6 +170,11 @@ class PeerTable:
             for name, entry in self._entries.items()
             if entry.address is not None and any(entry.address in network for network in self.owned(name))
         }
+
+    def _nickname(self, peer: PeerName) -> str | None:
+        view = self._mesh.peer(peer)
+        summary = None if view is None else summary_of(view)
+        return None if summary is None else summary.nickname
 
     def _call_watchers(self) -> None:
         for act in self._watchers:

@@ -49,7 +49,7 @@ class RingPeer(LinkedPeer):
             allocator,
             save=self._save,
             feed=self.driver.feed,
-            ranges_changed=lambda _: self._news(),
+            ranges_changed=lambda *_: self._news(),
         )
         self.mesh.register(RING_CHANNEL, self.pool)
         self.mesh.register(NEWCOMER_CHANNEL, NoState())

@@ -58,7 +58,7 @@ def open_pool(
         if isinstance(event, gossip.PublishAddresses):
             publish(event.addresses)
 
-    return AddressPool(allocator, ipv6_range=ipv6_range, save=disk.save, feed=feed, ranges_changed=lambda _: None)
+    return AddressPool(allocator, ipv6_range=ipv6_range, save=disk.save, feed=feed, ranges_changed=lambda *_: None)
 
 
 @asynccontextmanager

@@ -1,0 +1,37 @@
+"""Remembers across restarts whose tunnels have answered. Such a peer never loses its place to invented hosts."""
+
+from logging import WARNING
+from typing import Final
+
+from gossip import PeerName
+from weavemesh.base.autosave import Autosave
+from weavemesh.base.errors import UserError
+from weavemesh.base.logs import Event, log
+from weavemesh.base.state_folder import StateFolder
+from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
+from weavemesh.connectivity.tunnel_prober import TunnelAlive
+from weavemesh.peers.table import PeerTable
+
+FILE: Final = "answered"
+"""In the state folder: one name on each line."""
+
+
+def read_answered(folder: StateFolder) -> list[PeerName]:
+    """The stored names. An unusable file is ignored, because the tunnels answer again."""
+    try:
+        return [PeerName(name) for name in (folder.read(FILE) or b"").decode(errors="replace").split()]
+    except UserError as error:
+        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / FILE, reason=error.sentence)
+        return []
+
+
+def follow_answers(probes: TunnelProbes, peers: PeerTable, folder: StateFolder) -> Autosave:
+    """Write each first answer to the table of peers. Returns what saves the names."""
+    file = Autosave(lambda: "\n".join(sorted(peers.lineages.answered)).encode(), lambda it: folder.write(FILE, it))
+
+    def hear(news: TunnelNews) -> None:
+        if isinstance(news, TunnelAlive) and peers.answered(PeerName(news.peer)):
+            file.changed()
+
+    probes.listen(hear)
+    return file

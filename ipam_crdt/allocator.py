@@ -65,7 +65,7 @@ from ipam_crdt.pending_requests import PendingRequest, PendingRequests
 from ipam_crdt.postponed import Postponed
 from ipam_crdt.problems import Findings
 from ipam_crdt.reclaim import Reclaim
-from ipam_crdt.ring import RING_ID_BYTES, Change, Donors
+from ipam_crdt.ring import RING_ID_BYTES, Change, Donors, Ring
 from ipam_crdt.snapshot import read_votes
 from ipam_crdt.space_requests import SpaceRequests
 from ipam_crdt.state import AllocatorState
@@ -98,12 +98,14 @@ class Allocator:
         now: float,
         unix_offset: float,
         ring_id: bytes | None = None,
+        held: Mapping[str, IPv4Address] | None = None,
     ) -> None:
         """Continue from a snapshot, or start without one.
 
         `electorate`: the peers that create the ring together. An electorate of one creates it at once. None: this peer
         creates no ring, but copies one from others.
-        `ring_id`: copy only this ring.
+        `ring_id`: copy only this ring. An electorate of one creates it with this ID.
+        `held`: the addresses that idents use although the snapshot is lost, each once.
         `subnet`: pods get addresses from this part of the universe, unless they claim one; None for the whole universe.
         `lease_s`: how long this peer may be silent before others can reclaim its addresses.
         `unix_offset`: `now` plus this is the time in seconds since 1970.
@@ -131,6 +133,10 @@ class Allocator:
         votes = None if snapshot is None else read_votes(snapshot)
         if snapshot is not None and votes is None:
             self._state.restore(snapshot)
+        elif held:
+            self._state.hold({ident: int(address) for ident, address in held.items()})
+        if ring_id is not None and snapshot is None and electorate is not None and electorate.expected == 1:
+            self._state.set_ring(Ring.create(ring_id, self._state.universe, (owner,)))
         if self._state.ring is not None:
             electorate = None  # there is a ring already, whatever the command line says
         self._joining = Joining(None if electorate is None else electorate.expected - 1, ring_id)

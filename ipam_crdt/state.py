@@ -115,6 +115,10 @@ class AllocatorState:
         self.space = Space.restored(self.universe, self.subnet, self._usable(), past.allocations, past.freed)
         self._must_publish = True
 
+    def hold(self, allocations: Mapping[str, int]) -> None:
+        """These idents have their addresses before there is a ring, so that no other ident gets one of them."""
+        self.space = Space.restored(self.universe, self.subnet, (), allocations, ())
+
     @property
     def has_left(self) -> bool:
         """Whether we have given up all our blocks for good."""

@@ -74,6 +74,8 @@ class AddressPool:
         self.allocator = allocator
         self.problem: UserError | None = None
         """Why nothing can be written at the moment."""
+        self.former_ula: IPv6Network | None = None
+        """The /96 that pods still use while this host has lost its ring."""
         self._save = save
         self._ipv6_range = ipv6_range
         self._feed = feed
@@ -101,7 +103,7 @@ class AddressPool:
     @property
     def ula(self) -> IPv6Network | None:
         """The /96 of the pods' IPv6 addresses; None before there is an address ring."""
-        return ipv6_prefix(self._ipv6_range, self.allocator.ring_id)
+        return ipv6_prefix(self._ipv6_range, self.allocator.ring_id) or self.former_ula
 
     async def run(self) -> None:
         """Run until cancelled. Callers that still wait for the disk then get an error."""

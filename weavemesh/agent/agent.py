@@ -178,6 +178,7 @@ class Agent:
             folder,
             nickname=identity.nickname,
             is_node=config.node is not None,
+            domain=config.dns_domain,
         )
         self._policy = PolicyService(
             self._directory,
@@ -212,7 +213,6 @@ class Agent:
         self._dns = DnsService(
             self._directory,
             domain=config.dns_domain,
-            mesh=core,
             peers=self._peers,
             addresses=self._pods.addresses,
             interface=config.interface,

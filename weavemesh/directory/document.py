@@ -9,10 +9,11 @@ import zlib
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
-from typing import Annotated, Final, Self, cast
+from typing import Annotated, Final, Self, TypeVar, cast
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct
+from msgspec.structs import replace
 
 from gossip import DOCUMENT_BYTES_MAX
 from weavemesh.directory.model import FIRST_MAX, KINDS, Entry, Kind, Labels, Name, Namespace, Ports, split_labels
@@ -22,18 +23,24 @@ ENTRIES_MAX: Final = 1024
 DETAILS_MAX: Final = 128 * ENTRIES_MAX
 """The labels and ports of all entries together. A group has them once, but other hosts work on them for each member."""
 UNPACKED_BYTES_MAX: Final = 256 * 1024
-"""A usual document inflates to some 100 bytes for each pod. All other hosts keep the entries in memory."""
+"""A usual document inflates to some 100 bytes for each pod."""
 POLICIES_BYTES_MAX: Final = 24 * 1024
 """Deflated. The entries need the rest of the document. These are some hundred policies."""
 
+STOPPED: Final = "stopped"
+"""The kind of containers that have a name but do not run now, or are not described yet. Release 0.1.0 ignores it."""
+
 _Address = Annotated[int, Meta(ge=0, le=2**32 - 1)]
+T = TypeVar("T")
 
 
 class DocumentInvalid(ValueError):
     """The bytes are no document, or exceed a limit."""
 
 
-class _Group(Struct, frozen=True, array_like=True):
+class Group(Struct, frozen=True, array_like=True):
+    """Entries that differ only in name and address."""
+
     kind: str
     """Later releases may have more kinds."""
     namespace: Namespace
@@ -78,53 +85,143 @@ class _Group(Struct, frozen=True, array_like=True):
             )
 
 
+class _Outline(Struct, frozen=True, array_like=True, gc=False):
+    """A group whose parts are not decoded."""
+
+    kind: Raw
+    namespace: Raw
+    labels: Raw
+    ports: Raw
+    members: Raw
+    more_labels: Raw = Raw(b"\x80")
+    more_ports: Raw = Raw(b"\x90")
+
+    def details(self) -> int:
+        """The number of its labels and ports."""
+        return _length(self.labels) + _length(self.ports) + _length(self.more_labels) + _length(self.more_ports)
+
+
+class _Members(Struct, frozen=True, array_like=True, gc=False):
+    """Only the addresses of a group."""
+
+    kind: Raw
+    namespace: Raw
+    labels: Raw
+    ports: Raw
+    members: tuple[tuple[int, Raw], ...]
+
+
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
-_decoder = msgspec.msgpack.Decoder(tuple[_Group, ...])
+_decoder = msgspec.msgpack.Decoder(tuple[Group, ...])
+_outlines = msgspec.msgpack.Decoder[tuple[_Outline, ...]](Annotated[tuple[_Outline, ...], Meta(max_length=ENTRIES_MAX)])
+_raw_groups = msgspec.msgpack.Decoder(tuple[Raw, ...])
+_members = msgspec.msgpack.Decoder(_Members)
+_group = msgspec.msgpack.Decoder(Group)
 
 
-def encode(entries: Sequence[Entry], policies: bytes = b"") -> tuple[bytes, int]:
+def encode(entries: Sequence[Entry], policies: bytes = b"", *, stopped: Sequence[Entry] = ()) -> tuple[bytes, int]:
     """The document, and the number of entries in it. If not all fit, those with the longest labels are left out.
 
     No entry is published in part: policies would misjudge it. `policies` comes from `pack_policies`.
+    Of those that are `stopped`, only names and addresses are published, and only if they fit.
     """
-    if content := _fitting(entries, policies):
+    names = [(int(entry.address), entry.name) for entry in stopped[: max(0, ENTRIES_MAX - len(entries))]]
+    if content := (names and _fitting(entries, policies, names)) or _fitting(entries, policies):
         return content, len(entries)
     by_size = sorted(entries, key=lambda entry: len(_encoder.encode((entry.labels, entry.ports))))
     count = bisect_left(range(len(entries)), True, key=lambda last: not _fitting(by_size[: last + 1], policies))
     return _fitting(by_size[:count], policies), count
 
 
-def _fitting(entries: Sequence[Entry], policies: bytes) -> bytes:
+def _fitting(entries: Sequence[Entry], policies: bytes, stopped: Sequence[tuple[int, str]] = ()) -> bytes:
     """The document with all these entries. Empty if it would exceed a limit."""
     if len(entries) > ENTRIES_MAX or _details(entries) > DETAILS_MAX:
         return b""
-    groups: dict[bytes, tuple[Entry, list[tuple[int, str]]]] = {}
-    for entry in entries:
-        groups.setdefault(_encoder.encode(_Group.of(entry)), (entry, []))[1].append((int(entry.address), entry.name))
-    unpacked = _encoder.encode([_Group.of(entry, members) for entry, members in groups.values()])
+    unpacked = _encoder.encode(grouped(entries, stopped))
     if len(unpacked) > UNPACKED_BYTES_MAX:
         return b""
     content = zlib.compress(unpacked) + policies
     return content if len(content) <= DOCUMENT_BYTES_MAX else b""
 
 
+def grouped(entries: Sequence[Entry], stopped: Sequence[tuple[int, str]] = ()) -> list[Group]:
+    """The groups of these entries, and of the addresses and names of stopped containers."""
+    found: dict[bytes, tuple[Entry, list[tuple[int, str]]]] = {}
+    for entry in entries:
+        alike = (entry.kind, entry.namespace, entry.labels, entry.ports, entry.is_described, entry.has_ipv6)
+        found.setdefault(_encoder.encode(alike), (entry, []))[1].append((int(entry.address), entry.name))
+    last = [Group(STOPPED, "", {}, (), tuple(stopped))] if stopped else []
+    return [Group.of(entry, members) for entry, members in found.values()] + last
+
+
 def _details(entries: Sequence[Entry]) -> int:
     return sum(len(entry.labels) + len(entry.ports) for entry in entries)
 
 
+def weight(content: bytes) -> int:
+    """What a document costs another host, in bytes (`gossip.MeshOptions.document_weight`). Accepts any bytes.
+
+    It needs at most 1.5 times as much memory, and at most 0.15 ms of work for each KiB.
+    """
+    try:
+        unpacked, _ = _inflate(content)
+        outlines = _read(_outlines, unpacked)
+    except DocumentInvalid:
+        return max(len(content), UNPACKED_BYTES_MAX // 16)
+    total = 512 + len(content) // 3 + len(unpacked) // 16
+    for group in outlines:
+        members, details = _length(group.members), group.details()
+        # A list of all names repeats the labels for each member.
+        shared = len(group.namespace) + len(group.labels) + len(group.more_labels)
+        total += 16 + 2 * details + members * (20 + details // 8 + shared // 256)
+    return max(len(content), total)
+
+
 def decode(content: bytes) -> tuple[Entry, ...]:
     """The entries of a document. Those of a kind that this release does not know are left out. DocumentInvalid."""
+    return tuple(entry for group in checked_groups(content) for entry in group.entries())
+
+
+def checked_groups(content: bytes) -> tuple[Group, ...]:
+    """The groups of a document. DocumentInvalid."""
     unpacked, _ = _inflate(content)
-    try:
-        groups = _decoder.decode(unpacked)
-    except msgspec.DecodeError as error:
-        raise DocumentInvalid(str(error)) from error
-    if sum(len(group.members) for group in groups) > ENTRIES_MAX:
+    outlines = _read(_outlines, unpacked)
+    if sum(_length(group.members) for group in outlines) > ENTRIES_MAX:
         raise DocumentInvalid(f"it has more than {ENTRIES_MAX} entries")
-    entries = tuple(entry for group in groups for entry in group.entries())
-    if _details(entries) > DETAILS_MAX:
+    found = _read(_decoder, unpacked)
+    details = (len(it.members) * sum(map(len, (it.labels, it.more_labels, it.ports, it.more_ports))) for it in found)
+    if sum(details) > DETAILS_MAX:
         raise DocumentInvalid(f"it has more than {DETAILS_MAX} labels and ports")
-    return entries
+    return found
+
+
+def groups(content: bytes) -> tuple[Group, ...]:
+    """The groups of a document that was checked."""
+    return _decoder.decode(_inflate(content)[0])
+
+
+def entries_at(content: bytes, address: int) -> Iterator[Entry]:
+    """The first entry with this address of each group, in a document that was checked. Other groups are skipped."""
+    for raw in _raw_groups.decode(_inflate(content)[0]):
+        addresses = [its for its, _ in _members.decode(raw).members]
+        if address in addresses:
+            group = _group.decode(raw)
+            yield from replace(group, members=(group.members[addresses.index(address)],)).entries()
+
+
+def _read(decoder: "msgspec.msgpack.Decoder[T]", unpacked: bytes) -> T:
+    try:
+        return decoder.decode(unpacked)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise DocumentInvalid(str(error)) from error
+
+
+def _length(raw: Raw) -> int:
+    """The number of items of an array or a map in MessagePack; 0 for anything else."""
+    head = memoryview(raw)
+    if 0x80 <= head[0] <= 0x9F:
+        return head[0] & 0x0F
+    return int.from_bytes(head[1 : 5 if head[0] & 1 else 3]) if 0xDC <= head[0] <= 0xDF else 0
 
 
 def pack_policies(policies: bytes) -> bytes | None:

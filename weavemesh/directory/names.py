@@ -1,9 +1,12 @@
-"""What a user means by a name. Commands take each name that DNS finds (`weavemesh.dns.zone`). Pure."""
+"""What a user means by a name. Commands take each name that DNS finds (`weavemesh.directory.lookup`). Pure."""
 
+import re
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 T = TypeVar("T")
+
+_DNS_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 
 
 class Named(NamedTuple):
@@ -29,6 +32,11 @@ def relative(text: str, domain: str | None) -> str:
     """A name in lower case, without the domain of the mesh."""
     name = text.lower().removesuffix(".")
     return name.removesuffix(f".{domain.lower()}") if domain else name
+
+
+def is_dns_name(name: str) -> bool:
+    """Whether a user can add this name: labels in lower case, without a dot at the end."""
+    return _DNS_NAME.fullmatch(name) is not None
 
 
 def host_names(peer: str, nickname: str) -> tuple[str, ...]:

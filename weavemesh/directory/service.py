@@ -1,21 +1,22 @@
 """The directory of the mesh: which host runs what, under which name and address.
 
 Each host publishes its own entries as one document, which `gossip` signs and spreads. An entry counts only if its host
-owns the address, and while the tunnel to that host answers.
+owns the address, and while the tunnel to that host answers. The documents of other hosts stay deflated, and are read
+when their entries are needed. `index` finds the hosts that have a name.
 
 The entries of this host are in a file, so that a restart loses none.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
-from ipaddress import IPv4Address, IPv4Network
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network, ip_address
 from logging import WARNING
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from gossip import PeerName
+from gossip import FairBucket, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
@@ -23,15 +24,19 @@ from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import IPAddress
-from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
-from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
+from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.directory import document, saved
-from weavemesh.directory.model import NAME_CHARACTERS_MAX, Entry, Name, PodDetails
+from weavemesh.directory.document import Group
+from weavemesh.directory.host_names import HostNames
+from weavemesh.directory.index import HostIndex, NameIndex, Owners, key_of, without_ipv6
+from weavemesh.directory.lookup import Lookup
+from weavemesh.directory.model import KINDS, NAME_CHARACTERS_MAX, Entry, Name, PodDetails
+from weavemesh.directory.names import relative
+from weavemesh.directory.presence import Presence
 from weavemesh.peers.ipv6 import embedded_address
-from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.table import PeerTable
 
 FILE: Final = "names"
@@ -40,8 +45,8 @@ PUBLISH_INTERVAL_S: Final = 0.05
 """Between two documents of this host, because many containers often start together. `gossip` limits their rate."""
 NEWS_INTERVAL_S: Final = 0.1
 """Between two calls of the watchers."""
-SILENT_S: Final = 5.0
-"""The names of a host still count for this time after its tunnel was silent: its agent may be restarting."""
+INVALID_LINES_BURST: Final = 20
+"""Log lines about invalid documents. After these, there is one a minute."""
 
 _LEFT_OUT: Final = (
     "other hosts do not know {} names of this host, so network policies there may deny their connections; "
@@ -65,12 +70,13 @@ class Directory:
         *,
         nickname: str,
         is_node: bool = False,
+        domain: str | None = None,
     ) -> None:
         """`nickname` is the name of this host. `is_node`: in Kubernetes, which tells the labels of pods.
 
-        UserError if the file cannot be used.
+        `domain` is that of the mesh in DNS. UserError if the file cannot be used.
         """
-        self._mesh, self._peers, self._pool, self._probes = mesh, peers, pool, probes
+        self._mesh, self._peers, self._pool, self._domain = mesh, peers, pool, domain
         self._nickname = nickname[:NAME_CHARACTERS_MAX]
         self.is_node = is_node
         self._own = {
@@ -90,20 +96,24 @@ class Directory:
         self._policies = b""
         """The network policies that were applied on this host, as the second part of its document."""
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
-        self._entries: dict[PeerName, tuple[Entry, ...]] = {}
-        self._index: dict[str | IPv4Address, tuple[Found, ...]] = {}
-        """By name in lower case, and by address."""
-        self._silent_since: dict[PeerName, float] = {}
-        """The hosts whose tunnels have stopped answering."""
-        self._reachable: frozenset[PeerName] = frozenset()
-        self._began = asyncio.get_running_loop().time()
+        self._universe = pool.allocator.universe
+        self._owners = Owners({})
+        self._published: tuple[Entry, ...] = ()
+        """The entries of this host that count."""
+        self._own_groups: Sequence[Group] = ()
+        self._contents: dict[PeerName, bytes] = {}
+        """The valid documents of other hosts. `gossip` has the same objects."""
+        self._index = NameIndex()
+        self._invalid_lines = FairBucket(burst=INVALID_LINES_BURST, per_second=1 / 60)
         self.failures: tuple[str, ...] = ()
         """Current problems, as sentences with the remedy."""
         self._watchers: list[Callable[[], None]] = []
         self._each: list[Callable[[PeerName], None]] = []
         self._news = Debounce(self._call_watchers, interval_s=NEWS_INTERVAL_S)
         self._publication = Debounce(self._publish_document, interval_s=PUBLISH_INTERVAL_S)
-        probes.listen(self._on_tunnel_news)
+        self._presence = Presence(mesh.core, peers, probes, on_change=self._news.trigger)
+        self.host_names = HostNames(mesh.core, peers)
+        self._lookup = Lookup(self._index, self.host_names, self._presence, peers, domain=domain)
         peers.watch(self._on_peers_changed)
         mesh.watch_documents(self._on_document)
         for view in mesh.core.peers():
@@ -112,34 +122,90 @@ class Directory:
 
     # Queries
 
-    def entries(self) -> Iterable[Found]:
-        """All entries, those of this host included."""
-        return [
-            (peer, entry)
-            for peer, entries in self._entries.items()
-            if self._is_there(peer)
-            for entry in entries
-            if self._is_believed(peer, entry)
-        ]
+    def count(self) -> int:
+        """The number of all entries."""
+        return sum(index.count for peer, index in self._index.hosts.items() if self._presence.is_there(peer))
 
-    def named(self, name: str) -> tuple[Found, ...]:
-        """All entries of this name, in upper or lower case."""
-        return tuple(found for found in self._index.get(name.lower(), ()) if self._counts(*found))
+    def entries(self, host: PeerName | None = None) -> Iterator[Found]:
+        """The entries of one host, or of all. This reads their documents: a thousand take a second."""
+        for peer in self.hosts() if host is None else (host,):
+            yield from ((peer, entry) for entry in self.published(peer) if self.conflict(entry) is None)
 
-    def titled(self, title: str) -> tuple[Found, ...]:
+    def published(self, peer: PeerName) -> Iterator[Entry]:
+        """The entries of a host, including names for outside addresses that have a `conflict`."""
+        index = self._lookup.host(peer)
+        if index is None or not self._presence.is_there(peer):
+            return
+        groups = self._groups(peer)
+        lacking = without_ipv6(groups)
+        for entry in (entry for group in groups for entry in group.entries()):
+            if index.owns(int(entry.address)) or self._is_outside(entry):
+                yield replace(entry, has_ipv6=False) if int(entry.address) in lacking else entry
+
+    def conflict(self, entry: Entry) -> str | None:
+        """Why a name for an address outside the mesh does not answer. None for all other entries."""
+        return self._lookup.conflict(entry.name) if self._is_outside(entry) else None
+
+    def hosts_with_custom_names(self) -> list[PeerName]:
+        """The hosts on which users have added names."""
+        return [peer for peer, index in self._index.hosts.items() if index.has_custom]
+
+    def hosts_for(self, text: str) -> list[PeerName]:
+        """The hosts on which something may have this address, or this name according to `names.called`."""
+        try:
+            address = self._ipv4(ip_address(text))
+        except ValueError:
+            address = None
+        found = [] if address is None else [self._owner(address), *self.hosts_with_custom_names()]
+        name = relative(text, self._domain)
+        for each in {text, text.partition("/")[2], name, name.partition("/")[2]} - {""}:
+            found += (*self._index.candidates(key_of(each)), *self._index.candidates(key_of(each, is_outside=True)))
+        labels = name.split(".")
+        found += (peer for start in range(len(labels)) for peer in self.host_names.find(".".join(labels[start:])))
+        return [peer for peer in dict.fromkeys(found) if peer is not None]
+
+    def resolve(self, name: str) -> list[Entry]:
+        """What DNS answers for a name in lower case, without the domain. The entries are only for `addresses`."""
+        return self._lookup.resolve(name)
+
+    def named(self, name: str, host: PeerName | None = None) -> tuple[Found, ...]:
+        """All entries of this name, in upper or lower case. With `host`, only those on that host."""
+        hosts = self.hosts_for(name) if host is None else [host]
+        return tuple(found for peer in hosts for found in self.entries(peer) if found[1].name.lower() == name.lower())
+
+    def titled(self, title: str, host: PeerName | None = None) -> tuple[Found, ...]:
         """All entries of this name, or of this "namespace/name"."""
         namespace, _, name = title.rpartition("/")
-        return tuple(found for found in self.named(name) if namespace in ("", found[1].namespace))
+        return tuple(found for found in self.named(name, host) if namespace in ("", found[1].namespace))
 
     def at(self, address: IPAddress) -> Found | None:
         """What uses this address of the mesh. A name that a user has added comes last."""
-        found = [one for one in self._at(address) if self._counts(*one) and self._owns(*one)]
-        return min(found, key=lambda one: one[1].kind == "custom", default=None)
+        found = self._at(address)
+        return found if found is not None and self._presence.is_there(found[0]) else None
 
-    def _at(self, address: IPAddress) -> tuple[Found, ...]:
-        """All that somebody has published for this address."""
+    def _at(self, address: IPAddress) -> Found | None:
+        """What the owner of this address has published for it."""
         ipv4 = self._ipv4(address)
-        return () if ipv4 is None else self._index.get(ipv4, ())
+        if ipv4 is None or (peer := self._owner(ipv4)) is None:
+            return None
+        if peer not in self._index.hosts or not self._index.hosts[peer].mentions(int(ipv4)):
+            return None
+        entries = (
+            document.entries_at(self._contents[peer], int(ipv4))
+            if peer in self._contents
+            else (entry for entry in self._published if entry.address == ipv4)
+        )
+        custom = None
+        for entry in entries:
+            if entry.kind != "custom":
+                return peer, entry
+            custom = custom or (peer, entry)
+        return custom
+
+    def _owner(self, address: IPv4Address) -> PeerName | None:
+        if self._owners.ranges is not self._peers.ranges:
+            self._owners = Owners(self._peers.ranges)
+        return self._owners.of(address)
 
     def _ipv4(self, address: IPAddress) -> IPv4Address | None:
         """The IPv4 address that an IPv6 address of the mesh contains. None for other IPv6 addresses."""
@@ -150,10 +216,7 @@ class Directory:
 
     def addresses(self, entry: Entry) -> tuple[IPAddress, ...]:
         """The IPv4 address of an entry, and the IPv6 address that follows from it if it has that."""
-        # A name that a user has added has the addresses of the container that it names.
-        users = [found[1] for found in self._at(entry.address) if self._owns(*found)] if entry.kind == "custom" else []
-        has_ipv6 = entry.has_ipv6 and all(user.has_ipv6 for user in users)
-        if not has_ipv6 or self._pool.ula is None or entry.address not in self._pool.allocator.universe:
+        if not entry.has_ipv6 or self._pool.ula is None or entry.address not in self._pool.allocator.universe:
             return (entry.address,)
         return (entry.address, embedded_address(self._pool.ula, entry.address))
 
@@ -169,16 +232,26 @@ class Directory:
 
     def hosts(self) -> tuple[PeerName, ...]:
         """All hosts that have published something."""
-        return tuple(self._entries)
+        return tuple(self._index.hosts)
 
     def users(self, peer: PeerName) -> tuple[Entry, ...]:
         """What uses the addresses that a host owns, as it says itself: the host, its pods and containers.
 
         They stay while its tunnel is silent, because the first packet after that must find them.
         """
-        return tuple(
-            entry for entry in self._entries.get(peer, ()) if entry.kind != "custom" and self._owns(peer, entry)
+        return tuple(entry for group in self.user_groups(peer) for entry in group.entries())
+
+    def user_groups(self, peer: PeerName) -> list[Group]:
+        """The same as `users` without an object for each: the groups of those with the same labels and ports."""
+        index = self._lookup.host(peer)
+        if index is None:
+            return []
+        groups = (
+            replace(group, members=tuple([member for member in group.members if index.owns(member[0])]))
+            for group in self._groups(peer)
+            if group.kind in KINDS and group.kind != "custom"
         )
+        return [group for group in groups if group.members]
 
     def pods(self) -> Mapping[str, Entry]:
         """The running pods and containers of this host by ident, even those whose labels are still unknown."""
@@ -192,7 +265,8 @@ class Directory:
         own = next((entry for entry in self.pods().values() if entry.address == ipv4), None)
         if own is not None:
             return self._peers.own_name, own
-        return next((one for one in self._at(address) if one[1].kind != "custom" and self._owns(*one)), None)
+        found = self._at(address)
+        return None if found is None or found[1].kind == "custom" else found
 
     def policies(self, peer: PeerName) -> bytes | None:
         """The network policies that were applied on another host. None if its document is unknown or invalid."""
@@ -217,7 +291,7 @@ class Directory:
             raise UserError(
                 f"{entry.name!r} cannot be a name", remedy=f"use 1 to {NAME_CHARACTERS_MAX} characters without blanks"
             ) from error
-        if entry.address in self._pool.allocator.universe and not self._owns(self._peers.own_name, entry):
+        if entry.address in self._pool.allocator.universe and self._owner(entry.address) != self._peers.own_name:
             raise UserError(
                 f"{entry.address} is not an address of this host",
                 remedy="run this on the host that `weavemesh ipam lookup` names",
@@ -319,22 +393,26 @@ class Directory:
     def _own_changed(self) -> None:
         self.own_changed.set()
         self._file.changed()
-        self._set_entries(self._peers.own_name, self._own_entries())
+        self._published = self._own_entries()
+        self._own_groups = document.grouped(self._published, [(int(it.address), it.name) for it in self._stopped()])
+        self._lookup.forget()
+        self._set_groups(self._peers.own_name, self._own_groups)
         self._publication.trigger()
 
     def _own_entries(self) -> tuple[Entry, ...]:
         address = self._pool.address_of(HOST_IDENT)
         host = () if address is None else (Entry(address, self._nickname, "host", has_ipv6=self._host_has_ipv6),)
-        there = (
-            entry
-            for ident, entry in self._own.items()
-            if (entry.is_described or entry.is_recovered) and ident not in self._hidden
-        )
-        return (*host, *there)
+        return (*host, *(entry for ident, entry in self._own.items() if self._runs(ident, entry)))
+
+    def _stopped(self) -> list[Entry]:
+        return [entry for ident, entry in self._own.items() if not self._runs(ident, entry)]
+
+    def _runs(self, ident: str, entry: Entry) -> bool:
+        return (entry.is_described or entry.is_recovered) and ident not in self._hidden
 
     def _publish_document(self) -> None:
         entries = self._own_entries()
-        content, count = document.encode(entries, self._policies)
+        content, count = document.encode(entries, self._policies, stopped=self._stopped())
         self.failures = () if count == len(entries) else (_LEFT_OUT.format(len(entries) - count),)
         self._mesh.publish_document(content)
 
@@ -344,76 +422,43 @@ class Directory:
         if peer == self._peers.own_name:
             return
         content = self._mesh.core.document(peer)
-        entries: tuple[Entry, ...] = ()
+        groups: tuple[Group, ...] = ()
         try:
-            entries = document.decode(content) if content else ()
+            groups = document.checked_groups(content) if content else ()
         except document.DocumentInvalid as error:
-            log(WARNING, Event.PEER_INVALID, peer=peer, reason=f"its names cannot be read: {error}")
-        self._set_entries(peer, entries)
-
-    def _on_tunnel_news(self, news: TunnelNews) -> None:
-        match news:
-            case TunnelDead(peer=peer):
-                loop = asyncio.get_running_loop()
-                self._silent_since.setdefault(PeerName(peer), loop.time())
-                loop.call_later(SILENT_S, self._news.trigger)
-            case TunnelAlive(peer=peer, is_first=True):
-                self._silent_since.pop(PeerName(peer), None)
-                self._news.trigger()
+            if self._invalid_lines.take(self._peers.lineages.of(peer), asyncio.get_running_loop().time()):
+                log(WARNING, Event.PEER_INVALID, peer=peer, reason=f"its names cannot be read: {error}")
+        if content and groups:
+            self._contents[peer] = content
+        else:
+            self._contents.pop(peer, None)
+        self._set_groups(peer, groups)
 
     def _on_peers_changed(self) -> None:
         """Another host may own an address now or be reachable, or this host has got its own address."""
-        reachable = frozenset(self._mesh.core.reachable())
-        for peer in self._reachable - reachable:
-            self._probes.probe_now(ProbeName(peer))
-        self._reachable = reachable
+        if self._universe != self._pool.allocator.universe:
+            self._universe = self._pool.allocator.universe
+            for peer in self.hosts():
+                self._set_groups(peer, self._groups(peer))
         before, self._ranges = self._ranges, self._peers.ranges
-        self._silent_since = {peer: since for peer, since in self._silent_since.items() if peer in self._ranges}
-        for peer in self._entries:
+        for peer in self.hosts() if before is not self._ranges else ():
             if before.get(peer) != self._ranges.get(peer):
+                self._lookup.host(peer)
                 self._call_each(peer)
-        if self._own_entries() != self._entries.get(self._peers.own_name, ()):
+        if self._own_entries() != self._published:
             self._own_changed()
         self._news.trigger()
 
-    def _set_entries(self, peer: PeerName, entries: tuple[Entry, ...]) -> None:
-        for entry in self._entries.pop(peer, ()):
-            for key in (entry.name.lower(), entry.address):
-                rest = tuple(found for found in self._index.pop(key, ()) if found[0] != peer)
-                if rest:
-                    self._index[key] = rest
-        if entries:
-            self._entries[peer] = entries
-        for entry in entries:
-            for key in (entry.name.lower(), entry.address):
-                self._index[key] = (*self._index.get(key, ()), (peer, entry))
+    def _set_groups(self, peer: PeerName, groups: Sequence[Group]) -> None:
+        self._index.set(peer, HostIndex(groups, self._peers.owned(peer), self._universe) if groups else None)
         self._news.trigger()
         self._call_each(peer)
 
-    def _counts(self, peer: PeerName, entry: Entry) -> bool:
-        return self._is_there(peer) and self._is_believed(peer, entry)
+    def _groups(self, peer: PeerName) -> Sequence[Group]:
+        return self._own_groups if peer == self._peers.own_name else document.groups(self._contents[peer])
 
-    def _is_there(self, peer: PeerName) -> bool:
-        """Whether the tunnel to a host answers, or has answered shortly before.
-
-        In a large mesh, the first probe may take minutes. Until then, it is enough that gossip reaches the host.
-        """
-        now = asyncio.get_running_loop().time()
-        silent_since = self._silent_since.get(peer)
-        if silent_since is not None:
-            return now - silent_since < SILENT_S
-        if peer in self._reachable or peer == self._peers.own_name or now - self._began < SILENT_S:
-            return True
-        health = self._probes.health(peer)
-        return health is not None and health.last_answer is not None
-
-    def _is_believed(self, peer: PeerName, entry: Entry) -> bool:
-        return self._owns(peer, entry) or (
-            entry.kind == "custom" and entry.address not in self._pool.allocator.universe
-        )
-
-    def _owns(self, peer: PeerName, entry: Entry) -> bool:
-        return any(entry.address in network for network in self._peers.owned(peer))
+    def _is_outside(self, entry: Entry) -> bool:
+        return entry.kind == "custom" and entry.address not in self._universe
 
     def _call_each(self, peer: PeerName) -> None:
         for act in self._each:

@@ -1,20 +1,18 @@
 """Runs the DNS server of this host: at the gateway of the pods, and at the host's own address in the mesh."""
 
 import asyncio
-import re
 import socket
 from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import WARNING
 from typing import TYPE_CHECKING, Final
 
-from gossip import Mesh
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
+from weavemesh.directory.names import is_dns_name
 from weavemesh.directory.service import Directory
 from weavemesh.dns import redirect
-from weavemesh.dns.host_names import HostNames
 from weavemesh.dns.resolver_problem import problem_of
 from weavemesh.dns.sockets import PORT, open_first_free
 from weavemesh.dns.systemd_resolved import Resolved
@@ -36,7 +34,6 @@ CHECK_INTERVAL_S: Final = 5.0
 TEST_PAUSE_S: Final = 1.0
 """At least between two tests of the host's resolvers."""
 
-_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 _NAME_CHARACTERS_MAX: Final = 253
 
 
@@ -48,7 +45,6 @@ class DnsService:
         directory: Directory,
         *,
         domain: str | None,
-        mesh: Mesh,
         peers: PeerTable,
         addresses: PodAddresses,
         interface: str,
@@ -56,7 +52,6 @@ class DnsService:
         """`domain` is None if this host does not answer. `interface` is the tunnel device."""
         self._directory, self._pods, self._peers = directory, addresses, peers
         self.domain, self._interface = domain, interface
-        self._hosts = HostNames(mesh)
         self._server: Server | None = None
         self._failures: dict[IPv4Address, str] = {}
         self._table = NftTableGuard(redirect.NAME)
@@ -91,10 +86,10 @@ class DnsService:
         return DnsStatus(
             domain=self.domain,
             upstream=self._server.upstream,
-            entries=len(tuple(self._directory.entries())),
+            entries=self._directory.count(),
             answered=self._server.answered,
             dropped=self._server.dropped,
-            shared_names=self._hosts.shared(),
+            shared_names=self._directory.host_names.shared(),
             problem=self._resolver_problem(),
         )
 
@@ -102,7 +97,7 @@ class DnsService:
         """A name that a user has written, without the domain. UserError if it cannot be in the domain."""
         domain = self.domain or ""
         short = name.rstrip(".").lower().removesuffix(f".{domain}")
-        if not _NAME.fullmatch(short) or len(short) + 1 + len(domain) > _NAME_CHARACTERS_MAX:
+        if not is_dns_name(short) or len(short) + 1 + len(domain) > _NAME_CHARACTERS_MAX:
             raise UserError(f"{name!r} is not a DNS name", remedy="write it like web, or web.shop", exit_status=2)
         return short
 
@@ -159,7 +154,7 @@ class DnsService:
         from weavemesh.dns.server import Server
         from weavemesh.dns.zone import Zone
 
-        zone = Zone(self._directory, self._hosts, domain=domain, mesh=self._pods.mesh)
+        zone = Zone(self._directory, domain=domain, mesh=self._pods.mesh)
         forwarder = Forwarder(self._addresses)
         return Server(zone, forwarder, serves=self._serves), forwarder
 
@@ -198,7 +193,6 @@ class DnsService:
             return 0
 
     def _on_peers_changed(self) -> None:
-        self._hosts.update()
         before, self._device = self._device, (self._peers.own_address, self._device_index())
         if self._device != before:
             self._changed.set()

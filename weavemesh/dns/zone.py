@@ -4,8 +4,7 @@
 `NAME` alone has them, too, for clients that do not try the search domain first.
 """
 
-import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Final, Protocol
 
@@ -26,8 +25,6 @@ from weavemesh.directory.model import Entry
 
 TTL_S: Final = 1
 """Clients learn soon that a container has ended. Weave Net has the same value."""
-ADDRESSES_MAX: Final = 100
-"""In one answer, chosen at random. More do not help a client, and each costs time."""
 
 _VERSIONS: Final = {RdataType.A: 4, RdataType.AAAA: 6}
 """The version of IP for which a type of records is."""
@@ -40,25 +37,19 @@ Found = tuple[PeerName, Entry]
 class Names(Protocol):
     """The part of the directory that answers questions."""
 
-    def named(self, name: str) -> tuple[Found, ...]: ...
+    def resolve(self, name: str) -> list[Entry]: ...
 
     def at(self, address: IPAddress) -> Found | None: ...
 
     def addresses(self, entry: Entry) -> tuple[IPAddress, ...]: ...
 
 
-class Hosts(Protocol):
-    """Implemented by `weavemesh.dns.host_names`."""
-
-    def find(self, name: str) -> Mapping[PeerName, str]: ...
-
-
 class Zone:
     """The domain of the mesh, and the reverse names of its addresses."""
 
-    def __init__(self, names: Names, hosts: Hosts, *, domain: str, mesh: Callable[[], tuple[IPNetwork, ...]]) -> None:
+    def __init__(self, names: Names, *, domain: str, mesh: Callable[[], tuple[IPNetwork, ...]]) -> None:
         """`mesh` returns the address ranges of the mesh."""
-        self._names, self._hosts, self._mesh = names, hosts, mesh
+        self._names, self._mesh = names, mesh
         self._domain = dns.name.from_text(domain)
         # Without this record, some resolvers keep for minutes that there is no such name (RFC 2308, §5).
         self._authority = dns.rrset.from_text(
@@ -100,21 +91,11 @@ class Zone:
 
     def _entries(self, relative: dns.name.Name) -> list[Entry]:
         """What has this name in the domain."""
-        text = relative.to_text().lower()
-        rest, _, last = text.rpartition(".")
-        hosts = self._hosts.find(last)
-        if not rest:
-            # The nickname of a host may have a domain of its own.
-            more = [nickname for nickname in hosts.values() if nickname.lower() != text]
-            return [entry for name in (text, *more) for _, entry in self._names.named(name)]
-        if not hosts:
-            return [entry for _, entry in self._names.named(text)]
-        return [entry for peer, entry in self._names.named(rest) if len(hosts) == 1 and peer in hosts]
+        return self._names.resolve(relative.to_text().lower())
 
     def _addresses(self, entries: list[Entry], kind: RdataType) -> list[str]:
         version = _VERSIONS.get(kind)
-        chosen = random.sample(entries, min(len(entries), ADDRESSES_MAX))
-        return [str(one) for entry in chosen for one in self._names.addresses(entry) if one.version == version]
+        return [str(one) for entry in entries for one in self._names.addresses(entry) if one.version == version]
 
     def _full_name(self, name: str) -> dns.name.Name | None:
         """None if it is too long for DNS."""

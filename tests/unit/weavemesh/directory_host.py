@@ -1,6 +1,7 @@
 """A host with a real directory, and others that say what a test lets them say."""
 
 from collections.abc import Awaitable, Callable
+from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from pathlib import Path
 from random import Random
@@ -61,14 +62,20 @@ class Documents(MeshService):
         self.members: dict[PeerName, str] = {}
         """The nicknames of the other hosts."""
         self.core = cast(
-            "Mesh", SimpleNamespace(document=self.said.get, peers=self._others, reachable=lambda: self.reachable)
+            "Mesh",
+            SimpleNamespace(
+                document=self.said.get, peers=self._others, peer=self._other, reachable=lambda: self.reachable
+            ),
         )
 
-    def _others(self) -> list[SimpleNamespace]:
-        return [
-            SimpleNamespace(name=name, reachable=True, is_member=True, summary=_summary(nickname))
-            for name, nickname in self.members.items()
-        ]
+    def _others(self) -> list[SimpleNamespace | None]:
+        return [self._other(name) for name in self.members]
+
+    def _other(self, name: PeerName) -> SimpleNamespace | None:
+        if name not in self.members:
+            return None
+        summary = _summary(self.members[name])
+        return SimpleNamespace(name=name, reachable=True, is_member=True, found_instead=None, summary=summary)
 
     def publish_document(self, content: bytes) -> None:
         self.published.append(content)
@@ -101,11 +108,19 @@ class Host:
         with StateFolder.open(self.folder) as self.state:
             async with running(open_pool(self.disk, ipv6_range=ULA)) as pool:
                 directory = Directory(
-                    self.documents, table, pool, self.probes, self.state, nickname="host1", is_node=self.is_node
+                    self.documents,
+                    table,
+                    pool,
+                    self.probes,
+                    self.state,
+                    nickname="host1",
+                    is_node=self.is_node,
+                    domain="mesh.internal",
                 )
                 await scenario(directory, pool)
 
 
+@cache
 def _summary(nickname: str) -> bytes:
     return replace(
         Summary.decode(said(LinkedPeer(MemoryNetwork(), "x"), address=None).summary), nickname=nickname

@@ -1,7 +1,7 @@
 """The directory of a host without other hosts, in memory."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from gossip import PeerName
 from weavemesh.base.types import IPAddress
@@ -20,11 +20,19 @@ class SampleDirectory(Directory):
         self.is_node = False
         self.details: tuple[PodDetails, ...] = ()
 
-    def entries(self) -> Iterable[Found]:
-        return [(HERE, entry) for entry in self.held.values()]
+    def count(self) -> int:
+        return len(self.held)
 
-    def named(self, name: str) -> tuple[Found, ...]:
-        return tuple(found for found in self.entries() if found[1].name == name)
+    def hosts(self) -> tuple[PeerName, ...]:
+        return (HERE,)
+
+    def hosts_for(self, text: str) -> list[PeerName]:  # noqa: ARG002
+        return [HERE]
+
+    def published(self, peer: PeerName) -> Iterator[Entry]:  # noqa: ARG002
+        return iter(self.held.values())
+
+    def conflict(self, entry: Entry) -> str | None: ...
 
     def at(self, address: IPAddress) -> Found | None:
         return next((found for found in self.entries() if found[1].address == address), None)

@@ -113,7 +113,6 @@ def with_handlers(tmp_path: Path, scenario: Callable[[Handlers], Awaitable[None]
             dns=DnsService(
                 SampleDirectory(),
                 domain=None,
-                mesh=peer.mesh,
                 peers=peers,
                 addresses=pods.addresses,
                 interface="wmnone",

@@ -13,7 +13,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.this_host import HOST_IDENT
-from weavemesh.directory import document, service
+from weavemesh.directory import document, presence, service
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry
 from weavemesh.directory.service import Directory
 from weavemesh.peers.peer import ProbeName
@@ -82,7 +82,7 @@ def test_host_is_believed_only_for_its_own_addresses(host: Host) -> None:
 
 
 def test_names_of_a_host_end_some_time_after_its_tunnel(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "SILENT_S", 0.2)
+    monkeypatch.setattr(presence, "SILENT_S", 0.2)
     alive = TunnelAlive(ProbeName(OTHER), 0.001, is_first=True)
 
     async def scenario(directory: Directory, _: AddressPool) -> None:

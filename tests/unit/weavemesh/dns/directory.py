@@ -1,4 +1,4 @@
-"""A directory and host names for tests of DNS, without a mesh."""
+"""A directory for tests of DNS, without a mesh."""
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import Literal
@@ -33,8 +33,8 @@ class FakeNames:
     ) -> None:
         self.entries.append((on, Entry(IPv4Address(address), name, kind)))
 
-    def named(self, name: str) -> tuple[Found, ...]:
-        return tuple(found for found in self.entries if found[1].name.lower() == name.lower())
+    def resolve(self, name: str) -> list[Entry]:
+        return [entry for _, entry in self.entries if entry.name == name]
 
     def at(self, address: IPAddress) -> Found | None:
         ipv4 = IPv4Address(int(address) & 0xFFFFFFFF)
@@ -44,17 +44,5 @@ class FakeNames:
         return (entry.address, embedded_address(ULA, entry.address)) if entry.address in UNIVERSE else (entry.address,)
 
 
-class FakeHosts:
-    """Implements `weavemesh.dns.zone.Hosts`."""
-
-    def __init__(self) -> None:
-        self.nicknames = dict(HOSTS)
-
-    def find(self, name: str) -> dict[PeerName, str]:
-        return {
-            peer: nickname for peer, nickname in self.nicknames.items() if name in (peer, nickname.partition(".")[0])
-        }
-
-
-def sample_zone(names: FakeNames, hosts: FakeHosts | None = None, *, domain: str = "mesh.internal") -> Zone:
-    return Zone(names, hosts or FakeHosts(), domain=domain, mesh=lambda: (UNIVERSE, ULA))
+def sample_zone(names: FakeNames, *, domain: str = "mesh.internal") -> Zone:
+    return Zone(names, domain=domain, mesh=lambda: (UNIVERSE, ULA))

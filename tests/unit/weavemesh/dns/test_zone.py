@@ -6,8 +6,8 @@ import dns.rcode
 import pytest
 from dns.message import Message
 
-from tests.unit.weavemesh.dns.directory import TWO, FakeHosts, FakeNames, sample_zone
-from weavemesh.dns.zone import ADDRESSES_MAX, Zone
+from tests.unit.weavemesh.dns.directory import TWO, FakeNames, sample_zone
+from weavemesh.dns.zone import Zone
 
 
 @pytest.fixture
@@ -35,12 +35,8 @@ def records(zone: Zone, name: str, kind: str = "A") -> list[str]:
     [
         ("db.mesh.internal", "A", ["10.32.0.10", "10.32.0.11"]),
         ("DB.Mesh.Internal", "A", ["10.32.0.10", "10.32.0.11"]),
-        ("db.web1.mesh.internal", "A", ["10.32.0.10"]),
-        ("db.web2.mesh.internal", "A", ["10.32.0.11"]),
-        ("db.bbbbbbbbbbbbbbbb.mesh.internal", "A", ["10.32.0.11"]),
         ("db.mesh.internal", "AAAA", ["fd00::a20:a", "fd00::a20:b"]),
         ("web1.mesh.internal", "A", ["10.32.0.1"]),
-        ("web2.mesh.internal", "A", ["10.32.0.2"]),
         ("cache.shop.mesh.internal", "A", ["10.32.0.12"]),
         ("printer.mesh.internal", "A", ["192.0.2.9"]),
         ("printer.mesh.internal", "AAAA", []),
@@ -69,32 +65,13 @@ def test_other_names_are_not_of_the_mesh(names: FakeNames, name: str) -> None:
     assert sample_zone(names).answer(dns.message.make_query(name, "PTR")) is None
 
 
-def test_no_other_host_can_answer_for_a_host(names: FakeNames) -> None:
-    names.add("mail.web1", "10.32.0.66", on=TWO, kind="custom")
-    assert ask(sample_zone(names), "mail.web1.mesh.internal").rcode() == dns.rcode.NXDOMAIN
-
-
-def test_name_that_two_hosts_have_is_the_name_of_none(names: FakeNames) -> None:
-    hosts = FakeHosts()
-    hosts.nicknames[TWO] = "web1"
-    zone = sample_zone(names, hosts)
-    assert ask(zone, "db.web1.mesh.internal").rcode() == dns.rcode.NXDOMAIN
-    assert records(zone, f"db.{TWO}.mesh.internal") == ["10.32.0.11"]
-
-
 def test_another_domain(names: FakeNames) -> None:
-    assert records(sample_zone(names, domain="weave.local"), "db.web1.weave.local") == ["10.32.0.10"]
+    assert records(sample_zone(names, domain="weave.local"), "cache.shop.weave.local") == ["10.32.0.12"]
 
 
 def test_addresses_are_in_random_order(names: FakeNames) -> None:
     zone = sample_zone(names)
     assert len({str(ask(zone, "db.mesh.internal").answer[0][0]) for _ in range(100)}) == 2
-
-
-def test_long_answer_is_cut(names: FakeNames) -> None:
-    for number in range(500):
-        names.add("many", f"10.33.{number // 250}.{number % 250}")
-    assert len(records(sample_zone(names), "many.mesh.internal")) == ADDRESSES_MAX
 
 
 def test_longest_name(names: FakeNames) -> None:

@@ -1,0 +1,79 @@
+"""Finds a host by its name in a question, as `web3` in `db.web3.mesh.internal`.
+
+Nothing stops a peer from choosing the nickname of another one. So a name that several hosts have is the name of none.
+Most invented hosts have no tunnel, so they do not count beside a host whose tunnel has answered.
+"""
+
+from collections.abc import Collection
+from itertools import islice
+from typing import Final
+
+from gossip import Mesh, PeerName
+from weavemesh.directory.names import host_names
+from weavemesh.peers.summary import summary_of
+from weavemesh.peers.table import PeerTable
+
+NAMESAKES_MAX: Final = 8
+"""Of the hosts with one name, only so many are looked at and shown."""
+
+
+class HostNames:
+    """The names of all owners of addresses: the nickname with and without its domain, and the name of the peer."""
+
+    def __init__(self, mesh: Mesh, peers: PeerTable) -> None:
+        self._mesh, self._peers = mesh, peers
+        self._nicknames: dict[PeerName, str] = {}
+        self._by_name: dict[str, list[PeerName]] = {}
+        """Only by nickname."""
+        self._owners: set[PeerName] = set()
+        self._stale: set[PeerName] = set()
+        peers.watch_each(self._stale.add)
+        peers.watch(self._update)
+        self._update()
+
+    def find(self, name: str) -> dict[PeerName, str]:
+        """The nicknames of the hosts that have this name, in lower case. Nobody can copy the name of a peer."""
+        if name in self._nicknames:
+            return self._counting([PeerName(name)])
+        named = self._by_name.get(name, ())
+        return self._counting(self._peers.lineages.answered.intersection(named)) or self._counting(named)
+
+    def title(self, peer: PeerName) -> str:
+        """The nickname of a host, or else its name."""
+        return self._nicknames.get(peer, peer)
+
+    def shared(self) -> dict[str, tuple[PeerName, ...]]:
+        """The names that several hosts have."""
+        found = ((name, self.find(name)) for name, named in self._by_name.items() if len(named) > 1 and "." not in name)
+        return {name: tuple(sorted(hosts)) for name, hosts in found if len(hosts) > 1}
+
+    def _counting(self, hosts: Collection[PeerName]) -> dict[PeerName, str]:
+        counting = islice(hosts, NAMESAKES_MAX) if len(hosts) > NAMESAKES_MAX else filter(self._counts, hosts)
+        return {peer: self._nicknames[peer] for peer in counting}
+
+    def _counts(self, peer: PeerName) -> bool:
+        view = self._mesh.peer(peer)
+        # A host that was reset is another peer. The old one does not count once the new one answers at its address.
+        return view is not None and view.is_member and view.found_instead is None
+
+    def _update(self) -> None:
+        owners = set(self._peers.ranges)
+        for peer in (self._stale & owners) | (owners ^ self._owners) | {self._peers.own_name}:
+            view = self._mesh.peer(peer) if peer in owners else None
+            summary = None if view is None else summary_of(view)
+            # An agent that is starting has no summary.
+            if summary is not None or view is None:
+                self._set(peer, "" if summary is None else summary.nickname)
+        self._owners = owners
+        self._stale.clear()
+
+    def _set(self, peer: PeerName, nickname: str) -> None:
+        if nickname == self._nicknames.get(peer, ""):
+            return
+        for name in set(host_names("", self._nicknames.pop(peer, ""))):
+            self._by_name[name].remove(peer)
+            if not self._by_name[name]:
+                del self._by_name[name]
+        for name in set(host_names("", nickname)):
+            self._by_name.setdefault(name, []).append(peer)
+            self._nicknames[peer] = nickname

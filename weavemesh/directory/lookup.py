@@ -1,0 +1,155 @@
+"""The addresses of a name, as DNS answers it: `NAME` on all hosts, and `NAME.HOST` on one.
+
+A host is believed for the addresses that it owns. A name for an address outside the mesh answers only if nothing in the
+mesh has that name. No document is read here, so the time does not depend on their sizes.
+"""
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from ipaddress import IPv4Address
+from itertools import chain, islice
+from typing import Final, NamedTuple
+
+from gossip import Lineage, PeerName
+from weavemesh.directory.host_names import HostNames
+from weavemesh.directory.index import HostIndex, NameIndex, key_of
+from weavemesh.directory.model import Entry
+from weavemesh.directory.names import is_dns_name
+from weavemesh.directory.presence import Presence
+from weavemesh.peers.table import PeerTable
+
+ADDRESSES_MAX: Final = 100
+"""In one answer. More do not help a client, and each costs time."""
+UNPROVEN_ADDRESSES_MAX: Final = 4
+"""Of hosts whose tunnels have never answered, if other hosts have the name, too. They may be new or invented."""
+MANY_HOSTS: Final = 32
+"""If more hosts have a name, its answer is kept for KEPT_S. Choosing from a thousand hosts takes a millisecond."""
+KEPT_S: Final = 1.0
+
+_Address = tuple[int, bool]
+"""An IPv4 address, and whether it has its IPv6 address."""
+
+
+class _Found(NamedTuple):
+    addresses: list[_Address]
+    holder: PeerName | None
+    """A host on which something has the name, even if it is stopped or the host is silent."""
+
+
+class Lookup:
+    """Answers from the index."""
+
+    def __init__(
+        self, index: NameIndex, hosts: HostNames, presence: Presence, peers: PeerTable, *, domain: str | None
+    ) -> None:
+        self._index, self._hosts, self._presence, self._peers = index, hosts, presence, peers
+        self._domain = (domain or "").lower().rstrip(".")
+        self._kept: dict[int, _Found] = {}
+        """By key. There are at most as many as the names of the mesh divided by MANY_HOSTS."""
+
+    def resolve(self, name: str) -> list[Entry]:
+        """What has this name, which is in lower case and without the domain. The entries have only addresses."""
+        return [Entry(IPv4Address(it), name, "container", has_ipv6=has_ipv6) for it, has_ipv6 in self._resolve(name)]
+
+    def _resolve(self, name: str) -> list[_Address]:
+        rest, _, last = name.rpartition(".")
+        hosts = {peer: its for peer, its in self._hosts.find(last).items() if self._presence.keeps_names(peer)}
+        if rest and hosts:
+            if len(hosts) > 1:
+                return []
+            (peer,) = hosts
+            found = self._on(peer, key_of(rest))
+            if not self._is_free(rest) or self._find(key_of(name)).holder is not None:
+                return [*islice(found, ADDRESSES_MAX)]
+            return [*islice(chain(found, self._on(peer, key_of(rest, is_outside=True))), ADDRESSES_MAX)]
+        # The nickname of a host may have a domain of its own.
+        own = (islice(self._on(peer, key_of(its)), 1) for peer, its in hosts.items() if its.lower() != name)
+        inside = [*chain(*own), *self._find(key_of(name)).addresses][:ADDRESSES_MAX]
+        return inside or (self._find(key_of(name, is_outside=True)).addresses if self._is_free(name) else [])
+
+    def _is_free(self, name: str) -> bool:
+        return self.conflict(name) is None
+
+    def conflict(self, name: str) -> str | None:
+        """Why this name cannot stand for an address outside the mesh now. None if it can."""
+        name = name.lower()
+        if not is_dns_name(name):
+            return "it is not a DNS name"
+        labels = name.split(".")
+        endings = [".".join(labels[start:]) for start in range(len(labels))]
+        # Clients also ask for a name with their search domain after it.
+        if reserved := next((ending for ending in endings if ending in ("localhost", self._domain)), None):
+            return f"names that end with {reserved} are reserved"
+        for ending in endings:
+            if host := next(filter(self._presence.keeps_names, self._hosts.find(ending)), None):
+                return f"{'it' if ending == name else ending} is a name of the host {self._hosts.title(host)}"
+        holder = self._find(key_of(name)).holder
+        return None if holder is None else f"a container or an address on {self._hosts.title(holder)} has this name"
+
+    def forget(self) -> None:
+        """Forget the answers that are kept."""
+        self._kept = {}
+
+    def host(self, peer: PeerName) -> HostIndex | None:
+        """The index of a host, for the blocks that it owns now."""
+        index, blocks = self._index.hosts.get(peer), self._peers.owned(peer)
+        if index is not None and index.blocks is not blocks:
+            index.set_blocks(blocks)
+        return index
+
+    def _find(self, key: int) -> _Found:
+        if (found := self._kept.get(key)) is not None:
+            return found
+        hosts, lineages = self._index.candidates(key), self._peers.lineages
+
+        def addresses(some: Iterable[PeerName]) -> Iterator[_Address]:
+            return _in_turns([(lineages.of(peer), peer) for peer in some], lambda peer: self._on(peer, key))
+
+        answered = lineages.answered.intersection(hosts)
+        chosen = [*islice(addresses(answered), ADDRESSES_MAX)]
+        places = min(ADDRESSES_MAX - len(chosen), UNPROVEN_ADDRESSES_MAX) if chosen else ADDRESSES_MAX
+        chosen += islice(addresses(peer for peer in hosts if peer not in answered), places)
+        holders = (
+            peer
+            for peer in chain(answered, hosts)
+            if self._presence.keeps_names(peer) and (index := self.host(peer)) and index.has(key)
+        )
+        found = _Found(chosen, next(holders, None))
+        if len(hosts) > MANY_HOSTS:
+            if not self._kept:
+                asyncio.get_running_loop().call_later(KEPT_S, self.forget)
+            self._kept[key] = found
+        return found
+
+    def _on(self, peer: PeerName, key: int) -> Iterator[_Address]:
+        """The addresses of a name on one host, from a random one on."""
+        if self._presence.is_there(peer) and (index := self.host(peer)) and (rows := index.rows(key)):
+            start = random.randrange(len(rows))
+            yield from map(index.address, chain(rows[start:], rows[:start]))
+
+
+def _in_turns(
+    hosts: list[tuple[Lineage, PeerName]], addresses: Callable[[PeerName], Iterator[_Address]], depth: int = 0
+) -> Iterator[_Address]:
+    """The addresses of these hosts. The outermost groups take turns, and so do the groups and hosts within each.
+
+    If the result is cut off, the largest group loses, as in a `FairShare`. But only what is taken costs time.
+    """
+    groups: dict[str, list[tuple[Lineage, PeerName]]] = {}
+    turns: list[Iterator[_Address]] = []
+    for lineage, peer in hosts:
+        if len(lineage) > depth and len(hosts) > 1:
+            groups.setdefault(lineage[depth], []).append((lineage, peer))
+        else:
+            turns.append(addresses(peer))
+    turns += (_in_turns(group, addresses, depth + 1) for group in groups.values())
+    random.shuffle(turns)
+    waiting = deque(turns)
+    while waiting:
+        if (address := next(waiting[0], None)) is None:
+            waiting.popleft()
+        else:
+            yield address
+            waiting.rotate(-1)

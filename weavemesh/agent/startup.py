@@ -31,6 +31,7 @@ from weavemesh.control.record_time import stated_time
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
+from weavemesh.directory import document
 from weavemesh.peers.summary import Summary, endpoint_texts, summary_of
 from weavemesh.peers.table import dial_addresses
 from weavemesh.tunnel.interface import Tunnel
@@ -140,7 +141,12 @@ def open_mesh(
             verify=verify,
             is_member=secrets.is_member,
             epoch=epoch,
-            options=MeshOptions(dial_addresses=dial_addresses, stated_time=stated_time, discovery=config.discovery),
+            options=MeshOptions(
+                dial_addresses=dial_addresses,
+                stated_time=stated_time,
+                document_weight=document.weight,
+                discovery=config.discovery,
+            ),
             rng=random.Random(),
             snapshot=snapshot,
             now=now,

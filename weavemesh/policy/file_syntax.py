@@ -16,6 +16,8 @@ from weavemesh.base.formatting import printable
 
 ALIASED_VALUES_MAX: Final = 1_000_000
 """Aliases of aliases can make billions of values from a few lines. A usual policy has fifty."""
+VALUE_CHARACTERS: Final = 100
+"""A long text counts as one value for so many characters."""
 
 TEMPLATE: Final = re.compile(r"\{\{|\{%|\$\{")
 TEMPLATE_REMEDY: Final = (
@@ -133,7 +135,7 @@ class _Builder:
         if isinstance(event, yaml.AliasEvent):
             return self._alias(event)
         before = self._written + self._aliased
-        self._written += 1
+        self._written += 1 + len(getattr(event, "value", "")) // VALUE_CHARACTERS
         value: Any
         if isinstance(event, yaml.MappingStartEvent):
             value = self._table()
@@ -165,9 +167,10 @@ class _Builder:
             if not isinstance(key, str):
                 raise _invalid("a key is not text", event)
             if key == "<<":
-                merged += value if isinstance(value, list) else [value]
-                if not all(isinstance(other, Table) for other in merged):
+                others = value if isinstance(value, list) else [value]
+                if not all(isinstance(other, Table) for other in others):
                     raise _invalid("<< needs a mapping or a list of mappings", event)
+                merged += others
             else:
                 table.add(str(key), value)
                 table.lines[key] = event.start_mark.line + 1

@@ -169,6 +169,8 @@ class PolicyFiles:
         if isinstance(value, str):
             # The name of a rule is free text.
             self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
+            if key == "port" and isinstance(value, Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
+                raise self._error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
             return _number(value) if isinstance(value, Unquoted) and key in _NUMBERS else str(value)
         return int(value) if isinstance(value, float) and value.is_integer() else value
 
@@ -211,7 +213,8 @@ def _number(text: str) -> int | float | str:
     with suppress(ValueError):
         return int(digits, 8 if re.fullmatch(r"0[0-7]+", digits) else 0)
     if re.fullmatch(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", digits):
-        return int(number) if (number := float(digits)).is_integer() else number
+        number = max(-1e18, min(float(digits), 1e18))  # thousands of digits are infinite
+        return int(number) if number.is_integer() else number
     return str(text)
 
 

@@ -139,6 +139,9 @@ REFUSED = {
     "namespaces a and b.*-n NAMESPACE": f"{with_metadata('  namespace: a')}---\n{with_metadata('  namespace: b')}",
     "line 13: another policy has the name db, too .x, line 1": f"{TEXT}---\n{TEXT.replace('5432', '80')}",
     "aliases make more than": BOMB,
+    "aliases make more than .* line 2": f"a: &a {'a' * 1_000_000}\nb: [{'*a, ' * 200}]",
+    "port` is too large; .* 65535": TEXT.replace("5432", "9" * 5000),
+    "line 11: 2026-13-45 is no port": TEXT.replace("5432", "2026-13-45"),
     "nested too deeply|maximum nesting depth": "[" * 5000,
     "nested too deeply": "[" * 1200 + "]" * 1200,
 }

@@ -8,6 +8,7 @@ each thread that sends requests opens its own socket.
 """
 
 import asyncio
+import ctypes
 import errno
 import os
 import secrets
@@ -46,6 +47,7 @@ _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _KIND_MASK: Final = 0x3FFF
 """The other bits of an attribute's kind are flags."""
+_SO_ATTACH_FILTER: Final = 26  # asm-generic/socket.h
 _OUR_SOCKETS: Final = 1 << 10
 _PORTS: Final = (1 << 21 | secrets.randbits(21)) * _OUR_SOCKETS
 """The first netlink port of our sockets. The kernel's messages have the port of the program that made a change."""
@@ -147,6 +149,22 @@ def pack_message(kind: int, flags: int, sequence: int, content: bytes) -> bytes:
 def is_ours(port: int) -> bool:
     """True if a socket of this process has this netlink port. See `open_socket`."""
     return port // _OUR_SOCKETS == _PORTS // _OUR_SOCKETS
+
+
+def ignore_ours(listening: socket.socket) -> None:
+    """Let the kernel drop its messages about changes that this process makes, so that they do not fill the buffer."""
+    # Classic BPF (linux/filter.h) reads the port of the first message in the byte order of the network.
+    mask, ours = socket.ntohl(0xFFFFFFFF ^ (_OUR_SOCKETS - 1)), socket.ntohl(_PORTS)
+    load, keep_bits, if_equal, accept_bytes = 0x20, 0x54, 0x15, 0x06
+    steps = (
+        (load, 0, 0, 12),
+        (keep_bits, 0, 0, mask),
+        (if_equal, 0, 1, ours),
+        (accept_bytes, 0, 0, 0),
+        (accept_bytes, 0, 0, 0xFFFFFFFF),
+    )
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    listening.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program)))
 
 
 def open_socket(protocol: int) -> socket.socket:

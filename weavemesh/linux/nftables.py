@@ -23,7 +23,7 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux.netlink import (
     NetlinkSocket,
-    is_ours,
+    ignore_ours,
     open_socket,
     pack_message,
     raw_attribute,
@@ -191,15 +191,13 @@ def watch(name: str | None, changed: Callable[[], None]) -> Iterator[None]:
             changed()
             return
         # There may be thousands of messages. All in one datagram are about one transaction.
-        if any(
-            not is_ours(_ANSWER.unpack_from(datagram)[4]) and (name is None or _is_about(datagram, name.encode()))
-            for datagram in datagrams
-        ):
+        if any(name is None or _is_about(datagram, name.encode()) for datagram in datagrams):
             changed()
 
     loop = asyncio.get_running_loop()
     with _open() as kernel:
         kernel.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _EVENT_BUFFER_BYTES)
+        ignore_ours(kernel)
         kernel.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, NFNLGRP_NFTABLES)
         loop.add_reader(kernel, receive)
         try:

@@ -58,7 +58,7 @@ def with_mirrors(machine: Machine, host: Host, play: Callable[[MirrorService], A
         directory.put("web", WEB)
         host.say(OTHER, COLLECTOR)
         async with asyncio.TaskGroup() as group:
-            mirrors = MirrorService(directory, pool, host.state)
+            mirrors = MirrorService(directory, pool, host.state, own_name=host.table.own_name)
             running = group.create_task(mirrors.run())
             await play(mirrors)
             running.cancel()

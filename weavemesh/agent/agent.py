@@ -196,7 +196,7 @@ class Agent:
         )
         self._denials = Denials(self._policy)
         self._flows = FlowService(self._directory, self._denials)
-        self._mirrors = MirrorService(self._directory, self._pool, folder)
+        self._mirrors = MirrorService(self._directory, self._pool, folder, own_name=self._peers.own_name)
         self._pods = PodServices(
             self._pool,
             self._directory,

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base import supervision
+from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import Event, log
@@ -37,6 +38,10 @@ GONE_S: Final = 600.0
 """A mirror ends when its pod or its collector was gone for this time. A host needs some minutes to restart."""
 CHECK_INTERVAL_S: Final = 10.0
 """While there are mirrors."""
+CHANGE_INTERVAL_S: Final = 0.1
+"""Between two checks after changes on this host, or on that of a collector."""
+NEWS_INTERVAL_S: Final = 2.0
+"""The same for other news, of which any host can cause much."""
 START_S: Final = 5.0
 """After a start, the agent may not know yet what runs on other hosts. The kernel copies as before meanwhile."""
 APPLY_S: Final = 5.0
@@ -59,9 +64,9 @@ class Mirror(Struct, frozen=True):
 class MirrorService:
     """Copies packets as the mirrors say, which are in a file."""
 
-    def __init__(self, directory: Directory, pool: AddressPool, folder: StateFolder) -> None:
+    def __init__(self, directory: Directory, pool: AddressPool, folder: StateFolder, *, own_name: PeerName) -> None:
         """UserError if the file cannot be used."""
-        self._directory, self._pool, self._folder = directory, pool, folder
+        self._directory, self._pool, self._folder, self._own_name = directory, pool, folder, own_name
         self._mirrors = {one.pod: one for one in _read(folder)}
         self._gone_since: dict[str, float] = {}
         """By pod: when the pod or its collector was first missing."""
@@ -72,7 +77,10 @@ class MirrorService:
         self.has_egress: bool | None = None
         """False if the kernel cannot copy packets to a pod, but only those from it. None: not known yet."""
         self._failure: tuple[str, ...] = ()
-        directory.watch(self._on_names_changed)
+        self._soon = Debounce(self._wake, interval_s=CHANGE_INTERVAL_S)
+        directory.watch_each(self._on_host_changed)
+        # Whether the host of a collector answers is not news of one host.
+        directory.watch(Debounce(self._wake, interval_s=NEWS_INTERVAL_S).trigger)
 
     @property
     def mirrors(self) -> tuple[Mirror, ...]:
@@ -137,7 +145,12 @@ class MirrorService:
                 if clock() - started >= START_S or not self._gone_since:
                     await self._apply()
 
-    def _on_names_changed(self) -> None:
+    def _on_host_changed(self, peer: PeerName) -> None:
+        """Only this host and those of the collectors matter."""
+        if any(peer in (one.host, self._own_name) for one in self._mirrors.values()):
+            self._soon.trigger()
+
+    def _wake(self) -> None:
         if self._mirrors or self._failure:
             self._is_due.set()
 
@@ -156,8 +169,8 @@ class MirrorService:
         """The pod if it does not run on this host, or the collector if it does not run or its host does not answer."""
         if all(entry.title != mirror.pod for entry in self._directory.pods().values()):
             return mirror.pod
-        is_there = any(peer == mirror.host for peer, _ in self._directory.titled(mirror.collector))
-        return None if is_there else mirror.collector
+        address = self.collector(mirror)
+        return mirror.collector if address is None or self._directory.at(address) is None else None
 
     async def _apply(self) -> None:
         """Make interfaces and rules as they should be. What is new comes first."""

@@ -9,7 +9,9 @@ import pytest
 from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
 from weavemesh.base.logs import Event
-from weavemesh.linux.nft_rules import ACCEPT, DROP, INET_SERVICE, MARK, Chain, Map, Table, jump
+from weavemesh.linux import nftables
+from weavemesh.linux.nft_elements import element, group_of
+from weavemesh.linux.nft_rules import ACCEPT, DROP, INET_SERVICE, IPV4_ADDR, MARK, Chain, Map, Set, Table, jump
 from weavemesh.linux.nft_table_guard import NftTableGuard
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
@@ -83,6 +85,23 @@ def test_new_tables_are_applied_and_our_own_changes_are_ignored(
         with_guard(machine, play)
     assert caplog.messages.count(Event.KERNEL_CHANGED) == 3
     assert Event.KERNEL_FAILED not in caplog.messages
+
+
+def test_a_large_change_of_our_own_is_not_taken_for_damage(machine: Machine) -> None:
+    """Otherwise the guard would replace a large table again and again."""
+    groups = {"all": group_of(element(0, address) for address in range(200_000))}
+    large = Table(NAME, sets=(Set("large", (IPV4_ADDR,), 0),), groups=groups)
+
+    async def main() -> None:
+        changes: list[None] = []
+        with nftables.watch(NAME, lambda: changes.append(None)):
+            nftables._apply(large, None)  # nothing reads the kernel's messages meanwhile
+            await nftables.remove(NAME)
+            assert not changes
+            machine.nft(f"add table inet {NAME}")
+            await until(lambda: changes)
+
+    machine.call_async(main)
 
 
 def test_a_table_declared_while_another_is_applied_comes_next(machine: Machine) -> None:

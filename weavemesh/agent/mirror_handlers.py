@@ -100,7 +100,7 @@ class MirrorHandlers(Struct, frozen=True, kw_only=True):
         if found.allowed is None:  # the policies of the collector's host decide
             policy = self.policy.policy
             ends = policy.end(own), policy.end(address)
-            found = judge(policy.sources.published(host), *ends, request.protocol, request.port, "ingress")
+            found = judge(await policy.sources.published(host), *ends, request.protocol, request.port, "ingress")
         if found.allowed:
             return None
         return Problem(

@@ -13,6 +13,7 @@ from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_at
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
+from weavemesh.linux import nft_elements
 from weavemesh.linux.netlink import pack_attribute, pack_message
 from weavemesh.linux.nft_rules import (
     COMMENT,
@@ -114,8 +115,11 @@ def additions(before: Table, after: Table) -> Iterator[Message]:
     yield from (_set_message(name, new) for old, new in sets if old is None)
     yield from (_set_message(name, new) for old, new in maps if old is None)
     yield from (_chain_message(name, new) for old, new in chains if old is None)
-    for old_set, new_set in sets:
-        yield from _elements(nft.NFT_MSG_NEWSETELEM, name, new_set.name, _set_elements(_missing(new_set, old_set)))
+    new_sets = [new for old, new in sets if old is None]
+    keys = nft_elements.keys_of(after.groups, {one.number for one in new_sets})
+    for one in new_sets:
+        yield from _set_elements(nft.NFT_MSG_NEWSETELEM, name, one, keys[one.number])
+    yield from _missing(nft.NFT_MSG_NEWSETELEM, name, after, before)
     for old_map, new_map in maps:
         # Elements that go do so now: one of a verdict map leads to old rules, which may jump to changed ones.
         if old_map is not None:
@@ -144,8 +148,7 @@ def removals(before: Table, after: Table) -> Iterator[Message]:
     for new_set, old_set in _changed(after.sets, before.sets):
         if new_set is None:
             yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_set.name)
-        else:
-            yield from _elements(nft.NFT_MSG_DELSETELEM, name, old_set.name, _set_elements(_missing(old_set, new_set)))
+    yield from _missing(nft.NFT_MSG_DELSETELEM, name, before, after)
     yield from (_message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=name, NAME=one) for one in gone)
 
 
@@ -157,18 +160,14 @@ def _changed(before: Sequence[_Named], after: Sequence[_Named]) -> list[tuple[_N
     return [(named.get(one.name), one) for one in after if named.get(one.name) is not one]
 
 
-def _missing(wanted: Set, present: Set | None) -> list[bytes]:
-    """The elements of one set that the other one lacks."""
-    groups = {} if present is None else present.groups
-    candidates = [
-        key
-        for name, group in wanted.groups.items()
-        if groups.get(name) is not group
-        for key in group - groups.get(name, frozenset())
-    ]
-    if groups:  # an element can have moved to another group
-        candidates = [key for key in candidates if not any(key in group for group in groups.values())]
-    return [wanted.prefix + key for key in candidates]
+def _missing(kind: int, table: str, wanted: Table, present: Table) -> Iterator[Message]:
+    """Messages about the elements that one table has and the other one lacks, in the sets that both have."""
+    numbers = {one.name: one.number for one in present.sets}
+    both = [one for one in wanted.sets if one.name in numbers]
+    keys = nft_elements.missing(wanted.groups, present.groups, {numbers[one.name]: one.number for one in both})
+    for one in both:
+        if one.number in keys:
+            yield from _set_elements(kind, table, one, keys[one.number])
 
 
 def _rules(table: str, chain: Chain, before: Chain | None) -> Iterator[Message]:
@@ -253,9 +252,11 @@ def _element(key: bytes, data: bytes = b"") -> bytes:
     return pack_attribute(1, pack_attribute(1, pack_attribute(1, key)) + (pack_attribute(2, data) if data else b""))
 
 
-def _set_elements(keys: Sequence[bytes]) -> Iterable[bytes]:
-    """The same for keys of equal length. A large mesh has 50,000: this needs 6 ms, and the other function 50 ms."""
-    return map(_element(keys[0])[: -len(keys[0])].__add__, keys) if keys else ()
+def _set_elements(kind: int, table: str, one: Set, keys: Iterable[int]) -> Iterator[Message]:
+    """All elements have the same header. For 50,000 this needs 10 ms, and `_element` for each of them 50 ms."""
+    size = sum(_padded(part.size) for part in one.key)
+    header = _element(bytes(size))[:-size] + one.prefix
+    return _elements(kind, table, one.name, map(header.__add__, nft_elements.packed(keys, has_port=len(one.key) > 1)))
 
 
 def _data(of: Map, value: Value) -> bytes:

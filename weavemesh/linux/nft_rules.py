@@ -13,6 +13,7 @@ from msgspec import Struct
 from pyroute2.netlink.nfnetlink.nftsocket import NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_NETDEV, Meta
 
 from weavemesh.base.ip_packet import PROTOCOLS
+from weavemesh.linux.nft_elements import Group
 
 PREFIX: Final = "weavemesh-"
 """The names of all our tables begin with this, so that they are found without stored state."""
@@ -84,17 +85,14 @@ Value = IPv4Address | IPv6Address | int | bytes | Part
 
 
 class Set(Struct, frozen=True):
-    """A set of addresses, or of concatenations that begin with one.
-
-    It may have thousands of elements. So these are bytes as in packets, with each field padded to 4 bytes.
-    """
+    """A set of addresses, or of addresses with a port. Its elements are in `Table.groups`."""
 
     name: str
     key: tuple[DataType, ...]
-    groups: Mapping[Any, frozenset[bytes]] = {}
-    """The elements, in groups. If the table changes, only groups that are other objects are compared."""
+    number: int
+    """In the elements. Sets with different prefixes can have the same one."""
     prefix: bytes = b""
-    """All elements begin with this. It is left out in `groups`."""
+    """The part of all addresses before their last 4 bytes."""
     comment: str = ""
 
 
@@ -120,6 +118,10 @@ class Table(Struct, frozen=True):
     epoch: int = 0
     """A table with another number replaces this one as a whole."""
     family: Family = "inet"
+    groups: Mapping[Any, Group] = {}
+    """The elements of the sets. Those with the number of no set are ignored."""
+    marks_epoch: int = 0
+    """If this changes, the marks that earlier rules have given to connections mean something else."""
 
     def __post_init__(self) -> None:
         assert self.name.startswith(PREFIX), "the names of our tables begin with PREFIX"

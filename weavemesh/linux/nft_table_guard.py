@@ -6,7 +6,7 @@ never read back. If its content is unknown, it is replaced as a whole.
 
 import asyncio
 from contextlib import suppress
-from logging import INFO, WARNING
+from logging import DEBUG, INFO, WARNING
 from string import ascii_lowercase
 from typing import Final
 
@@ -98,10 +98,16 @@ class NftTableGuard:
         self._is_due.clear()
         if is_damaged := self._is_damaged:
             self._is_damaged, self._applied = False, None
-        declared = self._declared
+        declared, before = self._declared, self._applied
         self._applied = await self._apply(declared)
         if declared is not None:
-            log(INFO, Event.KERNEL_CHANGED, action=f"applying the table {self._name} of nftables")
+            # Other hosts change the elements of sets, and with them the last chains, many times a second.
+            is_routine = before is not None and before.groups != declared.groups and before.maps is declared.maps
+            log(
+                DEBUG if is_routine else INFO,
+                Event.KERNEL_CHANGED,
+                action=f"applying the table {self._name} of nftables",
+            )
         self.failures = ()
         if declared is self._declared:
             self._is_applied.set()
@@ -114,6 +120,9 @@ class NftTableGuard:
         if table is not None and before is not None and table.epoch == before.epoch:
             table = replace(table, name=before.name)
             await nftables.apply(table, before)
+            if table.marks_epoch != before.marks_epoch:
+                await self._clear_marks()
+                self._has_cleared = False
             return table
         present = [
             name for name in await asyncio.to_thread(nftables.tables, self._family) if name.startswith(self._name)

@@ -164,8 +164,9 @@ class Compiler:
 
     def __init__(self, policies: Policies, families: tuple[Family, ...], *, is_enforced: bool) -> None:
         self.policies, self.families, self._is_enforced = policies, families, is_enforced
-        used = {members for policy in policies.policies for members in _members_of(policy)}
-        self._sets = unique_names({members: name_of(members) for members in used}, twin="-6")
+        self.members = tuple(dict.fromkeys(members for policy in policies.policies for members in _members_of(policy)))
+        """The sets of all policies."""
+        self._sets = unique_names({members: name_of(members) for members in self.members}, twin="-6")
         """The names of the sets."""
         self._names = unique_names({policy: policy.name for policy in policies.policies})
         self._chains: dict[str, PolicyChain] = {}

@@ -1,17 +1,29 @@
 """The addresses that each selector of a policy selects. Pure.
 
-Many pods differ in nothing but their name and address. Selectors are matched once for all of them.
+The pods of each host become one `Group` of set elements. Their labels are not kept, only a hash of them. So if a host
+describes its pods again, only those that are new or have changed are matched, and only with selectors that could match.
+
+*Work* is counted in comparisons of a pod with a selector, and in elements that are added.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from ipaddress import IPv4Address
-from typing import Any
+from array import array
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from math import inf
+from typing import Final
 
 from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.directory.model import Entry, Labels
-from weavemesh.policy.model import Pods, Protocol, has_known_namespace
+from weavemesh.linux.nft_elements import Group, address_of, element, group_of, set_of
+from weavemesh.policy.model import Pods, Protocol, has_known_namespace, namespace_labels
+from weavemesh.policy.selector import Selector
+
+USUAL_WORK: Final = 16
+"""For one pod, at most. With 1,000 usual policies it is about 8."""
+_NEAR_BITS: Final = 12
+"""Addresses are near each other if only so many last bits differ."""
 
 
 class PortMembers(Struct, frozen=True):
@@ -28,115 +40,186 @@ class Known(Struct, frozen=True):
 Members = Pods | PortMembers | Known
 """What a set has."""
 
-
-class Profile(Struct, frozen=True, eq=False):
-    """What pods have in common that no selector can tell apart."""
-
-    sample: Entry
+_Label = tuple[bool, str, str | None] | None
+"""Whether it is a label of the namespace, its key, and its value or None for any. None: no label is needed."""
 
 
-Groups = Mapping[Profile, frozenset[bytes]]
-"""The elements of a set, by profile."""
+class Progress(Struct, frozen=True):
+    """What `MemberSets.set_pods` has done."""
+
+    work: int
+    is_complete: bool
+    """False if some pods are in no set yet, not even in that of `Known`."""
+    elements: int
+    """Those that the host has now, in all sets."""
+
+
+class _Selectors:
+    """Finds the sets that a pod is in. Each selector is filed under one label that it requires."""
+
+    def __init__(self, members: Collection[Members], namespaces: Mapping[str, Labels]) -> None:
+        self.numbers = {one: number for number, one in enumerate(members)}
+        self.namespaces = namespaces
+        self._known = self.numbers.get(Known())
+        self._ports = {
+            (one.name, str(one.protocol)): number
+            for one, number in self.numbers.items()
+            if isinstance(one, PortMembers)
+        }
+        self._filed: dict[str | None, dict[_Label, list[tuple[Pods, int]]]] = {}
+        """By the namespace that they select (None: several), and by label."""
+        required = {pods: list(_required(pods)) for pods in members if isinstance(pods, Pods)}
+        uses = Counter(label for choices in required.values() for labels in choices for label in labels)
+        for pods, choices in required.items():
+            for label in min(choices, key=lambda labels: sum(uses[label] for label in labels), default=[None]):
+                self._filed.setdefault(pods.namespace, {}).setdefault(label, []).append((pods, self.numbers[pods]))
+
+    def match(self, pod: Entry) -> tuple[list[int], int]:
+        """The elements for this pod if its address were 0, and the work that this has cost."""
+        candidates: list[tuple[Pods, int]] = []
+        for namespace in (None, pod.namespace):
+            if filed := self._filed.get(namespace):
+                candidates += filed.get(None, ())
+                of_namespace = namespace_labels(pod, self.namespaces) if namespace is None else {}
+                for is_of_namespace, labels in ((False, pod.labels), (True, of_namespace)):
+                    for key, value in labels.items():
+                        candidates += filed.get((is_of_namespace, key, value), ())
+                        candidates += filed.get((is_of_namespace, key, None), ())
+        elements = {element(number) for pods, number in candidates if pods.matches(pod, self.namespaces)}
+        if self._known is not None and has_known_namespace(pod, self.namespaces):
+            elements.add(element(self._known))
+        for port in pod.ports if self._ports else ():
+            if (number := self._ports.get((port.name, port.protocol.lower()))) is not None:
+                elements.add(element(number, port=port.number))
+        return list(elements), 1 + len(candidates) + (len(pod.labels) + len(pod.ports)) // 8
+
+
+def _required(pods: Pods) -> Iterator[list[_Label]]:
+    """Lists of labels. Each selected pod has one label of each list."""
+    selectors: dict[bool, Selector] = {False: pods.pods} | ({True: pods.namespaces} if pods.namespace is None else {})
+    for is_of_namespace, selector in selectors.items():
+        for one in selector.requirements:
+            if one.operator in ("In", "Exists"):
+                yield [(is_of_namespace, one.key, value) for value in (one.values if one.operator == "In" else [None])]
+
+
+class _Host(Struct, frozen=True):
+    """The pods of one host that are in their sets. There may be 100,000 pods in all, so these are arrays."""
+
+    addresses: Sequence[int] = ()
+    hashes: Sequence[int] = ()
+    """For each address, of all that selectors can tell apart."""
+    elements: Group = ()
+
+
+_NO_PODS: Final = _Host()
 
 
 class MemberSets:
-    """The elements of all sets in use."""
+    """The elements of the sets of all policies."""
 
     def __init__(self) -> None:
-        self._entries: dict[IPv4Address, tuple[PeerName, Entry, Profile]] = {}
-        self._hosts: dict[PeerName, set[IPv4Address]] = {}
-        self._profiles: dict[Any, Profile] = {}
-        self._addresses: dict[str, dict[Profile, frozenset[bytes]]] = {}
-        """By namespace and profile."""
-        self._changed: set[Profile] = set()
-        """Profiles whose addresses have changed since the last `update`."""
-        self._new: set[Profile] = set()
-        """Those of them that did not exist before."""
-        self._shrunk: set[Profile] = set()
-        """Those of them that have lost an address."""
-        self._namespaces: Mapping[str, Labels] = {}
-        self._sets: dict[str, Groups] = {}
+        self._selectors = _Selectors((), {})
+        self._hosts: dict[PeerName, _Host] = {}
+        self._near: dict[int, set[PeerName]] = {}
+        """The hosts that have addresses with these first bits."""
+        self._shrunk: set[int] = set()
+        """The numbers of the sets in which a pod was that has gone or changed, since the last `update`."""
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry]) -> None:
-        """Set all that a host describes. If two hosts describe an address, the later one counts."""
-        described = {pod.address: pod for pod in pods if pod.is_described}
-        added: dict[Profile, list[bytes]] = {}
-        removed: dict[Profile, list[bytes]] = {}
-        for address in self._hosts.get(peer, set()) - described.keys():
-            if address in self._entries and self._entries[address][0] == peer:
-                removed.setdefault(self._entries.pop(address)[2], []).append(address.packed)
-        for address, entry in described.items():
-            before = self._entries.get(address)
-            if before is not None and before[:2] == (peer, entry):
-                continue
-            profile = self._profile(entry)
-            self._entries[address] = peer, entry, profile
-            if before is None or before[2] is not profile:
-                added.setdefault(profile, []).append(address.packed)
-                if before is not None:
-                    removed.setdefault(before[2], []).append(address.packed)
-        self._hosts[peer] = set(described)
-        for profile in added.keys() | removed.keys():
-            self._change(profile, added.get(profile, ()), removed.get(profile, ()))
+    @property
+    def numbers(self) -> Mapping[Members, int]:
+        """Each set has a number."""
+        return self._selectors.numbers
 
-    def reset(self, namespaces: Mapping[str, Labels]) -> None:
-        """The next sets may mean something else. `namespaces`: the labels of the namespaces."""
-        self._namespaces = namespaces
-        self._sets = {}
+    def set_members(self, members: Collection[Members], namespaces: Mapping[str, Labels]) -> bool:
+        """Set all sets, and the labels of the namespaces. True if the sets are empty now, and need all pods again."""
+        if members and self.numbers.keys() >= set(members) and namespaces == self._selectors.namespaces:
+            return False
+        self._selectors = _Selectors(members, namespaces)
+        self._hosts, self._near, self._shrunk = {}, {}, set()
+        return True
 
-    def update(self, wanted: Mapping[str, Members]) -> tuple[dict[str, Groups], bool]:
-        """The elements of these sets by name, and whether one of them has lost an element since the last call."""
-        has_lost = any(profile in groups for groups in self._sets.values() for profile in self._shrunk)
-        self._sets = {name: self._groups(name, members) for name, members in wanted.items()}
-        self._changed, self._new, self._shrunk = set(), set(), set()
-        return self._sets, has_lost
+    def set_pods(self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf) -> Progress:
+        """Set all that a host describes. If two hosts describe an address, the later one counts.
 
-    def _profile(self, entry: Entry) -> Profile:
-        key = _key(entry)
-        if key not in self._profiles:
-            self._profiles[key] = profile = Profile(entry)
-            self._new.add(profile)
-        return self._profiles[key]
+        A pod that has gone or changed always leaves its sets. Pods enter sets only until `work_max` is reached.
+        """
+        described, samples = _described(pods)
+        before = self._hosts.get(peer, _NO_PODS)
+        if work_max <= 0 and len(before.elements) > USUAL_WORK * len(pods):
+            before = self._remove(peer, set(before.addresses))  # it would be too much work to keep some
+        pairs = zip(before.addresses, before.hashes, strict=True)
+        before = self._remove(peer, {address for address, hashed in pairs if described.get(address) != hashed})
+        for address in before.addresses:
+            del described[address]
+        added: dict[int, int] = {}
+        elements: list[int] = []
+        matched: dict[int, list[int]] = {}
+        work = 0
+        for address, hashed in described.items():
+            if work >= work_max:
+                break
+            if hashed not in matched:
+                matched[hashed], cost = self._selectors.match(samples[hashed])
+                work += cost
+            added[address] = hashed
+            elements += map(element(0, address).__or__, matched[hashed])
+            work += len(matched[hashed])
+        if added:
+            self._add(peer, added, elements)
+            work += len(before.elements) // USUAL_WORK
+        return Progress(work, len(added) == len(described), len(before.elements) + len(elements))
 
-    def _change(self, profile: Profile, added: Iterable[bytes], removed: Sequence[bytes]) -> None:
-        there = self._addresses.setdefault(profile.sample.namespace, {})
-        there[profile] = there.get(profile, frozenset()).difference(removed).union(added)
-        if not there[profile]:
-            del there[profile], self._profiles[_key(profile.sample)]
-        self._changed.add(profile)
-        if removed:
-            self._shrunk.add(profile)
+    def update(self) -> tuple[dict[PeerName, Group], set[int]]:
+        """The elements of each host, and the numbers of the sets that may have lost some since the last call."""
+        shrunk, self._shrunk = self._shrunk, set()
+        return {peer: host.elements for peer, host in self._hosts.items()}, shrunk
 
-    def _groups(self, name: str, members: Members) -> Groups:
-        groups = self._sets.get(name)
-        if groups is None:
-            one = members.namespace if isinstance(members, Pods) else None
-            there = self._addresses.values() if one is None else [self._addresses.get(one, {})]
-            found = ((profile, self._elements(members, profile)) for profiles in there for profile in profiles)
-        else:
-            changed = {profile: self._elements(members, profile) for profile in self._changed if profile in groups}
-            changed |= {profile: elements for profile in self._new if (elements := self._elements(members, profile))}
-            if not changed:
-                return groups
-            found = ((profile, elements) for profile, elements in {**groups, **changed}.items())
-        return {profile: elements for profile, elements in found if elements}
+    def _add(self, peer: PeerName, hashes: Mapping[int, int], elements: Sequence[int]) -> None:
+        for other in {other for near in _first_bits(hashes) for other in self._near.get(near, ())} - {peer}:
+            self._remove(other, hashes.keys() & self._hosts[other].addresses)
+        host = self._hosts.get(peer, _NO_PODS)
+        self._store(
+            peer, [*host.addresses, *hashes], [*host.hashes, *hashes.values()], group_of([*host.elements, *elements])
+        )
 
-    def _elements(self, members: Members, profile: Profile) -> frozenset[bytes]:
-        """What this profile adds to a set."""
-        if isinstance(members, Pods) and not members.matches(profile.sample, self._namespaces):
-            return frozenset()
-        if isinstance(members, Known) and not has_known_namespace(profile.sample, self._namespaces):
-            return frozenset()
-        addresses = self._addresses[profile.sample.namespace].get(profile, frozenset())
-        if not isinstance(members, PortMembers):
-            return addresses
-        ports = [
-            one.number.to_bytes(2) + bytes(2)
-            for one in profile.sample.ports
-            if (one.name, one.protocol.lower()) == (members.name, members.protocol)
-        ]
-        return frozenset(address + port for address in addresses for port in ports)
+    def _remove(self, peer: PeerName, addresses: set[int]) -> _Host:
+        """Returns what remains."""
+        if addresses:
+            host = self._hosts[peer]
+            kept = [index for index, address in enumerate(host.addresses) if address not in addresses]
+            elements = [one for one in host.elements if address_of(one) not in addresses] if kept else []
+            self._shrunk.update(map(set_of, set(host.elements).difference(elements)))
+            self._store(peer, [host.addresses[it] for it in kept], [host.hashes[it] for it in kept], group_of(elements))
+        return self._hosts.get(peer, _NO_PODS)
+
+    def _store(self, peer: PeerName, addresses: list[int], hashes: list[int], elements: Group) -> None:
+        for near in _first_bits(self._hosts.pop(peer, _NO_PODS).addresses):
+            self._near[near].remove(peer)
+        for near in _first_bits(addresses):
+            self._near.setdefault(near, set()).add(peer)
+        if addresses:
+            self._hosts[peer] = _Host(array("I", addresses), array("q", hashes), elements)
 
 
-def _key(entry: Entry) -> Any:
-    return entry.kind, entry.namespace, tuple(sorted(entry.labels.items())), entry.ports
+def _first_bits(addresses: Collection[int]) -> set[int]:
+    return {address >> _NEAR_BITS for address in addresses}
+
+
+def _described(pods: Sequence[Entry]) -> tuple[dict[int, int], dict[int, Entry]]:
+    """The hash for each address, and one pod for each hash.
+
+    Python hashes text with a random key, so a host cannot aim at equal hashes. They would only mix up its own labels.
+    """
+    hashes: dict[int, int] = {}
+    samples: dict[int, Entry] = {}
+    last, hashed = None, 0
+    for pod in pods:
+        if not pod.is_described:
+            continue
+        # The members of a group in a document follow each other, and share these objects.
+        if (profile := (pod.kind, pod.namespace, id(pod.labels), id(pod.ports))) != last:
+            last, hashed = profile, hash((pod.kind, pod.namespace, frozenset(pod.labels.items()), pod.ports))
+            samples[hashed] = pod
+        hashes[int(pod.address)] = hashed
+    return hashes, samples

@@ -50,9 +50,13 @@ class Pods(Struct, frozen=True):
         if self.namespace is not None:
             is_there = entry.namespace == self.namespace
         else:
-            labels = namespaces.get(entry.namespace, {NAMESPACE_NAME: entry.namespace})
-            is_there = entry.namespace != "" and self.namespaces.matches(labels)
+            is_there = entry.namespace != "" and self.namespaces.matches(namespace_labels(entry, namespaces))
         return is_there and entry.kind in ("pod", "container") and self.pods.matches(entry.labels)
+
+
+def namespace_labels(entry: Entry, namespaces: Mapping[str, Labels]) -> Labels:
+    """The labels of a pod's namespace. An unknown one has only its name."""
+    return namespaces.get(entry.namespace, {NAMESPACE_NAME: entry.namespace})
 
 
 def has_known_namespace(entry: Entry, namespaces: Mapping[str, Labels]) -> bool:

@@ -6,6 +6,7 @@ not changed stays the same object, so that `weavemesh.linux.nftables` finds the 
 
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address
+from math import inf
 from typing import Final
 
 from gossip import PeerName
@@ -13,7 +14,7 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import Entry
 from weavemesh.linux.nft_rules import INET_SERVICE, PREFIX, Chain, Set, Table
 from weavemesh.policy.compiler import Compiler, Family, HostChains, PodChains
-from weavemesh.policy.members import Groups, MemberSets, PortMembers
+from weavemesh.policy.members import MemberSets, PortMembers, Progress
 from weavemesh.policy.model import Policies
 from weavemesh.policy.names import describe
 
@@ -35,8 +36,10 @@ class PolicyRules:
         self._is_compiled = True
         """`_pods` and `_host` are as `_own` and the policies require it."""
         self._members = MemberSets()
-        self._sets: dict[str, tuple[Groups, tuple[Set, ...]]] = {}
+        self._sets: dict[str, tuple[Set, ...]] = {}
         """Those of the last table, by the name of the set for IPv4."""
+        self._epoch = 0
+        """Counts the changes of the mesh's networks."""
         self._is_stricter = False
         """Since the last table, the rules may have become stricter."""
         self._number = 0
@@ -44,21 +47,28 @@ class PolicyRules:
         self._chains: tuple[Chain, ...] = ()
         """Those of the last table. Empty: it would have others."""
 
-    def set_policies(self, policies: Policies) -> None:
-        """Set the policies that count on this host."""
-        if policies != self._compiler.policies:
-            self._compile(policies, self._compiler.families)
+    @property
+    def needs_pods(self) -> bool:
+        """False if no rule has a selector or a named port."""
+        return bool(self._members.numbers)
+
+    def set_policies(self, policies: Policies) -> bool:
+        """Set the policies that count on this host. True if the pods of all hosts are forgotten, and must be set."""
+        if policies == self._compiler.policies:
+            return False
+        self._compile(policies, self._compiler.families)
+        return self._members.set_members(self._compiler.members, policies.namespaces)
 
     def set_mesh(self, networks: tuple[IPNetwork, ...]) -> None:
         """Set the networks of the mesh: the one for IPv4, and the one for IPv6 that embeds it, if there is one."""
         families = tuple(map(Family, networks))
         if families != self._compiler.families:
-            self._number += _NUMBERS  # a new epoch
+            self._epoch += 1
             self._compile(self._compiler.policies, families)
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry]) -> None:
-        """Set everything that a host describes. This host is one of them."""
-        self._members.set_pods(peer, pods)
+    def set_pods(self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf) -> Progress:
+        """Set everything that a host describes. This host is one of them. See `MemberSets.set_pods`."""
+        return self._members.set_pods(peer, pods, work_max=work_max)
 
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         """Set the pods of this host. None: its labels are not known yet, so it is isolated."""
@@ -75,27 +85,21 @@ class PolicyRules:
             self._host = self._compiler.host(self._pods.values())
             self._is_compiled = True
             self._chains = ()
-        groups, has_lost = self._members.update(self._host.sets)
+            self._sets = {name: self._sets.get(name) or self._sets_of(name) for name in self._host.sets}
+        groups, shrunk = self._members.update()
         if not self._host.chains:
             return None
-        if self._is_stricter or has_lost:
+        sets = tuple(one for both in self._sets.values() for one in both)
+        if self._is_stricter or (shrunk and any(one.number in shrunk for one in sets)):
             self._number += 1
             self._is_stricter = False
             self._chains = ()
-        epoch, number = divmod(self._number, _NUMBERS)
+        marks_epoch, number = divmod(self._number, _NUMBERS)
         self._chains = self._chains or (*self._compiler.common(number << 24), *self._host.chains)
-        self._sets = {name: self._sets_of(name, some) for name, some in groups.items()}
-        return Table(
-            NAME,
-            self._chains,
-            self._host.maps,
-            tuple(one for _, sets in self._sets.values() for one in sets),
-            epoch,
-        )
+        return Table(NAME, self._chains, self._host.maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)
 
     def _compile(self, policies: Policies, families: tuple[Family, ...]) -> None:
         self._compiler = Compiler(policies, families, is_enforced=self.is_enforced)
-        self._members.reset(policies.namespaces)
         self._pods, self._sets = {}, {}
         self._is_compiled = False
         self._is_stricter = True
@@ -104,13 +108,10 @@ class PolicyRules:
         pod = self._pods.get(address)
         return pod if pod is not None and pod.entry == entry else self._compiler.pod(address, entry)
 
-    def _sets_of(self, name: str, groups: Groups) -> tuple[Groups, tuple[Set, ...]]:
-        before = self._sets.get(name)
-        if before is not None and before[0] is groups:
-            return before
+    def _sets_of(self, name: str) -> tuple[Set, ...]:
         members = self._host.sets[name]
         ports = (INET_SERVICE,) if isinstance(members, PortMembers) else ()
-        return groups, tuple(
-            Set(name + one.suffix, (one.type, *ports), groups, one.prefix, describe(members))
+        return tuple(
+            Set(name + one.suffix, (one.type, *ports), self._members.numbers[members], one.prefix, describe(members))
             for one in self._compiler.families
         )

@@ -21,12 +21,12 @@ from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.model import Entry, Labels
 from weavemesh.directory.service import Directory
-from weavemesh.linux.nft_rules import Table
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.peers.ipv6 import embedded_network
 from weavemesh.policy.compiler import MARK_MASK
 from weavemesh.policy.judge import End
 from weavemesh.policy.model import Direction, Policies
+from weavemesh.policy.peer_labels import PeerLabels
 from weavemesh.policy.rules import NAME, PolicyRules
 from weavemesh.policy.sources import KUBERNETES, Outcome, PolicySources, Source
 
@@ -40,8 +40,6 @@ APPLY_S: Final = 5.0
 """How long a caller waits for the kernel, which needs milliseconds."""
 PAUSE_S: Final = 0.02
 """Between two changes of the rules that no caller waits for."""
-HOSTS_AT_ONCE_MAX: Final = 10
-"""Changes on more hosts, and changes of policies, are compiled in a thread. A thread costs a pod some ms."""
 _IPVS: Final = Path("/sys/class/net/kube-ipvs0")
 """The interface of kube-proxy in IPVS mode."""
 _IPVS_PROBLEM: Final = (
@@ -77,15 +75,17 @@ class PolicyService:
         """False if denied packets are only logged."""
         self._compiled: Policies | None = None
         """Those that the rules follow now."""
-        self._stale: set[PeerName] = set(directory.hosts())
-        """The hosts whose entries have changed since the rules were compiled."""
+        self._labels = PeerLabels(directory, sources.peers, rules, wake=self._wake)
         self._closed_since: dict[IPv4Address, float] = {}
         """The pods of this host that are closed because labels are unknown."""
         self.cluster_failures: tuple[str, ...] = ()
         """Why changes in Kubernetes do not arrive, as sentences with the remedy."""
         self._updating = asyncio.Lock()
         self._is_due = asyncio.Event()
+        """Set if `_follow` has work."""
         self._is_due.set()
+        self._is_outdated = True
+        """The declared table may not be what the policies and the pods of this host require."""
         self._has_news = asyncio.Event()
         directory.watch_each(self._on_host_changed)
         sources.watch(self._wake)
@@ -187,7 +187,14 @@ class PolicyService:
     async def _follow(self) -> None:
         while True:
             await self._is_due.wait()
-            await asyncio.shield(self._update())
+            self._is_due.clear()
+            try:
+                await self._labels.follow(self._updating)
+                self._is_outdated = True
+                await asyncio.shield(self._update())
+            except Exception:
+                self._is_due.set()
+                raise
             await asyncio.sleep(PAUSE_S)
 
     async def _in_force(self) -> None:
@@ -203,45 +210,31 @@ class PolicyService:
     async def _update(self) -> None:
         """Declare the rules as they should be now. Must not be cancelled: the thread would go on."""
         async with self._updating:
-            if not self._is_due.is_set():
+            if not self._is_outdated:
                 return
-            self._is_due.clear()
-            stale = set(self._stale)
+            self._is_outdated = False
             try:
                 await self._compile()
             except Exception:
                 # The rules are not as they should be, so no new pod may rely on them.
-                self._stale |= stale
-                self._is_due.set()
+                self._wake()
                 raise
 
     async def _compile(self) -> None:
         if self.sources.is_node and KUBERNETES not in self.sources.by_source:
             return  # the policies of the cluster are not known yet: keep the rules of an earlier agent
         policies, is_new = self.policies, self.policies is not self._compiled
-        entries: dict[PeerName, tuple[Entry, ...]] = {}
         if policies.policies:
-            stale, self._stale = self._stale, set()
-            for peer in stale:
-                entries[peer] = self._directory.users(peer)
-                await asyncio.sleep(0)  # there may be a thousand hosts
-        own = {entry.address: None if self._is_closed(entry) else entry for entry in self._directory.pods().values()}
+            self._rules.set_mesh(self._networks())
+        if is_new and await asyncio.to_thread(self._rules.set_policies, policies):
+            self._labels.restart()
+        await self._labels.complete()
+        own = {pod.address: None if policies.undecided(pod) else pod for pod in self._directory.pods().values()}
         closed = (address for address, entry in own.items() if entry is None)
         self._closed_since = {address: self._closed_since.get(address, time.monotonic()) for address in closed}
-        networks = self._networks()
-
-        def compiled() -> Table | None:
-            if is_new:
-                self._rules.set_policies(policies)
-            if policies.policies:
-                self._rules.set_mesh(networks)
-                for peer, some in entries.items():
-                    self._rules.set_pods(peer, some)
-                self._rules.set_own(own)
-            return self._rules.table()
-
-        is_long = is_new or len(entries) > HOSTS_AT_ONCE_MAX
-        self._guard.declare(await asyncio.to_thread(compiled) if is_long else compiled())
+        if policies.policies:
+            self._rules.set_own(own)
+        self._guard.declare(await asyncio.to_thread(self._rules.table) if is_new else self._rules.table())
         self._compiled = policies
 
     def _networks(self) -> tuple[IPNetwork, ...]:
@@ -253,10 +246,12 @@ class PolicyService:
         return bool(self.policies.undecided(entry))
 
     def _on_host_changed(self, peer: PeerName) -> None:
-        self._stale.add(peer)
-        self._wake()
+        self._labels.changed(peer)
+        if peer == self.sources.peers.own_name:
+            self._wake()
 
     def _wake(self) -> None:
+        self._is_outdated = True
         self._is_due.set()
         self._has_news.set()
         self._has_news = asyncio.Event()

@@ -7,14 +7,16 @@ state files nor other releases depend on `weavemesh.policy.model`.
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from logging import WARNING
+from math import inf
 from typing import Any, Final, Literal, Self
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import Mesh, PeerName, is_peer_name
+from gossip import UNPROVEN, Mesh, PeerName, is_peer_name
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
@@ -33,6 +35,12 @@ FILE: Final = "policies"
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
 """The names of two sources. The others are hosts, by the names that the operator wrote."""
+NAMED_MAX: Final = 3
+"""As many problems of another host's policies are named, and as many hosts with the same nickname."""
+OBJECT_BYTES_MIN: Final = 20
+"""No policy is shorter. So another host can publish some 10,000 of them at most."""
+SEARCH_S_PER_HOST: Final = 0.002
+"""The pause between two searches among all peers for a nickname that is still unknown."""
 
 Outcome = Literal["created", "configured", "unchanged"]
 """What `apply` has done with a policy, as kubectl says it."""
@@ -55,7 +63,7 @@ class Source(Struct, frozen=True):
         for content in self.objects:
             try:
                 policies += read(msgspec.json.decode(content, type=dict[str, Any]), is_local=name != KUBERNETES)
-            except (PolicyInvalid, msgspec.DecodeError) as error:
+            except (PolicyInvalid, msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
                 invalid.append(f"a network policy cannot be used: {error}")
         invalid += [
             f"a part of the network policy {policy.name} is not supported: {policy.unsupported[0]}; "
@@ -65,6 +73,9 @@ class Source(Struct, frozen=True):
         ]
         if name not in (LOCAL, KUBERNETES):
             policies = [replace(policy, name=f"{name}/{policy.name}") for policy in policies]
+            if len(invalid) > NAMED_MAX:
+                more = len(invalid) - NAMED_MAX
+                invalid[NAMED_MAX:] = [f"{more} more network policies of {name} cannot be used; upgrade weavemesh here"]
         return tuple(policies), tuple(invalid)
 
 
@@ -110,7 +121,7 @@ class PolicySources:
         """`policy_from`: names or nicknames of hosts to obey. `is_node`: in Kubernetes, where nobody applies policies
         by hand. UserError if the file cannot be used.
         """
-        self._directory, self._mesh, self._own_name = directory, mesh, peers.own_name
+        self._directory, self._mesh, self.peers = directory, mesh, peers
         self._policy_from, self.is_node = policy_from, is_node
         saved = _load(folder)
         self.hosts = {name: peer for name, peer in saved.hosts.items() if name in policy_from}
@@ -133,7 +144,9 @@ class PolicySources:
                 self._use(name, source, source.read(name))
         self._publish()
         directory.watch_each(self._on_host_changed)
-        peers.watch(self._find_hosts)
+        self._search_at: float | None = -inf
+        """The earliest time for the next search for hosts. None: it is scheduled."""
+        peers.watch(self._on_peers_changed)
         for name in self.hosts:
             self._follow(name)
 
@@ -157,12 +170,9 @@ class PolicySources:
         """Call `act` at once after a change."""
         self._watchers.append(act)
 
-    def published(self, peer: PeerName) -> Policies:
+    async def published(self, peer: PeerName) -> Policies:
         """The policies that were applied on another host, as far as they can be read."""
-        try:
-            return Policies(_published(self._directory.policies(peer)).read(LOCAL)[0])
-        except msgspec.DecodeError:
-            return Policies()
+        return await asyncio.to_thread(_readable, self._directory.policies(peer))
 
     async def run(self) -> None:
         """Save changes from other hosts, until cancelled."""
@@ -258,8 +268,19 @@ class PolicySources:
 
     # Policies of other hosts
 
+    def _on_peers_changed(self) -> None:
+        if self._search_at is None or self.hosts.keys() >= set(self._policy_from):
+            return
+        loop = asyncio.get_running_loop()
+        if loop.time() >= self._search_at:
+            self._find_hosts()
+        else:
+            loop.call_at(self._search_at, self._find_hosts)
+            self._search_at = None
+
     def _find_hosts(self) -> None:
         """Look up the hosts of `policy_from` that were not in the mesh before."""
+        self._search_at = asyncio.get_running_loop().time() + SEARCH_S_PER_HOST * len(self.peers.ranges)
         for name in self._policy_from:
             if name not in self.hosts and len(found := self._peers_called(name)) == 1:
                 self.hosts[name] = found[0]
@@ -273,7 +294,7 @@ class PolicySources:
         return [
             view.name
             for view in self._mesh.peers()
-            if view.reachable and view.is_member and view.name != self._own_name
+            if view.reachable and view.is_member and view.name != self.peers.own_name
             if (summary := summary_of(view)) is not None and summary.nickname == name
         ]
 
@@ -295,10 +316,16 @@ class PolicySources:
         if source != self._sources.get(name):
             self._change(name, source, source.read(name))
 
+    def _distance(self, peer: PeerName) -> tuple[bool, int]:
+        lineage = self.peers.lineages.of(peer)
+        return lineage[0] == UNPROVEN, len(lineage)
+
     def _problem_of(self, name: str) -> str | None:
         """What is wrong with a host that this one should obey."""
         host = self.hosts.get(name)
-        others = ", ".join(one for one in self._peers_called(name) if one != host)
+        # The oldest members and those whose tunnels work come first: anybody can invent hosts with this nickname.
+        called = sorted(set(self._peers_called(name)) - {host}, key=lambda peer: (self._distance(peer), peer))
+        others = ", ".join(called[:NAMED_MAX]) + (f" and {len(called) - NAMED_MAX} more" if called[NAMED_MAX:] else "")
         if host is None and others:
             return (
                 f"several hosts are called {name}, so the network policies of none of them count here; "
@@ -330,7 +357,22 @@ def _load(folder: StateFolder) -> _Saved:
 
 def _published(content: bytes | None) -> Source:
     """What another host has published. DecodeError."""
-    return Source(msgspec.json.decode(content or b"[]", type=tuple[msgspec.Raw, ...]))
+    try:
+        objects = msgspec.json.decode(content or b"[]", type=tuple[msgspec.Raw, ...])
+    except RecursionError as error:
+        raise msgspec.DecodeError("they are nested too deeply") from error
+    if len(objects) > document.UNPACKED_BYTES_MAX // OBJECT_BYTES_MIN:
+        raise msgspec.DecodeError("they are too many")
+    return Source(objects)
+
+
+@lru_cache(maxsize=4)
+def _readable(content: bytes | None) -> Policies:
+    """Each `weavemesh status` asks for those of the hosts that get mirrored packets."""
+    try:
+        return Policies(_published(content).read(LOCAL)[0])
+    except msgspec.DecodeError:
+        return Policies()
 
 
 def _packed(source: Source) -> bytes | None:

@@ -8,6 +8,7 @@ from typing import Any
 from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, from_pods, network_policy
 from weavemesh.directory.model import Entry, NamedPort
+from weavemesh.linux.nft_elements import keys_of, packed
 from weavemesh.linux.nft_rules import Chain, Table
 from weavemesh.policy.model import Policies
 from weavemesh.policy.names import unique_names
@@ -43,12 +44,13 @@ def table_of(rules: PolicyRules) -> Table:
 def elements(table: Table, name: str) -> set[bytes]:
     """The elements of one set."""
     (found,) = (one for one in table.sets if one.name == name)
-    return {found.prefix + key for group in found.groups.values() for key in group}
+    keys = keys_of(table.groups, [found.number])[found.number]
+    return {found.prefix + key for key in packed(keys, has_port=len(found.key) > 1)}
 
 
 def number(table: Table) -> tuple[int, Chain]:
     """It changes when open connections must be judged again."""
-    return table.epoch, next(chain for chain in table.chains if chain.name == "allowed-in")
+    return table.marks_epoch, next(chain for chain in table.chains if chain.name == "allowed-in")
 
 
 def test_there_is_no_table_unless_a_policy_concerns_a_pod_of_this_host() -> None:
@@ -104,7 +106,8 @@ def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown() -
     new = Entry(IPv4Address("10.33.0.3"), "new", "pod", "new")
     rules = rules_for(Policies(read(deny), {"shop": {}}), [DB], [WEB, new])
     assert elements(table_of(rules), "known") == {DB.address.packed, WEB.address.packed}
-    rules.set_policies(Policies(read(deny), {"shop": {}, "new": {"team": "lab"}}))
+    assert rules.set_policies(Policies(read(deny), {"shop": {}, "new": {"team": "lab"}}))
+    rules.set_pods(THERE, [WEB, new])
     assert new.address.packed in elements(table_of(rules), "known") & elements(table_of(rules), "team.lab/all")
 
 

@@ -23,6 +23,7 @@ from weavemesh.linux.nft_rules import Table
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.pods.addresses import PodAddresses
 from weavemesh.policy import service
+from weavemesh.policy.members import Progress
 from weavemesh.policy.model import Policies
 from weavemesh.policy.rules import PolicyRules
 from weavemesh.policy.service import NotEnforced, PolicyService
@@ -41,14 +42,20 @@ class Rules(PolicyRules):
         self.own: Mapping[IPv4Address, Entry | None] = {}
         self.count = 0
 
-    def set_policies(self, policies: Policies) -> None:
+    @property
+    def needs_pods(self) -> bool:
+        return bool(self.policies.policies)
+
+    def set_policies(self, policies: Policies) -> bool:
         self.policies = policies
+        return True
 
     def set_mesh(self, networks: tuple[IPNetwork, ...]) -> None:
         self.networks = networks
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry]) -> None:
+    def set_pods(self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = 0) -> Progress:  # noqa: ARG002
         self.pods[peer] = tuple(pods)
+        return Progress(0, is_complete=True, elements=0)
 
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         self.own = own

@@ -70,7 +70,8 @@ class Request(Struct, frozen=True):
 
     what: str
     """What it does, for error messages."""
-    message: Message
+    message: Message | tuple[int, int, bytes]
+    """Or the type, the flags and the encoded content of a request that has no answer."""
 
 
 def request(what: str, message: Message, kind: int, *, flags: int = 0) -> Request:
@@ -291,6 +292,9 @@ class NetlinkSocket:
 
     def _pack(self, request: Request, flags: int) -> bytes:
         self._sequence += 1
+        if isinstance(request.message, tuple):
+            kind, own_flags, content = request.message
+            return pack_message(kind, own_flags | NLM_F_REQUEST | flags, self._sequence, content)
         header = request.message["header"]
         header["sequence_number"] = self._sequence
         header["flags"] |= NLM_F_REQUEST | flags
@@ -304,6 +308,7 @@ class NetlinkSocket:
 
 def _decode(request: Request, received: RawMessage) -> Message:
     """Decode an answer, which has the same format as the request."""
+    assert not isinstance(request.message, tuple)
     message = type(request.message)(received.data, offset=received.offset)
     message.decode()
     return message

@@ -9,7 +9,7 @@ import socket
 import struct
 import sys
 from collections.abc import Callable, Iterator
-from ipaddress import IPv4Address, ip_address, ip_interface, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_interface, ip_network
 from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
@@ -43,7 +43,9 @@ from weavemesh.linux.netlink import (
     RawMessage,
     Request,
     attributes,
+    pack_attribute,
     raw_attribute,
+    raw_attributes,
     request,
 )
 
@@ -75,7 +77,10 @@ _ONLINK, _CLONED = 0x4, 0x200  # RTNH_F_ONLINK, RTM_F_CLONED
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
 _ADDRESS_HEADER: Final = struct.Struct("=BBBBI")  # ifaddrmsg
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
-_RTMSG_BYTES, _RTA_DST, _RTA_OIF = 12, 1, 4
+_RTMSG = struct.Struct("=BB2xBBBBI")
+"""Family, prefix length of the destination, table, protocol, scope, type, flags."""
+_RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS, _RTA_MULTIPATH = 1, 4, 5, 6, 7, 8, 9
+_RTA_TABLE, _RTAX_LOCK, _RTAX_MTU = 15, 1, 2
 _NEIGHBOUR_HEADER: Final = struct.Struct("=4xiHxx")  # ndmsg: index, state
 _NDA_DST: Final = 1
 _SOURCE_RULE_PRIORITY: Final = 30_000  # before the main table's, 32766
@@ -230,8 +235,8 @@ class RouteSocket(NetlinkSocket):
             route_filter["family"], route_filter["proto"], neighbour_filter["family"] = family, PROTOCOL, family
             for one in self._dump_if_any(request("list routes", route_filter, RTM_GETROUTE)):
                 content = one.content
-                if content[5] == PROTOCOL and (out := raw_attribute(content, _RTMSG_BYTES, _RTA_OIF)):
-                    destination = raw_attribute(content, _RTMSG_BYTES, _RTA_DST) or b""
+                if content[5] == PROTOCOL and (out := raw_attribute(content, _RTMSG.size, _RTA_OIF)):
+                    destination = raw_attribute(content, _RTMSG.size, _RTA_DST) or b""
                     routes.add((int.from_bytes(out, sys.byteorder), destination))
             for one in self._dump_if_any(request("list neighbours", neighbour_filter, RTM_GETNEIGH)):
                 index, state = _NEIGHBOUR_HEADER.unpack_from(one.content)
@@ -283,7 +288,7 @@ class RouteSocket(NetlinkSocket):
         """
 
         def choose(message: memoryview) -> bool:
-            return message[5] != PROTOCOL and wanted(raw_attribute(message, _RTMSG_BYTES, _RTA_DST) or b"")
+            return message[5] != PROTOCOL and wanted(raw_attribute(message, _RTMSG.size, _RTA_DST) or b"")
 
         return tuple(one for one in self._routes(0, is_unicast=True, wanted=choose) if one.kind == "unicast")
 
@@ -295,13 +300,17 @@ class RouteSocket(NetlinkSocket):
             question["family"], question["proto"] = family, protocol
             question["type"] = _NUMBERS["unicast"] if is_unicast else 0
             try:
-                found = self.dump(request("list routes", question, RTM_GETROUTE), wanted=wanted)
+                found = self.dump_raw(
+                    request("list routes", question, RTM_GETROUTE), wanted=lambda one: wanted(one.content)
+                )
             except KernelError as error:
                 # The kernel lacks the address family, or no route matches.
                 if error.errno not in (errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.ENOENT):
                     raise
                 continue
-            yield from (_decode_route(one) for one in found if not one["flags"] & _CLONED)
+            yield from (
+                _decode_route(one.content) for one in found if not _RTMSG.unpack_from(one.content)[-1] & _CLONED
+            )
 
     def index_towards(self, destination: IPAddress) -> int | None:
         """The index of the interface through which packets to this address leave now. None without a route."""
@@ -312,7 +321,8 @@ class RouteSocket(NetlinkSocket):
             answer = self.ask(request(f"look up the route to {destination}", question, RTM_GETROUTE))
         except KernelError:
             return None
-        return _decode_route(answer).index
+        index: int | None = attributes(answer, "RTA_OIF").get("RTA_OIF")
+        return index
 
 
 # -- links --------------------------------------------------------------------------------------------
@@ -431,14 +441,12 @@ def add_neighbour(index: int, address: IPAddress, mac: str) -> Request:
 
 def add_route(route: KernelRoute, *, replace: bool = False) -> Request:
     """Add a route. EEXIST if one with the same destination and metric exists, unless `replace` is True."""
-    return request(
-        f"add the route to {route.destination}", _route(route), RTM_NEWROUTE, flags=_SET if replace else _NEW
-    )
+    return Request(f"add the route to {route.destination}", (RTM_NEWROUTE, _SET if replace else _NEW, _route(route)))
 
 
 def remove_route(route: KernelRoute) -> Request:
     """Remove a route that was read before. ESRCH if it does not exist."""
-    return request(f"remove the route to {route.destination}", _route(route, is_search=True), RTM_DELROUTE)
+    return Request(f"remove the route to {route.destination}", (RTM_DELROUTE, 0, _route(route, is_search=True)))
 
 
 def add_source_rule(source: IPAddress, table: int) -> Request:
@@ -510,33 +518,32 @@ def _address(index: int, address: IPInterface) -> Message:
     return message
 
 
-def _route(route: KernelRoute, *, is_search: bool = False) -> Message:
-    """Encode a route. A search ignores scope, source and MTU."""
-    message = rtmsg()
-    message["family"], message["dst_len"] = _family(route.destination), route.destination.prefixlen
-    message["proto"], message["type"] = route.protocol, _NUMBERS.get(route.kind, 0)
-    message["scope"] = _SCOPE_ANY if is_search else _scope(route)
-    attrs: list[tuple[str, object]] = []
-    if route.table <= _LOCAL_TABLE:
-        message["table"] = route.table
-    else:
-        attrs.append(("RTA_TABLE", route.table))
-    if route.destination.prefixlen:
-        attrs.append(("RTA_DST", str(route.destination.network_address)))
+def _route(route: KernelRoute, *, is_search: bool = False) -> bytes:
+    """Encode a route. A search ignores scope, source and MTU. pyroute2 needs 0.2 s for the routes of 1,000 hosts."""
+    destination, parts = route.destination, [_pack_number(_RTA_TABLE, route.table)]
+    if destination.prefixlen:
+        parts.append(pack_attribute(_RTA_DST, destination.network_address.packed))
     if route.index is not None and route.kind in ("unicast", "local"):
-        attrs.append(("RTA_OIF", route.index))
+        parts.append(_pack_number(_RTA_OIF, route.index))
     if route.gateway is not None:
-        attrs.append(("RTA_GATEWAY", str(route.gateway)))
-        message["flags"] = _ONLINK if route.gateway.version == 4 else 0
+        parts.append(pack_attribute(_RTA_GATEWAY, route.gateway.packed))
     if route.metric:
-        attrs.append(("RTA_PRIORITY", route.metric))
+        parts.append(_pack_number(_RTA_PRIORITY, route.metric))
     if route.source is not None and not is_search:
-        attrs.append(("RTA_PREFSRC", str(route.source)))
+        parts.append(pack_attribute(_RTA_PREFSRC, route.source.packed))
     if route.mtu is not None and not is_search:
         # If the MTU is not locked, Linux before 5.10 forwards larger packets. For IPv6, later versions do, too.
-        attrs.append(("RTA_METRICS", {"attrs": [("RTAX_LOCK", _MTU_LOCKED), ("RTAX_MTU", route.mtu)]}))
-    message["attrs"] = attrs
-    return message
+        metrics = _pack_number(_RTAX_LOCK, _MTU_LOCKED) + _pack_number(_RTAX_MTU, route.mtu)
+        parts.append(pack_attribute(_RTA_METRICS, metrics))
+    scope = _SCOPE_ANY if is_search else _scope(route)
+    flags = _ONLINK if route.gateway is not None and route.gateway.version == 4 else 0
+    kind = _NUMBERS.get(route.kind, 0)
+    header = _RTMSG.pack(_family(destination), destination.prefixlen, 0, route.protocol, scope, kind, flags)
+    return header + b"".join(parts)
+
+
+def _pack_number(kind: int, number: int) -> bytes:
+    return pack_attribute(kind, number.to_bytes(4, sys.byteorder))
 
 
 def _scope(route: KernelRoute) -> int:
@@ -588,21 +595,26 @@ def _decode_address(message: Message) -> LinkAddress:
     )
 
 
-def _decode_route(message: Message) -> KernelRoute:
-    values = attributes(message)
-    index = values.get("RTA_OIF")
-    hops = values.get("RTA_MULTIPATH")
-    anywhere = "0.0.0.0" if message["family"] == socket.AF_INET else "::"
-    source, gateway = values.get("RTA_PREFSRC"), values.get("RTA_GATEWAY")
-    metrics = values.get("RTA_METRICS")
+def _decode_route(content: memoryview) -> KernelRoute:
+    """pyroute2 needs ten times as long, and 5 KiB for each route. A mesh of 1,000 hosts has 2,000 of them."""
+    family, length, table, protocol, _, kind, _ = _RTMSG.unpack_from(content)
+    values = dict(raw_attributes(content[_RTMSG.size :]))
+    network = IPv4Network if family == socket.AF_INET else IPv6Network
+    source, gateway = values.get(_RTA_PREFSRC), values.get(_RTA_GATEWAY)
+    # The index of the first hop is at offset 4 of struct rtnexthop.
+    index = values.get(_RTA_OIF) or values.get(_RTA_MULTIPATH, b"")[4:8]
     return KernelRoute(
-        destination=ip_network(f"{values.get('RTA_DST') or anywhere}/{message['dst_len']}"),
-        kind=_KINDS.get(message["type"], "other"),
-        table=values.get("RTA_TABLE") or message["table"],
-        index=hops[0]["oif"] if index is None and hops else index,
+        destination=network((values.get(_RTA_DST, 0), length)),
+        kind=_KINDS.get(kind, "other"),
+        table=_number(values.get(_RTA_TABLE)) or table,
+        index=_number(index),
         source=ip_address(source) if source else None,
-        metric=values.get("RTA_PRIORITY") or 0,
-        protocol=message["proto"],
-        mtu=attributes(metrics).get("RTAX_MTU") if metrics else None,
+        metric=_number(values.get(_RTA_PRIORITY)) or 0,
+        protocol=protocol,
+        mtu=_number(dict(raw_attributes(values.get(_RTA_METRICS, b""))).get(_RTAX_MTU)),
         gateway=ip_address(gateway) if gateway else None,
     )
+
+
+def _number(attribute: bytes | None) -> int | None:
+    return int.from_bytes(attribute, sys.byteorder) if attribute else None

@@ -88,7 +88,7 @@ def test_changes_by_others_are_repaired_when_the_state_is_read_again(
         report = await kernel.apply(two)
         assert [type(action) for action in report.actions] == [SetPeer, SetPeer, AddRoute, AddRoute]
         assert kernel.reads == reads
-        monkeypatch.setattr(tunnel_apply, "read_interval_s", lambda _: 0.0)
+        monkeypatch.setattr(tunnel_apply, "read_interval_s", lambda _, **_more: 0.0)
         repaired = await kernel.apply(two)
         assert {type(action) for action in repaired.actions} == {AddRoute}
         assert kernel.reads == reads + 1

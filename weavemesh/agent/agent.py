@@ -144,7 +144,9 @@ class Agent:
             interface=config.interface,
         )
         planner = TunnelPlanner(config, identity, self._peers, self._pool, mtus)
-        self._reconciler = Reconciler(kernel, planner.plan, applied=self._paths.update_peers)
+        self._reconciler = Reconciler(
+            kernel, planner.plan, applied=self._paths.update_peers, lineage_of=self._peers.lineages.of
+        )
         self._rotation = KeyRotation(
             identity,
             folder.path,
@@ -168,6 +170,7 @@ class Agent:
             epoch=epoch,
             on_ready=on_ready,
         )
+        self._peers.watch_each(self._reconciler.peer_changed)
         self._peers.watch(self._reconciler.changed)
         self._probes.listen(self._reconciler.hear_tunnel)
         self._directory = Directory(
@@ -218,7 +221,11 @@ class Agent:
             interface=config.interface,
         )
         self._check = PacketCheck(
-            perform=self._pods.perform, mesh=self._mesh, pool=self._pool, masquerades=config.masquerade
+            perform=self._pods.perform,
+            mesh=self._mesh,
+            peers=self._peers,
+            pool=self._pool,
+            masquerades=config.masquerade,
         )
 
     @classmethod

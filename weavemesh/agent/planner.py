@@ -9,7 +9,7 @@ from weavemesh.control.address_pool import AddressPool
 from weavemesh.credentials.identity import Identity
 from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.table import PeerTable
-from weavemesh.tunnel.plan import PlanInput, plan
+from weavemesh.tunnel.plan import PlanInput, Tunnels, plan
 from weavemesh.tunnel.state import DesiredState
 
 
@@ -21,6 +21,7 @@ class TunnelPlanner:
     ) -> None:
         self._config, self._identity = config, identity
         self._peers, self._pool, self._mtus = peers, pool, mtus
+        self._tunnels: Tunnels = {}
 
     def plan(self) -> DesiredState | None:
         """The desired state of the kernel. None before this host has an address, empty after it has left the mesh."""
@@ -41,5 +42,6 @@ class TunnelPlanner:
             ranges=table.ranges,
             peers=peers,
             mtus={peer.name: self._mtus.mtu(ProbeName(peer.name), table.owned(peer.name)) for peer in peers},
+            unproven={peer.name for peer in peers} - table.lineages.answered,
         )
-        return plan(known)
+        return plan(known, self._tunnels)

@@ -7,9 +7,10 @@ import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Final
 
-from gossip import Delivered, PeerName
+from gossip import Delivered, FairBucket, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.errors import Problem, UserError
@@ -17,12 +18,21 @@ from weavemesh.check.messages import PodReply, PodRequest, decode, encode, reply
 from weavemesh.check.pod import CheckPod, Perform, attached
 from weavemesh.check.probe_packets import ProbeResponder
 from weavemesh.control.mesh_service import MeshService
+from weavemesh.peers.table import PeerTable
 
 CHECK_CHANNEL: Final = "check"
 HOLD_S: Final = 10.0
 """How long a pod stays after the last request. This is longer than a test."""
 ANSWER_INTERVAL_S: Final = 0.5
-"""The time between two answers. Each answer includes this host's problems, which take some 20 ms to collect."""
+"""The time between two answers."""
+PROBLEMS_KEPT_FACTOR: Final = 200
+PROBLEMS_KEPT_S_MAX: Final = 60.0
+"""Each answer includes this host's problems. After `FRESH_ANSWERS` with one pod, they are kept so many times as long as
+they took to collect."""
+FRESH_ANSWERS: Final = 5
+REQUESTS_BURST: Final = 256
+REQUESTS_PER_SECOND: Final = 10.0
+"""From all peers. One beyond that is ignored, and its sender repeats it."""
 TRIES: Final = 7
 TRY_S: Final = 1.0
 """Attaching a pod may take 5 s."""
@@ -33,9 +43,11 @@ Problems = Callable[[], Awaitable[Sequence[Problem]]]
 class PodExchange:
     """Answers other agents while `serve` runs."""
 
-    def __init__(self, *, perform: Perform, mesh: MeshService) -> None:
+    def __init__(self, *, perform: Perform, mesh: MeshService, peers: PeerTable) -> None:
         """`perform` executes a call of the CNI plugin."""
         self._perform, self._mesh = perform, mesh
+        self._peers = peers
+        self._rate = FairBucket(burst=REQUESTS_BURST, per_second=REQUESTS_PER_SECOND)
         self._requests: dict[PeerName, PodRequest] = {}
         """The latest request of each peer that waits for a pod."""
         self._has_requests = asyncio.Event()
@@ -45,6 +57,8 @@ class PodExchange:
     def _receive(self, message: Delivered) -> None:
         match decode(message.payload):
             case PodRequest() as request:
+                if not self._rate.take(self._peers.lineages.of(message.source), asyncio.get_running_loop().time()):
+                    return
                 self._requests[message.source] = request
                 self._has_requests.set()
             case PodReply() as answer if (asked := self._replies.get(answer.nonce)) and not asked.done():
@@ -86,9 +100,15 @@ class PodExchange:
     async def _answer_in(self, pod: CheckPod, problems: Problems) -> None:
         """Answer packets in the pod until no request has arrived for some time."""
         responders = await ProbeResponder.open(pod.netns_fd)
+        loop, answers, kept_until = asyncio.get_running_loop(), 0, -inf
+        found: Sequence[Problem] = ()
         try:
             while self._has_requests.is_set():
-                await self._reply(pod, await problems())
+                answers, began = answers + 1, loop.time()
+                if answers <= FRESH_ANSWERS or began >= kept_until:
+                    found = await problems()
+                    kept_until = began + min(PROBLEMS_KEPT_FACTOR * (loop.time() - began), PROBLEMS_KEPT_S_MAX)
+                await self._reply(pod, found)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(HOLD_S):
                         await self._has_requests.wait()

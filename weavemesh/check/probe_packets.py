@@ -8,9 +8,11 @@ import asyncio
 import secrets
 import socket
 from contextlib import suppress
+from functools import partial
 from typing import Self, cast
 
 from weavemesh.base.types import IPAddress
+from weavemesh.connectivity.flood_guard import FloodGuard
 from weavemesh.connectivity.probe_service import PROBE_PORT, answered_nonce, encode_question, encode_whole_answer
 from weavemesh.linux.netns import call_in
 
@@ -73,6 +75,9 @@ class ProbeSender(asyncio.DatagramProtocol):
 class ProbeResponder(asyncio.DatagramProtocol):
     """Answers test packets in a pod. The answer has the size of the request, so it cannot amplify traffic."""
 
+    def __init__(self, plain: socket.socket) -> None:
+        self._family, self._guard = plain.family, FloodGuard(plain)
+
     @classmethod
     async def open(cls, netns_fd: int) -> list[asyncio.BaseTransport]:
         """Open a socket for each available IP version. The caller closes them."""
@@ -81,7 +86,9 @@ class ProbeResponder(asyncio.DatagramProtocol):
             with suppress(OSError):
                 plain = await socket_in(netns_fd, version)
                 plain.bind((anywhere, PROBE_PORT))
-                transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(cls, sock=plain)
+                transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+                    partial(cls, plain), sock=plain
+                )
                 transports.append(transport)
         return transports
 
@@ -91,7 +98,8 @@ class ProbeResponder(asyncio.DatagramProtocol):
         )  # before Python 3.12, not a subclass of DatagramTransport
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        if (answer := encode_whole_answer(data)) is not None:
+        is_admitted = self._guard.admits(socket.inet_pton(self._family, addr[0].partition("%")[0]))
+        if is_admitted and (answer := encode_whole_answer(data)) is not None:
             self._transport.sendto(answer, addr)
 
 

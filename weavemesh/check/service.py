@@ -18,9 +18,11 @@ from weavemesh.check.outside import check_outside
 from weavemesh.check.pod import CheckPod, Perform, attached
 from weavemesh.check.pod_exchange import PodExchange
 from weavemesh.check.probe_packets import ProbeSender
+from weavemesh.connectivity.fairness import shares
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.peers.ipv6 import embedded_address
+from weavemesh.peers.table import PeerTable
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import find_peer
 from weavemesh.status.report import PeerStatus, StatusReport
@@ -48,12 +50,14 @@ class PacketCheck:
         *,
         perform: Perform,
         mesh: MeshService,
+        peers: PeerTable,
         pool: AddressPool,
         masquerades: bool,
     ) -> None:
         """`perform` executes a call of the CNI plugin."""
         self._perform, self._pool, self._masquerades = perform, pool, masquerades
-        self._exchange = PodExchange(perform=perform, mesh=mesh)
+        self._lineage_of = peers.lineages.of
+        self._exchange = PodExchange(perform=perform, mesh=mesh, peers=peers)
         self._running = asyncio.Lock()
         self._tasks: asyncio.TaskGroup | None = None
         """Tasks that finish after their check has ended."""
@@ -102,9 +106,14 @@ class PacketCheck:
             except TimeoutError:
                 return PeerResult(peer=peer, failure=f"the test did not finish within {DEADLINE_S:.0f} s")
 
-        (local, *peer_results), outside = await asyncio.gather(
-            asyncio.gather(*map(try_one, peers)), check_outside(report, pod.netns_fd, masquerades=self._masquerades)
+        # Invented hosts come last, because each may take seconds.
+        weights = shares((peer.name for peer in peers), self._lineage_of)
+        ordered = sorted(peers, key=lambda peer: (not peer.ourselves, -weights[peer.name]))
+        results, outside = await asyncio.gather(
+            asyncio.gather(*map(try_one, ordered)), check_outside(report, pod.netns_fd, masquerades=self._masquerades)
         )
+        by_name = {result.peer.name: result for result in results}
+        local, *peer_results = (by_name[peer.name] for peer in peers)
         return local, peer_results, outside
 
     async def _try(self, peer: PeerStatus, senders: _Senders, *, bytes_max: int) -> PeerResult:

@@ -56,10 +56,13 @@ class DeviceEndpointUpdater:
 
     async def update_endpoints(self, updates: Sequence[EndpointUpdate]) -> None:
         """See EndpointUpdater."""
+        # The state is read just before, because the allowed IPs may have changed.
+        peers = await self.peers() if any(update.renew for update in updates) else ()
+        present = {peer.public_key: peer for peer in peers}
         changes = [
             SetPeer(update.public_key, True, None, update.endpoint, (), handshake=update.send_keepalive)
             for update in updates
-            if not (update.renew and await self._has_renewed(update))
+            if not (update.renew and await self._has_renewed(update, present.get(update.public_key)))
         ]
         if changes:
             await self._device.set_peers(changes)
@@ -68,12 +71,8 @@ class DeviceEndpointUpdater:
         """See EndpointUpdater."""
         return await self._host_addresses()
 
-    async def _has_renewed(self, update: EndpointUpdate) -> bool:
-        """Remove the peer and add it again, unless it has a session; True if this was done.
-
-        The state is read just before, because the allowed IPs may have changed.
-        """
-        present = next((peer for peer in await self.peers() if peer.public_key == update.public_key), None)
+    async def _has_renewed(self, update: EndpointUpdate, present: ObservedPeer | None) -> bool:
+        """Remove the peer and add it again, unless it has a session; True if this was done."""
         if present is None or (present.last_handshake or 0.0) >= time.time() - SESSION_S:
             return False
         await self._device.renew_peer(

@@ -1,12 +1,14 @@
 """Collects the outputs of the path finder, and matches answers to the connectivity checks that were sent. Pure."""
 
 from collections.abc import Callable, Mapping
+from random import Random
 
-from gossip import PeerName
+from gossip import FairBucket, PeerName
 from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import timing
 from weavemesh.connectivity.events import ConnectivityCheck, PathOutput, SendSignal, SignalMessage
+from weavemesh.connectivity.fairness import LineageOf, unrelated
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.relay_selection import direct_relays
 
@@ -15,9 +17,17 @@ class Outbox:
     """Outputs that wait to be performed, and checks that wait for an answer."""
 
     def __init__(
-        self, observed_endpoints: Callable[[], tuple[Endpoint, ...]], timeouts: AdaptiveTimeout, *, nonce: int
+        self,
+        observed_endpoints: Callable[[], tuple[Endpoint, ...]],
+        timeouts: AdaptiveTimeout,
+        *,
+        nonce: int,
+        lineage_of: LineageOf = unrelated,
+        rng: Random | None = None,
     ) -> None:
-        """`nonce` belongs to time 0 of the clock."""
+        """`nonce` belongs to time 0 of the clock. With `rng`, a peer cannot answer a check that it has not received."""
+        self._lineage_of, self._rng = lineage_of, rng
+        self._signals = FairBucket(burst=timing.SIGNALS_MAX, per_second=timing.SIGNALS_PER_SECOND)
         self._observed_endpoints, self._timeouts = observed_endpoints, timeouts
         self._first_nonce = self._nonce = nonce
         self._checks: dict[int, tuple[PeerName, Endpoint, PeerName | None, float]] = {}
@@ -51,8 +61,9 @@ class Outbox:
             allocate_for is not None
         ):  # relays accept only growing nonces, and a copy of this machine may use the same ones
             self._nonce = max(self._nonce, self._first_nonce + int(now * 1e9))
-        self._checks[self._nonce] = (peer, endpoint, allocate_for, now)
-        self._outputs.append(ConnectivityCheck(peer, endpoint, self._nonce, allocate_for, uses_relay))
+        nonce = self._rng.getrandbits(64) if self._rng and allocate_for is None else self._nonce
+        self._checks[nonce] = (peer, endpoint, allocate_for, now)
+        self._outputs.append(ConnectivityCheck(peer, endpoint, nonce, allocate_for, uses_relay))
 
     def match_answer(self, peer: PeerName, nonce: int, now: float) -> tuple[Endpoint, PeerName | None, float] | None:
         """The endpoint of this check, the peer of its allocation, and the round-trip time in seconds.
@@ -91,10 +102,11 @@ class Outbox:
         path = paths[peer]
         if not path.peer.reachable or (not at_once and now - path.signalled_at < timing.SIGNAL_INTERVAL_S):
             return
+        if not self._signals.take(self._lineage_of(peer), now):
+            return
         path.signalled_at = now
         has_no_path = not (path.is_direct or path.is_relayed)
         allocations = path.allocated_relays()[: timing.RELAYS_AT_ONCE]
-        signal = SignalMessage(
-            self._observed_endpoints(), direct_relays(paths, exclude=peer), allocations, has_no_path, wants_reply
-        )
+        relays = direct_relays(paths, exclude=peer, lineage_of=self._lineage_of)
+        signal = SignalMessage(self._observed_endpoints(), relays, allocations, has_no_path, wants_reply)
         self._outputs.append(SendSignal(peer, signal))

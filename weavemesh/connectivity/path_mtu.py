@@ -21,7 +21,8 @@ from typing import assert_never
 
 from msgspec import Struct
 
-from gossip.token_bucket import TokenBucket
+from gossip import FairBucket
+from weavemesh.connectivity.fairness import LineageOf, unrelated
 from weavemesh.connectivity.tunnel_prober import ProbeAnswered, ProbeTargets, TunnelsInUse
 from weavemesh.peers.peer import ProbeName
 
@@ -66,6 +67,9 @@ PACKETS_MAX = 64
 """Probes in one burst through tunnels that are not in use: enough for a small mesh."""
 PACKETS_PER_SECOND = 1.0
 """Average rate of these probes, for any size of the mesh."""
+USED_PACKETS_MAX = 4096
+USED_PACKETS_PER_SECOND = 200.0
+"""The same through tunnels in use."""
 
 
 class ProbeSent(Struct, frozen=True):
@@ -153,12 +157,16 @@ class PathMtus:
         self._sizes = common_sizes(device_mtu)
         self._unproven, self._rng = unproven, rng
         self._adopted = {network: min(packet_bytes, device_mtu) for network, packet_bytes in adopted.items()}
+        self._adopted_lengths = sorted({network.prefixlen for network in adopted}, reverse=True)
         self._paths: dict[ProbeName, _Path] = {}
         self._names: dict[IPv4Address, ProbeName] = {}
         self._rounds: dict[ProbeName, _Round] = {}
         """Rounds that have not ended."""
         self._used: frozenset[ProbeName] = frozenset()
-        self._idle_packets = TokenBucket(capacity=PACKETS_MAX, per_second=PACKETS_PER_SECOND)
+        self.lineage_of: LineageOf = unrelated
+        """With whom each peer counts."""
+        self._idle_packets = FairBucket(burst=PACKETS_MAX, per_second=PACKETS_PER_SECOND)
+        self._used_packets = FairBucket(burst=USED_PACKETS_MAX, per_second=USED_PACKETS_PER_SECOND)
         self._outputs: list[MtuOutput] = []
 
     # -- queries --------------------------------------------------------------------------------------
@@ -222,7 +230,8 @@ class PathMtus:
         for name, address in addresses.items():
             path = self._paths.get(name)
             if path is None or path.address != address:
-                found = (packet_bytes for network, packet_bytes in self._adopted.items() if address in network)
+                around = (IPv4Network((int(address), length), strict=False) for length in self._adopted_lengths)
+                found = (self._adopted[network] for network in around if network in self._adopted)
                 path = _Path(address, next(found, self._unproven))
                 self._rounds.pop(name, None)
             paths[name] = path
@@ -263,7 +272,8 @@ class PathMtus:
     def _start_round(self, name: ProbeName, path: _Path, others: Iterable[int], now: float) -> None:
         """Probe the MTU and these sizes, unless the rate limit forbids it. Then the next confirmation tries again."""
         sizes = sorted({path.mtu, *others}, reverse=True) * COPIES
-        if name not in self._used and not self._idle_packets.take(now, count=len(sizes)):
+        packets = self._used_packets if name in self._used else self._idle_packets
+        if not packets.take(self.lineage_of(name), now, count=len(sizes)):
             return
         probes = {self._rng.getrandbits(64): packet_bytes for packet_bytes in sizes}
         self._rounds[name] = _Round(probes, now + ROUND_S)

@@ -15,6 +15,7 @@ CANDIDATES_MAX = 10
 """Endpoints that are checked in one round."""
 LEARNED_MAX = 6
 """Endpoints from which a peer has sent checks, or which it has signalled. The newest are kept."""
+FAILED_RELAYS_MAX = 8
 
 
 class RelayAllocation(Struct):
@@ -42,7 +43,13 @@ class PeerPath(Struct):
     """Endpoints that were learned from checks and signals, with their time; the newest last."""
     rtt: dict[Endpoint, float] = field(default_factory=dict)
     """Round-trip times in seconds of endpoints that have answered."""
+    checked: tuple[Endpoint, ...] = ()
+    """The last endpoints that have answered a check: the peer receives packets there."""
+    has_answered: bool = False
+    """The tunnel has answered a probe."""
     round: int = 0
+    is_waiting: bool = False
+    """The next round waits for its turn. Before the first path, the signal and the relay wait with it."""
     next_round_at: float = inf
     next_search_at: float = inf
     searching_since: float = inf
@@ -63,6 +70,8 @@ class PeerPath(Struct):
     allocations: dict[PeerName, RelayAllocation] = field(default_factory=dict)
     avoided_until: dict[PeerName, float] = field(default_factory=dict)
     """Relays that did not work for this peer, and until when they are not tried again."""
+    failed_relays: tuple[tuple[PeerName, float], ...] = ()
+    """The last relays that have failed, with the time."""
     relay_at: float = inf
     """When to choose a relay, if there is no direct path by then."""
 
@@ -75,6 +84,11 @@ class PeerPath(Struct):
     def is_relayed(self) -> bool:
         """A relay is in use and not in doubt."""
         return self.via is not None and self.via != DIRECT and self.silent_since is None
+
+    @property
+    def is_held(self) -> bool:
+        """No signal is sent and no relay is chosen, because the endpoints of the peer come first."""
+        return self.is_waiting and self.via is None
 
     def is_urgent(self, now: float) -> bool:
         """A path is in use, or failed a moment ago."""
@@ -91,15 +105,19 @@ class PeerPath(Struct):
         """
         used = [self.endpoint] if self.via == DIRECT and self.endpoint else []
         newest = list(reversed(self.learned))
-        return list(dict.fromkeys((*used, *newest, *self.peer.endpoints)))[:CANDIDATES_MAX]
+        return list(dict.fromkeys((*used, *newest, *self.peer.endpoints[:CANDIDATES_MAX])))[:CANDIDATES_MAX]
 
     def adopt(self, endpoint: Endpoint, now: float) -> None:
         """Use this direct path, and end the search."""
         if (self.via, self.endpoint) != (DIRECT, endpoint):
             self.via, self.endpoint, self.since = DIRECT, endpoint, now
-        self.next_round_at = self.next_search_at = self.relay_at = self.signal_at = self.searching_since = inf
-        self.backoff_s = 0.0
+        self.end_search()
         self.refresh_at = now + self.refresh_interval_s
+
+    def end_search(self) -> None:
+        """Send no more checks and signals, and choose no relay."""
+        self.next_round_at = self.next_search_at = self.relay_at = self.signal_at = self.searching_since = inf
+        self.backoff_s, self.is_waiting = 0.0, False
 
     def postpone_refresh(self, endpoint: Endpoint, now: float) -> None:
         """Packets went both ways, so firewalls keep the flow of the path in use without a check.
@@ -115,6 +133,7 @@ class PeerPath(Struct):
         if self.via is not None and self.via != DIRECT and self.endpoint is not None:
             relay = PeerName(self.via)
             self.avoided_until.pop(relay, None)
+            self.failed_relays = tuple(failure for failure in self.failed_relays if failure[0] != relay)
             self.allocations.setdefault(relay, RelayAllocation(self.endpoint, started_at=now, next_at=now))
 
     def learn(self, endpoint: Endpoint, now: float) -> bool:
@@ -125,6 +144,22 @@ class PeerPath(Struct):
         while len(self.learned) > LEARNED_MAX:
             del self.learned[next(iter(self.learned))]
         return is_new
+
+    def note_answer(self, endpoint: Endpoint, rtt_s: float) -> None:
+        """A check to this endpoint was answered."""
+        self.checked = (endpoint, *(other for other in self.checked if other != endpoint))[:LEARNED_MAX]
+        self.rtt = {other: rtt for other, rtt in self.rtt.items() if other in self.checked or other == self.endpoint}
+        self.rtt[endpoint] = rtt_s
+
+    def avoid(self, relay: PeerName, now: float, *, for_s: float) -> None:
+        """Do not try this relay for some time."""
+        self.avoided_until = {other: until for other, until in self.avoided_until.items() if until > now}
+        self.avoided_until[relay] = now + for_s
+
+    def note_failure(self, relay: PeerName, now: float) -> None:
+        """This relay has not forwarded."""
+        others = (failure for failure in self.failed_relays if failure[0] != relay)
+        self.failed_relays = ((relay, now), *others)[:FAILED_RELAYS_MAX]
 
     def allocated_relays(self) -> tuple[PeerName, ...]:
         """Relays at which we have an allocation for this peer: the one in use, then the newest."""
@@ -156,7 +191,9 @@ class PeerPath(Struct):
 
     def deadline(self) -> float:
         """When to act next."""
-        soonest = min(self.next_round_at, self.next_search_at, self.refresh_at, self.relay_at, self.signal_at)
+        soonest = min(self.next_search_at, self.refresh_at, inf if self.is_waiting else self.next_round_at)
+        if not self.is_held:
+            soonest = min(soonest, self.relay_at, self.signal_at)
         if self.reapply_at:
             soonest = min(soonest, self.reapply_at[0])
         for allocation in self.allocations.values():

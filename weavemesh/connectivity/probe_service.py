@@ -9,6 +9,7 @@ amplification.
 """
 
 import asyncio
+import socket
 import struct
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -16,9 +17,11 @@ from functools import partial
 from ipaddress import IPv4Address
 from logging import INFO
 
+from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
+from weavemesh.connectivity.fairness import LineageOf
 from weavemesh.connectivity.path_mtu import (
     MtuChanged,
     MtuInput,
@@ -88,11 +91,12 @@ class TunnelProbes:
         self._prober = prober
         self.mtus = mtus
         """Read-only."""
+        self._excess: Callable[[Lineage, str], None] = lambda _lineage, _what: None
         self._watchers: list[Callable[[TunnelNews], None]] = []
-        self._packet_bytes: Counter[str] = Counter()
+        self._packet_bytes: Counter[int] = Counter()
         self._addresses: Mapping[ProbeName, IPv4Address] = {}
-        self._known: set[str] = set()
-        """The same addresses as text."""
+        self._known: set[int] = set()
+        """The same addresses as numbers."""
         self._unsent: asyncio.Queue[tuple[bytes, str]] = asyncio.Queue()
         self._runner: CoreRunner[ProbeInput, ProbeOutput] = CoreRunner(prober, self._perform)
         self._mtu_runner: CoreRunner[MtuInput, MtuOutput] = CoreRunner(mtus, self._perform_mtu)
@@ -101,10 +105,17 @@ class TunnelProbes:
         """Call `hear` with each answer, with each silent tunnel, and when the MTU of a path changes."""
         self._watchers.append(hear)
 
+    def share_by(self, lineage_of: LineageOf, excess: Callable[[Lineage, str], None]) -> None:
+        """Share the rates of probes among the peers by these lineages. `excess` is told of a peer that floods."""
+        self._excess = excess
+        self._prober.lineage_of = self.mtus.lineage_of = lineage_of
+
     def watch(self, addresses: Mapping[ProbeName, IPv4Address]) -> None:
         """Probe exactly these peers from now on."""
-        self._addresses = addresses
-        self._known = {str(address) for address in addresses.values()}
+        if addresses == self._addresses:
+            return
+        self._addresses = dict(addresses)
+        self._known = {int(address) for address in addresses.values()}
         for address in self._packet_bytes.keys() - self._known:
             del self._packet_bytes[address]
         self._mtu_runner.feed(ProbeTargets(addresses))
@@ -121,11 +132,12 @@ class TunnelProbes:
 
     def probe_traffic_bytes(self, peer: ProbeName) -> int:
         """What WireGuard has counted for probes and answers to and from this peer."""
-        return self._packet_bytes[str(self._addresses.get(peer))]
+        return self._packet_bytes[int(self._addresses.get(peer, 0))]
 
     def probe_now(self, peer: ProbeName) -> None:
-        """Probe this tunnel at once: the peer may be dead."""
-        self._runner.feed(ProbeAtOnce(peer))
+        """Probe this tunnel at once: the peer may be dead. A tunnel that has never answered cannot show that."""
+        if (health := self.health(peer)) is not None and health.last_answer is not None:
+            self._runner.feed(ProbeAtOnce(peer))
 
     def path_changed(self, peer: ProbeName) -> None:
         """The path to this peer has changed: probe it at once, and measure its MTU again."""
@@ -141,13 +153,20 @@ class TunnelProbes:
 
         UserError if the port is taken.
         """
-        endpoint = await DatagramSocket.bind(str(address), PROBE_PORT, interface=interface, dont_fragment=True)
+        endpoint = await DatagramSocket.bind(
+            str(address), PROBE_PORT, interface=interface, dont_fragment=True, blocked=self._note_flood
+        )
         try:
             await supervision.supervise(
                 self._runner.run, self._mtu_runner.run, partial(self._receive, endpoint), partial(self._send, endpoint)
             )
         finally:
             endpoint.close()
+
+    def _note_flood(self, packed: bytes) -> None:
+        for name, address in self._addresses.items():
+            if address.packed == packed:
+                self._excess(self._prober.lineage_of(name), "probes")
 
     def _perform(self, output: ProbeOutput) -> None:
         match output:
@@ -200,5 +219,6 @@ class TunnelProbes:
                     self._runner.feed(answered)
 
     def _count(self, content: bytes, address: str) -> None:
-        if address in self._known:  # strangers could fill the memory with any number of addresses
-            self._packet_bytes[address] += counted_bytes(HEADERS_BYTES + len(content))
+        number = int.from_bytes(socket.inet_aton(address))
+        if number in self._known:  # strangers could fill the memory with any number of addresses
+            self._packet_bytes[number] += counted_bytes(HEADERS_BYTES + len(content))

@@ -6,7 +6,6 @@ our ports and begin with the magic number of connectivity checks. Needs CAP_NET_
 """
 
 import asyncio
-import ctypes
 import errno
 import socket
 import struct
@@ -17,6 +16,7 @@ from typing import Final, Self
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import Endpoint
+from weavemesh.connectivity.flood_guard import DROP, FloodGuard, Step
 
 QUEUE_MAX: Final = 4096
 """Datagrams that wait to be read; further ones are dropped."""
@@ -24,7 +24,8 @@ _RECEIVE_BYTES: Final = 2048
 _RECEIVED_AT_ONCE_MAX: Final = 512
 """More than the kernel buffers for one socket by default. Then other tasks run."""
 _UDP = struct.Struct(">HHHH")
-_SO_ATTACH_FILTER: Final = 26
+_SENDER: Final = slice(14, 18)
+"""The first bytes of the sender's name in a check, counted from the UDP header."""
 _IPV6_CHECKSUM: Final = 7
 _IP_PKTINFO: Final = 8
 _IPV6_RECVPKTINFO, _IPV6_PKTINFO = 49, 50
@@ -34,8 +35,12 @@ _DONT_FRAGMENT: Final = 3  # IP_PMTUDISC_PROBE: set DF and ignore the known path
 class RawPort:
     """Raw sockets for IPv4 and IPv6, as far as the kernel supports them. Iterate to receive; only one reader."""
 
-    def __init__(self, sockets: dict[int, socket.socket], *, port: int) -> None:
+    def __init__(self, sockets: dict[int, socket.socket], *, port: int, others: range, magic: bytes) -> None:
         self._sockets = sockets
+        self._guards = {
+            version: FloodGuard(one, first=_filter(version, port, others, magic), tag_offset=_SENDER.start)
+            for version, one in sockets.items()
+        }
         self._port = port
         self._arrived: asyncio.Queue[tuple[bytes, Endpoint, Endpoint]] = asyncio.Queue(QUEUE_MAX)
         self.lost = 0
@@ -53,7 +58,7 @@ class RawPort:
         try:
             for version, family in ((4, socket.AF_INET), (6, socket.AF_INET6)):
                 with suppress(_NoFamily):
-                    sockets[version] = _open(version, family, port, others, magic)
+                    sockets[version] = _open(version, family)
         except PermissionError as error:
             for one in sockets.values():
                 one.close()
@@ -61,7 +66,7 @@ class RawPort:
                 "raw sockets are not allowed here, and without them no path to other peers can be found",
                 remedy="run weavemesh as root, or with the capability CAP_NET_RAW",
             ) from error
-        return cls(sockets, port=port)
+        return cls(sockets, port=port, others=others, magic=magic)
 
     def send(self, content: bytes, to: Endpoint, *, local: Endpoint | None = None) -> None:
         """Send from our port, or from `local`, which has an address of this host and one of the other ports. Never
@@ -117,7 +122,7 @@ class RawPort:
             packed = next((data for _, kind, data in ancillary if kind == _IPV6_PKTINFO), bytes(20))
             local, source = IPv6Address(packed[:16]), IPv6Address(address[0].partition("%")[0])
         source_port, local_port, length, _ = _UDP.unpack_from(content)
-        if source_port == 0:
+        if source_port == 0 or not self._guards[version].admits(source.packed, content[_SENDER].ljust(4)):
             return
         try:
             self._arrived.put_nowait(
@@ -131,7 +136,7 @@ class _NoFamily(Exception):
     """The kernel does not support this address family."""
 
 
-def _open(version: int, family: int, port: int, others: range, magic: bytes) -> socket.socket:
+def _open(version: int, family: int) -> socket.socket:
     try:
         one = socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_UDP)
     except OSError as error:
@@ -139,9 +144,6 @@ def _open(version: int, family: int, port: int, others: range, magic: bytes) -> 
             raise _NoFamily from error
         raise
     one.setblocking(False)
-    program = _filter(version, port, others, magic)
-    buffer = ctypes.create_string_buffer(program)
-    one.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(program) // 8, ctypes.addressof(buffer)))
     if version == 4:
         one.setsockopt(socket.IPPROTO_IP, 10, _DONT_FRAGMENT)  # IP_MTU_DISCOVER
     else:
@@ -150,27 +152,23 @@ def _open(version: int, family: int, port: int, others: range, magic: bytes) -> 
     return one
 
 
-def _filter(version: int, port: int, others: range, magic: bytes) -> bytes:
-    """A classic BPF program (linux/filter.h). For IPv4 the packet begins with the IP header, for IPv6 with the UDP
-    header.
+def _filter(version: int, port: int, others: range, magic: bytes) -> list[Step]:
+    """Drops all but our datagrams, and leaves the offset of the UDP header in X.
+
+    For IPv4 the packet begins with the IP header, for IPv6 with the UDP header.
     """
-    word, half = (0x40, 0x48) if version == 4 else (0x20, 0x28)  # loads relative to X, or absolute
-    first = (
-        [(0xB1, 0, 0, 0)] if version == 4 else [(0x00, 0, 0, 0)]
-    )  # X = length of the IP header; for IPv6 no operation
+    word, half = 0x40, 0x48  # loads relative to X
     low, high = (others.start, others.stop - 1) if others else (port, port)
-    steps = [
-        *first,
+    return [
+        (0xB1, 0, 0, 0) if version == 4 else (0x01, 0, 0, 0),
         (word, 0, 0, 8),
-        (0x15, 0, 5, int.from_bytes(magic, "big")),
+        (0x15, 0, 4, int.from_bytes(magic, "big")),
         (half, 0, 0, 2),
-        (0x15, 2, 0, port),
-        (0x35, 0, 2, low),
-        (0x25, 1, 0, high),
-        (0x06, 0, 0, 0x40000),
-        (0x06, 0, 0, 0),
+        (0x15, 3, 0, port),
+        (0x35, 0, 1, low),
+        (0x25, 0, 1, high),
+        DROP,
     ]
-    return b"".join(struct.pack("HBBI", *step) for step in steps)
 
 
 def _from(local: Endpoint | None) -> list[tuple[int, int, bytes]]:

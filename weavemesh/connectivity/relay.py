@@ -10,25 +10,33 @@ the two endpoints from which these checks came. Allocations are soft state: one 
 
 An attacker may record requests and replay them from elsewhere. So only a request with a greater nonce than all earlier
 ones of this peer counts. The greatest nonces are kept over a restart (`last_nonces`).
+
+A member may send its own requests with the source address of another host. So an end belongs to the peer that has shown
+that it receives packets there, or else to the one that came first.
 """
 
 from collections.abc import Mapping
 
 from msgspec import Struct
 
-from gossip import PeerName
+from gossip import NO_ADDRESSES, FairShare, Lineage, PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.connectivity.fairness import LineageOf, unrelated
+
+RELAY_PORTS = range(26783, 26911)
+"""UDP. Below the range from which Linux takes ports for outgoing connections."""
 
 ALLOCATION_LIFETIME_S = 30.0
 USE_VALID_S = 2.0
 """For so long after its last request, an end counts as sending over this relay. It may switch to another without
 notice.
 """
+END_HELD_S = 12.0
+"""After its last request, an end may pass to another peer: a NAT reuses ports, and a host may get a new name."""
 PAIRS_MAX = 512
-PAIRS_PER_PEER_MAX = 128
-"""So that one peer cannot use all allocations."""
+"""Each pair has two allocations. An allocation counts for the peer that has requested it."""
 NONCES_MAX = 4096
-"""Peers whose greatest nonce is kept: as many as a mesh can have. The oldest entry is dropped first."""
+"""Peers whose greatest nonce is kept: as many as a mesh can have. Peers without addresses are dropped first."""
 
 
 class End(Struct, frozen=True):
@@ -64,6 +72,14 @@ class AllocationRequested(Struct, frozen=True):
     end: End
     nonce: int
     uses_relay: bool
+    checked: tuple[Endpoint, ...] = ()
+    """Endpoints at which the peer has answered checks of this host."""
+
+    @property
+    def proof(self) -> int:
+        """2 if the peer receives packets at the source of the request; 1 if at another port of that address."""
+        source = self.end.source
+        return max((1 + (it.port == source.port) for it in self.checked if it.address == source.address), default=0)
 
 
 class AllocationAnswer(Struct, frozen=True):
@@ -82,7 +98,16 @@ class ForwardingsChanged(Struct, frozen=True):
     """Output: `forwardings` has changed."""
 
 
-RelayOutput = AllocationAnswer | ForwardingsChanged
+class RelayFull(Struct, frozen=True):
+    """Output: an allocation was refused or ended, because there is no room."""
+
+    largest: Lineage
+
+
+RelayOutput = AllocationAnswer | ForwardingsChanged | RelayFull
+
+_Key = tuple[PeerName, PeerName]
+"""The peer that has an allocation, and the other peer."""
 
 
 class _Allocation(Struct):
@@ -90,6 +115,7 @@ class _Allocation(Struct):
     nonce: int
     uses_relay: bool
     expires_at: float
+    proof: int
 
 
 class Relay:
@@ -100,27 +126,23 @@ class Relay:
         self.enabled = enabled
         self._old_nonces = dict(last_nonces)
         """The greatest nonce of each peer, from allocations that have ended and requests that were refused."""
-        self._allocations: dict[tuple[PeerName, PeerName], _Allocation] = {}
-        """By the peer that has the allocation, and the other peer."""
-        self._forwardings: tuple[Forwarding, ...] = ()
+        self.lineage_of: LineageOf = unrelated
+        """With whom each peer counts."""
+        self._allocations: dict[_Key, _Allocation] = {}
+        """The next to expire first."""
+        self._places = FairShare[_Key](limit=2 * PAIRS_MAX)
+        self._holders: dict[tuple[Endpoint, int], _Key] = {}
+        """By source and local port, as the kernel tells ends apart."""
+        self._forwardings: dict[_Key, Forwarding] = {}
         self._outputs: list[RelayOutput] = []
 
     def receive(self, event: AllocationRequested, now: float) -> None:
-        key = (event.peer, event.other)
-        before = self._allocations.get(key)
+        before = self._allocations.get((event.peer, event.other))
         if event.nonce <= (before.nonce if before is not None else self._old_nonces.get(event.peer, 0)):
             return  # duplicated, reordered, or replayed by an attacker
-        refused = not self.enabled or (before is None and self._is_full(event.peer, event.other))
+        refused = not self.enabled or event.peer == event.other or not self._allocate(event, now)
         if refused:
             self._remember(event.peer, event.nonce)
-        else:
-            # An end forwards to one peer only: this request replaces an earlier one for another peer.
-            for replaced in [
-                other for other, allocation in self._allocations.items() if allocation.end == event.end and other != key
-            ]:
-                self._forget(replaced)
-            self._allocations[key] = _Allocation(event.end, event.nonce, event.uses_relay, now + ALLOCATION_LIFETIME_S)
-            self._update_forwardings()
         opposite = self._allocations.get((event.other, event.peer))
         both = not refused and opposite is not None
         uses_relay = (
@@ -134,12 +156,11 @@ class Relay:
         )
 
     def tick(self, now: float) -> None:
-        for key in [key for key, allocation in self._allocations.items() if allocation.expires_at <= now]:
-            self._forget(key)
-        self._update_forwardings()
+        while (deadline := self.deadline()) is not None and deadline <= now:
+            self._forget(next(iter(self._allocations)))
 
     def deadline(self) -> float | None:
-        return min((allocation.expires_at for allocation in self._allocations.values()), default=None)
+        return next((allocation.expires_at for allocation in self._allocations.values()), None)
 
     def outputs(self) -> list[RelayOutput]:
         outputs, self._outputs = self._outputs, []
@@ -147,7 +168,7 @@ class Relay:
 
     def forwardings(self) -> tuple[Forwarding, ...]:
         """All pairs in which both peers have an allocation."""
-        return self._forwardings
+        return tuple(self._forwardings[pair] for pair in sorted(self._forwardings))
 
     def last_nonces(self) -> dict[PeerName, int]:
         """The greatest nonce of each peer, to be kept over a restart."""
@@ -156,26 +177,48 @@ class Relay:
             last_nonces[peer] = max(last_nonces.get(peer, 0), allocation.nonce)
         return last_nonces
 
-    def _forget(self, key: tuple[PeerName, PeerName]) -> None:
-        self._remember(key[0], self._allocations.pop(key).nonce)
+    def _allocate(self, event: AllocationRequested, now: float) -> bool:
+        """Add or refresh an allocation; False if its end belongs to another peer, or if there is no room."""
+        key, place = (event.peer, event.other), (event.end.source, event.end.local.port)
+        if (holder := self._holders.get(place, key)) != key:
+            # An end forwards to one peer only: a request replaces an earlier one of the same peer.
+            if holder[0] != event.peer and self._is_held(self._allocations[holder], event, now):
+                return False
+            self._forget(holder)
+        if (before := self._allocations.pop(key, None)) is not None:
+            del self._holders[before.end.source, before.end.local.port]
+        expires_at = now + ALLOCATION_LIFETIME_S
+        self._allocations[key] = _Allocation(event.end, event.nonce, event.uses_relay, expires_at, event.proof)
+        self._holders[place] = key
+        for lost in self._places.put(key, self.lineage_of(event.peer)):
+            self._forget(lost)
+            self._outputs.append(RelayFull(self._places.largest()))
+        self._update_forwarding(key)
+        return key in self._allocations
+
+    @staticmethod
+    def _is_held(held: _Allocation, against: AllocationRequested, now: float) -> bool:
+        is_fresh = now < held.expires_at - ALLOCATION_LIFETIME_S + END_HELD_S
+        return held.proof > against.proof or (held.proof == against.proof and is_fresh)
+
+    def _forget(self, key: _Key) -> None:
+        allocation = self._allocations.pop(key)
+        del self._holders[allocation.end.source, allocation.end.local.port]
+        self._places.remove(key)
+        self._remember(key[0], allocation.nonce)
+        self._update_forwarding(key)
 
     def _remember(self, peer: PeerName, nonce: int) -> None:
         self._old_nonces[peer] = max(self._old_nonces.pop(peer, 0), nonce)
         if len(self._old_nonces) > NONCES_MAX:
-            del self._old_nonces[next(iter(self._old_nonces))]
+            gone = (other for other in self._old_nonces if NO_ADDRESSES in self.lineage_of(other))
+            del self._old_nonces[next(gone, next(iter(self._old_nonces)))]
 
-    def _is_full(self, peer: PeerName, other: PeerName) -> bool:
-        if peer == other or (other, peer) in self._allocations:
-            return peer == other  # the other end is already here
-        pairs = {tuple(sorted(key)) for key in self._allocations}
-        return len(pairs) >= PAIRS_MAX or sum(peer in pair for pair in pairs) >= PAIRS_PER_PEER_MAX
-
-    def _update_forwardings(self) -> None:
-        found = tuple(
-            Forwarding(one, other, allocation.end, opposite.end)
-            for (one, other), allocation in sorted(self._allocations.items())
-            if one < other and (opposite := self._allocations.get((other, one))) is not None
-        )
-        if found != self._forwardings:
-            self._forwardings = found
+    def _update_forwarding(self, key: _Key) -> None:
+        pair = min(key), max(key)
+        one, other = self._allocations.get(pair), self._allocations.get((pair[1], pair[0]))
+        before = self._forwardings.pop(pair, None)
+        if one is not None and other is not None:
+            self._forwardings[pair] = Forwarding(*pair, one.end, other.end)
+        if self._forwardings.get(pair) != before:
             self._outputs.append(ForwardingsChanged())

@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.relay import End, Forwarding
+from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
 from weavemesh.linux import nft_rules as nft
 from weavemesh.linux import nftables
 from weavemesh.linux.nft_rules import (
@@ -41,8 +41,6 @@ from weavemesh.linux.nftables import NftablesError
 from weavemesh.linux.sysctl import PROC_SYS
 
 TABLE: Final = f"{nft.PREFIX}relay"
-RELAY_PORTS: Final = range(26783, 26911)
-"""UDP. Below the range from which Linux takes ports for outgoing connections."""
 
 ALLOCATIONS_REFRESHED_S: Final = 6.0
 """Peers refresh allocations in use every 5 s."""

@@ -3,11 +3,13 @@
 from collections.abc import Mapping
 from math import inf
 
-from gossip import PeerName
+from gossip import FairShare, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.events import DIRECT
+from weavemesh.connectivity.fairness import LineageOf, kinship, shares, unrelated
 from weavemesh.connectivity.peer_path import PeerPath
-from weavemesh.connectivity.timing import RELAYS_ANNOUNCED_MAX
+from weavemesh.connectivity.relay import RELAY_PORTS
+from weavemesh.connectivity.timing import FAILURE_KEPT_S, RELAYS_ANNOUNCED_MAX
 
 BETTER_RELAY_FACTOR = 0.7
 """A relay replaces another one if its round-trip time is less than this share of the other's, and …"""
@@ -15,37 +17,61 @@ BETTER_RELAY_BY_S = 0.01
 """… shorter by at least this time."""
 
 
-def common_relays(paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float) -> dict[PeerName, float]:
-    """Relays that both ends reach directly, as far as known, with the sum of the round-trip times; the fastest
-    first.
+def common_relays(
+    paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float, lineage_of: LineageOf = unrelated
+) -> dict[PeerName, float]:
+    """Relays that both ends reach directly, as far as known, with the sum of the round-trip times; the fastest first.
+
+    After failures, only the one in use and those that are least related to the failed ones. Otherwise a member could
+    offer one invented relay after the other.
     """
     path = paths[peer]
-    found = []
-    for relay, to_relay in paths.items():
-        rtt = to_relay.direct_rtt()
-        if relay == peer or rtt is None or not to_relay.peer.relay_ports or path.avoided_until.get(relay, -inf) > now:
-            continue
-        if path.announced_relays and relay not in path.announced_relays:
-            continue
-        found.append((rtt + (path.announced_relays or {}).get(relay, rtt), relay))
-    return {relay: rtt for rtt, relay in sorted(found)}
+    announced = path.announced_relays or {}
+    reached = _reached({relay: paths[relay] for relay in announced if relay in paths} if announced else paths)
+    found = {
+        relay: rtt + announced.get(relay, rtt)
+        for relay, rtt in reached.items()
+        if relay != peer and path.avoided_until.get(relay, -inf) <= now
+    }
+    failed = [lineage_of(relay) for relay, failed_at in path.failed_relays if now < failed_at + FAILURE_KEPT_S]
+    related = {relay: sum(kinship(lineage_of(relay), other) for other in failed) for relay in found}
+    least = min(related.values(), default=0)
+    kept = (relay for relay in found if related[relay] == least or (relay == path.via and path.is_relayed))
+    return {relay: found[relay] for relay in sorted(kept, key=lambda relay: (found[relay], relay))}
 
 
-def is_better_relay(paths: Mapping[PeerName, PeerPath], peer: PeerName, relay: PeerName, now: float) -> bool:
+def is_better_relay(
+    paths: Mapping[PeerName, PeerPath], peer: PeerName, relay: PeerName, now: float, lineage_of: LineageOf = unrelated
+) -> bool:
     """Whether this relay is so much faster than the one in use that a change is worth it."""
-    known = common_relays(paths, peer, now)
+    known = common_relays(paths, peer, now, lineage_of)
     current = known.get(PeerName(paths[peer].via or ""), inf)
     return relay in known and known[relay] < min(current * BETTER_RELAY_FACTOR, current - BETTER_RELAY_BY_S)
 
 
-def direct_relays(paths: Mapping[PeerName, PeerPath], *, exclude: PeerName) -> tuple[tuple[PeerName, float], ...]:
-    """The fastest relays that this host reaches directly, with their round-trip times in seconds."""
-    reached = sorted(
-        (rtt, relay)
+def direct_relays(
+    paths: Mapping[PeerName, PeerPath], *, exclude: PeerName, lineage_of: LineageOf = unrelated
+) -> tuple[tuple[PeerName, float], ...]:
+    """Relays that this host reaches directly, with their round-trip times in seconds; the fastest first.
+
+    Half of them are the fastest of all. The others have the largest shares, so invented relays do not displace them.
+    """
+    reached = _reached(paths)
+    reached.pop(exclude, None)
+    relays = sorted(reached, key=lambda relay: (reached[relay], relay))
+    if len(relays) > RELAYS_ANNOUNCED_MAX:
+        half, weights = RELAYS_ANNOUNCED_MAX // 2, shares(relays, lineage_of)
+        kept = {*relays[:half], *sorted(relays[half:], key=lambda relay: -weights[relay])[:half]}
+        relays = [relay for relay in relays if relay in kept]
+    return tuple((relay, reached[relay]) for relay in relays)
+
+
+def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
+    return {
+        relay: rtt
         for relay, path in paths.items()
-        if relay != exclude and path.peer.relay_ports and (rtt := path.direct_rtt()) is not None
-    )
-    return tuple((relay, rtt) for rtt, relay in reached[:RELAYS_ANNOUNCED_MAX])
+        if path.rtt and path.peer.relay_ports and (rtt := path.direct_rtt()) is not None
+    }
 
 
 def is_relay_direct(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> bool:
@@ -59,11 +85,31 @@ def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer
 
     The port of a path in doubt is free only for the `peer` of that path: the device still sends to it.
     """
+    holders = _port_holders(paths, relay)
+    free = [
+        endpoint
+        for endpoint, holder in holders.items()
+        if holder is None or (holder == peer and relay not in paths[peer].allocations)
+    ]
+    return paths[peer].endpoint if paths[peer].endpoint in free else next(iter(free), None)
+
+
+def displaced_peer(
+    paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer: PeerName, lineage_of: LineageOf
+) -> PeerName | None:
+    """The peer that must give its port of a full relay to this one; None if this one is of the largest group."""
+    holders = [holder for holder in _port_holders(paths, relay).values() if holder is not None]
+    ports = FairShare[PeerName](limit=len(holders))
+    lost = [loser for holder in (*holders, peer) for loser in ports.put(holder, lineage_of(holder)[:-1])]
+    return next((loser for loser in lost if loser != peer), None)
+
+
+def _port_holders(paths: Mapping[PeerName, PeerPath], relay: PeerName) -> dict[Endpoint, PeerName | None]:
+    """The ports of a relay that is reached directly, each with the peer for which we use it."""
     to_relay = paths.get(relay)
     if to_relay is None or to_relay.via != DIRECT or to_relay.endpoint is None:
-        return None
-    taken = {allocation.endpoint for path in paths.values() for allocation in path.allocations.values()}
-    taken |= {path.endpoint for name, path in paths.items() if name != peer and path.endpoint and path.via != DIRECT}
-    found = (Endpoint(to_relay.endpoint.address, port) for port in to_relay.peer.relay_ports)
-    free = [endpoint for endpoint in found if endpoint not in taken]
-    return paths[peer].endpoint if paths[peer].endpoint in free else next(iter(free), None)
+        return {}
+    taken = {path.endpoint: name for name, path in paths.items() if path.via == relay}
+    taken |= {path.allocations[relay].endpoint: name for name, path in paths.items() if relay in path.allocations}
+    ports = (Endpoint(to_relay.endpoint.address, port) for port in to_relay.peer.relay_ports[: len(RELAY_PORTS)])
+    return {endpoint: taken.get(endpoint) for endpoint in ports}

@@ -1,22 +1,23 @@
 """Forwards encrypted packets between two peers of which one has IPv4 and the other IPv6.
 
 The kernel cannot do this: it rewrites IP headers, but does not replace them (see `relay_nftables`). So this process
-copies the packets, which it cannot decrypt. It drops packets beyond a fixed rate. Forwarding ends with the allocations
+copies the packets, which it cannot decrypt. All pairs share a fixed rate. Forwarding ends with the allocations
 (see `relay`), and with the agent.
 """
 
 import asyncio
 import socket
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
 
-from gossip import PeerName
-from gossip.token_bucket import TokenBucket
+from gossip import FairBucket, FairShare, Lineage, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
+from weavemesh.connectivity.fairness import LineageOf, shares, unrelated
 from weavemesh.connectivity.relay import End, Forwarding
 from weavemesh.connectivity.udp_socket import DATAGRAM_BYTES_MAX, set_dont_fragment
 
@@ -27,6 +28,8 @@ PAIRS_MAX = 64
 """Each pair needs two file descriptors. By default, a process may open 1,024."""
 PACKETS_PER_READ = 32
 """From one end, before other tasks run."""
+PAUSE_S = 0.01
+"""An end that has exceeded its share is not read for so long. The kernel drops what its buffer does not hold."""
 
 Pair = tuple[PeerName, PeerName]
 """The smaller name first."""
@@ -35,6 +38,7 @@ Pair = tuple[PeerName, PeerName]
 class _ForwardedPair(Struct):
     forwarding: Forwarding
     sockets: tuple[socket.socket, socket.socket]
+    lineage: Lineage = ()
     packets: int = 0
     byte_count: int = 0
 
@@ -42,24 +46,43 @@ class _ForwardedPair(Struct):
 class UserspaceRelay:
     """All pairs for which this process forwards."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, lineage_of: LineageOf = unrelated, excess: Callable[[Lineage, str], None] = lambda _lineage, _what: None
+    ) -> None:
+        """`excess` is told the largest user if there are too many pairs."""
+        self._lineage_of, self._excess = lineage_of, excess
         self._loop = asyncio.get_running_loop()
-        self._bucket = TokenBucket(capacity=PACKETS_BURST, per_second=PACKETS_PER_SECOND)
+        self._bucket = FairBucket(burst=PACKETS_BURST, per_second=PACKETS_PER_SECOND)
         self._forwarded_pairs: dict[Pair, _ForwardedPair] = {}
 
     def forward(self, pairs: Iterable[Forwarding]) -> frozenset[Pair]:
         """Forward between exactly these pairs from now on; return those for which it works.
 
-        A pair is left out if its port on this host is taken, or if there are more than `PAIRS_MAX`.
+        A pair is left out if its port on this host is taken, or if there are more than `PAIRS_MAX` and it is of the
+        largest group.
         """
         wanted = {(pair.one_name, pair.other_name): pair for pair in pairs}
+        lineages, places = self._lineages(wanted), FairShare[Pair](limit=PAIRS_MAX)
+        for names in sorted(wanted, key=lambda names: names not in self._forwarded_pairs):
+            for lost in places.put(names, lineages[names]):
+                del wanted[lost]
+        if len(wanted) < len(lineages):
+            self._excess(places.largest(), "paths between IPv4 and IPv6")
         for names in [names for names, entry in self._forwarded_pairs.items() if wanted.get(names) != entry.forwarding]:
             self._close_pair(self._forwarded_pairs.pop(names))
         for names, pair in wanted.items():
-            if names not in self._forwarded_pairs and len(self._forwarded_pairs) < PAIRS_MAX:
+            if names not in self._forwarded_pairs:
                 with suppress(OSError):
                     self._forwarded_pairs[names] = self._open(pair)
+        for names, entry in self._forwarded_pairs.items():
+            entry.lineage = lineages[names]
         return frozenset(self._forwarded_pairs)
+
+    def _lineages(self, pairs: Mapping[Pair, Forwarding]) -> dict[Pair, Lineage]:
+        """A pair counts for the end that has more pairs for its share."""
+        counts = Counter(name for names in pairs for name in names)
+        weights = shares(counts, self._lineage_of)
+        return {names: self._lineage_of(max(names, key=lambda name: counts[name] / weights[name])) for names in pairs}
 
     def traffic(self) -> Mapping[Pair, tuple[int, int]]:
         """Packets and bytes that were forwarded for each pair, in both directions together."""
@@ -77,9 +100,13 @@ class UserspaceRelay:
             one.close()
             raise
         entry = _ForwardedPair(pair, (one, other))
-        self._loop.add_reader(one, partial(self._forward_packets, one, other, entry))
-        self._loop.add_reader(other, partial(self._forward_packets, other, one, entry))
+        self._read(one, other, entry)
+        self._read(other, one, entry)
         return entry
+
+    def _read(self, source: socket.socket, target: socket.socket, entry: _ForwardedPair) -> None:
+        if source.fileno() >= 0:
+            self._loop.add_reader(source, partial(self._forward_packets, source, target, entry))
 
     def _close_pair(self, entry: _ForwardedPair) -> None:
         for one in entry.sockets:
@@ -95,8 +122,12 @@ class UserspaceRelay:
                 return
             except OSError:
                 continue  # an ICMP error about an earlier packet
+            if not self._bucket.take(entry.lineage, now):
+                self._loop.remove_reader(source)
+                self._loop.call_later(PAUSE_S, self._read, source, target, entry)
+                return
             # Connectivity checks are for the agent, which receives them through a raw socket.
-            if packet.startswith(MAGIC) or not self._bucket.take(now):
+            if packet.startswith(MAGIC):
                 continue
             with suppress(OSError):  # too large for the path, or the send buffer is full
                 target.send(packet)

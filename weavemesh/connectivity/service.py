@@ -11,20 +11,21 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from logging import INFO, WARNING
 from pathlib import Path
+from random import SystemRandom
 
-from msgspec import Struct
-
-from gossip import Delivered, PathReport, PeerName, ReportPaths
-from gossip.record import REPORT_CHARACTERS_MAX
+from gossip import Delivered, FairBucket, PathReport, PeerName, ReportPaths
+from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
-from weavemesh.base.types import Endpoint, PublicKey
+from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import events
 from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
 from weavemesh.connectivity.endpoint_update import EndpointUpdate, EndpointUpdater
 from weavemesh.connectivity.events import DIRECT, PathInput, PathOutput, PathView
+from weavemesh.connectivity.fairness import shares
+from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
@@ -34,6 +35,7 @@ from weavemesh.connectivity.relay import (
     End,
     ForwardingsChanged,
     Relay,
+    RelayFull,
     RelayOutput,
 )
 from weavemesh.connectivity.relay_nftables import RELAY_PORTS, TABLE, KernelRelay
@@ -69,7 +71,17 @@ KEEPALIVE_DELAY_S = 0.3
 """When both ends find a path at the same time, the end with the greater name sends its keepalive this much later. Two
 WireGuard handshakes that cross leave both ends without a session for 5 s.
 """
+REPORTED_PEERS_PER_SECOND = 100
+"""With more peers than this, reports are rarer. A peer can cause them, and they count as news of this host."""
+CHECKS_BURST = 3000
+CHECKS_PER_SECOND = 400.0
+"""Checks and answers from all peers. Half of that refreshes the allocations of a full relay."""
+SIGNALS_BURST = 512
+SIGNALS_PER_SECOND = 20.0
+"""Signals from all peers. One beyond that is ignored, and its sender repeats it."""
 FORWARD_RETRY_S = 2.0
+FORWARDING_ITEMS = 4
+"""In a pass over all of them, a relayed pair takes as long as so many peers."""
 ADDRESSES_SETTLE_S = 0.2
 """When an address changes, the old one is removed before the new one is added."""
 
@@ -77,13 +89,6 @@ ADDRESSES_SETTLE_S = 0.2
 def relay_ports(*, enabled: bool) -> tuple[int, int] | None:
     """The first and the last port at which this host forwards for others; None if it does not forward."""
     return (RELAY_PORTS[0], RELAY_PORTS[-1]) if enabled and nftables.is_available() else None
-
-
-class PeerKeys(Struct, frozen=True):
-    """The public key of a peer's device, and the key that authenticates its connectivity checks."""
-
-    public_key: PublicKey
-    check_key: CheckKey
 
 
 class ConnectivityService:
@@ -107,17 +112,24 @@ class ConnectivityService:
         """
         self._mesh, self._peers, self._probes = mesh, peers, probes
         self._name, self._port = peers.own_name, port
+        self._lineage_of = peers.lineages.of
         self._tunnel, self._interface = tunnel, interface
         self._relay_autosave = relay_autosave
-        self._keys: dict[PeerName, PeerKeys] = {}
-        self._key_cache: dict[PeerName, tuple[object, PeerKeys]] = {}
+        self._planned: dict[PeerName, PlannedPeer] = {}
+        """The peers with their keys."""
         # Relays remember our greatest nonce from before a restart. The clock may have been set back since then.
-        self.paths = PathFinder(name=self._name, nonce=epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9))
+        nonce = epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9)
+        self.paths = PathFinder(name=self._name, nonce=nonce, lineage_of=self._lineage_of, rng=SystemRandom())
         self.relay = relay
+        relay.lineage_of = self._lineage_of
+        probes.share_by(self._lineage_of, peers.excess.note)
+        self._endpoints_pace, self._forwardings_pace = Pace(), Pace()
         self.kernel_relay = KernelRelay()
-        self.userspace_relay = UserspaceRelay()
+        self.userspace_relay = UserspaceRelay(self._lineage_of, peers.excess.note)
         self._runner: CoreRunner[PathInput, PathOutput] = CoreRunner(self.paths, self._perform)
         self._relay_runner: CoreRunner[AllocationRequested, RelayOutput] = CoreRunner(self.relay, self._perform_relay)
+        self._checks = FairBucket(burst=CHECKS_BURST, per_second=CHECKS_PER_SECOND)
+        self._signals = FairBucket(burst=SIGNALS_BURST, per_second=SIGNALS_PER_SECOND)
         self._usage = TunnelUsage()
         self._raw: RawPort | None = None
         self._new_endpoints: dict[PeerName, tuple[Endpoint, bool]] = {}
@@ -144,13 +156,12 @@ class ConnectivityService:
 
     def _set_peers(self, planned: Iterable[PlannedPeer], peers: Mapping[PeerName, PathPeer]) -> None:
         """Find paths to exactly these peers."""
-        self._keys = {peer.name: self._make_keys(peer) for peer in planned if peer.preshared_key is not None}
-        self._key_cache = {name: entry for name, entry in self._key_cache.items() if name in self._keys}
-        self._runner.feed(
-            events.PathPeers({name: peer for name, peer in peers.items() if name in self._keys and name != self._name})
-        )
+        self._planned = {peer.name: peer for peer in planned if peer.preshared_key and peer.name != self._name}
+        self._runner.feed(events.PathPeers({name: peer for name, peer in peers.items() if name in self._planned}))
 
     def _receive_signal(self, message: Delivered) -> None:
+        if not self._signals.take(self._lineage_of(message.source), asyncio.get_running_loop().time()):
+            return
         if (signal := decode_signal(message.payload)) is not None:
             self._runner.feed(events.SignalReceived(message.source, signal))
 
@@ -212,6 +223,7 @@ class ConnectivityService:
                     endpoint,
                     send_keepalive or self._new_endpoints.get(peer, (endpoint, False))[1],
                 )
+                self._endpoints_pace.note(self._lineage_of(peer))
                 self._endpoints_changed.set()
                 self._peers.choose(peer, endpoint)
             case events.SendSignal(peer=peer, signal=signal):
@@ -226,6 +238,7 @@ class ConnectivityService:
         view = self.paths.view(peer)
         if view is not None and view.endpoint == endpoint:
             self._new_endpoints[peer] = (endpoint, True)
+            self._endpoints_pace.note(self._lineage_of(peer))
             self._endpoints_changed.set()
 
     def _perform_relay(self, output: RelayOutput) -> None:
@@ -233,9 +246,13 @@ class ConnectivityService:
             case ForwardingsChanged():
                 self._forwardings_changed.set()
                 self._relay_autosave.changed()
+            case RelayFull(largest=largest):
+                self._peers.excess.note(largest, "requests to relay packets")
             case AllocationAnswer(peer=peer, other=other, end=end, nonce=nonce):
                 # Report the pair only after the kernel forwards for it: earlier packets would be lost.
                 both = output.both_allocated and (min(peer, other), max(peer, other)) in self._forwarded
+                if output.both_allocated and not both:
+                    self._forwardings_pace.note(self._lineage_of(peer))
                 answer = CheckMessage(
                     sender=self._name,
                     receiver=peer,
@@ -248,9 +265,13 @@ class ConnectivityService:
                 self._send(answer, end.source, local=end.local)
 
     def _send(self, message: CheckMessage, to: Endpoint, *, local: Endpoint | None = None) -> None:
-        keys = self._keys.get(message.receiver)
-        if self._raw is not None and keys is not None:
-            self._raw.send(message.encode(keys.check_key), to, local=local)
+        key = self._check_key(message.receiver)
+        if self._raw is not None and key is not None:
+            self._raw.send(message.encode(key), to, local=local)
+
+    def _check_key(self, name: PeerName | None) -> CheckKey | None:
+        peer = None if name is None else self._planned.get(name)
+        return None if peer is None or peer.preshared_key is None else CheckKey.of(peer.preshared_key)
 
     async def _receive(self, raw: RawPort) -> None:
         async for content, source, local in raw:
@@ -258,10 +279,12 @@ class ConnectivityService:
                 self._receive_check(content, source, local)
 
     def _receive_check(self, content: bytes, source: Endpoint, local: Endpoint) -> None:
-        sender = sender_of(content)
-        keys = None if sender is None else self._keys.get(sender)
-        message = None if keys is None else decode(content, keys.check_key)
+        key = self._check_key(sender_of(content))
+        message = None if key is None else decode(content, key)
         if message is None or message.receiver != self._name:
+            return
+        if not self._checks.take(self._lineage_of(message.sender), asyncio.get_running_loop().time()):
+            self._peers.excess.note(self._checks.largest(), "connectivity checks")
             return
         if message.observed_endpoint is not None:
             self._runner.feed(
@@ -276,9 +299,9 @@ class ConnectivityService:
             )
         elif local.port != self._port:
             if message.allocate_for is not None:
-                end = End(source, local)
+                end, checked = End(source, local), self.paths.checked(message.sender)
                 request = AllocationRequested(
-                    message.sender, message.allocate_for, end, message.nonce, message.uses_relay
+                    message.sender, message.allocate_for, end, message.nonce, message.uses_relay, checked
                 )
                 self._relay_runner.feed(request)
         elif message.allocate_for is None:
@@ -291,9 +314,12 @@ class ConnectivityService:
     async def _update_endpoints(self) -> None:
         while True:
             await self._endpoints_changed.wait()
+            await self._endpoints_pace.wait(len(self._planned))
             self._endpoints_changed.clear()
             new_endpoints, self._new_endpoints = self._new_endpoints, {}
-            updates = {peer: self._update(peer, *new_endpoints[peer]) for peer in new_endpoints if peer in self._keys}
+            updates = {
+                peer: self._update(peer, *new_endpoints[peer]) for peer in new_endpoints if peer in self._planned
+            }
             if not await self._apply_endpoints(list(updates.values())) and len(updates) > 1:
                 for update in updates.values():  # one of them may be the cause: try each alone
                     await self._apply_endpoints([update])
@@ -306,7 +332,7 @@ class ConnectivityService:
     def _update(self, peer: PeerName, endpoint: Endpoint, send_keepalive: bool) -> EndpointUpdate:  # noqa: FBT001 - unpacked from a tuple
         # Only the controlling end, which has the smaller name, renews the WireGuard session.
         return EndpointUpdate(
-            self._keys[peer].public_key, endpoint, send_keepalive, renew=send_keepalive and self._name < peer
+            self._planned[peer].public_key, endpoint, send_keepalive, renew=send_keepalive and self._name < peer
         )
 
     async def _apply_endpoints(self, updates: Sequence[EndpointUpdate]) -> bool:
@@ -319,10 +345,12 @@ class ConnectivityService:
     async def _poll_device(self) -> None:
         """Read which endpoints the device uses, and which tunnels are in use."""
         while True:
-            names = {keys.public_key: name for name, keys in self._keys.items()}
+            names = {peer.public_key: name for name, peer in self._planned.items()}
             with suppress(DeviceError):
                 peers = [
-                    (names[peer.public_key], peer) for peer in await self._tunnel.peers() if peer.public_key in names
+                    (names[peer.public_key], peer)
+                    for peer in await self._tunnel.peers()
+                    if peer.last_handshake and peer.public_key in names
                 ]
                 now = asyncio.get_running_loop().time()
                 used = self._usage.look(
@@ -390,11 +418,13 @@ class ConnectivityService:
                 stack.enter_context(nftables.watch(TABLE, self._restore_forwardings))
             while True:
                 await self._forwardings_changed.wait()
+                await self._forwardings_pace.wait(FORWARDING_ITEMS * len(self._forwarded))
                 self._forwardings_changed.clear()
                 await self._apply_forwardings()
 
     def _restore_forwardings(self) -> None:
         self.kernel_relay.invalidate()
+        self._forwardings_pace.hurry()
         self._forwardings_changed.set()
 
     async def _apply_forwardings(self) -> None:
@@ -419,25 +449,18 @@ class ConnectivityService:
         loop = asyncio.get_running_loop()
         while True:
             await self._paths_changed.wait()
-            await asyncio.sleep(REPORT_INTERVAL_S)
+            await asyncio.sleep(max(REPORT_INTERVAL_S, len(self._planned) / REPORTED_PEERS_PER_SECOND))
             self._paths_changed.clear()
-            views = {name: view for name in sorted(self._keys) if (view := self.paths.view(name)) and view.reason}
-            since = {name: since.get(name, loop.time()) for name in views}
+            since = {name: since.get(name, loop.time()) for name in self.paths.indirect()}
+            lasting = [name for name in since if loop.time() - since[name] >= REPORT_AFTER_S]
+            if len(lasting) < len(since):
+                self._paths_changed.set()  # report the others later, if they last
+            weights = shares(lasting, self._lineage_of)
+            lasting.sort(key=lambda name: (-weights[name], self.paths.via(name) is not None, name))
             reports = []
-            for name, view in views.items():
-                if loop.time() - since[name] < REPORT_AFTER_S:
-                    self._paths_changed.set()  # report it later, if it lasts
-                    continue
+            for name in sorted(lasting[:REPORTS_MAX]):
+                view = self.paths.view(name)
+                assert view is not None
                 relay = None if view.via in (None, DIRECT) else PeerName(str(view.via))
                 reports.append(PathReport(name, relay, view.reason[:REPORT_CHARACTERS_MAX]))
             self._mesh.feed(ReportPaths(tuple(sorted(reports, key=lambda one: one.relay is not None))))
-
-    def _make_keys(self, peer: PlannedPeer) -> PeerKeys:
-        """Derive the keys of a peer, once for each secret."""
-        assert peer.preshared_key is not None
-        secret = (peer.public_key, peer.preshared_key)
-        held = self._key_cache.get(peer.name)
-        if held is None or held[0] != secret:
-            held = (secret, PeerKeys(peer.public_key, CheckKey.of(peer.preshared_key)))
-            self._key_cache[peer.name] = held
-        return held[1]

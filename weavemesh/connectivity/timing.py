@@ -9,10 +9,11 @@ CHECKS_MAX = 64.0
 """Checks of searches in one burst: enough for a small mesh. In a large mesh, peers are searched one after the other."""
 CHECKS_PER_SECOND = 10.0
 """Average rate of these checks, for any number of unreachable peers."""
-POSTPONE_S = 0.5
-"""Until the next attempt at a round that would have exceeded these limits."""
+URGENT_CHECKS_MAX = 2048.0
+URGENT_CHECKS_PER_SECOND = 100.0
+"""The same for paths in use that have just failed. All paths of a large mesh may fail together."""
 URGENT_S = 10.0
-"""The search for a path in use that failed ignores these limits for so long. The time is limited because two ends that
+"""The search for a path in use that failed is urgent for so long. The time is limited because two ends that
 receive each other's packets in one direction only would keep each other searching.
 """
 SEARCH_INTERVAL_S = 2.0
@@ -38,6 +39,12 @@ another one.
 """
 SIGNAL_INTERVAL_S = 0.25
 """At least between two signals to one peer."""
+SIGNALS_MAX = 256.0
+SIGNALS_PER_SECOND = 10.0
+"""To all peers. A signal beyond that is left out, and the next search sends another."""
+ALLOCATIONS_MAX = 256.0
+ALLOCATIONS_PER_SECOND = 2.0
+"""New allocations for all peers. Each may cost ten requests. The burst replaces a relay that was full."""
 ALLOCATION_INTERVAL_S = 0.15
 """Between allocation requests until both ends have an allocation. Hosts that are short of processor time wait
 longer.
@@ -50,6 +57,10 @@ ALLOCATION_TIMEOUT_S = 1.5
 ALLOCATION_REFRESH_INTERVAL_S = 5.0
 RELAY_TIMEOUT_S = 13.0
 """A relay in use that does not answer requests for so long is replaced, though it may still forward."""
+FIRST_ANSWER_TIMEOUT_S = 9.0
+"""A relay is replaced if the tunnel has never answered by then. That is time for two handshakes."""
+FAILURE_KEPT_S = 600.0
+"""For so long after a relay has failed, the relays that are least related to it are preferred."""
 AVOID_S = 20.0
 """A relay that failed is not tried again for so long."""
 AVOID_LATE_PEER_S = 3.0

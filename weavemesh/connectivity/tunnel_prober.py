@@ -4,7 +4,8 @@ Pure: `probe_service` sends the probes and receives the answers, through a UDP s
 uses the results to find other paths.
 
 A new peer is probed when its path was found, or after `SETTLE_S`. Until its first answer, the interval is short. The
-rate of these first probes is limited, because each needs a handshake. A tunnel in use is probed about once a second.
+rate of these first probes is limited, because each needs a handshake. In a large mesh, a peer without a path that has
+never answered is probed only rarely: it may be invented. A tunnel in use is probed about once a second.
 All other tunnels together get `IDLE_PROBES_PER_SECOND` probes, so the cost does not grow with the mesh, or
 `WATCHED_PROBES_PER_SECOND` while somebody watches them.
 
@@ -18,13 +19,14 @@ timeouts then. Otherwise working tunnels would be reported as silent, and each l
 
 from collections.abc import Mapping
 from ipaddress import IPv4Address
+from math import inf
 from random import Random
 from typing import assert_never
 
 from msgspec import Struct, field
 
-from gossip.adaptive_timeout import AdaptiveTimeout
-from gossip.token_bucket import TokenBucket
+from weavemesh.connectivity.fairness import FairQueue, LineageOf, SharedTimeouts, is_unproven, unrelated
+from weavemesh.connectivity.timers import Timers
 from weavemesh.peers.peer import ProbeName
 
 SETTLE_S = 1.0
@@ -36,6 +38,12 @@ FIRST_INTERVAL_S = 0.5
 PROBES_PER_SECOND_MAX = 20.0
 """To all peers that have never answered; the first `BURST` are not delayed."""
 BURST = 16
+FIRST_BACKOFF = 1.5
+"""In a mesh of more peers than `BURST`, the interval grows by this factor with each probe on a new path."""
+BLIND_PROBES_PER_SECOND = 0.05
+"""To all peers without a path that have never answered. After each, WireGuard repeats its handshake for 90 s."""
+LATER_PROBES_PER_SECOND_MAX = 300.0
+"""To all peers that have answered, also as a burst. More tunnels in use than that are probed less often."""
 USED_INTERVAL_S = 0.94
 """TCP retransmits a lost segment after 0.2, 0.6, 1.4 and 3 s (RFC 6298 §5, with the minimum timeout of Linux). If a
 path has become narrow, its new MTU must be known before the third attempt (see `path_mtu`), or the transfer waits until
@@ -154,6 +162,8 @@ class _Target(Struct):
     silent: bool = False
     is_reported: bool = False
     """Its silence on the present path was reported."""
+    retry_s: float = inf
+    """The next interval before the first answer; `inf` while no path is known."""
     unanswered: list[float] = field(default_factory=list)
     """When the probes since the last answer were sent."""
     lost: list[bool] = field(default_factory=list)
@@ -183,14 +193,18 @@ class Prober:
         self._used: frozenset[ProbeName] = frozenset()
         self._watched_until = float("-inf")
         self._addresses: Mapping[ProbeName, IPv4Address] = {}
-        self._probe_at: dict[ProbeName, float] = {}
-        """When to probe peers that have answered before."""
-        self._first_probe_at: dict[ProbeName, float] = {}
-        """The same for all other peers, which are probed at a limited rate."""
+        self.lineage_of: LineageOf = unrelated
+        """With whom each peer counts."""
+        self._answering: set[ProbeName] = set()
+        """The peers that have answered at some time."""
+        self._timers = Timers[ProbeName]()
+        self._first_probes = FairQueue[ProbeName](burst=BURST, per_second=PROBES_PER_SECOND_MAX)
+        self._later_probes = FairQueue[ProbeName](
+            burst=LATER_PROBES_PER_SECOND_MAX, per_second=LATER_PROBES_PER_SECOND_MAX
+        )
         self._in_flight: dict[int, _SentProbe] = {}
         """By nonce, the oldest first."""
-        self._timeouts = AdaptiveTimeout()
-        self._first_probe_tokens = TokenBucket(capacity=BURST, per_second=PROBES_PER_SECOND_MAX)
+        self._timeouts = SharedTimeouts()
         self._outputs: list[ProbeOutput] = []
 
     def receive(self, event: ProbeInput, now: float) -> None:
@@ -198,11 +212,8 @@ class Prober:
             case ProbeTargets():
                 self._set_targets(event.addresses, now)
             case TunnelsInUse(peers=peers):
-                for name in sorted(peers - self._used):
-                    if (target := self._targets.get(name)) is not None:
-                        when = now + self._rng.uniform(0, NEWLY_USED_WITHIN_S)
-                        times = self._times(target)
-                        times[name] = min(times[name], when)
+                for name in sorted(self._targets.keys() & peers - self._used):
+                    self._probe_within(name, NEWLY_USED_WITHIN_S, now)
                 self._used = peers
             case ProbeAnswered():
                 self._answered(event, now)
@@ -210,19 +221,19 @@ class Prober:
                 if (target := self._targets.get(peer)) is not None:
                     target.is_reported = False  # on the new path, silence is reported again
                     target.unanswered.clear()
-                    self._times(target)[peer] = now
+                    target.retry_s = FIRST_INTERVAL_S
+                    self._timers.set(peer, now)
             case Watched():
                 if now >= self._watched_until:
-                    interval_s = self._watched_interval_s()
-                    for name, when in self._probe_at.items():
-                        self._probe_at[name] = min(when, now + self._rng.uniform(0, interval_s))
+                    for name in sorted(self._answering):
+                        self._probe_within(name, self._watched_interval_s(), now)
                 self._watched_until = now + WATCHED_FOR_S
             case _:
                 assert_never(event)
 
     def tick(self, now: float) -> None:
         if late_s := self._timeouts.timer_fired(self.deadline(), now):
-            for target in self._targets.values():
+            for target in (self._targets[name] for name in self._answering):
                 target.unanswered = [sent_at + late_s for sent_at in target.unanswered]
         while self._in_flight:
             nonce, probe = next(iter(self._in_flight.items()))
@@ -231,24 +242,17 @@ class Prober:
             del self._in_flight[nonce]
             if probe.peer in self._targets:
                 self._targets[probe.peer].note(lost=True)
-        due = [name for name, when in self._probe_at.items() if when <= now]
-        for name, when in self._first_probe_at.items():
-            if when <= now:
-                if not self._first_probe_tokens.take(now):
-                    break
-                due.append(name)
-        for name in due:
+        for name in self._timers.take_due(now):
+            queue = self._later_probes if name in self._answering else self._first_probes
+            if queue.admit(name, self.lineage_of(name), now):
+                self._send_probe(name, self._targets[name], now)
+        for name in (*self._later_probes.serve(now), *self._first_probes.serve(now)):
             self._send_probe(name, self._targets[name], now)
 
     def deadline(self) -> float | None:
-        times = []
-        if self._probe_at:
-            times.append(min(self._probe_at.values()))
-        if self._first_probe_at:
-            times.append(self._first_probe_tokens.ready_at(min(self._first_probe_at.values())))
-        if self._in_flight:
-            times.append(next(iter(self._in_flight.values())).expires_at)
-        return min(times, default=None)
+        expires_at = next((probe.expires_at for probe in self._in_flight.values()), inf)
+        deadline = min(self._timers.next_at(), self._first_probes.next_at(), self._later_probes.next_at(), expires_at)
+        return None if deadline == inf else deadline
 
     def outputs(self) -> list[ProbeOutput]:
         outputs, self._outputs = self._outputs, []
@@ -269,15 +273,27 @@ class Prober:
         self._addresses = dict(addresses)
         for name in [name for name, target in self._targets.items() if addresses.get(name) != target.address]:
             del self._targets[name]
-            self._probe_at.pop(name, None)
-            self._first_probe_at.pop(name, None)
-        for name in sorted(addresses):
-            if name not in self._targets:
-                self._targets[name] = _Target(addresses[name])
-                self._first_probe_at[name] = now + SETTLE_S
+            self._answering.discard(name)
+            self._probe_at(name, inf)
+        new = sorted(addresses.keys() - self._targets.keys())
+        self._targets |= {name: _Target(addresses[name]) for name in new}
+        for name in new:
+            target = self._targets[name]
+            wait_s = self._rng.uniform(0, self._interval_s(name, target)) if self._is_blind(name, target) else 0.0
+            self._timers.set(name, now + SETTLE_S + wait_s)
 
-    def _times(self, target: _Target) -> dict[ProbeName, float]:
-        return self._first_probe_at if target.last_answer is None else self._probe_at
+    def _is_blind(self, name: ProbeName, target: _Target) -> bool:
+        """Nothing shows that this peer exists, and there are many peers."""
+        is_unknown = target.last_answer is None and target.retry_s == inf
+        return is_unknown and len(self._targets) > BURST and is_unproven(self.lineage_of(name))
+
+    def _probe_at(self, name: ProbeName, when: float) -> None:
+        self._first_probes.remove(name)
+        self._later_probes.remove(name)
+        self._timers.set(name, when)
+
+    def _probe_within(self, name: ProbeName, within_s: float, now: float) -> None:
+        self._timers.set(name, min(self._timers.get(name), now + self._rng.uniform(0, within_s)))
 
     def _send_probe(self, name: ProbeName, target: _Target, now: float) -> None:
         """Send a probe, report the tunnel as silent if it is, and set the time of the next probe."""
@@ -301,7 +317,10 @@ class Prober:
             pause_s = RETRY_INTERVAL_S
         else:
             pause_s = self._timeouts.extend(RETRY_INTERVAL_S)  # an idle tunnel needs a handshake first
-        self._times(target)[name] = now + pause_s
+        if target.last_answer is None and target.retry_s < pause_s:
+            pause_s = min(pause_s, self._timeouts.extend(target.retry_s))
+            target.retry_s *= FIRST_BACKOFF
+        self._probe_at(name, now + pause_s)
 
     def _answered(self, event: ProbeAnswered, now: float) -> None:
         probe = self._in_flight.get(event.nonce)
@@ -313,7 +332,8 @@ class Prober:
             return  # an answer through the tunnel of another peer proves nothing
         del self._in_flight[event.nonce]
         sample = now - sent
-        self._timeouts.answered(sample)
+        self._timeouts.answered_by(self.lineage_of(name), sample)
+        self._answering.add(name)
         is_first = target.last_answer is None or target.silent
         target.rtt_s = sample if target.rtt_s is None else target.rtt_s + RTT_SMOOTHING * (sample - target.rtt_s)
         target.last_answer, target.silent, target.is_reported = now, False, False
@@ -323,21 +343,24 @@ class Prober:
         # interval.
         share = (0.0, 1.0) if is_first and name not in self._used else (0.9, 1.1)
         # Not in the past: the answer may come after the next probe was due.
-        self._probe_at[name] = max(now, sent + self._next_interval_s(name, target, now) * self._rng.uniform(*share))
-        self._first_probe_at.pop(name, None)
+        self._probe_at(name, max(now, sent + self._next_interval_s(name, target, now) * self._rng.uniform(*share)))
         self._outputs.append(TunnelAlive(name, sample, is_first))
 
     def _next_interval_s(self, name: ProbeName, target: _Target, now: float) -> float:
         interval_s = self._interval_s(name, target)
-        return min(interval_s, self._watched_interval_s()) if now < self._watched_until else interval_s
+        is_watched = now < self._watched_until and target.last_answer is not None
+        return min(interval_s, self._watched_interval_s()) if is_watched else interval_s
 
     def _watched_interval_s(self) -> float:
-        return max(USED_INTERVAL_S, len(self._targets) / WATCHED_PROBES_PER_SECOND)
+        return max(USED_INTERVAL_S, len(self._answering) / WATCHED_PROBES_PER_SECOND)
 
     def _interval_s(self, name: ProbeName, target: _Target) -> float:
         if name in self._used:
             return USED_INTERVAL_S
         if target.last_answer is None and len(self._targets) <= BURST:
             return FIRST_INTERVAL_S
-        idle = len(self._targets) - len(self._used)
+        if self._is_blind(name, target):
+            return len(self._targets) / BLIND_PROBES_PER_SECOND
+        # Peers that have never answered do not make the probes of the others rarer.
+        idle = len(self._targets if target.last_answer is None else self._answering) - len(self._used)
         return max(IDLE_INTERVAL_S, idle / IDLE_PROBES_PER_SECOND)

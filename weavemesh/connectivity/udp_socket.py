@@ -5,7 +5,7 @@ A datagram that cannot be sent is counted as lost and raises no error. The tunne
 
 import errno
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Final, Self, cast
 
@@ -13,6 +13,7 @@ import asyncio_dgram
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import plain_host
+from weavemesh.connectivity.flood_guard import FloodGuard
 
 DATAGRAM_BYTES_MAX: Final = 65507
 """The largest datagram over IPv4: 65,535 bytes less the IP and UDP headers."""
@@ -33,7 +34,10 @@ def set_dont_fragment(plain: socket.socket) -> None:
 class DatagramSocket:
     """An open UDP socket. Iterate to receive; only one reader, which must read fast because the queue has no limit."""
 
-    def __init__(self, stream: asyncio_dgram.aio.DatagramServer, *, port: int, interface: str | None) -> None:
+    def __init__(
+        self, stream: asyncio_dgram.aio.DatagramServer, guard: FloodGuard, *, port: int, interface: str | None
+    ) -> None:
+        self._guard = guard
         self._stream = stream
         self._port = port
         self._interface = interface
@@ -41,11 +45,20 @@ class DatagramSocket:
         """Datagrams that the kernel refused to send, or reported as undelivered."""
 
     @classmethod
-    async def bind(cls, address: str, port: int, *, interface: str | None = None, dont_fragment: bool = False) -> Self:
+    async def bind(
+        cls,
+        address: str,
+        port: int,
+        *,
+        interface: str | None = None,
+        dont_fragment: bool = False,
+        blocked: Callable[[bytes], None] = lambda _: None,
+    ) -> Self:
         """A socket on an address of this host and a port (0: any free port), bound to `interface` if that is given.
 
         If the interface is deleted and created again, the next `send` binds the socket again. `dont_fragment`: see
-        `set_dont_fragment`. UserError if the port is taken or the address does not belong to this host.
+        `set_dont_fragment`. `blocked`: see `FloodGuard`. UserError if the port is taken or the address does not belong
+        to this host.
         """
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         plain = socket.socket(family, socket.SOCK_DGRAM)
@@ -69,7 +82,7 @@ class DatagramSocket:
         port = plain.getsockname()[1]
         stream = await asyncio_dgram.from_socket(plain)
         assert isinstance(stream, asyncio_dgram.aio.DatagramServer)
-        return cls(stream, port=port, interface=interface)
+        return cls(stream, FloodGuard(plain, blocked=blocked), port=port, interface=interface)
 
     @property
     def port(self) -> int:
@@ -99,7 +112,8 @@ class DatagramSocket:
                 self._note_loss()
                 continue
             host, port, *_ = cast("tuple[str, int]", source)
-            yield content, (plain_host(host), port)
+            if self._guard.admits(socket.inet_pton(self._stream.socket.family, host.partition("%")[0])):
+                yield content, (plain_host(host), port)
 
     def close(self) -> None:
         """Close the socket. A second call does nothing."""

@@ -17,7 +17,7 @@ import errno
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Final, Self, assert_never
 
 from msgspec.structs import replace
@@ -65,15 +65,22 @@ READ_INTERVAL_S: Final = 25.0
 READ_INTERVAL_S_MAX: Final = 300.0
 READ_PAUSE_FACTOR: Final = 20.0
 """On an overloaded host, where reading takes long, it takes at most a twentieth of the time."""
+READ_PEERS_PER_SECOND: Final = 4.0
+"""Reading and comparing takes some 0.2 ms for each peer, so this is a thousandth of the time."""
+
+BATCH_MAX: Final = 100
+"""Actions of one kind that are performed together. Other tasks run between two batches."""
 
 _PORT_RELEASE_S: Final = 1.0
 """wireguard-go closes its ports some milliseconds after its device is deleted."""
 _NO_IPV6: Final = "this kernel has no IPv6, so pods here have IPv4 only: boot it without ipv6.disable=1"
 
 
-def read_interval_s(read_took_s: float) -> float:
+def read_interval_s(read_took_s: float, *, peers: int = 0) -> float:
     """The time from the start of one read to the next, in seconds, if a read takes this long."""
-    return max(READ_INTERVAL_S, min(READ_PAUSE_FACTOR * read_took_s, READ_INTERVAL_S_MAX))
+    return max(
+        READ_INTERVAL_S, min(max(READ_PAUSE_FACTOR * read_took_s, peers / READ_PEERS_PER_SECOND), READ_INTERVAL_S_MAX)
+    )
 
 
 class Kernel:
@@ -178,7 +185,7 @@ class Kernel:
             if (
                 applied is not None
                 and not self._is_invalid
-                and time.monotonic() < self._read_at + read_interval_s(self._read_took_s)
+                and time.monotonic() < self._read_at + read_interval_s(self._read_took_s, peers=len(desired.peers))
             ):
                 actions = incremental_diff(applied, desired)
                 if actions is not None:
@@ -412,7 +419,8 @@ async def _perform(request: Request, *, allowed: int = 0) -> None:
 def _batches(actions: Iterable[Action]) -> Iterator[list[Action]]:
     """Group successive actions of the same kind."""
     for _, batch in groupby(actions, type):
-        yield list(batch)
+        while some := list(islice(batch, BATCH_MAX)):
+            yield some
 
 
 async def _wait_for_port(port: int) -> None:

@@ -147,18 +147,18 @@ def incremental_diff(applied: DesiredState, desired: DesiredState) -> tuple[Acti
     """The actions from the applied plan to the next one, if the kernel's state need not be read; else None.
 
     The work depends on what has changed, not on the size of the mesh: peers that are the same object in both plans are
-    not compared. The state must be read if a peer is removed or other settings than peers and routes change. It must
-    also be read if an endpoint changes, because the device may have learned a better one.
+    not compared. The state must be read if other settings than peers and routes change. It must also be read if a peer
+    is removed or its endpoint changes, because the device may have learned a better one. That does not hold for a peer
+    that has never answered: its new endpoint waits for the search for a path, or for the next read.
     """
     old_peers, new_peers = _without_common_ends(applied.peers, desired.peers)
     before = {peer.public_key: peer for peer in old_peers}
     changed = [peer for peer in new_peers if before.get(peer.public_key) is not peer]
-    present = [before[peer.public_key] for peer in changed if peer.public_key in before]
-    added = len(changed) - len(present)
-    if len(old_peers) + added != len(new_peers):
-        return None  # a peer is removed
-    if any(peer.endpoint != before[peer.public_key].endpoint for peer in changed if peer.public_key in before):
-        return None
+    after = {peer.public_key: peer for peer in new_peers}
+    present = [peer for peer in old_peers if after.get(peer.public_key) is not peer]
+    for peer in present:
+        if not peer.is_unproven and (peer.public_key not in after or after[peer.public_key].endpoint != peer.endpoint):
+            return None
     if replace(applied, peers=(), routes=()) != replace(desired, peers=(), routes=()):
         return None
     old_routes, new_routes = _without_common_ends(applied.routes, desired.routes)
@@ -171,7 +171,15 @@ def incremental_diff(applied: DesiredState, desired: DesiredState) -> tuple[Acti
         listen_port=applied.listen_port,
         addresses=applied.addresses,
         peers=tuple(
-            ObservedPeer(peer.public_key, peer.preshared_key, peer.endpoint, peer.allowed_ips, None, 0, 0)
+            ObservedPeer(
+                peer.public_key,
+                peer.preshared_key,
+                after.get(peer.public_key, peer).endpoint,
+                peer.allowed_ips,
+                None,
+                0,
+                0,
+            )
             for peer in present
         ),
         routes=tuple(route for route in old_routes if route in routes),

@@ -4,20 +4,23 @@ The blocks that a peer owns are its AllowedIPs, and there is a route for each in
 IPv6 prefix, the IPv6 network of each block is added.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, IPv6Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.base.types import IPInterface, IPNetwork, PrivateKey, PublicKey
+from weavemesh.base.types import Endpoint, IPInterface, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.peers.peer import PlannedPeer
 from weavemesh.tunnel.state import DesiredState, Route, WireGuardPeer
 
-CACHED_TUNNELS_MAX = 4096
-"""A cached tunnel takes less than 1 KiB. So a change of one peer costs only the planning of that peer."""
+Tunnels = dict[PeerName, tuple[object, WireGuardPeer, tuple[Route, ...]]]
+"""The tunnel and the routes of each peer, after what they depend on."""
+
+_address6 = lru_cache(maxsize=1)(embedded_address)
+"""The same object is compared faster than an equal one."""
 
 
 class PlanInput(Struct, frozen=True, kw_only=True):
@@ -40,11 +43,19 @@ class PlanInput(Struct, frozen=True, kw_only=True):
     peers: tuple[PlannedPeer, ...]
     mtus: Mapping[PeerName, int] = {}
     """The MTU in bytes of the path to each peer. The default is that of the device."""
+    unproven: Container[PeerName] = frozenset()
+    """The peers whose tunnels have never answered."""
 
 
-def plan(known: PlanInput) -> DesiredState:
-    """The desired state of the tunnel device and its routes."""
-    address6 = embedded_address(known.ula_prefix, known.address) if known.ula_prefix and known.address else None
+def plan(known: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
+    """The desired state of the tunnel device and its routes.
+
+    `tunnels` is kept from one plan to the next. Then a peer that has not changed is the same object in both.
+    """
+    tunnels = {} if tunnels is None else tunnels
+    before = dict(tunnels)
+    tunnels.clear()
+    address6 = _address6(known.ula_prefix, known.address) if known.ula_prefix and known.address else None
     addresses: list[IPInterface] = []
     if known.address:
         addresses.append(IPv4Interface(known.address))
@@ -59,15 +70,18 @@ def plan(known: PlanInput) -> DesiredState:
             continue
         keys.add(peer.public_key)
         mtu = known.mtus.get(peer.name, known.mtu)
-        tunnel, tunnel_routes = _tunnel(
-            peer,
+        given = (
+            (peer.public_key, peer.preshared_key, peer.endpoints[0] if peer.endpoints else None),
             known.ranges.get(peer.name, ()),
             known.ula_prefix,
-            known.address,
+            (known.address, address6),
             mtu if mtu < known.mtu else None,
+            peer.name in known.unproven,
         )
-        peers.append(tunnel)
-        routes += tunnel_routes
+        kept = before.get(peer.name)
+        tunnels[peer.name] = kept = kept if kept and kept[0] == given else (given, *_tunnel(*given))
+        peers.append(kept[1])
+        routes += kept[2]
     routes += _unreachable_routes(known.universe, known.ula_prefix)
     return DesiredState(
         interface=known.interface,
@@ -80,20 +94,18 @@ def plan(known: PlanInput) -> DesiredState:
     )
 
 
-@lru_cache(maxsize=CACHED_TUNNELS_MAX)
 def _tunnel(
-    peer: PlannedPeer,
+    peer: tuple[PublicKey, PresharedKey | None, Endpoint | None],
     ranges: tuple[IPv4Network, ...],
     prefix: IPv6Network | None,
-    address: IPv4Address | None,
+    sources: tuple[IPv4Address | None, IPv6Address | None],
     mtu: int | None,
+    is_unproven: bool,  # noqa: FBT001 - unpacked from a tuple
 ) -> tuple[WireGuardPeer, tuple[Route, ...]]:
-    """The tunnel and the routes of one peer. The same objects are returned until something changes."""
-    address6 = embedded_address(prefix, address) if prefix and address else None
+    """The tunnel and the routes of one peer."""
     networks = tuple(_with_twins(ranges, prefix))
-    endpoint = peer.endpoints[0] if peer.endpoints else None
-    routes = tuple(Route(network, "device", address if network.version == 4 else address6, mtu) for network in networks)
-    return WireGuardPeer(peer.public_key, peer.preshared_key, endpoint, networks), routes
+    routes = tuple(Route(network, "device", sources[network.version == 6], mtu) for network in networks)
+    return WireGuardPeer(*peer, networks, is_unproven), routes
 
 
 @lru_cache(maxsize=1)

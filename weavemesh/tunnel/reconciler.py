@@ -7,6 +7,8 @@ from math import inf
 
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.logs import Event, log
+from weavemesh.connectivity.fairness import LineageOf, unrelated
+from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_mtu import MtuChanged
 from weavemesh.connectivity.probe_service import TunnelNews
 from weavemesh.linux.host_monitor import HostWatch
@@ -24,6 +26,8 @@ CHECK_INTERVAL_S = 30.0
 """Without changes, the plan is applied again after this time, in case the kernel did not report a change."""
 RETRY_S = 2.0
 """After the second failure in a row. The first one is retried at once: the device may have been replaced just then."""
+LOGGED_ACTIONS_MAX = 50
+"""Of one plan. The others are only counted."""
 
 
 class Reconciler:
@@ -38,7 +42,11 @@ class Reconciler:
         plan: Callable[[], DesiredState | None],
         *,
         applied: Callable[[], None] = lambda: None,
+        lineage_of: LineageOf = unrelated,
     ) -> None:
+        self._lineage_of = lineage_of
+        self._pace = Pace()
+        self._peers = 0
         self._tunnel = tunnel
         self._plan = plan
         self._on_applied = applied
@@ -65,20 +73,27 @@ class Reconciler:
         """Plan again, because something that the plan depends on has changed."""
         self._changed.set()
 
+    def peer_changed(self, peer: str) -> None:
+        """This peer is a cause of the next `changed`. Plans are rarer while only heavy users cause them."""
+        self._pace.note(self._lineage_of(peer))
+
     def hear_tunnel(self, news: TunnelNews) -> None:
         """Plan again if the MTU of a path has changed: the routes have it."""
         if isinstance(news, MtuChanged):
+            self.peer_changed(news.peer)
             self.changed()
 
     def invalidate(self, *, by: str | None = None) -> None:
         """Read the kernel's state again, because another program may have changed it: `by`, if known."""
         self._changed_by = by
         self._tunnel.invalidate()
+        self._pace.hurry()
         self.changed()
 
     async def settle(self) -> None:
         """Return when a plan that is made from now on has been applied without failures."""
         wanted = self._plans + 1
+        self._pace.hurry()
         self.changed()
         while self._applied < wanted:
             self._success.clear()
@@ -92,7 +107,7 @@ class Reconciler:
             desired = self._plan()
             is_urgent = False
             if desired is not None:
-                self._plans += 1
+                self._plans, self._peers = self._plans + 1, len(desired.peers)
                 is_urgent = await self._apply(desired)
             took_s = 0.0 if is_urgent else asyncio.get_running_loop().time() - begin
             self._next_at = begin + interval_after(took_s, at_least_s=PLAN_INTERVAL_S)
@@ -112,6 +127,7 @@ class Reconciler:
         try:
             async with asyncio.timeout(RETRY_S if self._failures else CHECK_INTERVAL_S):
                 await self._changed.wait()
+                await self._pace.wait(self._peers)
                 await asyncio.sleep(max(COALESCE_S, self._next_at - asyncio.get_running_loop().time()))
         except TimeoutError:
             pass
@@ -121,8 +137,10 @@ class Reconciler:
         """Returns whether the next plan must not wait, however long this one took."""
         by, self._changed_by = self._changed_by, None
         report = await self._tunnel.apply(desired)
-        for action in report.actions:
+        for action in report.actions[:LOGGED_ACTIONS_MAX]:
             log(INFO, Event.KERNEL_CHANGED, action=describe(action))
+        if len(report.actions) > LOGGED_ACTIONS_MAX:
+            log(INFO, Event.KERNEL_CHANGED, more_actions=len(report.actions) - LOGGED_ACTIONS_MAX)
         for sentence in report.settings:
             log(INFO, Event.KERNEL_CHANGED, setting=sentence)
         for failure in set(report.failures) - set(self._failures):

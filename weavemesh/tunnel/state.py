@@ -18,6 +18,8 @@ class WireGuardPeer(Struct, frozen=True):
     """None keeps the endpoint that the device has or learns."""
     allowed_ips: tuple[IPNetwork, ...]
     """The device sends packets to these addresses to the peer, and accepts only packets from them."""
+    is_unproven: bool = False
+    """The tunnel has never answered, so the device has learned nothing that must be kept."""
 
 
 class Route(Struct, frozen=True, cache_hash=True):

@@ -121,7 +121,7 @@ def with_handlers(tmp_path: Path, scenario: Callable[[Handlers], Awaitable[None]
             denials=Denials(SamplePolicies()),
             flow_api=FlowService(SampleDirectory(), Denials(SamplePolicies())),
             mirrors=cast("MirrorService", SimpleNamespace(mirrors=())),
-            packets=PacketCheck(perform=pods.perform, mesh=mesh, pool=pool, masquerades=True),
+            packets=PacketCheck(perform=pods.perform, mesh=mesh, peers=peers, pool=pool, masquerades=True),
             readiness=readiness,
             waits_for=nothing,
             rotate_key=new_key,

@@ -2,13 +2,13 @@
 
 from ipaddress import IPv4Address, IPv6Address
 
-from gossip import PeerName
+from gossip import NO_ADDRESSES, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.relay import (
     ALLOCATION_LIFETIME_S,
+    END_HELD_S,
     NONCES_MAX,
     PAIRS_MAX,
-    PAIRS_PER_PEER_MAX,
     USE_VALID_S,
     AllocationAnswer,
     AllocationRequested,
@@ -16,6 +16,8 @@ from weavemesh.connectivity.relay import (
     Forwarding,
     ForwardingsChanged,
     Relay,
+    RelayFull,
+    RelayOutput,
 )
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
@@ -28,7 +30,7 @@ def end(number: int, *, port: int = 6783) -> End:
 
 def allocate(
     relay: Relay, peer: PeerName, other: PeerName, where: End, *, nonce: int, now: float = 0.0, uses_relay: bool = False
-) -> list[AllocationAnswer | ForwardingsChanged]:
+) -> list[RelayOutput]:
     relay.receive(AllocationRequested(peer, other, where, nonce, uses_relay), now)
     return relay.outputs()
 
@@ -100,25 +102,55 @@ def test_a_disabled_relay_refuses() -> None:
     assert relay.deadline() is None
 
 
-def test_allocations_of_one_peer_are_limited() -> None:
-    relay = Relay(enabled=True, last_nonces={})
-    for number in range(PAIRS_PER_PEER_MAX):
-        (answer,) = allocate(relay, A, PeerName(f"p{number:04}"), end(1, port=10_000 + number), nonce=number + 1)
-        assert isinstance(answer, AllocationAnswer) and not answer.refused
-    (answer,) = allocate(relay, A, B, end(1), nonce=1000)
-    assert isinstance(answer, AllocationAnswer) and answer.refused
-    (answer,) = allocate(relay, B, C, end(2), nonce=1)
-    assert isinstance(answer, AllocationAnswer) and not answer.refused
+def is_refused(outputs: list[RelayOutput]) -> bool:
+    assert isinstance(outputs[-1], AllocationAnswer)
+    return outputs[-1].refused
 
 
-def test_all_allocations_are_limited() -> None:
+def with_ghosts() -> Relay:
     relay = Relay(enabled=True, last_nonces={})
-    for number in range(PAIRS_MAX):
-        allocate(relay, PeerName(f"p{number:04}"), PeerName(f"q{number:04}"), end(1, port=10_000 + number), nonce=1)
-    (answer,) = allocate(relay, B, C, end(2), nonce=1)
-    assert isinstance(answer, AllocationAnswer) and answer.refused
-    (answer,) = allocate(relay, PeerName("q0000"), PeerName("p0000"), end(2), nonce=1)[-1:]
-    assert isinstance(answer, AllocationAnswer) and not answer.refused
+    relay.lineage_of = lambda peer: ("mallory", peer) if peer.startswith("ghost") else (peer,)
+    return relay
+
+
+def test_a_full_relay_ends_allocations_of_the_largest_group() -> None:
+    relay = with_ghosts()
+    for number in range(2 * PAIRS_MAX):
+        assert not is_refused(allocate(relay, PeerName(f"ghost{number}"), A, end(9, port=1000 + number), nonce=1))
+    outputs = allocate(relay, PeerName("ghost"), A, end(9), nonce=1)
+    assert is_refused(outputs) and RelayFull(("mallory",)) in outputs
+    assert not is_refused(allocate(relay, A, B, end(1), nonce=1)), "the allocations that name it do not count for it"
+    assert not is_refused(allocate(relay, B, A, end(2), nonce=1))
+    assert is_refused(allocate(relay, PeerName("ghost"), A, end(9), nonce=2))
+    assert relay.forwardings() == (Forwarding(A, B, end(1), end(2)),)
+
+
+def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it() -> None:
+    relay = Relay(enabled=True, last_nonces={})
+    allocate(relay, A, B, end(1), nonce=1)
+    allocate(relay, B, A, end(2), nonce=1)
+    other_address = End(end(1).source, Endpoint(IPv4Address("192.0.2.2"), LOCAL.port))
+    assert is_refused(allocate(relay, C, B, end(1), nonce=1))
+    assert is_refused(allocate(relay, C, B, other_address, nonce=2))
+    assert relay.forwardings() == (Forwarding(A, B, end(1), end(2)),)
+    assert not is_refused(allocate(relay, C, B, end(1), nonce=3, now=END_HELD_S))
+
+
+def test_an_end_belongs_to_the_peer_that_receives_packets_there() -> None:
+    for checked in (end(1).source, end(1, port=7).source):
+        relay = Relay(enabled=True, last_nonces={})
+        assert not is_refused(allocate(relay, C, B, end(1), nonce=1))
+        relay.receive(AllocationRequested(A, B, end(1), 1, False, (checked,)), 0.0)
+        assert not is_refused(relay.outputs())
+        assert is_refused(allocate(relay, C, B, end(1), nonce=2, now=END_HELD_S))
+
+
+def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner() -> None:
+    relay = Relay(enabled=False, last_nonces={A: 5})
+    relay.lineage_of = lambda peer: (peer,) if peer == A else (NO_ADDRESSES,)
+    for number in range(NONCES_MAX + 10):
+        allocate(relay, PeerName(f"p{number}"), B, end(1), nonce=1)
+    assert relay.last_nonces()[A] == 5
 
 
 def test_pairs_of_ipv4_and_ipv6_are_recognised() -> None:

@@ -156,7 +156,7 @@ def test_pairs_are_limited_and_existing_ones_stay(monkeypatch: pytest.MonkeyPatc
 
 
 def test_packets_beyond_the_rate_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay_userspace, "PACKETS_BURST", 3.0)
+    monkeypatch.setattr(relay_userspace, "PACKETS_BURST", 2.5)
     monkeypatch.setattr(relay_userspace, "PACKETS_PER_SECOND", 0.001)
 
     async def scenario() -> None:

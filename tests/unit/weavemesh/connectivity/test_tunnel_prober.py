@@ -4,6 +4,8 @@ from ipaddress import IPv4Address
 from itertools import pairwise
 from random import Random
 
+from gossip import UNPROVEN
+from gossip.fair_share import RESERVE
 from weavemesh.connectivity.tunnel_prober import (
     ANSWER_TIMEOUT_S,
     BURST,
@@ -202,18 +204,16 @@ def test_the_cost_of_probing_does_not_grow_with_the_mesh() -> None:
 def test_first_probes_are_limited() -> None:
     sent = sent_until(prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 51)}), 3.0)
     assert max(when for when, _ in sent[:BURST]) < SETTLE_S + 0.001
-    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(sent[BURST - 1 : 50])]
+    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(sent[int(BURST * (1 + RESERVE)) : 50])]
     assert min(gaps) > 0.99 / PROBES_PER_SECOND_MAX
 
 
 def test_a_rarely_probed_tunnel_counts_as_alive_for_longer() -> None:
     machine = prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 101)})
-    probe, now = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, probe.address), now)
-    (answered,) = [output.peer for output in machine.outputs() if isinstance(output, TunnelAlive)]
-    health = machine.health(answered)
-    assert health is not None
-    turn_s = 100 / IDLE_PROBES_PER_SECOND
+    answer_all_probes(machine, until=10.0)
+    health = machine.health(ProbeName("p01"))
+    assert health is not None and health.last_answer is not None
+    now, turn_s = health.last_answer, 100 / IDLE_PROBES_PER_SECOND
     assert health.is_alive(now + 2 * turn_s) and not health.is_alive(now + 3 * turn_s)
 
 
@@ -293,11 +293,10 @@ def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_wa
 
 def test_watching_does_not_make_a_rarely_probed_tunnel_dead() -> None:
     machine = prober(**{f"peer{number}": f"10.32.0.{number}" for number in range(1, 101)})
-    probe, now = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, probe.address), now + 0.001)
-    later = now + 100
+    answer_all_probes(machine, until=10.0)
+    later = 100.0
     machine.receive(Watched(), later)
-    health = machine.health(probe.peer)
+    health = machine.health(ProbeName("peer1"))
     assert health is not None and health.is_alive(later)
 
 
@@ -335,3 +334,15 @@ def test_a_peer_with_a_new_path_is_probed_at_once() -> None:
     answer_all_probes(machine, until=10.0)
     machine.receive(ProbeAtOnce(A), 10.1)
     assert machine.deadline() == 10.1
+
+
+def test_invented_hosts_are_hardly_probed_and_delay_no_other_probe() -> None:
+    machine = Prober(rng=Random(1))
+    machine.lineage_of = lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer)
+    ghosts = {ProbeName(f"ghost{number}"): IPv4Address(0x0A300000 + number) for number in range(1100)}
+    machine.receive(ProbeTargets({A: ADDRESS_A, **ghosts}), 0.0)
+    assert len(sent_until(machine, 100.0)) < 20
+    for name in (*[*ghosts][:500], A, *[*ghosts][500:]):
+        machine.receive(ProbeAtOnce(name), 100.0)
+    times = [when for when, probe in sent_until(machine, 102.0) if probe.peer == A]
+    assert times[0] < 100.1 and len(times) >= 3, "it is also repeated as in a small mesh"

@@ -1,0 +1,150 @@
+"""Applies the lineages of `gossip.fair_share` to queues, votes and answer times. Pure."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
+from typing import Any, Generic, TypeVar
+
+from gossip import UNPROVEN, FairBucket, Lineage
+from gossip.adaptive_timeout import AdaptiveTimeout
+
+Name = TypeVar("Name", bound=str)
+LineageOf = Callable[[str], Lineage]
+
+TURNS_KEPT = 4096
+"""Peers and groups of which a `FairQueue` remembers the last turn."""
+
+
+def unrelated(peer: str) -> Lineage:
+    """The lineage of a peer in a mesh without groups."""
+    return (peer,)
+
+
+def is_unproven(lineage: Lineage) -> bool:
+    """Whether the tunnel to this peer has never answered, also before a restart."""
+    return lineage[:1] == (UNPROVEN,)
+
+
+def shares(peers: Iterable[Name], lineage_of: LineageOf) -> dict[Name, float]:
+    """The weight of each peer, if each group divides its weight equally among its members.
+
+    >>> shares(["anne", "ghost1", "ghost2"], lambda peer: (peer,) if peer == "anne" else ("mallory", peer))
+    {'anne': 0.5, 'ghost1': 0.25, 'ghost2': 0.25}
+    """
+    paths = {peer: (*lineage_of(peer), peer) for peer in peers}
+    nodes = {path[:length] for path in paths.values() for length in range(1, len(path) + 1)}
+    members = Counter(node[:-1] for node in nodes)
+    weights: dict[Lineage, float] = {(): 1.0}
+    for node in sorted(nodes, key=len):
+        weights[node] = weights[node[:-1]] / members[node[:-1]]
+    return {peer: weights[path] for peer, path in paths.items()}
+
+
+def kinship(one: Lineage, other: Lineage) -> int:
+    """The number of groups that two peers are both in, whether or not their tunnels have answered.
+
+    >>> kinship(("first", "mallory", "ghost"), (UNPROVEN, "first", "anne"))
+    1
+    """
+    pairs = [*zip(one[is_unproven(one) :], other[is_unproven(other) :], strict=False)]
+    return next((index for index, (ours, theirs) in enumerate(pairs) if ours != theirs), len(pairs))
+
+
+class FairQueue(Generic[Name]):
+    """Peers that wait for the tokens of a `FairBucket`. In each group, the member with the oldest turn is next."""
+
+    def __init__(self, *, burst: float, per_second: float) -> None:
+        self._bucket = FairBucket(burst=burst, per_second=per_second)
+        self._waiting: dict[Name, tuple[Lineage, float, float]] = {}
+        """The lineage, the wanted tokens, and since when."""
+        self._tree: dict[str, Any] = {}
+        """Nested by lineage. The leaves are the peers that wait."""
+        self._turns: dict[str, float] = {}
+        self._turn = 0
+        self._turn_at = -inf
+        self._first: Name | None = None
+
+    def __contains__(self, peer: object) -> bool:
+        return peer in self._waiting
+
+    def admit(self, peer: Name, lineage: Lineage, now: float, *, count: float = 1) -> bool:
+        """Take the tokens if no peer waits and there are enough. Otherwise the peer waits for `serve`."""
+        self.remove(peer)
+        if not self._waiting and self._bucket.take(lineage, now, count=count):
+            self._note_turn(peer, lineage, now)
+            return True
+        self._waiting[peer], self._first = (lineage, count, now), None
+        node = self._tree
+        for group in lineage:
+            node = node.setdefault(group, {})
+        node[_leaf(peer)] = peer
+        return False
+
+    def remove(self, peer: Name) -> None:
+        """The peer does not wait any more."""
+        if peer not in self._waiting:
+            return
+        path, nodes = (*self._waiting.pop(peer)[0], _leaf(peer)), [self._tree]
+        for group in path[:-1]:
+            nodes.append(nodes[-1][group])
+        for node, member in zip(reversed(nodes), reversed(path), strict=True):
+            del node[member]
+            if node:
+                break
+        self._first = None
+
+    def serve(self, now: float) -> Iterator[Name]:
+        """The peers that get their tokens now."""
+        while self.next_at() <= now:
+            peer = self._next()
+            lineage, count, _ = self._waiting[peer]
+            self._bucket.spend(lineage, now, count=count)
+            self.remove(peer)
+            self._note_turn(peer, lineage, now)
+            yield peer
+
+    def next_at(self) -> float:
+        """When the next peer gets its tokens; `inf` if none waits."""
+        if not self._waiting:
+            return inf
+        lineage, count, since = self._waiting[self._next()]
+        return self._bucket.ready_at(lineage, max(since, self._turn_at), count=count)
+
+    def _next(self) -> Name:
+        if self._first is None:
+            node: Any = self._tree
+            while isinstance(node, dict):
+                # Of those that never had a turn, the newest: a host that joins does not wait for a crowd before it.
+                node = node[min(reversed(node), key=lambda member: self._turns.get(member, 0))]
+            self._first = node
+        assert self._first is not None
+        return self._first
+
+    def _note_turn(self, peer: Name, lineage: Lineage, now: float) -> None:
+        self._turn, self._turn_at = self._turn + 1, now
+        self._turns |= dict.fromkeys((*lineage, _leaf(peer)), self._turn)
+        if len(self._turns) > 2 * TURNS_KEPT:
+            self._turns = dict(sorted(self._turns.items(), key=lambda item: item[1])[-TURNS_KEPT:])
+
+
+def _leaf(peer: str) -> str:
+    """A peer's name also stands for the group of those that got addresses from it."""
+    return f"{peer}."
+
+
+class SharedTimeouts(AdaptiveTimeout):
+    """Slow answers extend the timeouts of all peers. So they count only if those of an unrelated peer are slow, too."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._last: tuple[Lineage, float] = ((), inf)
+        self._unrelated_s = inf
+
+    def answered_by(self, lineage: Lineage, after_s: float) -> None:
+        """A peer has answered after this time."""
+        # All peers may have come through one first host, so the group below it counts.
+        branch = lineage[is_unproven(lineage) :][:2]
+        if branch != self._last[0]:
+            self._unrelated_s = self._last[1]
+        self._last = branch, after_s
+        self.answered(min(after_s, self._unrelated_s))

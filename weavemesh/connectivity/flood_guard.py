@@ -1,0 +1,108 @@
+"""Has the kernel drop the datagrams of sources that flood a socket.
+
+Reading a datagram costs this process more than sending it costs an attacker. And while the buffer of the socket is
+full, the kernel drops the datagrams of all others.
+"""
+
+import asyncio
+import ctypes
+import socket
+import struct
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from gossip import FairBucket
+
+DATAGRAMS_BURST: Final = 2000
+DATAGRAMS_PER_SECOND: Final = 200.0
+"""From all sources together. Beyond that, the datagrams of heavy users are counted."""
+EXCESS_MAX: Final = 50
+"""A source with so many of these in `BLOCKED_S` is blocked. A peer sends a few datagrams in that time."""
+BLOCKED_S: Final = 5.0
+BLOCKED_MAX: Final = 64
+"""Sources at one time. The kernel limits the size of a filter."""
+
+Step = tuple[int, int, int, int]
+"""An instruction of classic BPF (linux/filter.h)."""
+ACCEPT: Final[Step] = (0x06, 0, 0, 0x40000)
+DROP: Final[Step] = (0x06, 0, 0, 0)
+
+_Source = tuple[bytes, bytes]
+"""The packed address, and the tag. An empty tag stands for all."""
+_SO_ATTACH_FILTER: Final = 26
+_IP_HEADER: Final = 0xFFF00000  # SKF_NET_OFF
+_LOAD, _LOAD_AFTER_X, _JUMP_IF_EQUAL = 0x20, 0x40, 0x15
+
+
+class FloodGuard:
+    """The filter of one socket."""
+
+    def __init__(
+        self,
+        opened: socket.socket,
+        *,
+        first: Sequence[Step] = (),
+        tag_offset: int = 0,
+        blocked: Callable[[bytes], None] = lambda _: None,
+    ) -> None:
+        """The filter begins with `first`. A *tag* is four bytes that name the sender, `tag_offset` after register X.
+
+        `blocked` is called with the packed address of each source that is blocked. OSError.
+        """
+        self._socket, self._first, self._tag_offset, self._on_blocked = opened, first, tag_offset, blocked
+        self._loop = asyncio.get_running_loop()
+        self._datagrams = FairBucket(burst=DATAGRAMS_BURST, per_second=DATAGRAMS_PER_SECOND)
+        self._excess = Counter[_Source]()
+        self._counted_since = 0.0
+        self._blocked: set[_Source] = set()
+        self._attach()
+
+    def admits(self, address: bytes, tag: bytes = b"") -> bool:
+        """Count a datagram that was read; False if its source is blocked.
+
+        A flood with one tag blocks only that tag, because the address may be forged.
+        """
+        if (address, tag) in self._blocked or (address, b"") in self._blocked:
+            return False
+        now = self._loop.time()
+        if self._datagrams.take((address.hex(), tag.hex()), now):
+            return True
+        if now >= self._counted_since + BLOCKED_S or len(self._excess) > DATAGRAMS_BURST:
+            self._excess, self._counted_since = Counter(), now
+        self._excess.update({(address, tag), (address, b"")})
+        if self._excess[address, tag] >= EXCESS_MAX:
+            self._block((address, tag))
+        elif self._excess[address, b""] >= 4 * EXCESS_MAX:
+            self._block((address, b""))
+        return True
+
+    def _block(self, source: _Source) -> None:
+        if len(self._blocked) < BLOCKED_MAX:
+            del self._excess[source]
+            self._blocked.add(source)
+            self._loop.call_later(BLOCKED_S, self._unblock, source)
+            with suppress(OSError):
+                self._attach()
+            self._on_blocked(source[0])
+
+    def _unblock(self, source: _Source) -> None:
+        self._blocked.remove(source)
+        with suppress(OSError):  # the socket was closed
+            self._attach()
+
+    def _attach(self) -> None:
+        steps = [*self._first]
+        for address, tag in self._blocked:
+            start = _IP_HEADER + (12 if len(address) == 4 else 8)
+            tests = [(_LOAD, start + at, address[at : at + 4]) for at in range(0, len(address), 4)]
+            tests += [(_LOAD_AFTER_X, self._tag_offset, tag)] if tag else []
+            for index, (load, offset, word) in enumerate(tests):
+                steps += (load, 0, 0, offset), (_JUMP_IF_EQUAL, 0, 2 * (len(tests) - index) - 1, int.from_bytes(word))
+            steps.append(DROP)
+        steps.append(ACCEPT)
+        program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+        self._socket.setsockopt(
+            socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program))
+        )

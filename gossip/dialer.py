@@ -12,6 +12,7 @@ from gossip.discovery import SAMPLE_MAX, Discovery, links_wanted
 from gossip.link import LINKS_MAX, Link, LinkTable, count_networks, network_of
 from gossip.outbox import Outbox
 from gossip.record_store import RecordStore
+from gossip.shares import Shares
 from gossip.targets import TargetTable
 from gossip.types import MeshOptions, PeerName, Target
 from gossip.wire import OTHERS_MAX
@@ -28,6 +29,7 @@ class Dialer:
         rng: random.Random,
         store: RecordStore,
         links: LinkTable,
+        shares: Shares,
         outbox: Outbox,
         now: float,
     ) -> None:
@@ -36,6 +38,7 @@ class Dialer:
         self._options = options
         self._store = store
         self._links = links
+        self._shares = shares
         self._outbox = outbox
         self.targets = TargetTable(rng, may_rest=options.discovery)
         self.discovery = Discovery(me=me, rng=rng, is_enabled=options.discovery, now=now)
@@ -78,7 +81,7 @@ class Dialer:
         if self._store.is_non_owner(peer):
             self.discovery.remove(peer)
         else:
-            self.discovery.add(peer, now)
+            self.discovery.add(peer, now, is_unproven=self._shares.is_unproven(peer))
 
     def dial_targets(self, is_reachable: Callable[[PeerName], bool], now: float) -> None:
         """Dial the targets that are due."""
@@ -113,8 +116,11 @@ class Dialer:
     def addresses_of_others(self, but: PeerName, is_reachable: Callable[[PeerName], bool]) -> tuple[Target, ...]:
         """Return addresses of random reachable peers with few links, for a peer that we have no room for."""
         peers = [peer for peer in self._store if peer not in (but, self._me) and is_reachable(peer)]
-        drawn = self._rng.sample(peers, min(SAMPLE_MAX, len(peers)))
-        drawn.sort(key=lambda peer: self._load(peer) > links_wanted(len(self._store)))
+        proven = [peer for peer in peers if not self._shares.is_unproven(peer)]
+        unproven = [peer for peer in peers if self._shares.is_unproven(peer)]
+        drawn = [peer for some in (proven, unproven) for peer in self._rng.sample(some, min(SAMPLE_MAX, len(some)))]
+        wanted = links_wanted(len(self._store))
+        drawn.sort(key=lambda peer: (self._shares.is_unproven(peer), self._load(peer) > wanted))
         return tuple(addresses[0] for peer in drawn[:OTHERS_MAX] if (addresses := self._known_addresses(peer)))
 
     def _retry_redirecting_targets(self, now: float) -> None:

@@ -8,6 +8,8 @@ Every DISCOVERY_INTERVAL_S, it checks two conditions:
 - **Enough links, but unreachable peers**: every EXPLORE_INTERVAL_S, it dials one of them. Without this, the halves of a
   mesh would not join again after a partition, because each has enough links of its own.
 
+Proven peers are dialled before others, which may be invented.
+
 Of two peers, the one with the smaller name dials at once. The other one waits for DIAL_FALLBACK_S, in case the first
 cannot reach it. Each peer has its own back-off, and its addresses are tried in turn.
 
@@ -44,6 +46,9 @@ SLOWDOWN_FACTOR = 5.0
 EXPLORE_INTERVAL_S = 2.0
 """All peers of a partition share this work, so each one can be slow."""
 
+UNPROVEN_INTERVAL_S = 5.0
+"""Between two dials of unproven peers that are unreachable. An attacker may have left a thousand of them."""
+
 DIAL_FALLBACK_S = 5.0
 """How long the peer with the larger name waits for the other one to dial."""
 
@@ -76,6 +81,7 @@ class _KnownPeer(Struct):
     backoff: Backoff
     failure: str | None = None
     found_instead: PeerName | None = None
+    is_unproven: bool = False
 
 
 class Discovery:
@@ -86,8 +92,11 @@ class Discovery:
         self._rng = rng
         self._is_enabled = is_enabled
         self._known: dict[PeerName, _KnownPeer] = {}
-        self._names: list[PeerName] = []
-        """The known peers as a list, to draw random ones."""
+        self._proven: list[PeerName] = []
+        self._unproven: list[PeerName] = []
+        """The known peers as lists, to draw random ones."""
+        self._unproven_at = now
+        """When unproven peers that are unreachable may be dialled again."""
         self._dialling: dict[Target, PeerName | None] = {}
         """The peer that is expected at each address being dialled; None for a hint."""
         self._hints: dict[Target, None] = {}
@@ -95,16 +104,20 @@ class Discovery:
         self._dialled_at = -inf
         self._explore_at = now + EXPLORE_INTERVAL_S
 
-    def add(self, peer: PeerName, now: float) -> None:
-        """Add a known peer. To add it again does nothing."""
-        if peer != self._me and peer not in self._known:
-            self._known[peer] = _KnownPeer(now, Backoff(now))
-            self._names.append(peer)
+    def add(self, peer: PeerName, now: float, *, is_unproven: bool = False) -> None:
+        """Add a known peer, or change whether it is unproven."""
+        known_peer = self._known.get(peer)
+        if peer == self._me or (known_peer is not None and known_peer.is_unproven == is_unproven):
+            return
+        self.remove(peer)
+        self._known[peer] = known_peer = known_peer or _KnownPeer(now, Backoff(now))
+        known_peer.is_unproven = is_unproven
+        (self._unproven if is_unproven else self._proven).append(peer)
 
     def remove(self, peer: PeerName) -> None:
         """Do not dial this peer any more."""
-        if self._known.pop(peer, None) is not None:
-            self._names.remove(peer)
+        if (known_peer := self._known.pop(peer, None)) is not None:
+            (self._unproven if known_peer.is_unproven else self._proven).remove(peer)
 
     def renewed(self, peer: PeerName, now: float) -> None:
         """A peer has published something new, perhaps another address. So its failures do not count any more."""
@@ -151,11 +164,11 @@ class Discovery:
         if not self._is_enabled or now < self._next_check_at:
             return []
         self._next_check_at = now + DISCOVERY_INTERVAL_S
-        if self._hints and any(is_reachable(peer) and not is_linked(peer) for peer in self._names):
+        if self._hints and any(is_reachable(peer) and not is_linked(peer) for peer in self._known):
             # Records of further peers have arrived. They say better which peers have room.
             self._hints.clear()
         pause_s = HINT_INTERVAL_S if self._hints else SLOWDOWN_FACTOR * slowdown_s
-        if now < self._dialled_at + pause_s and (linked_count or self._dialling or any(map(is_reachable, self._names))):
+        if now < self._dialled_at + pause_s and (linked_count or self._dialling or any(map(is_reachable, self._known))):
             return []
         is_slow, wanted = pause_s > DISCOVERY_INTERVAL_S, links_wanted(len(self._known) + 1)
         missing = wanted - linked_count - len(self._dialling)
@@ -170,14 +183,16 @@ class Discovery:
         underway = dict.fromkeys(self._dialling.values())
         candidates = [
             peer
-            for peer in self._rng.sample(self._names, min(SAMPLE_MAX, len(self._names)))
+            for peer in self._draw(is_reachable, now, is_alone=not linked_count)
             if self._is_due(peer, self._known[peer], now)
             and peer not in underway
             and not is_linked(peer)
             and not (is_reachable(peer) and (is_exploring or (is_slow and load(peer) > wanted)))
         ]
         count = max(0, count - len(hinted))
-        drawn = sorted(candidates[: count * CANDIDATES_PER_DIAL], key=load)
+        drawn = sorted(
+            candidates[: count * CANDIDATES_PER_DIAL], key=lambda it: (self._known[it].is_unproven, load(it))
+        )
         started = hinted + self._start(drawn, addresses, count, now)
         if started:
             self._dialled_at = now
@@ -214,6 +229,14 @@ class Discovery:
         if linked_count < wanted and (self._hints or linked_count < known_count):
             return self._next_check_at
         return max(self._next_check_at, self._explore_at) if unreachable_count > 0 else None
+
+    def _draw(self, is_reachable: Callable[[PeerName], bool], now: float, *, is_alone: bool) -> list[PeerName]:
+        """Return some random peers, the proven ones first."""
+        proven, unproven = (self._rng.sample(it, min(SAMPLE_MAX, len(it))) for it in (self._proven, self._unproven))
+        if is_alone or now >= self._unproven_at:
+            self._unproven_at = now + UNPROVEN_INTERVAL_S
+            return proven + unproven
+        return proven + [peer for peer in unproven if is_reachable(peer)]
 
     def _put_off(self, peer: PeerName, reason: str, now: float) -> None:
         known_peer = self._known.get(peer)

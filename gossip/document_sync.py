@@ -16,16 +16,16 @@ What was missed is repaired as for records (`record_sync.py`):
     DocumentRequest (missing here), DocumentDigest (missing there) ->
 
 A new peer may announce its document before all others know that it owns addresses. They request it when they do.
+`wanted_documents.py` decides when to ask which neighbour. All documents share one limit for memory (`shares.py`).
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import assert_never
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from gossip.document import DOCUMENT_BYTES_MAX, Document, is_authentic, write_document
 from gossip.errors import LocalMisuse, RemoteViolation
@@ -36,12 +36,13 @@ from gossip.own_record import OVERTAKEN_INTERVAL_S
 from gossip.record import RANK_NONE, Rank, Signer, Verify
 from gossip.record_store import FINGERPRINT_BYTES, rank_hash
 from gossip.record_sync import FORGED_MAX, FORWARD_DELAY_S, FRESH_S, RECORDS_FRAME_BYTES
+from gossip.shares import BYTE_US, ENTRY_US, SIGNED_US, Room, Shares
 from gossip.token_bucket import TokenBucket
 from gossip.types import LinkId, PeerName
 from gossip.views import Counters
+from gossip.wanted_documents import WantedDocuments
 from gossip.wire import (
     DOCUMENTS_FEATURE,
-    RECORDS_MAX,
     DigestEntry,
     DocumentDigest,
     DocumentFrame,
@@ -54,30 +55,25 @@ WRITE_INTERVAL_S = 0.05
 """The least time between two documents of this peer. Pods often start together."""
 
 WRITE_BYTES_BURST = 128 * 1024
-"""Bytes of our documents at once: 30 changes on a host with 110 pods."""
+"""Of our documents at once, by their weight: 25 changes on a host with 110 pods."""
 
 WRITE_BYTES_PER_SECOND = 16 * 1024
-"""After the burst: 4 changes a second on a host with 110 pods. All peers receive them."""
+"""After the burst: 3 changes a second on a host with 110 pods. All peers receive them."""
 
 TAKE_FACTOR = 2
 """Other peers may write this many times as much as we do, because delayed documents arrive together."""
 
 DOCUMENT_OVERHEAD_BYTES = 512
-"""Added to the length of each document, because its signature is checked."""
+"""Added to the weight of each document, because its signature is checked."""
 
-REQUEST_INTERVAL_S = 0.05
-"""The least time between two batches of requests. Each batch looks at all wanted documents. An attacker can announce
-thousands that do not exist.
-"""
+USUAL_BYTES = 5 * 1024
+"""The weight of the document of a host with 110 pods."""
 
-REQUEST_TIMEOUT_S = 1.0
-"""Then the document is requested from another neighbour."""
+WEIGHT_US = 0.15
+"""The work for each byte of the weight of a document."""
 
-REQUESTS_MAX = 64
-"""Documents that one neighbour is asked for at the same time, so that heartbeats can be sent between them."""
-
-WANTED_S = 30.0
-"""An announced document is remembered for this long while nobody sends it, or its origin is not known as an owner."""
+ABSENT_S = 30.0
+"""While there is not room for all documents, that of an unproven peer is forgotten when it is unreachable so long."""
 
 DIGEST_INTERVAL_S = 10.0
 """The least time between two complete digests while new documents arrive all the time: the hashes of two peers are then
@@ -92,25 +88,23 @@ class Known(Struct):
     rank: Rank
     mark: int
     """Its part of the fingerprint."""
-    bucket: TokenBucket
-    """Limits the documents of the origin, in bytes."""
-
-
-class Wanted(Struct):
-    """A document that neighbours have, and this peer has not."""
-
-    heard_at: float
-    ranks: dict[LinkId, Rank] = field(default_factory=dict)
-    """What was announced on each link. It is requested from the last one first."""
-    requested_at: float = -inf
-    requested_from: LinkId | None = None
+    weight: int
 
 
 class DocumentSync:
     """The documents of all peers. It writes our own."""
 
     def __init__(
-        self, *, signer: Signer, verify: Verify, epoch: int, links: LinkTable, outbox: Outbox, counters: Counters
+        self,
+        *,
+        signer: Signer,
+        verify: Verify,
+        weigh: Callable[[bytes], int],
+        epoch: int,
+        links: LinkTable,
+        shares: Shares,
+        outbox: Outbox,
+        counters: Counters,
     ) -> None:
         self._signer = signer
         self._me = signer.name
@@ -118,7 +112,13 @@ class DocumentSync:
         self._links = links
         self._outbox = outbox
         self._counters = counters
-        self._owners: frozenset[PeerName] = frozenset()
+        self._weigh = weigh
+        self._shares = shares
+        self._room = Room(shares, what="names", usual_bytes=USUAL_BYTES)
+        self._absent: set[PeerName] = set()
+        """The peers whose documents are not wanted while they are unreachable."""
+        self._buckets: dict[PeerName, TokenBucket] = {}
+        """Limit the documents of each origin, by their weight."""
         self._known: dict[PeerName, Known] = {}
         self._fingerprint = 0
         self._content: bytes | None = None
@@ -127,13 +127,12 @@ class DocumentSync:
         """The greatest (epoch, version) of our document that was ever seen."""
         self._written = TokenBucket(capacity=WRITE_BYTES_BURST, per_second=WRITE_BYTES_PER_SECOND)
         self._not_before = -inf
-        self._wanted: dict[PeerName, Wanted] = {}
+        self._wanted = WantedDocuments(links, shares, ready_at=self._ready_at)
         self._unannounced: dict[PeerName, dict[PeerName, None]] = {}
         """For each neighbour, the origins of the documents that are new for it."""
         self._news_at = -inf
         self._digest_at = -inf
-        self._write_at = self._request_at = self._announce_at = inf
-        self._no_request_before = -inf
+        self._write_at = self._announce_at = inf
 
     # -- this peer -----------------------------------------------------------------------------------------------------
 
@@ -144,15 +143,37 @@ class DocumentSync:
         self._content = content
         self._write_at = -inf
 
-    def name_owners(self, owners: frozenset[PeerName]) -> None:
-        """Set the peers that own addresses, and forget the documents of others."""
-        if not owners or owners == self._owners:
+    def owners_changed(self, changed: list[PeerName], now: float) -> None:
+        """These peers have another lineage now. Forget the documents of those that own nothing, and request others."""
+        if not (owners := self._shares.owners):
             return
-        self._owners = owners
-        for origin in self._known.keys() - owners:
-            self._fingerprint ^= self._known.pop(origin).mark
-            self._outbox.deliver(DocumentChanged(origin))
-        self._write_at = self._request_at = -inf
+        for origin in [origin for origin in (*self._known, *self._buckets) if origin not in owners]:
+            self._room.remove(origin)
+            self._buckets.pop(origin, None)
+            self._forget(origin)
+        for origin in self._room.regroup(changed):
+            self._forget(origin)
+        for link in self._links:
+            for origin in [origin for origin in link.early_documents if origin in owners]:
+                self._announced(link, origin, link.early_documents.pop(origin), now)
+        self._write_at = -inf
+
+    def review(self, absent_s: Callable[[PeerName], float]) -> None:
+        """If documents were refused, give back the room of peers that have gone. Call it every few seconds."""
+        if not self._room.refused:
+            return
+        unproven = (origin for origin in (*self._known, *self._room.refused) if self._shares.is_unproven(origin))
+        self._absent = {origin for origin in unproven if absent_s(origin) >= ABSENT_S}
+        for origin in [origin for origin in self._known if origin in self._absent and origin != self._me]:
+            self._room.refuse(origin)
+            self._forget(origin)
+        if any(not absent_s(origin) and self._room.refused_rank(origin) > RANK_NONE for origin in self._room.refused):
+            self._room.note_excess()
+
+    @property
+    def has_refused(self) -> bool:
+        """Whether `review` has something to do."""
+        return bool(self._room.refused)
 
     def content(self, origin: PeerName) -> bytes | None:
         """Return the document of `origin`; None if there is none."""
@@ -160,13 +181,13 @@ class DocumentSync:
         return None if known is None else known.document.content
 
     def documents(self) -> tuple[Document, ...]:
-        """Return all documents, for the snapshot."""
-        return tuple(known.document for known in self._known.values())
+        """Return the documents for the snapshot. Those of unproven peers come from the neighbours again."""
+        return tuple(known.document for origin, known in self._known.items() if not self._shares.is_unproven(origin))
 
     def restore(self, documents: Iterable[Document]) -> None:
         """Store the documents of the snapshot. Those of former owners are forgotten when the owners are known."""
         for document in documents:
-            self._store(document)
+            self._store(document, self._weigh(document.content))
 
     # -- other peers ---------------------------------------------------------------------------------------------------
 
@@ -180,9 +201,9 @@ class DocumentSync:
             return
         is_first = "document hash" not in link.answered_at
         is_busy = now < self._news_at + FRESH_S and now < self._digest_at + DIGEST_INTERVAL_S
-        if (is_first or not is_busy) and link.may_answer("document hash", now):
+        if (is_first or not is_busy) and link.may_repair("document hash", fingerprint + self.fingerprint(), now):
             self._digest_at = now
-            self._send_digest(link, self._known, is_complete=True)
+            self._send_digest(link, [*self._known], now, is_complete=True)
 
     def frame_received(self, link: Link, frame: DocumentFrame, now: float) -> None:
         """Handle a frame about documents."""
@@ -198,23 +219,25 @@ class DocumentSync:
 
     def _digest_received(self, link: Link, frame: DocumentDigest, now: float) -> None:
         """Remember what is missing here, and announce what is missing there."""
+        self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * len(frame.entries))
         for entry in frame.entries:
-            self._announced(link, entry, now)
+            self._announced(link, entry.origin, entry.rank, now)
         if frame.is_complete and self._is_open(link.ident) and link.may_answer("document digest", now):
             theirs = {entry.origin: entry.rank for entry in frame.entries}
             newer = [origin for origin, known in self._known.items() if known.rank > theirs.get(origin, RANK_NONE)]
             if newer:
-                self._send_digest(link, newer, is_complete=False)
+                self._send_digest(link, newer, now, is_complete=False)
 
     def _request_received(self, link: Link, frame: DocumentRequest, now: float) -> None:
         """Send the requested documents, within the limit of the link."""
         batch: list[Document] = []
-        batch_bytes = 0
+        batch_bytes, work_us = 0, float(ENTRY_US * len(frame.origins))
         for origin in dict.fromkeys(frame.origins):
             known = self._known.get(origin)
             if known is None or link.is_blocked or link.document_bytes.ready_at(now, count=0) > now:
                 continue
-            cost = _cost(known.document)
+            cost = len(known.document.content) + DOCUMENT_OVERHEAD_BYTES
+            work_us += BYTE_US * cost
             link.document_bytes.spend(now, count=cost)
             batch.append(known.document)
             batch_bytes += cost
@@ -223,15 +246,18 @@ class DocumentSync:
                 batch, batch_bytes = [], 0
         if batch:
             self._outbox.send(link.ident, Documents(tuple(batch)))
+        self._shares.spend(self._shares.of_link(link), now, work_us=work_us)
 
     def _documents_received(self, link: Link, frame: Documents, now: float) -> None:
-        """Store documents that were requested, and announce them."""
+        """Store documents that were requested, if there is time for them."""
+        self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * len(frame.documents))
         for document in frame.documents:
-            origin = document.origin
-            wanted = self._wanted.get(origin)
-            if wanted is None or wanted.requested_from is None or origin not in self._owners:
+            origin, lineage = document.origin, self._shares.of(document.origin)
+            wanted = self._wanted.requested(origin)
+            if wanted is None or origin not in self._shares.owners or document.rank <= self._rank(origin):
                 continue
-            if document.rank <= self._rank(origin):
+            if not self._shares.has_time(lineage, now, work_us=wanted.work_us):
+                self._wanted.postpone(origin, work_us=wanted.work_us)
                 continue
             if not is_authentic(document, self._verify):
                 self._counters.forged += 1
@@ -239,22 +265,34 @@ class DocumentSync:
                 if link.forged >= FORGED_MAX:
                     raise RemoteViolation("forged documents", f"{link.forged} of them")
                 continue
-            if document.rank >= max(wanted.ranks.values(), default=RANK_NONE):
-                del self._wanted[origin]
+            weight = self._weigh(document.content)
+            if self._shares.take(lineage, now, work_us=_work_us(weight)):
+                self._accept(document, weight, now, known_on=wanted.ranks)
             else:
-                wanted.requested_at = -inf  # a newer one was announced meanwhile
-            self._store(document).bucket.spend(now, count=_cost(document))
-            self._news_at = self._request_at = now
-            self._announce(origin, now + FORWARD_DELAY_S, known_on=wanted.ranks)
-            if origin == self._me:
-                # It is of an earlier run, or of another machine with our identity. Ours replaces it.
-                self._not_before = self._write_at = now + OVERTAKEN_INTERVAL_S
+                self._shares.spend(lineage, now, work_us=SIGNED_US)
+                self._wanted.postpone(origin, work_us=_work_us(weight))
+
+    def _accept(self, document: Document, weight: int, now: float, *, known_on: Mapping[LinkId, Rank]) -> None:
+        origin = document.origin
+        self._wanted.received(origin, document.rank)
+        if origin not in self._buckets:
+            self._buckets[origin] = TokenBucket(
+                capacity=TAKE_FACTOR * WRITE_BYTES_BURST, per_second=TAKE_FACTOR * WRITE_BYTES_PER_SECOND
+            )
+        self._buckets[origin].spend(now, count=weight + DOCUMENT_OVERHEAD_BYTES)
+        self._store(document, weight)
+        if origin in self._known:
+            self._news_at = now
+            self._announce(origin, now + FORWARD_DELAY_S, known_on=known_on)
+        if origin == self._me:
+            # It is of an earlier run, or of another machine with our identity. Ours replaces it.
+            self._not_before = self._write_at = now + OVERTAKEN_INTERVAL_S
 
     # -- what is due ---------------------------------------------------------------------------------------------------
 
     def deadline(self) -> float | None:
         """Return when `settle` is due; None if nothing is pending."""
-        soonest = min(self._write_at, max(self._request_at, self._no_request_before), self._announce_at)
+        soonest = min(self._write_at, self._wanted.deadline(), self._announce_at)
         return None if soonest == inf else soonest
 
     def settle(self, now: float) -> None:
@@ -262,10 +300,8 @@ class DocumentSync:
         if now >= self._write_at:
             self._write_at = inf
             self._write(now)
-        if now >= max(self._request_at, self._no_request_before):
-            self._request_at = inf
-            self._no_request_before = now + REQUEST_INTERVAL_S
-            self._request(now)
+        for ident, origins in self._wanted.take_requests(now).items():
+            self._outbox.send(ident, DocumentRequest(tuple(origins)))
         if now >= self._announce_at:
             self._announce_at = inf
             self._send_announcements()
@@ -276,7 +312,7 @@ class DocumentSync:
             self._announce_at = -inf
 
     def _write(self, now: float) -> None:
-        if self._content is None or self._me not in self._owners or self._content == self.content(self._me):
+        if self._content is None or self._me not in self._shares.owners or self._content == self.content(self._me):
             return
         due_at = max(self._not_before, self._written.ready_at(now, count=0))
         if due_at > now:
@@ -285,41 +321,17 @@ class DocumentSync:
         self._not_before = now + WRITE_INTERVAL_S
         epoch, version = self._last_version
         document = write_document(self._signer, epoch, version + 1, self._content)
-        self._written.spend(now, count=_cost(document))
-        self._store(document)
+        weight = self._weigh(document.content)
+        self._written.spend(now, count=weight + DOCUMENT_OVERHEAD_BYTES)
+        self._store(document, weight)
         self._announce(self._me, now, known_on={})
 
-    def _request(self, now: float) -> None:
-        """Request each wanted document from one neighbour."""
-        counts: Counter[LinkId | None] = Counter()
-        due: list[tuple[PeerName, Wanted]] = []
-        for origin, wanted in [*self._wanted.items()]:
-            due_at = self._request_due_at(origin, wanted, now)
-            if now >= wanted.heard_at + WANTED_S:
-                del self._wanted[origin]
-            elif now < due_at:
-                counts[wanted.requested_from] += 1
-                self._request_at = min(self._request_at, due_at)
-            elif origin in self._owners:
-                due.append((origin, wanted))
-        requests: dict[LinkId, list[PeerName]] = {}
-        for origin, wanted in due:
-            wanted.ranks = {it: rank for it, rank in wanted.ranks.items() if self._links.get(it) is not None}
-            ident = next((it for it in reversed(wanted.ranks) if counts[it] < REQUESTS_MAX and self._is_open(it)), None)
-            if ident is not None:
-                counts[ident] += 1
-                wanted.requested_at, wanted.requested_from = now, ident
-                wanted.ranks = {ident: wanted.ranks[ident], **wanted.ranks}  # the others come first next time
-                self._request_at = min(self._request_at, now + REQUEST_TIMEOUT_S)
-                requests.setdefault(ident, []).append(origin)
-        for ident, origins in requests.items():
-            self._outbox.send(ident, DocumentRequest(tuple(origins)))
-
-    def _request_due_at(self, origin: PeerName, wanted: Wanted, now: float) -> float:
+    def _ready_at(self, origin: PeerName, now: float) -> float:
         """Return when the document of `origin` may be requested. An origin that publishes too much has to wait."""
-        known = self._known.get(origin)
-        ready_at = now if known is None else known.bucket.ready_at(now, count=0)
-        return max(wanted.requested_at + REQUEST_TIMEOUT_S, ready_at)
+        ready_at = self._buckets[origin].ready_at(now, count=0) if origin in self._buckets else now
+        if ready_at > now:
+            self._shares.note_hurried(origin)
+        return ready_at
 
     def _send_announcements(self) -> None:
         encoded: dict[tuple[PeerName, ...], bytes] = {}
@@ -337,23 +349,15 @@ class DocumentSync:
 
     # -- parts ---------------------------------------------------------------------------------------------------------
 
-    def _announced(self, link: Link, entry: DigestEntry, now: float) -> None:
+    def _announced(self, link: Link, origin: PeerName, rank: Rank, now: float) -> None:
         """The other end of a link has this document."""
-        rank = entry.rank
-        known_rank = self._rank(entry.origin)
+        known_rank = self._rank(origin)
         if rank >= known_rank:
-            self._unannounced.get(link.peer, {}).pop(entry.origin, None)
-        if rank <= known_rank:
-            return
-        wanted = self._wanted.get(entry.origin)
-        if wanted is None:
-            if len(self._wanted) >= RECORDS_MAX:
-                return
-            wanted = self._wanted[entry.origin] = Wanted(now)
-        wanted.heard_at = now
-        wanted.ranks.pop(link.ident, None)
-        wanted.ranks[link.ident] = rank
-        self._request_at = min(self._request_at, max(now, wanted.requested_at + REQUEST_TIMEOUT_S))
+            self._unannounced.get(link.peer, {}).pop(origin, None)
+        if rank > known_rank and origin not in self._absent:
+            known = self._known.get(origin)
+            weight = known.weight if known else self._room.refused.get(origin, (RANK_NONE, USUAL_BYTES))[1]
+            self._wanted.announced(link, origin, rank, now, work_us=_work_us(weight))
 
     def _announce(self, origin: PeerName, when: float, *, known_on: Mapping[LinkId, Rank]) -> None:
         """Announce a new document to all neighbours, except its origin and those that have announced it."""
@@ -364,24 +368,29 @@ class DocumentSync:
                 self._unannounced.setdefault(link.peer, {})[origin] = None
         self._announce_at = min(self._announce_at, when)
 
-    def _store(self, document: Document) -> Known:
-        before = self._known.get(document.origin)
-        if before is None:
-            bucket = TokenBucket(
-                capacity=TAKE_FACTOR * WRITE_BYTES_BURST, per_second=TAKE_FACTOR * WRITE_BYTES_PER_SECOND
-            )
+    def _store(self, document: Document, weight: int) -> None:
+        """Store a document if there is room for it. Ours always has room."""
+        origin = document.origin
+        lost = [] if origin == self._me else self._room.put(origin, document.rank, weight)
+        for other in lost:
+            self._forget(other)
+        if origin in lost:
+            return
+        if (before := self._known.get(origin)) is not None:
+            self._fingerprint ^= before.mark
+        elif not self._shares.is_unproven(origin):
             # Later ones are in the snapshot when something else changes, and come from other peers again.
             self._outbox.persist()
-        else:
-            bucket = before.bucket
-            self._fingerprint ^= before.mark
-        known = Known(document, document.rank, rank_hash(document.origin, document.rank), bucket)
+        known = self._known[origin] = Known(document, document.rank, rank_hash(origin, document.rank), weight)
         self._fingerprint ^= known.mark
-        self._known[document.origin] = known
-        if document.origin == self._me:
+        if origin == self._me:
             self._last_version = max(self._last_version, (document.epoch, document.version))
-        self._outbox.deliver(DocumentChanged(document.origin))
-        return known
+        self._outbox.deliver(DocumentChanged(origin))
+
+    def _forget(self, origin: PeerName) -> None:
+        if (known := self._known.pop(origin, None)) is not None:
+            self._fingerprint ^= known.mark
+            self._outbox.deliver(DocumentChanged(origin))
 
     def _is_open(self, ident: LinkId) -> bool:
         link = self._links.get(ident)
@@ -389,14 +398,15 @@ class DocumentSync:
 
     def _rank(self, origin: PeerName) -> Rank:
         known = self._known.get(origin)
-        return RANK_NONE if known is None else known.rank
+        return self._room.refused_rank(origin) if known is None else known.rank
 
     def _entries(self, origins: Iterable[PeerName]) -> tuple[DigestEntry, ...]:
         return tuple(DigestEntry(origin, *self._known[origin].rank) for origin in origins if origin in self._known)
 
-    def _send_digest(self, link: Link, origins: Iterable[PeerName], *, is_complete: bool) -> None:
+    def _send_digest(self, link: Link, origins: list[PeerName], now: float, *, is_complete: bool) -> None:
+        self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * len(self._known))
         self._outbox.send(link.ident, DocumentDigest(self._entries(origins), is_complete))
 
 
-def _cost(document: Document) -> int:
-    return len(document.content) + DOCUMENT_OVERHEAD_BYTES
+def _work_us(weight: int) -> float:
+    return SIGNED_US + WEIGHT_US * weight

@@ -5,8 +5,11 @@ The agent turns sockets and timers into inputs, and performs the outputs in orde
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 
+from gossip.fair_share import Lineage
 from gossip.record import PathReport, Proofs
 from gossip.types import LinkId, PeerName, Target
 
@@ -120,12 +123,12 @@ class PublishDocument(Struct, frozen=True):
 
 
 class NameOwners(Struct, frozen=True):
-    """Set the peers that own addresses. They are always remembered; other peers only while there is room, and without
-    their documents.
-    """
+    """Set the peers that own addresses. Of other peers, only some are remembered, and without their documents."""
 
     peers: frozenset[PeerName]
     """While it is empty, all peers are remembered."""
+    lineages: Mapping[PeerName, Lineage] = {}
+    """With whom each one counts in shared limits (`fair_share.py`). A missing one counts alone."""
 
 
 class ReportPaths(Struct, frozen=True):
@@ -224,8 +227,17 @@ class Recalled(Struct, frozen=True):
     """Whether that record proves our membership with a cluster secret that is accepted now."""
 
 
+class Excess(Struct, frozen=True):
+    """A limit has refused something in the last seconds."""
+
+    largest: Lineage
+    """Its largest user."""
+    what: str
+    """What it limits, in the plural, for people."""
+
+
 class Persist(Struct, frozen=True):
     """`snapshot()` has changed and should be written to disk. A delay does no harm."""
 
 
-Output = Dial | SendFrame | CloseLink | PeerChanged | DocumentChanged | Delivered | Recalled | Persist
+Output = Dial | SendFrame | CloseLink | PeerChanged | DocumentChanged | Delivered | Recalled | Excess | Persist

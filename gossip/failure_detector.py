@@ -26,6 +26,7 @@ from gossip.link import HEARTBEAT_INTERVAL_S, Link, LinkTable
 from gossip.record import Count, Name
 from gossip.record_store import RecordStore
 from gossip.router import Router
+from gossip.shares import Shares
 from gossip.types import PeerName
 
 SUSPECT_S = 2.75
@@ -48,7 +49,7 @@ FRESH_S = 0.5
 """A helper that has heard the peer within this time answers at once."""
 
 REQUESTERS_MAX = 32
-"""Peers that can wait for an ack about one neighbour: twice the number of its neighbours."""
+"""Peers that can wait for an ack about one neighbour: twice the number of its neighbours. Unproven ones lose first."""
 
 
 class IndirectPing(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -73,8 +74,16 @@ class FailureDetector:
     """Our own suspicions, and the indirect pings of others."""
 
     def __init__(
-        self, *, store: RecordStore, links: LinkTable, router: Router, rng: random.Random, timeouts: AdaptiveTimeout
+        self,
+        *,
+        store: RecordStore,
+        links: LinkTable,
+        router: Router,
+        shares: Shares,
+        rng: random.Random,
+        timeouts: AdaptiveTimeout,
     ) -> None:
+        self._shares = shares
         self._store = store
         self._links = links
         self._router = router
@@ -152,8 +161,9 @@ class FailureDetector:
                 if now - link.heard_at <= FRESH_S:
                     self._router.send_own(source, _encoder.encode(IndirectAck(link.peer, message.number)), epoch)
                     return None
-                if len(link.requesters) < REQUESTERS_MAX:
-                    link.requesters[source] = message.number
+                link.requesters[source] = message.number
+                if len(link.requesters) > REQUESTERS_MAX:
+                    del link.requesters[max(reversed(link.requesters), key=self._shares.is_unproven)]
                 return link
             case _:
                 assert_never(message)

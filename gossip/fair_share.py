@@ -31,7 +31,7 @@ UNPROVEN_MAX = 1100
 NO_ADDRESSES = "no addresses"
 """Within that group, the peers that own no addresses."""
 
-RESERVE = 0.5
+RESERVE = 0.25
 """The tokens of a `FairBucket` that are kept for its light users, as a part of its burst."""
 
 HALF_LIFE_S = 5.0
@@ -135,7 +135,7 @@ class FairBucket:
 
     >>> bucket = FairBucket(burst=100, per_second=1)
     >>> sum(bucket.take(("first", "mallory", f"ghost{number}"), 0.0) for number in range(1000))
-    116
+    106
     >>> bucket.take(("first", "anne"), 0.0), bucket.largest()
     (True, ('first', 'mallory'))
     """

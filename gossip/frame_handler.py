@@ -1,6 +1,7 @@
 """Handles the frames of other peers. Everything that another peer can cause in a Mesh goes through this module.
 
-An invalid frame closes its link (`RemoteViolation`), and is counted.
+An invalid frame closes its link (`RemoteViolation`), and is counted. While the other end of a link has used
+up its share of our time (`shares.py`), only its heartbeats are read.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from gossip.record import Record, open_body
 from gossip.record_store import Merged, RecordStore
 from gossip.record_sync import FORGED_MAX, RecordSync
 from gossip.router import Router
+from gossip.shares import FRAME_US, Shares
 from gossip.types import LinkId, PeerName
 from gossip.views import Counters
 
@@ -43,6 +45,7 @@ class FrameHandler:
         failure_detector: FailureDetector,
         link_manager: LinkManager,
         clones: CloneWatch,
+        shares: Shares,
         outbox: Outbox,
         counters: Counters,
     ) -> None:
@@ -57,6 +60,7 @@ class FrameHandler:
         self._failure_detector = failure_detector
         self._link_manager = link_manager
         self._clones = clones
+        self._shares = shares
         self._outbox = outbox
         self._counters = counters
 
@@ -67,6 +71,9 @@ class FrameHandler:
             self._self_link_received(ident, encoded, now)
             return
         self._link_manager.heard(link, now)
+        if link.is_confirmed and not self._has_time(link, encoded, now):
+            self._counters.hurried += 1
+            return
         try:
             frame = wire.decode(encoded)
             if isinstance(frame, wire.Hello):
@@ -98,12 +105,17 @@ class FrameHandler:
         if origin == self._me:
             self._own_record.overtaken(record, now)
             return
-        self._router.set_links(origin, known.links)
+        if work_us := self._router.set_links(origin, known.links):
+            self._shares.spend(self._shares.of(origin), now, work_us=work_us)
         self._dialer.peer_known(origin, now)
         self._outbox.changed(origin)
         if merged is Merged.CHANGED:
             self._dialer.discovery.renewed(origin, now)
-            self._outbox.persist()
+            if not self._shares.is_unproven(origin):
+                self._outbox.persist()
+
+    def _has_time(self, link: Link, encoded: bytes, now: float) -> bool:
+        return wire.is_about_link(encoded) or self._shares.take(self._shares.of_link(link), now, work_us=FRAME_US)
 
     def _self_link_received(self, ident: LinkId, encoded: bytes, now: float) -> None:
         try:
@@ -156,10 +168,7 @@ class FrameHandler:
             self._outbox.deliver(Recalled(body.addresses, self._store.proves(self._me, body.proofs)))
 
     def _unicast_received(self, link: Link, unicast: wire.Unicast, now: float) -> None:
-        if not link.unicasts.take(now):
-            self._counters.hurried += 1
-            return
-        ours = self._router.unicast_received(unicast)
+        ours = self._router.unicast_received(link, unicast, now)
         if ours is None:
             return
         asked = self._failure_detector.message_received(ours.source, ours.payload, now, epoch=self._own_record.epoch)

@@ -21,6 +21,7 @@ from math import inf
 
 from msgspec import Struct, field
 
+from gossip.record import Rank
 from gossip.token_bucket import TokenBucket
 from gossip.types import LinkId, PeerName
 from gossip.views import LinkView
@@ -40,11 +41,10 @@ SUSPECT_PING_INTERVAL_S = 0.5
 ANSWER_INTERVAL_S = 0.5
 """On one link, requests of one kind are answered at most this often. An answer may be a thousand times as large."""
 
-UNICASTS_BURST = 2048
-"""Unicasts that one link may bring at once. When a mesh starts, all peers look for paths to each other."""
-
-UNICASTS_PER_SECOND = 100.0
-"""After the burst. To check the signature of one takes as long as twenty other frames."""
+REPEATS_MAX, REPEAT_INTERVAL_S = 3, 30.0
+"""The same two different hashes are answered so many times, and then only once in this time. Peers whose limits are
+full keep different things, so their hashes stay different.
+"""
 
 DOCUMENT_BYTES_BURST = 4 * 1024 * 1024
 """Bytes of documents that one link may request at once. A mesh with 1,000 hosts and 110,000 pods has 4 MiB."""
@@ -112,10 +112,6 @@ class Link(Struct, eq=False, kw_only=True):
     """
     forged: int = 0
     """How many forged records it has brought."""
-    unicasts: TokenBucket = field(
-        default_factory=lambda: TokenBucket(capacity=UNICASTS_BURST, per_second=UNICASTS_PER_SECOND)
-    )
-    """Limits the unicasts that it may bring."""
     failed_checks: TokenBucket = field(
         default_factory=lambda: TokenBucket(capacity=FAILED_CHECKS_BURST, per_second=FAILED_CHECKS_PER_SECOND)
     )
@@ -124,6 +120,12 @@ class Link(Struct, eq=False, kw_only=True):
         default_factory=lambda: TokenBucket(capacity=DOCUMENT_BYTES_BURST, per_second=DOCUMENT_BYTES_PER_SECOND)
     )
     """Limits the documents that it may request."""
+    early_documents: dict[PeerName, Rank] = field(default_factory=dict)
+    """The documents that it has announced before their origins were known as owners."""
+    missed_at: float = -inf
+    """When it last did not send a document that it was asked for."""
+    differences: dict[str, tuple[bytes, int]] = field(default_factory=dict)
+    """For each kind of hash: the last two that differed, and how often they were answered."""
     wire: int = 0
     """The wire version that both ends speak; 0 until the Hello."""
     features: frozenset[str] = frozenset()
@@ -150,6 +152,15 @@ class Link(Struct, eq=False, kw_only=True):
             return False
         self.answered_at[kind] = now
         return True
+
+    def may_repair(self, kind: str, hashes: bytes, now: float) -> bool:
+        """The same for a hash that differs from ours. `hashes` are both."""
+        last, repeats = self.differences.get(kind, (b"", 0))
+        repeats = repeats if hashes == last else 0
+        is_due = repeats < REPEATS_MAX or now >= self.answered_at[kind] + REPEAT_INTERVAL_S
+        if is_answered := is_due and self.may_answer(kind, now):
+            self.differences[kind] = hashes, repeats + 1
+        return is_answered
 
     def ping_due_at(self) -> float:
         """Return when our next ping is due; infinity if the other end sends the pings."""

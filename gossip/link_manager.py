@@ -30,6 +30,7 @@ from gossip.own_record import OwnRecord
 from gossip.record_store import RecordStore
 from gossip.record_sync import RecordSync
 from gossip.router import Router
+from gossip.shares import Shares
 from gossip.types import LinkId, PeerName
 from gossip.wire import FEATURES, WIRE_NEWEST, WIRE_OLDEST, Bye, ByeCode, Hello, Ping, Pong, Records, bye
 
@@ -38,6 +39,9 @@ OURSELVES_REASON = "this is the peer itself"
 
 SELF_LINKS_MAX = 4
 """Links to our own identity at the same time: two for each dial, and one for a clone that dials at the same moment."""
+
+LINK_US = 2000
+"""The work for a new link after its handshake, in microseconds."""
 
 
 class LinkManager:
@@ -57,6 +61,7 @@ class LinkManager:
         failure_detector: FailureDetector,
         link_trimmer: LinkTrimmer,
         clones: CloneWatch,
+        shares: Shares,
         outbox: Outbox,
     ) -> None:
         self._me = me
@@ -70,6 +75,7 @@ class LinkManager:
         self._failure_detector = failure_detector
         self._link_trimmer = link_trimmer
         self._clones = clones
+        self._shares = shares
         self._outbox = outbox
         self._serial = 0
         self._self_links: dict[LinkId, tuple[LinkOpened, float]] = {}
@@ -81,20 +87,20 @@ class LinkManager:
         if event.peer == self._me:
             self._self_link_opened(event, now)
             return
-        if (full := self._refusal_reason(event)) is not None:
-            self._refuse(event, full, now)
-            return
-        self._serial += event.outbound
         link = Link(
             ident=event.link,
             peer=event.peer,
             address=event.address,
             outbound=event.outbound,
-            serial=self._serial if event.outbound else 0,
+            serial=self._serial + 1 if event.outbound else 0,
             is_dialled_by_smaller=event.outbound == (self._me < event.peer),
             opened_at=now,
             heard_at=now,
         )
+        if (reason := self._make_room(link, now)) is not None:
+            self._refuse(event, reason, now)
+            return
+        self._serial += event.outbound
         self._links.add(link)
         self._dialer.found(event.target, event.peer, now)
         self._outbox.send(link.ident, self._hello(link.serial))
@@ -123,7 +129,7 @@ class LinkManager:
             # Return the record of its earlier run: its disk may have been restored from a backup.
             self._outbox.send(link.ident, Records((known.record,)))
         is_new = not self._router.is_reachable(link.peer) or self._store.rank(link.peer)[0] < hello.epoch
-        self._publish_neighbours(matters=is_new, now=now)
+        self._publish_neighbours(link, matters=is_new, now=now)
         if link.outbound and is_new:
             self._record_sync.state_hash(link, self._document_sync.fingerprint())
 
@@ -164,7 +170,7 @@ class LinkManager:
         if link.suspicion:
             self._failure_detector.gone()
         self._dialer.unlinked(link, reason, is_reachable=self._router.is_reachable(link.peer), now=now)
-        self._publish_neighbours(matters=not link.is_surplus, now=now)
+        self._publish_neighbours(link, matters=not link.is_surplus, now=now)
 
     def tick(self, now: float) -> None:
         """Send the pings that are due, suspect silent peers, and close dead and surplus links."""
@@ -224,14 +230,22 @@ class LinkManager:
             self._dialer.targets.cloned(opened.target)
         self._close_self_link(ident, "another machine with this peer's identity")
 
-    def _refusal_reason(self, event: LinkOpened) -> str | None:
-        """Return why there is no room for this link; None if there is."""
-        count = self._links.count(event.peer)
+    def _make_room(self, link: Link, now: float) -> str | None:
+        """Make room for a new link. Return why there is none; None if there is."""
+        count = self._links.count(link.peer)
         if count >= LINKS_PER_PEER_MAX:
             return f"no room: there are {count} links to this peer"
-        is_full = len(self._links) >= LINKS_MAX or not self._link_trimmer.has_room(event.peer, event.address)
+        if not link.outbound and not self._shares.take(self._shares.of_link(link), now, work_us=LINK_US):
+            return "no time: too much has come from there"
+        is_full = len(self._links) >= LINKS_MAX or not self._link_trimmer.has_room(link.peer, link.address)
         # A second link to a neighbour is accepted: both ends need it to choose the current one.
-        return f"no room: there are {len(self._links)} links" if is_full and count != 1 else None
+        if not is_full or count == 1:
+            return None
+        reason = f"no room: there are {len(self._links)} links"
+        if (displaced := self._link_trimmer.displaced(now)) is None:
+            return reason
+        self.close(displaced, reason, now, ByeCode.BUSY)
+        return None
 
     def _self_link_opened(self, event: LinkOpened, now: float) -> None:
         self._dialer.found(event.target, event.peer, now)
@@ -255,7 +269,7 @@ class LinkManager:
         if event.target is not None:
             self._dialer.failed(event.target, reason, now)
 
-    def _publish_neighbours(self, *, matters: bool, now: float) -> None:
+    def _publish_neighbours(self, changed: Link, *, matters: bool, now: float) -> None:
         neighbours = self._links.neighbours()
         self._own_record.set_neighbours(neighbours, matters=matters, now=now)
-        self._router.set_links(self._me, neighbours)
+        self._shares.spend(self._shares.of_link(changed), now, work_us=self._router.set_links(self._me, neighbours))

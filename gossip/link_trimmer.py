@@ -13,6 +13,7 @@ one hub cost it a thousand handshakes, and no more.
 
 Links to peers without addresses do not count here, and are limited separately. Several links to one network address
 (`network_of`) count as one. Otherwise an attacker could displace links to real peers with links to invented ones.
+If there is no room for a new link, an old one to an unproven peer gives way.
 Without discovery, the user designs the links, and none is closed.
 """
 
@@ -25,6 +26,7 @@ from gossip.discovery import LINKS_WANTED_MIN, links_wanted
 from gossip.link import Link, LinkTable, count_networks, network_of
 from gossip.record_store import RecordStore
 from gossip.router import Router
+from gossip.shares import Shares
 from gossip.targets import TargetTable
 from gossip.types import PeerName
 
@@ -48,6 +50,9 @@ TRIM_DELAY_S = 3.0
 LINK_AGE_MIN_S = 3.0
 """A younger link is kept. Its peer may just have joined, and learns the addresses of other peers over it."""
 
+UNPROVEN_AGE_S = 10.0
+"""By then, a real peer has addresses and its tunnel has answered."""
+
 
 class LinkTrimmer:
     """Chooses the links to close."""
@@ -58,6 +63,7 @@ class LinkTrimmer:
         store: RecordStore,
         links: LinkTable,
         router: Router,
+        shares: Shares,
         targets: TargetTable,
         is_enabled: bool,
         now: float,
@@ -65,6 +71,7 @@ class LinkTrimmer:
         self._store = store
         self._links = links
         self._router = router
+        self._shares = shares
         self._targets = targets
         self._is_enabled = is_enabled
         self._next_check_at = now
@@ -81,6 +88,16 @@ class LinkTrimmer:
         networks = Counter(network_of(link.address) for link in links)
         room = links_wanted(self._store.mesh_size()) + EXTRA_LINKS_MAX
         return not self._is_enabled or (len(networks) < room and networks[network_of(address)] < room)
+
+    def displaced(self, now: float) -> Link | None:
+        """Return the link that gives way to a new one if there is no room; None if there is none.
+
+        It leads to a peer that is still unproven long after the link was opened, in the network with the most of these.
+        """
+        doubtful = [link for link in self._links if self._shares.is_unproven(link.peer)]
+        networks = Counter(network_of(link.address) for link in doubtful)
+        old = (link for link in doubtful if now - link.opened_at >= UNPROVEN_AGE_S and not link.outbound)
+        return max(old, key=lambda link: networks[network_of(link.address)], default=None)
 
     def choose(self, now: float) -> Iterator[Link]:
         """Yield the links to close now. The caller closes each one before it takes the next."""

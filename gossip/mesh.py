@@ -12,7 +12,8 @@ Modules
     own_record.py         writes our record when something in it changes
     record_store.py       the newest record of each peer
     record_sync.py        sends new records and channel messages, and repairs what was missed
-    document_sync.py      the newest document of each peer
+    document_sync.py      the newest document of each peer; wanted_documents.py: which neighbour is asked
+    shares.py             the limits that all peers share; fair_share.py: who loses if one is full
     router.py             which peers are reachable, over which neighbour; unicasts
     frame_handler.py      handles the frames of other peers
     build_views.py         the peers as the caller sees them; clone_watch.py: another machine with our identity
@@ -65,6 +66,7 @@ from gossip.record import IsMember, Signer, Verify, is_authentic
 from gossip.record_store import Merged, RecordStore
 from gossip.record_sync import Gossiper, RecordSync
 from gossip.router import Router
+from gossip.shares import Shares
 from gossip.snapshot import decode_snapshot, encode_snapshot
 from gossip.types import MeshOptions, PeerName
 from gossip.views import CloneView, Counters, LinkView, PeerView, TargetView
@@ -126,23 +128,28 @@ class Mesh:
         self._counters = Counters()
         self._outbox = Outbox()
         self._links = LinkTable()
+        self._shares = Shares(self._links)
         self._clones = CloneWatch()
         self._timeouts = AdaptiveTimeout()
         self._own_record = OwnRecord(signer, epoch)
         self._store = RecordStore(
             is_authentic=lambda record: is_authentic(record, verify),
             is_member=is_member,
+            shares=self._shares,
+            me=self._me,
             counters=self._counters,
             stated_time=options.stated_time,
         )
         self._record_sync = RecordSync(
-            store=self._store, links=self._links, outbox=self._outbox, counters=self._counters
+            store=self._store, links=self._links, shares=self._shares, outbox=self._outbox, counters=self._counters
         )
         self._document_sync = DocumentSync(
             signer=signer,
             verify=verify,
+            weigh=options.document_weight,
             epoch=epoch,
             links=self._links,
+            shares=self._shares,
             outbox=self._outbox,
             counters=self._counters,
         )
@@ -152,6 +159,7 @@ class Mesh:
             store=self._store,
             links=self._links,
             record_sync=self._record_sync,
+            shares=self._shares,
             outbox=self._outbox,
             counters=self._counters,
             now=now,
@@ -162,6 +170,7 @@ class Mesh:
             rng=rng,
             store=self._store,
             links=self._links,
+            shares=self._shares,
             outbox=self._outbox,
             now=now,
         )
@@ -173,12 +182,18 @@ class Mesh:
     def _build_parts(self, *, trims: bool) -> None:
         """Create the parts that use the others."""
         self._failure_detector = FailureDetector(
-            store=self._store, links=self._links, router=self._router, rng=self._rng, timeouts=self._timeouts
+            store=self._store,
+            links=self._links,
+            router=self._router,
+            shares=self._shares,
+            rng=self._rng,
+            timeouts=self._timeouts,
         )
         link_trimmer = LinkTrimmer(
             store=self._store,
             links=self._links,
             router=self._router,
+            shares=self._shares,
             targets=self._dialer.targets,
             is_enabled=trims,
             now=self._now,
@@ -195,6 +210,7 @@ class Mesh:
             failure_detector=self._failure_detector,
             link_trimmer=link_trimmer,
             clones=self._clones,
+            shares=self._shares,
             outbox=self._outbox,
         )
         self._frame_handler = FrameHandler(
@@ -209,6 +225,7 @@ class Mesh:
             failure_detector=self._failure_detector,
             link_manager=self._link_manager,
             clones=self._clones,
+            shares=self._shares,
             outbox=self._outbox,
             counters=self._counters,
         )
@@ -357,13 +374,24 @@ class Mesh:
                 self._router.send(event, self._own_record.epoch)
             case PublishDocument(content):
                 self._document_sync.publish(content)
-            case NameOwners(peers):
-                self._document_sync.name_owners(peers)
-                if self._store.name_owners(peers):
-                    for peer in self._store:
-                        self._dialer.peer_known(peer, now)
+            case NameOwners():
+                self._name_owners(event, now)
             case _:
                 assert_never(event)
+
+    def _name_owners(self, event: NameOwners, now: float) -> None:
+        is_first = not self._shares.owners
+        changed = self._shares.name_owners({peer: event.lineages.get(peer) or (peer,) for peer in sorted(event.peers)})
+        if not changed:
+            return
+        changed = [*dict.fromkeys((*self._store, *changed))] if is_first or not event.peers else changed
+        self._store.owners_changed(changed)
+        self._document_sync.owners_changed(changed, now)
+        for peer in changed:
+            if peer in self._store:
+                self._dialer.peer_known(peer, now)
+                if not is_first and not self._shares.is_unproven(peer):
+                    self._outbox.persist()
 
     def _change_targets(self, event: ConnectTargets | ForgetTargets | TargetResolved, now: float) -> None:
         match event:
@@ -416,7 +444,10 @@ class Mesh:
         return self._timeouts.slowdown_s() if len(self._store) >= SLOWDOWN_PEERS_MIN else 0.0
 
     def _repair(self, now: float) -> None:
-        """Send a state hash to a random neighbour."""
+        """Send a state hash to a random neighbour, and review the limits."""
+        self._document_sync.review(lambda peer: self._router.absent_s(peer, now))
+        for excess in self._shares.review():
+            self._outbox.deliver(excess)
         self._store.have_non_owners_changed = True  # Some of them may not be neighbours any more.
         self._repair_at = now + REPAIR_INTERVAL_S * self._rng.uniform(1 - REPAIR_JITTER, 1 + REPAIR_JITTER)
         neighbours = [link for link in self._links.currents() if not link.is_blocked]
@@ -435,8 +466,8 @@ class Mesh:
         if merged is Merged.CHANGED:
             # The epoch may have grown. The next run must start above it.
             self._outbox.persist()
-        for non_owner in self._store.surplus(self._is_near):
-            self._forget(non_owner)
+        for surplus in self._store.surplus(self._is_near):
+            self._forget(surplus)
         if lost := self._router.search(now):
             self._dialer.targets.lost(lost, now, mesh_size=len(self._store))
         self._failure_detector.send_indirect_pings(epoch=self._own_record.epoch)
@@ -450,7 +481,7 @@ class Mesh:
             self._link_manager.deadline(),
             self._record_sync.deadline(),
             self._document_sync.deadline(),
-            self._repair_at if self._links.currents() else None,
+            self._repair_at if self._links.currents() or self._document_sync.has_refused else None,
         )
         soonest = min([when for when in due if when is not None], default=None)
         # A time in the past is not a stall: that task was only waiting for an input.

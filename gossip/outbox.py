@@ -2,7 +2,18 @@
 
 from __future__ import annotations
 
-from gossip.events import CloseLink, Delivered, Dial, DocumentChanged, Output, PeerChanged, Persist, Recalled, SendFrame
+from gossip.events import (
+    CloseLink,
+    Delivered,
+    Dial,
+    DocumentChanged,
+    Excess,
+    Output,
+    PeerChanged,
+    Persist,
+    Recalled,
+    SendFrame,
+)
 from gossip.types import LinkId, PeerName, Target
 from gossip.wire import Frame, encode
 
@@ -28,7 +39,7 @@ class Outbox:
     def close(self, ident: LinkId, reason: str) -> None:
         self._outputs.append(CloseLink(ident, reason))
 
-    def deliver(self, delivered: Delivered | Recalled | DocumentChanged) -> None:
+    def deliver(self, delivered: Delivered | Recalled | DocumentChanged | Excess) -> None:
         """Pass a message or a document to the caller."""
         self._outputs.append(delivered)
 

@@ -10,20 +10,25 @@ Until the owners are known, every peer is remembered.
 Honest non-owners are new peers, and those that have left. The record of a peer that has left says who got its
 addresses, which a peer that was away still has to learn. So the latest non-owners are kept, by the time that their
 records state. All peers agree on that, and a forgotten one does not come back from another peer. The neighbours of a
-non-owner remember it in any case. `record_archive.py` serves peers that were away for longer.
+non-owner remember it in any case. So do all peers while it is the neighbour of a proven owner: it is a *guest*.
+`record_archive.py` serves peers that were away for longer.
+
+All records share one limit for memory and one for work (`shares.py`).
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 
 from msgspec import Struct
 
 from gossip.errors import RemoteViolation
+from gossip.link import LINKS_MAX
 from gossip.record import RANK_NONE, IsMember, Rank, Record, RecordBody, open_body
 from gossip.record_archive import RecordArchive
+from gossip.shares import NEW_PEER_US, SIGNED_US, Room, Shares
 from gossip.token_bucket import TokenBucket
 from gossip.types import PeerName
 from gossip.views import Counters
@@ -55,6 +60,20 @@ NON_OWNERS_BURST = 2048
 
 NON_OWNERS_PER_SECOND = 20.0
 """After the burst. They need less than 1 % of a processor core."""
+
+UNPROVEN_AT_ONCE_MAX = 64
+"""Records of non-owners that are requested, and of unproven peers that are sent unasked, after one digest. Peers whose
+limits are full keep different ones, and would send them to each other for ever.
+"""
+
+USUAL_BYTES = 4 * 1024
+"""The memory for the record of a peer with a dozen links and some paths that are not direct."""
+
+LINK_BYTES, REPORT_BYTES = 100, 300
+"""The memory for each link and each report of a record, decoded."""
+
+BODY_BYTE_US = 1.0
+"""The work for each byte of a record."""
 
 
 Place = tuple[float, PeerName]
@@ -93,6 +112,8 @@ class Known(Struct):
     bucket: TokenBucket
     """Limits the records of the origin."""
     place: Place
+    was_proven: bool
+    """Whether the origin has been a proven owner."""
 
     @property
     def links(self) -> tuple[PeerName, ...]:
@@ -108,18 +129,23 @@ class RecordStore:
         *,
         is_authentic: Callable[[Record], bool],
         is_member: IsMember,
+        shares: Shares,
+        me: PeerName | None = None,
         counters: Counters,
         stated_time: Callable[[PeerName, bytes, bytes], float] = lambda *_: 0.0,
     ) -> None:
-        """`stated_time` is as in `MeshOptions`."""
+        """The record of `me` always has room. `stated_time` is as in `MeshOptions`."""
         self._stated_time = stated_time
         self.is_authentic = is_authentic
         self.proves = is_member
         self._counters = counters
         self._known: dict[PeerName, Known] = {}
+        self._shares = shares
+        self._me = me
+        self._room = Room(shares, what="records", usual_bytes=USUAL_BYTES)
+        self._without_room: list[PeerName] = []
         self._archive = RecordArchive()
         self._fingerprint = 0
-        self._owners: frozenset[PeerName] = frozenset()
         self._last_non_owner: Place | None = None
         """The place of the last remembered non-owner; None while there is room for more."""
         self.have_non_owners_changed = False
@@ -130,7 +156,7 @@ class RecordStore:
 
     def mesh_size(self) -> int:
         """Return the number of peers without non-owners."""
-        return len(self._owners) or len(self._known)
+        return len(self._shares.owners) or len(self._known)
 
     def __contains__(self, origin: object) -> bool:
         return origin in self._known
@@ -147,18 +173,25 @@ class RecordStore:
         known = self._known.get(origin)
         return self._archive.get(origin) if known is None else known.record
 
-    def name_owners(self, owners: frozenset[PeerName]) -> bool:
-        """Set the owners of addresses. Return whether they have changed."""
-        if owners == self._owners:
-            return False
-        self._owners = owners
-        self._last_non_owner = None
+    def owners_changed(self, changed: list[PeerName]) -> None:
+        """These peers have another lineage now."""
+        self._without_room += self._room.regroup(changed)
+        for origin in changed:
+            if origin in self._known and not self._shares.is_unproven(origin):
+                self._known[origin].was_proven = True
+        if self._last_non_owner is not None:
+            self._last_non_owner = None
+            self._rebuild_fingerprint()
         self.have_non_owners_changed = True
-        self._rebuild_fingerprint()
-        return True
 
     def surplus(self, is_near: Callable[[PeerName], bool]) -> tuple[PeerName, ...]:
-        """Return the non-owners to forget, except neighbours (`is_near`). There are some only after a change."""
+        """Return the peers to forget: those without room, and surplus non-owners that are neither neighbours
+        (`is_near`) nor guests. There are some only after a change.
+        """
+        without_room, self._without_room = self._without_room, []
+        return (*without_room, *self._surplus_non_owners(is_near))
+
+    def _surplus_non_owners(self, is_near: Callable[[PeerName], bool]) -> Iterable[PeerName]:
         if not self.have_non_owners_changed:
             return ()
         self.have_non_owners_changed = False
@@ -167,22 +200,25 @@ class RecordStore:
         for place in sorted(self._known[origin].place for origin in non_owners if self.is_member(origin)):
             _, origin = place
             remembered.add(origin)
-            room -= _weight(self._known[origin].record)
+            room -= _count(self._known[origin].record)
             if room <= 0:
                 last_non_owner = place
                 break
         if last_non_owner != self._last_non_owner:
             self._last_non_owner = last_non_owner
             self._rebuild_fingerprint()
-        return tuple(origin for origin in non_owners if origin not in remembered and not is_near(origin))
+        others = (origin for origin in non_owners if origin not in remembered and not is_near(origin))
+        return [origin for origin in others if self._host_of(origin, self._known[origin].links) is None]
 
     def forget(self, origin: PeerName) -> None:
         """Remove the record of `origin`."""
         known = self._known.pop(origin, None)
+        self._room.remove(origin)
+        self._shares.guests.pop(origin, None)
         if known is not None and self._is_shared(known.place):
             self._fingerprint ^= known.mark
-        if known is not None and known.body.addresses:
-            self._archive.add(known.record)
+        if known is not None and known.body.addresses and origin not in self._shares.owners:
+            self._archive.add(known.record, was_proven=known.was_proven)
 
     def is_member(self, origin: PeerName) -> bool:
         """Return whether `origin` is known and has proven its membership."""
@@ -191,7 +227,7 @@ class RecordStore:
 
     def is_non_owner(self, peer: PeerName) -> bool:
         """Return whether `peer` owns no addresses. An attacker can invent such peers."""
-        return bool(self._owners) and peer not in self._owners
+        return bool(self._shares.owners) and peer not in self._shares.owners
 
     def rank(self, origin: PeerName) -> Rank:
         """Return the rank of the stored record of `origin`; RANK_NONE if there is none."""
@@ -210,7 +246,7 @@ class RecordStore:
         if rank < (self._archive.rank(record.origin) if known is None else known.rank):
             self._counters.stale += 1
             return Merged.IGNORED
-        if known is None and len(self._known) >= RECORDS_MAX:
+        if known is None and (len(self._known) >= RECORDS_MAX or rank <= self._room.refused_rank(record.origin)):
             self._counters.refused += 1
             return Merged.IGNORED
         if heard_at is not None and not self._is_within_rate(record, known, heard_at, brought_by):
@@ -219,6 +255,8 @@ class RecordStore:
         if not self.is_authentic(record):
             self._counters.forged += 1
             return Merged.FORGED
+        if heard_at is not None:
+            self._shares.spend(self._shares.of(record.origin), heard_at, work_us=self._work_us(record, known))
         if known is not None and record.public_key != known.record.public_key:
             # The name is the hash of both keys. Keep the first one.
             self._counters.collided += 1
@@ -229,16 +267,28 @@ class RecordStore:
             # The origin wrote this, not the neighbour that sent it on. So the link stays.
             self._counters.malformed += 1
             return Merged.UNREADABLE
+        return self._put(record, body, heard_at, is_member=is_member)
+
+    def _put(self, record: Record, body: RecordBody, heard_at: float | None, *, is_member: bool) -> Merged:
+        origin, rank, known = record.origin, record.rank, self._known.get(record.origin)
+        if self.is_non_owner(origin) and (host := self._host_of(origin, body.links)) is not None:
+            self._shares.guests[origin] = host
+        if origin != self._me:
+            self._without_room += self._room.put(origin, rank, _weight(record, body))
+        if origin in self._without_room:
+            self._counters.refused += 1
+            return Merged.IGNORED
         bucket = TokenBucket(capacity=TAKE_BURST, per_second=TAKES_PER_SECOND) if known is None else known.bucket
         if heard_at is not None:
             bucket.take(heard_at)
         self._archive.discard(record.origin)
         mark = rank_hash(record.origin, rank)
         place = self._place(record.origin, body)
-        self._known[record.origin] = Known(record, rank, body, is_member, heard_at, mark, bucket, place)
+        was_proven = not self._shares.is_unproven(origin) or (known is not None and known.was_proven)
+        self._known[origin] = Known(record, rank, body, is_member, heard_at, mark, bucket, place, was_proven)
         self._fingerprint ^= mark if self._is_shared(place) else 0
         self._fingerprint ^= known.mark if known is not None and self._is_shared(known.place) else 0
-        if known is None or (known.place, _weight(known.record)) != (place, _weight(record)):
+        if known is None or (known.place, _count(known.record)) != (place, _count(record)):
             self.have_non_owners_changed |= self.is_non_owner(record.origin)
         if known is None:
             return Merged.CHANGED
@@ -267,24 +317,49 @@ class RecordStore:
         )
 
     def newer_than(self, digest: tuple[DigestEntry, ...]) -> tuple[PeerName, ...]:
-        """Return the origins whose record is newer here than in `digest`, or missing there."""
+        """Return the origins whose record is newer here than in `digest`, or missing there. Proven ones come first."""
         theirs = {entry.origin: entry.rank for entry in digest}
-        forgotten = tuple(origin for origin, rank in theirs.items() if self._archive.rank(origin) > rank)
-        return forgotten + tuple(
+        forgotten = [origin for origin, rank in theirs.items() if self._archive.rank(origin) > rank]
+        newer = [
             origin
             for origin, known in self._known.items()
             if known.rank > theirs.get(origin, RANK_NONE) and self._is_shared(known.place)
-        )
+        ]
+        return (*forgotten, *_few(newer, lambda origin: origin not in theirs and self._shares.is_unproven(origin)))
 
-    def older_than(self, digest: tuple[DigestEntry, ...]) -> tuple[PeerName, ...]:
-        """Return the origins whose record is newer in `digest` than here, if there is room for them."""
+    def older_than(self, digest: tuple[DigestEntry, ...], now: float) -> tuple[PeerName, ...]:
+        """Return the origins whose record is newer in `digest` than here, if there is room and time for them."""
         full = len(self._known) >= RECORDS_MAX
         newer = {
             entry.origin: None
             for entry in digest
-            if entry.rank > self.rank(entry.origin) and (entry.origin in self._known or not full)
+            if entry.rank > max(self.rank(entry.origin), self._room.refused_rank(entry.origin))
+            and (entry.origin in self._known or not full)
         }
-        return tuple(newer)
+        is_short = self.is_short_of_non_owners(now)
+
+        def is_doubtful(origin: PeerName) -> bool:
+            if self.is_non_owner(origin):
+                return is_short
+            return not self._shares.has_time(self._shares.of(origin), now, work_us=len(newer) * SIGNED_US)
+
+        return _few(newer, is_doubtful)
+
+    def is_short_of_non_owners(self, now: float) -> bool:
+        """Return whether non-owners are near one of their limits."""
+        return self._last_non_owner is not None or self._non_owners.ready_at(now, count=NON_OWNERS_MAX) > now
+
+    def _host_of(self, origin: PeerName, links: tuple[PeerName, ...]) -> PeerName | None:
+        """Return the proven owner whose guest a non-owner with these links is; None if there is none."""
+        for peer in links[:LINKS_MAX]:
+            known = None if self._shares.is_unproven(peer) else self._known.get(peer)
+            if known is not None and origin in known.links[:LINKS_MAX]:
+                return peer
+        return None
+
+    def _work_us(self, record: Record, known: Known | None) -> float:
+        is_new = known is None and not self.is_non_owner(record.origin)
+        return SIGNED_US + BODY_BYTE_US * len(record.body) + NEW_PEER_US * is_new
 
     def _read(self, record: Record) -> tuple[RecordBody, bool]:
         """Decode a record, and check whether its origin is a member. A non-owner must be one."""
@@ -307,29 +382,52 @@ class RecordStore:
             self._fingerprint ^= known.mark if self._is_shared(known.place) else 0
 
     def _is_within_rate(self, record: Record, known: Known | None, now: float, brought_by: PeerName | None) -> bool:
-        """Whether the origin keeps to its limit. Non-owners that are not neighbours share one limit."""
+        """Whether the origin keeps to its limit, and there is time for it."""
         if known is not None and known.bucket.ready_at(now) > now:
+            if record.origin == brought_by or not self.is_non_owner(record.origin):
+                self._shares.note_hurried(record.origin)
             return False
-        if not self.is_non_owner(record.origin):
-            return True
-        try:
-            body = open_body(record)
-        except RemoteViolation:
-            body = RecordBody(b"", ())  # it is counted as unreadable once its signature is checked
-        if len(record.body) - len(body.addresses) > NON_OWNER_BODY_BYTES_MAX:
-            return False
-        if record.origin == brought_by:
-            return True
-        count = _weight(record)
+        lineage = self._shares.of(record.origin)
+        if self.is_non_owner(record.origin):
+            try:
+                body = open_body(record)
+            except RemoteViolation:
+                body = RecordBody(b"", ())  # it is counted as unreadable once its signature is checked
+            if len(record.body) - len(body.addresses) + LINK_BYTES * len(body.links) > NON_OWNER_BODY_BYTES_MAX:
+                return False
+            if (host := self._host_of(record.origin, body.links)) is not None:
+                lineage = (*lineage[:2], host)
+            elif record.origin != brought_by and not self._admits_non_owner(record, body, now):
+                return False
+        return self._shares.has_time(lineage, now, work_us=self._work_us(record, known))
+
+    def _admits_non_owner(self, record: Record, body: RecordBody, now: float) -> bool:
+        """Non-owners that are neither neighbours nor guests share one limit."""
+        count = _count(record)
         has_tokens = self._non_owners.ready_at(now, count=count) <= now
         return (
             has_tokens and self._is_shared(self._place(record.origin, body)) and self._non_owners.take(now, count=count)
         )
 
 
-def _weight(record: Record) -> int:
+def _count(record: Record) -> int:
     """Return as how many non-owners the origin of a record counts."""
     return 1 + len(record.body) // NON_OWNER_BODY_BYTES_MAX
+
+
+def _weight(record: Record, body: RecordBody) -> int:
+    """Return the memory for a record: as bytes, decoded, and with its summary decoded by the caller."""
+    decoded = 2 * len(body.summary) + len(body.addresses) + LINK_BYTES * len(body.links)
+    return len(record.body) + decoded + REPORT_BYTES * len(body.reports)
+
+
+def _few(origins: Iterable[PeerName], is_doubtful: Callable[[PeerName], bool]) -> tuple[PeerName, ...]:
+    """Return the origins that are not doubtful, and then some of the others."""
+    certain: list[PeerName] = []
+    doubtful: list[PeerName] = []
+    for origin in origins:
+        (doubtful if is_doubtful(origin) else certain).append(origin)
+    return (*certain, *doubtful[:UNPROVEN_AT_ONCE_MAX])
 
 
 def rank_hash(origin: PeerName, rank: Rank) -> int:

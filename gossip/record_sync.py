@@ -26,10 +26,11 @@ from typing import Protocol
 
 from gossip.errors import LocalMisuse
 from gossip.events import Delivered
-from gossip.link import Link, LinkTable
+from gossip.link import LINKS_MAX, Link, LinkTable
 from gossip.outbox import Outbox
 from gossip.record import Record
 from gossip.record_store import Merged, RecordStore
+from gossip.shares import BYTE_US, ENTRY_US, Shares
 from gossip.types import LinkId, PeerName
 from gossip.views import Counters
 from gossip.wire import (
@@ -49,8 +50,8 @@ from gossip.wire import (
 RECORDS_FRAME_BYTES = 256 * 1024
 """The approximate size of a frame with records. Heartbeats can be sent between two of them."""
 
-RECORDS_FRAMES_MAX = 12
-"""Frames at once to one neighbour: 3 MiB, more than a mesh of a thousand peers has. The next state hash brings the
+RECORDS_FRAMES_MAX = 4
+"""Frames at once to one neighbour: 1 MiB, as much as a mesh of a thousand peers has. The next state hash brings the
 rest. Otherwise an attacker could publish so much that a new peer loses its link before it has received everything.
 """
 
@@ -102,7 +103,10 @@ class Gossiper(Protocol):
 class RecordSync:
     """Push and repair, for records and channels."""
 
-    def __init__(self, *, store: RecordStore, links: LinkTable, outbox: Outbox, counters: Counters) -> None:
+    def __init__(
+        self, *, store: RecordStore, links: LinkTable, shares: Shares, outbox: Outbox, counters: Counters
+    ) -> None:
+        self._shares = shares
         self._store = store
         self._links = links
         self._outbox = outbox
@@ -149,8 +153,9 @@ class RecordSync:
             link.state_hashes_skipped = 0
         elif now - self._news_at < FRESH_S and 0 <= link.state_hashes_skipped < STATE_HASHES_SKIPPED_MAX:
             link.state_hashes_skipped += 1
-        elif link.may_answer("state hash", now):
+        elif link.may_repair("state hash", frame.fingerprint + self._store.fingerprint(), now):
             link.state_hashes_skipped = 0
+            self._spend(link, now, entries=len(self._store))
             self._outbox.send(link.ident, Digest(self._store.digest()))
         for theirs in frame.channels:
             gossiper = self._channels.get(theirs.channel)
@@ -161,19 +166,22 @@ class RecordSync:
         """Send the records that are missing there, and request those that are missing here."""
         if link.is_blocked or not link.may_answer("digest", now):
             return
-        self._send_records(link, self._store.newer_than(frame.entries))
-        lacking = self._store.older_than(frame.entries)
+        sent_bytes = self._send_records(link, self._store.newer_than(frame.entries))
+        self._spend(link, now, entries=len(frame.entries) + len(self._store), sent_bytes=sent_bytes)
+        lacking = self._store.older_than(frame.entries, now)
         if lacking:
             self._outbox.send(link.ident, Request(lacking))
 
     def request_received(self, link: Link, frame: Request, now: float) -> None:
         """Send the requested records."""
         if not link.is_blocked and link.may_answer("request", now):
-            self._send_records(link, dict.fromkeys(frame.origins))
+            sent_bytes = self._send_records(link, dict.fromkeys(frame.origins))
+            self._spend(link, now, entries=len(frame.origins), sent_bytes=sent_bytes)
 
     def records_received(self, link: Link, frame: Records, now: float) -> list[tuple[Record, Merged]]:
         """Merge records, send new ones on, and return these."""
         news: list[tuple[Record, Merged]] = []
+        self._spend(link, now, entries=len(frame.records))
         for record in frame.records:
             merged = self._store.merge(record, now, brought_by=link.peer)
             if merged is Merged.KNOWN:
@@ -191,7 +199,17 @@ class RecordSync:
         if news:
             self._news_at = now
             self.push({record.origin: None for record, _ in news}, brought_by=link.peer, now=now)
+            self._request_guests(link, (record.origin for record, _ in news), now)
         return news
+
+    def _request_guests(self, link: Link, origins: Iterable[PeerName], now: float) -> None:
+        """Request the records of new neighbours of proven owners. They may have come too early to count as guests."""
+        if not self._store.is_short_of_non_owners(now):
+            return
+        hosts = (self._store.get(origin) for origin in origins if not self._shares.is_unproven(origin))
+        named = (peer for host in hosts if host is not None for peer in host.links[:LINKS_MAX])
+        if missing := [peer for peer in named if peer not in self._store]:
+            self._outbox.send(link.ident, Request(tuple(missing[:LINKS_MAX])))
 
     def state_received(self, link: Link, frame: State, now: float) -> None:
         """Deliver the state of a channel, and send our own if the other end wants it."""
@@ -293,9 +311,15 @@ class RecordSync:
         when = max(when, self._quiet_until)
         self._push_at = when if self._push_at is None else min(self._push_at, when)
 
-    def _send_records(self, link: Link, origins: Iterable[PeerName]) -> None:
-        for frame in self._encode_records(origins):
+    def _send_records(self, link: Link, origins: Iterable[PeerName]) -> int:
+        """Return the number of bytes."""
+        frames = self._encode_records(origins)
+        for frame in frames:
             self._outbox.send_encoded(link.ident, frame)
+        return sum(map(len, frames))
+
+    def _spend(self, link: Link, now: float, *, entries: int = 0, sent_bytes: int = 0) -> None:
+        self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * entries + BYTE_US * sent_bytes)
 
     def _encode_records(self, origins: Iterable[PeerName]) -> list[bytes]:
         frames: list[bytes] = []
@@ -320,6 +344,7 @@ class RecordSync:
         if link.is_blocked:
             link.pending_channels[channel] = None
         elif link.may_answer(f"state {channel}", now):
+            self._spend(link, now, sent_bytes=len(gossiper.state()))
             self._post_state(link, channel, gossiper, answer=answer)
 
     def _post_state(self, link: Link, channel: str, gossiper: Gossiper, *, answer: bool) -> None:

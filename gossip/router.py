@@ -17,6 +17,7 @@ from gossip.outbox import Outbox
 from gossip.record import Signer, Verify
 from gossip.record_store import RecordStore
 from gossip.record_sync import RecordSync
+from gossip.shares import CHANGED_PEER_US, SIGNED_US, Shares
 from gossip.topology import Route, RoutingTable, Topology
 from gossip.types import PeerName
 from gossip.unicast import ReplayWindow, is_authentic_unicast, write_unicast
@@ -25,6 +26,9 @@ from gossip.wire import MESH_CHANNEL, PAYLOAD_BYTES_MAX, Unicast
 
 ROUTES_INTERVAL_S = 0.1
 """A search for routes that avoid suspect links costs O(mesh), so it runs at most this often."""
+
+UNICAST_BYTE_US = 0.2
+"""The work for each byte of a unicast. It is high, so that long ones cannot fill the links on their route."""
 
 
 class Router:
@@ -38,6 +42,7 @@ class Router:
         store: RecordStore,
         links: LinkTable,
         record_sync: RecordSync,
+        shares: Shares,
         outbox: Outbox,
         counters: Counters,
         now: float,
@@ -48,6 +53,7 @@ class Router:
         self._store = store
         self._links = links
         self._record_sync = record_sync
+        self._shares = shares
         self._outbox = outbox
         self._counters = counters
         self._topology = Topology()
@@ -63,17 +69,18 @@ class Router:
         self._windows: dict[PeerName, ReplayWindow] = {}
         self._sequence = 0
 
-    def set_links(self, peer: PeerName, neighbours: tuple[PeerName, ...]) -> None:
-        """Set the neighbours that `peer` names."""
+    def set_links(self, peer: PeerName, neighbours: tuple[PeerName, ...]) -> float:
+        """Set the neighbours that `peer` names. Return the work that this causes, in microseconds."""
         edges = self._topology.set_links(peer, neighbours)
         if self._avoided or self._is_stale:
             self._is_stale |= bool(edges.lost or edges.gained)
-            return
-        for neighbour in edges.gained:
-            for reached in self._routes.gained(peer, neighbour):
-                self._outbox.changed(reached)
-        for neighbour in edges.lost:
-            self._lost.update(dict.fromkeys(self._routes.lost(peer, neighbour)))
+            return 0.0
+        reached = [it for neighbour in edges.gained for it in self._routes.gained(peer, neighbour)]
+        lost = [it for neighbour in edges.lost for it in self._routes.lost(peer, neighbour)]
+        for other in reached:
+            self._outbox.changed(other)
+        self._lost.update(dict.fromkeys(lost))
+        return CHANGED_PEER_US * (len(reached) + len(lost))
 
     def avoid(self, neighbours: tuple[PeerName, ...]) -> None:
         """Use the links to these neighbours only for peers that cannot be reached otherwise."""
@@ -134,6 +141,10 @@ class Router:
         """Return when `peer` became unreachable; None if it never did."""
         return self._reachable_until.get(peer)
 
+    def absent_s(self, peer: PeerName, now: float) -> float:
+        """Return for how long `peer` has been unreachable; 0 if it is reachable."""
+        return 0.0 if peer in self._routes else now - self._reachable_until.get(peer, -inf)
+
     def unreachable_count(self) -> int:
         """Return the number of known peers without a route."""
         return len(self._store) - len(self._routes)
@@ -151,27 +162,40 @@ class Router:
         """Sign and send a unicast on MESH_CHANNEL."""
         self._write(MESH_CHANNEL, destination, payload, epoch)
 
-    def unicast_received(self, unicast: Unicast) -> Unicast | None:
+    def unicast_received(self, link: Link, unicast: Unicast, now: float) -> Unicast | None:
         """Deliver a unicast for this peer, once, or send it on to its destination.
 
         Return it if it is for this peer and came on MESH_CHANNEL.
         """
-        if unicast.destination != self._me:
-            self._forward(unicast)
-        elif unicast.channel != MESH_CHANNEL and not self._record_sync.is_registered(unicast.channel):
+        is_ours, is_known = unicast.destination == self._me, self._store.is_member(unicast.source)
+        if is_ours and unicast.channel != MESH_CHANNEL and not self._record_sync.is_registered(unicast.channel):
             self._counters.unregistered += 1
-        elif not self._store.is_member(unicast.source):
+        elif is_ours and not is_known:
             # A member's record arrives before its unicasts, over the same links. This limits the number of windows.
             self._counters.strangers += 1
-        elif not is_authentic_unicast(unicast, self._verify):
-            self._counters.forged += 1
-        elif not self._windows.setdefault(unicast.source, ReplayWindow()).take(unicast.epoch, unicast.sequence):
-            self._counters.replayed += 1
+        elif not self._admits(link, unicast, now, is_known=is_known):
+            pass
+        elif not is_ours:
+            self._forward(unicast)
         elif unicast.channel == MESH_CHANNEL:
             return unicast
         else:
             self._outbox.deliver(Delivered(unicast.channel, unicast.source, unicast.payload, unicast=True))
         return None
+
+    def _admits(self, link: Link, unicast: Unicast, now: float, *, is_known: bool) -> bool:
+        """Whether a unicast is authentic and new, and its source has time. A false one counts for its link."""
+        source, work_us = self._shares.of(unicast.source), SIGNED_US + UNICAST_BYTE_US * len(unicast.payload)
+        if not self._shares.has_time(source, now, work_us=work_us):
+            self._counters.hurried += 1
+            return False
+        window = self._windows.setdefault(unicast.source, ReplayWindow()) if is_known else ReplayWindow()
+        is_authentic = is_authentic_unicast(unicast, self._verify)
+        is_new = is_authentic and window.take(unicast.epoch, unicast.sequence)
+        self._counters.forged += not is_authentic
+        self._counters.replayed += is_authentic and not is_new
+        self._shares.spend(source if is_new else self._shares.of_link(link), now, work_us=work_us)
+        return is_new
 
     def check(self) -> bool:
         """Return whether each next hop is a neighbour. This may be false only until the next search."""

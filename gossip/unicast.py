@@ -1,7 +1,8 @@
 """Unicasts: messages that are signed by their source and accepted once by their destination.
 
-The peers on the route can drop a unicast, but neither change nor replay it. For each source, the destination keeps a
-window of the received sequence numbers (the anti-replay window of RFC 4303 section 3.4.3).
+The peers on the route can drop a unicast, but neither change nor replay it. For each source, each of them keeps a
+window of the received sequence numbers (the anti-replay window of RFC 4303 section 3.4.3). So only the source can
+use up its share of their time.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from gossip.record import Signer, Verify
 from gossip.types import PeerName
 from gossip.wire import HOPS_MAX, Unicast
 
-WINDOW_BITS = 64
-"""How many unicasts may overtake each other on different routes."""
+WINDOW_BITS = 4096
+"""How many unicasts may overtake each other on different routes. A peer may send some to each other peer at once."""
 
 _encoder = msgspec.msgpack.Encoder()
 

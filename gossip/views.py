@@ -126,11 +126,11 @@ class Counters(Struct):
     stale: int = 0
     """Records older than the stored one."""
     refused: int = 0
-    """Records of new peers when RECORDS_MAX were known already."""
+    """Records for which there was no room."""
     overtaken: int = 0
     """Records in our name that we did not write in this run: from a restored backup or a cloned machine."""
     hurried: int = 0
-    """Records and unicasts beyond a rate limit. A later record is accepted."""
+    """Frames, records and unicasts beyond a rate limit. A later record is accepted."""
     collided: int = 0
     """Records of two different keys with the same peer name."""
     strangers: int = 0

@@ -244,6 +244,15 @@ def decode(encoded: bytes) -> Frame:
         raise RemoteViolation("unreadable frame", str(error)) from error
 
 
+def is_about_link(encoded: bytes) -> bool:
+    """Return whether a frame is a Hello, Bye, Ping or Pong, without decoding it: a short array with one of their tags.
+
+    >>> is_about_link(encode(Ping(7))), is_about_link(encode(Request(())))
+    (True, False)
+    """
+    return b"\x90" <= encoded[:1] <= b"\x9f" and encoded[1:2] <= b"\x03"
+
+
 def bye(reason: str, code: ByeCode = ByeCode.OTHER, others: tuple[Target, ...] = ()) -> Bye:
     """Return a Bye with as much of `reason` and `others` as there is room for."""
     named = tuple(other for other in others if 0 < len(other) <= ADDRESS_CHARACTERS_MAX)

@@ -23,6 +23,7 @@ from gossip import (
     record,
     record_store,
     record_sync,
+    wanted_documents,
     wire,
 )
 from gossip.discovery import LINKS_WANTED_MIN, links_wanted
@@ -510,7 +511,7 @@ def ignores_rank_of_documents(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_requests_documents(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(document_sync.DocumentSync, "_request", lambda *_args: None)
+    patch.setattr(wanted_documents.WantedDocuments, "_request", lambda *_args: {})
 
 
 def never_repairs_documents(patch: pytest.MonkeyPatch) -> None:

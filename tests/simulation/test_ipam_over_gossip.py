@@ -16,6 +16,7 @@ from tests.unit.gossip.fake_signer import FakeSigner
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import NoState
+from weavemesh.peers.lineages import Lineages
 
 NEWS_S = 0.1
 
@@ -25,7 +26,11 @@ class Pool:
 
     def __init__(self, host: IpamHost, feed: Callable[[object], None]) -> None:
         self._host = host
-        self.feed = feed
+        self._feed = feed
+        self.lineages = Lineages()
+
+    def feed(self, event: object, _cause: object = ()) -> None:
+        self._feed(event)
 
     @property
     def allocator(self) -> Allocator:
@@ -89,6 +94,7 @@ class IpamOverGossip(IpamSimulator):
         self.memberships[host.index] = Membership(
             node.core,
             cast("AddressPool", self.pools[host.index]),
+            self.pools[host.index].lineages,
             targets=[view.target for view in node.core.targets()],
             feed=lambda event: self.at(self.now, partial(self.gossip.feed, node, event), host=host),
             clock=lambda: self.now,
@@ -122,6 +128,8 @@ class IpamOverGossip(IpamSimulator):
         if self.gossip.hosts[host.index].core.reachable() and self.now > host.started_at + LISTENING_S:
             host.heard_at = self.now
             host.is_outdated = False
+        donors = {PeerName(owner): its for owner, its in host.core.donors().items()}
+        self.pools[host.index].lineages.set_donors(donors, own=PeerName(host.name))
         membership = self.memberships[host.index]
         membership.update()
         if self.rng.random() < NEWS_S / 2:

@@ -14,12 +14,13 @@ from typing import Final, Self
 from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import join_address
-from weavemesh.control.transport.connection import CONGESTED_BYTES, OUTBOX_BYTES_MAX
+from weavemesh.control.transport.connection import CONGESTED_BYTES
 from weavemesh.control.transport.dialer import DIAL_S
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX
 from weavemesh.control.transport.interface import Inbox
 from weavemesh.control.transport.listener import ACCEPTED_MAX
+from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
 
 _EPHEMERAL_PORT: Final = 49152
 
@@ -98,7 +99,7 @@ class MemoryConnection:
         if self.ending is not None:
             return
         self.queued_bytes += len(frame)
-        if self.queued_bytes > OUTBOX_BYTES_MAX:
+        if self.queued_bytes > BUFFERED_BYTES_MAX:
             self._end(LinkFailed("it does not read what is sent to it", Failure.OVERFLOW), farewell="overflow")
             return
         self._post(frame)

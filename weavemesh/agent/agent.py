@@ -43,6 +43,7 @@ from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.target_resolver import TargetResolver
 from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.rate_limit import LinkBudget
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
@@ -108,7 +109,7 @@ class Agent:
         self._peers = PeerTable(core, identity, secrets, answered=read_answered(folder))
         self._mesh = MeshService(
             core,
-            StreamTransport(secrets.issuer(identity)),
+            StreamTransport(secrets.issuer(identity), LinkBudget(self._peers.sends_too_much)),
             self._peers,
             own=startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at),
             secrets=secrets,
@@ -122,7 +123,12 @@ class Agent:
             ranges_changed=self._peers.set_ranges,
         )
         self._membership = Membership(
-            core, self._pool, targets=config.targets, feed=self._mesh.feed, clock=asyncio.get_running_loop().time
+            core,
+            self._pool,
+            self._peers.lineages,
+            targets=config.targets,
+            feed=self._mesh.feed,
+            clock=asyncio.get_running_loop().time,
         )
         self._mesh.listen(RING_CHANNEL, self._membership.receive, self._pool)
         self._mesh.listen(NEWCOMER_CHANNEL, self._membership.receive)

@@ -11,6 +11,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 
 DELAY_S = 1.0
+BYTES_PER_S = 256 * 1024
+"""Larger state waits longer, so that other hosts cannot keep the disk busy."""
 
 
 class Autosave:
@@ -20,6 +22,7 @@ class Autosave:
         """`snapshot` runs on the event loop. `write` blocks, and raises UserError if it fails."""
         self._snapshot = snapshot
         self._write = write
+        self._size_bytes = 0
         self._changed = asyncio.Event()
         self._writing = asyncio.Lock()
         self.problem: UserError | None = None
@@ -33,7 +36,7 @@ class Autosave:
         """Save changes until cancelled."""
         while True:
             await self._changed.wait()
-            await asyncio.sleep(DELAY_S)
+            await asyncio.sleep(max(DELAY_S, self._size_bytes / BYTES_PER_S))
             await self.save_now()
 
     async def save_now(self) -> None:
@@ -46,7 +49,9 @@ class Autosave:
                 return
             self._changed.clear()
             try:
-                await asyncio.to_thread(self._write, self._snapshot())
+                content = self._snapshot()
+                self._size_bytes = len(content)
+                await asyncio.to_thread(self._write, content)
             except UserError as error:
                 if self.problem is None:
                     log(ERROR, Event.STATE_WRITE_FAILED, reason=error)

@@ -24,6 +24,7 @@ from weavemesh.base.debounce import interval_after
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.peers.ipv6 import ipv6_prefix
+from weavemesh.peers.pass_budget import PassBudget
 
 RING_CHANNEL: Final = "ipam"
 """Rings and votes are passed on to all peers. Requests for addresses go to one peer."""
@@ -89,6 +90,7 @@ class AddressPool:
         """A caller waits for what follows from the news."""
         self._changed = asyncio.Event()
         self._next_write_at = -inf
+        self._passes = PassBudget()
         self._unix_offset = inf
         """Between the wall clock and the loop's clock, as the allocator knows it."""
         self._has_ended = False
@@ -117,11 +119,14 @@ class AddressPool:
                 if not waiter.done():
                     waiter.set_exception(NotDurable("the agent stops"))
 
-    def feed(self, event: ipam_crdt.Input) -> None:
-        """Pass the allocator a message or a change of the mesh."""
-        self.allocator.receive(event, asyncio.get_running_loop().time())
-        self._has_news.set()
+    def feed(self, event: ipam_crdt.Input, cause: Lineage | None = ()) -> None:
+        """Pass the allocator a message or a change of the mesh. `cause` is as in `PeerTable.notify`."""
+        now = asyncio.get_running_loop().time()
+        self.allocator.receive(event, now)
+        if self._passes.request(cause, now):
+            self._has_news.set()
         if self._waiting and not isinstance(event, ipam_crdt.RingReceived | ipam_crdt.PeersReachable):
+            self._has_news.set()
             self._is_urgent.set()
         self._wake()
 
@@ -206,27 +211,35 @@ class AddressPool:
 
     async def _wait_for_news(self) -> None:
         """Wait until something has changed, and then until the next write is due or a caller waits for it."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(self.allocator.deadline()):
-                await self._has_news.wait()
+        loop = asyncio.get_running_loop()
+        while not self._is_urgent.is_set() and (due_at := self._due_at()) > loop.time():
+            self._has_news.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(None if due_at == inf else due_at):
+                    await self._has_news.wait()
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._next_write_at):
                 await self._is_urgent.wait()
         self._has_news.clear()
         self._is_urgent.clear()
 
+    def _due_at(self) -> float:
+        deadline = self.allocator.deadline()
+        return min(self._passes.due_at, inf if deadline is None else deadline)
+
     async def _write_and_perform(self) -> None:
         loop = asyncio.get_running_loop()
         began = loop.time()
-        self._update_clock(began)
-        self.allocator.tick(began)
-        outputs, waiter_count = self.allocator.outputs(), len(self._disk_waiters)
-        published = self._present()
+        with self._passes.running(began):
+            self._update_clock(began)
+            self.allocator.tick(began)
+            outputs, waiter_count = _once_each(self.allocator.outputs()), len(self._disk_waiters)
+            published = self._present()
         for snapshot in _snapshots(outputs):
             await self._make_durable(snapshot)
         self._published = published
-        for output in _once_each(outputs):
-            with supervision.contained("the address pool"):
+        for output in outputs:
+            with self._passes.counted(loop.time()), supervision.contained("the address pool"):
                 self._perform(output)
         for waiter in self._disk_waiters[:waiter_count]:
             if not waiter.done():

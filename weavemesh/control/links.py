@@ -23,6 +23,7 @@ from gossip import (
     SendFrame,
     Target,
 )
+from gossip.targets import TARGETS_MAX
 from weavemesh.base import supervision
 from weavemesh.base.host_port import CONTROL_PORT, split_address
 from weavemesh.base.logs import Event, log
@@ -31,6 +32,8 @@ from weavemesh.control.transport.interface import Connection, Listener, Transpor
 
 DIAL_TIMEOUT_S = 5.0
 """Until TCP is connected. This is enough for a path with a round trip of 1 s."""
+FAILURES_MAX = TARGETS_MAX + 64
+"""The latest ones are kept. Invented peers can name any number of addresses."""
 
 _PART = "a control link"
 _INTERNAL_ERROR = "an internal error, see the log of the agent"
@@ -116,7 +119,10 @@ class ControlLinks:
             if isinstance(error, LinkFailed):
                 if str(self.failures.get(target)) != str(error):
                     log(INFO, Event.DIAL_FAILED, target=target, reason=error.reason)
+                self.failures.pop(target, None)
                 self.failures[target] = error
+                if len(self.failures) > FAILURES_MAX:
+                    del self.failures[next(iter(self.failures))]
             self._dial_failed(target, str(error))
             return
         except Exception as error:  # noqa: BLE001 - the core must learn that the dial has ended

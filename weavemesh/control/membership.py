@@ -11,24 +11,26 @@ from typing import Final
 
 import gossip
 import ipam_crdt
-from gossip import Delivered, Mesh, PeerName, Target
+from gossip import Delivered, FairBucket, Mesh, PeerName, Target
 from gossip.link import LINKS_MAX
 from gossip.record_store import NON_OWNERS_MAX
-from gossip.token_bucket import TokenBucket
 from gossip.wire import RECORDS_MAX
 from ipam_crdt import Allocator, Owner
 from ipam_crdt.ring import DIVISIONS_MAX
 from ipam_crdt.votes import VOTES_FORMAT
 from weavemesh.base.logs import Event, log
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
+from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.summary import summary_of
 
 NEWCOMER_CHANNEL: Final = "ring"
 """Channel on which a new host asks for the address ring, with an empty message, if it has no link to its targets."""
-RING_BYTES_BURST, RING_BYTES_PER_S = 8 * 1024 * 1024, 1024 * 1024
-"""Limits how much other peers can request in this way. The ring of a thousand peers has 24 KiB."""
+RING_BYTES_BURST, RING_BYTES_PER_S = 6 * 1024 * 1024, 64 * 1024
+"""Limits how much other peers can request in this way. The ring of a thousand peers has 40 KiB."""
 REQUEST_PAUSE_S, REQUEST_PAUSE_S_MAX = 2.0, 16.0
 """Between two requests for the ring to one peer."""
+LOG_LINES_BURST, LOG_LINES_PER_S = 1200, 1.0
+"""About peers that become reachable or unreachable. A member could let a thousand invented ones come and go."""
 
 assert 2**DIVISIONS_MAX + NON_OWNERS_MAX + LINKS_MAX <= RECORDS_MAX, "the mesh has room for all owners of addresses"
 
@@ -40,6 +42,7 @@ class Membership:
         self,
         mesh: Mesh,
         pool: AddressPool,
+        lineages: Lineages,
         *,
         targets: Collection[str],
         feed: Callable[[gossip.Input], object],
@@ -48,16 +51,18 @@ class Membership:
         """`targets` are those of the start. `feed` passes events to the gossip core."""
         self._mesh = mesh
         self._pool = pool
+        self._lineages = lineages
         self._targets = frozenset(Target(target) for target in targets)
         self._feed = feed
         self._clock = clock
-        self._ring_budget = TokenBucket(capacity=RING_BYTES_BURST, per_second=RING_BYTES_PER_S)
+        self._ring_budget = FairBucket(burst=RING_BYTES_BURST, per_second=RING_BYTES_PER_S)
         self._requests: dict[Owner, tuple[float, float]] = {}
         """When each peer may be asked for its ring again, and the pause after that."""
         self._entered: bytes | None = None
         self._named: frozenset[PeerName] = frozenset()
         self._initial: frozenset[Owner] = frozenset()
-        self._reachable: frozenset[PeerName] = frozenset()
+        self._reachable: set[PeerName] = set()
+        self._log_lines = FairBucket(burst=LOG_LINES_BURST, per_second=LOG_LINES_PER_S)
         self._recalled: gossip.Recalled | None = None
         self._statements: dict[PeerName, tuple[bytes, bool]] = {}
         """For each peer, the statement that the ring has received, and whether the peer was a member then."""
@@ -90,7 +95,7 @@ class Membership:
                 self.peer_changed(view.name)
             if self._recalled is not None:
                 self.recalled(self._recalled)
-        self._feed(gossip.NameOwners(frozenset(PeerName(owner) for owner in allocator.owners())))
+        self._feed(gossip.NameOwners(frozenset(self._lineages.placed), dict(self._lineages.placed)))
 
     def peer_changed(self, peer: PeerName) -> None:
         """A peer may have published another statement, or is no longer a member."""
@@ -99,13 +104,16 @@ class Membership:
             self._statements.pop(peer, None)
         elif view.reachable and view.hops != 0 and view.summary and peer not in self._reachable:
             # On a busy host, `update` may follow seconds later.
-            self._log_reachable(self._reachable | {peer})
+            self._log(peer, is_reachable=True)
+            self._reachable.add(peer)
         if self._informed is not self._pool.allocator or view is None or view.hops == 0 or not view.addresses:
             return
         _, was_member = before = self._statements.get(peer, (b"", True))
         if before != (view.addresses, view.is_member) and (was_member or view.is_member):
             self._statements[peer] = view.addresses, view.is_member
-            self._pool.feed(ipam_crdt.StatementReceived(Owner(peer), view.addresses, view.is_member))
+            self._pool.feed(
+                ipam_crdt.StatementReceived(Owner(peer), view.addresses, view.is_member), self._lineages.of(peer)
+            )
 
     def recalled(self, event: gossip.Recalled) -> None:
         """Another peer still has a statement that this host made before its restart."""
@@ -117,14 +125,17 @@ class Membership:
     def receive(self, message: Delivered) -> None:
         """Handle a message of RING_CHANNEL or NEWCOMER_CHANNEL."""
         source = Owner(message.source)
+        # Peers without addresses differ only in the neighbour through which they are reached.
+        view = self._mesh.peer(message.source)
+        cause = (*self._lineages.of(source), (view and view.next_hop) or "")
         if message.channel == RING_CHANNEL and message.unicast:
-            self._pool.feed(ipam_crdt.MessageReceived(source, message.payload))
+            self._pool.feed(ipam_crdt.MessageReceived(source, message.payload), cause)
         elif message.payload:
             if not self._pool.allocator.ready:
                 self._name_initial_peers()  # a new host ignores the rings of other peers
             if not (message.payload.startswith(VOTES_FORMAT) and self._is_election_over()):
-                self._pool.feed(ipam_crdt.RingReceived(source, message.payload))
-        elif self._pool.allocator.ready and self._ring_budget.take(self._clock(), count=len(self._pool.state())):
+                self._pool.feed(ipam_crdt.RingReceived(source, message.payload), cause)
+        elif self._pool.allocator.ready and self._ring_budget.take(cause, self._clock(), count=len(self._pool.state())):
             self._feed(gossip.SendUnicast(NEWCOMER_CHANNEL, message.source, self._pool.state()))
 
     def request_ring(self) -> None:
@@ -155,16 +166,17 @@ class Membership:
 
     def _tell_reachable(self, names: tuple[PeerName, ...]) -> None:
         """Tell the ring which peers are reachable, the nearest first, and log what has changed."""
-        self._pool.feed(ipam_crdt.PeersReachable(tuple(Owner(name) for name in names)))
-        self._log_reachable(frozenset(names))
+        self._pool.feed(ipam_crdt.PeersReachable(tuple(Owner(name) for name in names)), None)
+        before, self._reachable = self._reachable, set(names)
+        for name in sorted(before ^ self._reachable):
+            self._log(name, is_reachable=name in self._reachable)
 
-    def _log_reachable(self, reachable: frozenset[PeerName]) -> None:
-        for name in sorted(reachable ^ self._reachable):
-            event = Event.PEER_REACHABLE if name in reachable else Event.PEER_UNREACHABLE
+    def _log(self, name: PeerName, *, is_reachable: bool) -> None:
+        if self._log_lines.take(self._lineages.of(name), self._clock()):
             view = self._mesh.peer(name)
             summary = None if view is None else summary_of(view)
+            event = Event.PEER_REACHABLE if is_reachable else Event.PEER_UNREACHABLE
             log(INFO, event, peer=name, nickname=summary.nickname if summary else None)
-        self._reachable = reachable
 
     def _name_initial_peers(self) -> bool:
         """Tell the ring which peers to take the first ring from. Returns whether they have changed."""

@@ -84,7 +84,7 @@ class MeshService:
         self._own = replace(self._own, **changes)
         proofs = self._secrets.proofs(self._peers.own_name)
         self._runner.feed(gossip.PublishSummary(self._own.encode(), proofs))
-        self._peers.notify()
+        self._peers.notify(())
 
     def publish_key(self, wireguard_proof: bytes) -> None:
         """Publish a new WireGuard key of this peer."""
@@ -123,10 +123,13 @@ class MeshService:
                 self._autosave.changed()
             case Delivered(channel=channel):
                 self._channels[channel](output)
+            case gossip.Excess(largest=largest, what=what):
+                self._peers.excess.note(largest, what)
             case gossip.Recalled():
                 self._on_recalled(output)
 
     def _receive_link_event(self, event: LinkInput) -> None:
         self._runner.feed(event)
         if isinstance(event, gossip.LinkOpened | gossip.LinkClosed):
-            self._peers.notify()  # a target may have changed, even if no peer has
+            # A target may have changed, even if no peer has.
+            self._peers.notify(self._peers.lineages.of(event.peer) if isinstance(event, gossip.LinkOpened) else None)

@@ -6,19 +6,14 @@ are ignored, but other peers still receive them, because the signed bytes are pa
 
 import ipaddress
 from collections.abc import Iterable
-from functools import lru_cache
 from itertools import islice
 from typing import Annotated, Final, Self
 
 import msgspec
 
-from gossip import SUMMARY_BYTES_MAX, PeerView
+from gossip import SUMMARY_BYTES_MAX, PeerName, PeerView
 from weavemesh.base.types import Endpoint
 from weavemesh.credentials.identity import WIREGUARD_PROOF_BYTES
-
-SUMMARIES_KEPT = 2048
-"""Decoded summaries in the cache, about 1 KiB each. They are needed for each plan and each status."""
-
 
 ENDPOINTS_MAX: Final = 32
 """Some hosts have more addresses, for example of bridges, but a path needs only the first few."""
@@ -143,12 +138,26 @@ def endpoint_texts(endpoints: Iterable[Endpoint]) -> tuple[str, ...]:
     return tuple(endpoint.text() for endpoint in islice(endpoints, ENDPOINTS_MAX))
 
 
+_decoded: dict[PeerName, tuple[bytes, Summary | None]] = {}
+"""The latest summary of each peer. They are needed for each plan and each status."""
+
+
 def summary_of(view: PeerView) -> Summary | None:
     """The summary of a peer; None if it has published none, or an invalid one."""
-    return None if view.summary is None else summary_in(view.summary)
+    if view.summary is None:
+        return None
+    encoded, summary = _decoded.get(view.name, (None, None))
+    if encoded != view.summary:
+        summary = summary_in(view.summary)
+    _decoded[view.name] = view.summary, summary
+    return summary
 
 
-@lru_cache(maxsize=SUMMARIES_KEPT)
+def forget_summary(peer: PeerName) -> None:
+    """The gossip core has forgotten this peer."""
+    _decoded.pop(peer, None)
+
+
 def summary_in(encoded: bytes) -> Summary | None:
     """Decode a summary; None if it is invalid."""
     try:

@@ -4,6 +4,7 @@ The parts that learn something write it here. The parts that need it watch the t
 when its peer has changed: otherwise each piece of news would cost a pass over the whole mesh.
 """
 
+import asyncio
 import re
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
@@ -21,8 +22,9 @@ from weavemesh.credentials.identity import Identity, wireguard_key_of
 from weavemesh.peers.clones import Clones
 from weavemesh.peers.excess import Excess
 from weavemesh.peers.lineages import Lineages
+from weavemesh.peers.pass_budget import PassBudget
 from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
-from weavemesh.peers.summary import Summary, summary_in, summary_of
+from weavemesh.peers.summary import Summary, forget_summary, summary_in, summary_of
 
 NEWS_INTERVAL_S = 0.1
 """Between two calls of the watchers. While a mesh forms, peers change all the time."""
@@ -71,6 +73,8 @@ class PeerTable:
         self._each: list[Callable[[PeerName], None]] = []
         self._watchers: list[Callable[[], None]] = []
         self._watchers_call = Debounce(self._call_watchers, interval_s=NEWS_INTERVAL_S)
+        self._passes = PassBudget()
+        self._pass_timer: asyncio.TimerHandle | None = None
 
     # For the parts that learn something
 
@@ -80,11 +84,23 @@ class PeerTable:
         for watcher in self._each:
             with supervision.contained("news of a peer"):
                 watcher(peer)
-        self.notify()
+        self.notify(self.lineages.of(peer))
 
-    def notify(self) -> None:
-        """Something has changed that does not belong to one peer."""
-        self._watchers_call.trigger()
+    def notify(self, cause: Lineage | None = ()) -> None:
+        """Something has changed. `cause` is the peer that has changed it: empty for this host, None if unknown."""
+        loop = asyncio.get_running_loop()
+        if not self._passes.request(cause, loop.time()):
+            return
+        if self._pass_timer is not None:
+            self._pass_timer.cancel()
+        if self._passes.due_at > loop.time():
+            self._pass_timer = loop.call_at(self._passes.due_at, self._watchers_call.trigger)
+        else:
+            self._watchers_call.trigger()
+
+    def sends_too_much(self, peer: PeerName) -> None:
+        """A link with this peer brings more than is read."""
+        self.excess.note(self.lineages.placed.get(peer, (peer,)), "messages")
 
     def set_ranges(
         self, ranges: Mapping[PeerName, tuple[IPv4Network, ...]], donors: Mapping[PeerName, Lineage] | None = None
@@ -92,23 +108,23 @@ class PeerTable:
         """Set the blocks that each peer owns, and the peers through which it got them."""
         self._all_ranges = ranges
         self.lineages.set_donors(donors or dict.fromkeys(ranges, ()), own=self.own_name)
-        self._keep_placed()
+        self._keep_placed(None)
 
     def answered(self, peer: PeerName) -> bool:
         """The tunnel to a peer has answered. Returns whether it had never done so before."""
         is_new = self.lineages.note_answer(peer)
         if is_new:
-            self._keep_placed()
+            self._keep_placed(self.lineages.of(peer))
         return is_new
 
-    def _keep_placed(self) -> None:
+    def _keep_placed(self, cause: Lineage | None) -> None:
         placed = self.lineages.placed
         if placed.keys() != self._all_ranges.keys():
             self.excess.note(self.lineages.largest(), "hosts")
         ranges = {owner: blocks for owner, blocks in self._all_ranges.items() if owner in placed}
         self._stale |= ranges.keys() ^ self._ranges.keys()
         self._ranges = ranges
-        self.notify()
+        self.notify(cause)
 
     def choose(self, peer: PeerName, endpoint: Endpoint) -> None:
         """A connectivity check has found that this endpoint of a peer works."""
@@ -177,9 +193,10 @@ class PeerTable:
         return None if summary is None else summary.nickname
 
     def _call_watchers(self) -> None:
-        for act in self._watchers:
-            with supervision.contained("news of a peer"):
-                act()
+        with self._passes.running(asyncio.get_running_loop().time()):
+            for act in self._watchers:
+                with supervision.contained("news of a peer"):
+                    act()
 
     def _refresh(self) -> None:
         depends_on = (self._identity.wireguard_public_key, self._secrets.fingerprints())
@@ -207,6 +224,7 @@ class PeerTable:
         if view is None or view.hops == 0:
             self._chosen.pop(name, None)
             self.clones.forget(name)
+            forget_summary(name)
             return None
         summary = summary_of(view)
         if summary is not None and view.last_heard is not None:
@@ -216,8 +234,8 @@ class PeerTable:
         if summary is None:
             return None
         address = None if summary.overlay_ipv4 is None else IPv4Address(summary.overlay_ipv4)
-        if address is None and before is None and not self.owned(name):
-            # It waits for its first block, perhaps with a hundred others. The host that gives them has enough to do.
+        if not self.owned(name) and (before is None or self.lineages.has_no_place(name)):
+            # It waits for its first block, perhaps with a hundred others, or it is invented.
             return None
         planned = planned_peer(
             view,

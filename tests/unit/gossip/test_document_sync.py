@@ -5,9 +5,10 @@ from msgspec.structs import replace
 
 from gossip import DOCUMENT_BYTES_MAX, Counters, LinkBlocked, LinkFree, LinkId, LocalMisuse, NameOwners, PublishDocument
 from gossip.document import Document, write_document
-from gossip.document_sync import REQUEST_INTERVAL_S, REQUEST_TIMEOUT_S, WRITE_BYTES_BURST, WRITE_INTERVAL_S
+from gossip.document_sync import WRITE_BYTES_BURST, WRITE_INTERVAL_S
 from gossip.link import DOCUMENT_BYTES_BURST
 from gossip.record_sync import FORGED_MAX, FORWARD_DELAY_S
+from gossip.wanted_documents import REQUEST_INTERVAL_S, REQUEST_TIMEOUT_S
 from gossip.wire import FEATURES, ChannelDigest, DigestEntry, DocumentDigest, DocumentRequest, Documents, StateHash
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 

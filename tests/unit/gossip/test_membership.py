@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from gossip import Counters, PublishAddresses, PublishSummary, wire
-from gossip.link import FAILED_CHECKS_BURST, UNICASTS_BURST
+from gossip.link import FAILED_CHECKS_BURST
 from gossip.record import open_body
 from gossip.snapshot import decode_snapshot
 from gossip.unicast import write_unicast
@@ -56,18 +56,6 @@ def test_own_record_contains_the_published_values() -> None:
     (ours,) = decode_snapshot(conversation.mesh.snapshot()).records
     body = open_body(ours)
     assert (body.summary, body.proofs, body.addresses) == (b"us", (b"proof",), b"mine")
-
-
-def test_unicasts_of_each_link_are_rate_limited() -> None:
-    conversation = Conversation()
-    conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
-    conversation.meet(2, "cat", record("cat", 1, 1, ["me"]))
-    for sequence in range(UNICASTS_BURST + 10):
-        conversation.say(1, write_unicast(SIGNERS["bob"], "words", NAMES["me"], b"again", epoch=1, sequence=sequence))
-    assert conversation.mesh.counters() == Counters(hurried=10)
-    conversation.forget()
-    conversation.say(2, write_unicast(SIGNERS["cat"], "words", NAMES["me"], b"hello", epoch=1, sequence=1))
-    assert "hello" in conversation.page()
 
 
 def test_restarted_peer_gets_its_earlier_record() -> None:

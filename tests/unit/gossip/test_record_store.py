@@ -3,15 +3,21 @@ import itertools
 import pytest
 
 from gossip import Counters
+from gossip.link import LinkTable
 from gossip.record import RANK_NONE, Record, RecordBody, is_authentic, seal
 from gossip.record_archive import ARCHIVE_BYTES_MAX
 from gossip.record_store import NON_OWNER_BODY_BYTES_MAX, NON_OWNERS_BURST, NON_OWNERS_MAX, Merged, RecordStore
+from gossip.shares import Shares
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
 from tests.unit.gossip.transcript import NAMES, record
 
 
-def store_of(*records: Record) -> RecordStore:
+def store_of(*records: Record, is_ann_the_owner: bool = False) -> RecordStore:
+    shares = Shares(LinkTable())
+    if is_ann_the_owner:
+        shares.name_owners({NAMES["ann"]: (NAMES["ann"],)})
     store = RecordStore(
+        shares=shares,
         is_authentic=lambda it: is_authentic(it, fake_verify),
         is_member=lambda _name, _proofs: True,
         counters=Counters(),
@@ -55,7 +61,7 @@ def test_merge_returns_its_result() -> None:
 
 def test_equal_fingerprints_mean_equal_records() -> None:
     assert store_of(*RECORDS[:2]).fingerprint() == store_of(RECORDS[1]).fingerprint()
-    assert store_of(RECORDS[0]).fingerprint() != store_of(RECORDS[1]).fingerprint()
+    assert store_of(RECORDS[0], is_ann_the_owner=True).fingerprint() != store_of(RECORDS[1]).fingerprint()
     assert store_of(RECORDS[2]).fingerprint() != store_of(RECORDS[3]).fingerprint()
     assert store_of().fingerprint() == bytes(16)
 
@@ -64,7 +70,7 @@ def test_equal_fingerprints_mean_equal_records() -> None:
 def test_exchange_of_digests_makes_two_stores_equal(mine: tuple[int, ...], theirs: tuple[int, ...]) -> None:
     one, other = store_of(*(RECORDS[i] for i in mine)), store_of(*(RECORDS[i] for i in theirs))
     digest = one.digest()
-    for_them, for_us = other.older_than(digest), other.newer_than(digest)
+    for_them, for_us = other.older_than(digest, 1.0), other.newer_than(digest)
     for origin in for_them:
         known = one.get(origin)
         assert known is not None
@@ -77,7 +83,7 @@ def test_exchange_of_digests_makes_two_stores_equal(mine: tuple[int, ...], their
 
 
 def test_unknown_origin_has_the_lowest_rank() -> None:
-    store = store_of(RECORDS[0])
+    store = store_of(RECORDS[0], is_ann_the_owner=True)
     assert store.rank(NAMES["eve"]) == RANK_NONE
     assert store.get(NAMES["eve"]) is None
     assert NAMES["eve"] not in store
@@ -91,7 +97,9 @@ def test_signature_of_an_old_record_is_not_checked() -> None:
         checked.append(it)
         return True
 
-    store = RecordStore(is_authentic=verify, is_member=lambda _name, _proofs: True, counters=Counters())
+    store = RecordStore(
+        is_authentic=verify, is_member=lambda _name, _proofs: True, shares=Shares(LinkTable()), counters=Counters()
+    )
     for each in (RECORDS[1], RECORDS[0], RECORDS[1]):
         store.merge(each, 1.0)
     assert checked == [RECORDS[1]]
@@ -103,24 +111,22 @@ def crowd(count: int) -> list[Record]:
 
 def test_all_peers_remember_the_same_non_owners() -> None:
     non_owners = crowd(NON_OWNERS_MAX + 50)
-    one, other = store_of(RECORDS[0]), store_of(RECORDS[0])
+    one, other = store_of(RECORDS[0], is_ann_the_owner=True), store_of(RECORDS[0], is_ann_the_owner=True)
     for store, order in ((one, non_owners), (other, non_owners[::-1])):
-        store.name_owners(frozenset({NAMES["ann"]}))
         for each in order:
             store.merge(each, 1.0)
             for origin in store.surplus(lambda _: False):
                 store.forget(origin)
         assert len(store) == 1 + NON_OWNERS_MAX
     assert one.fingerprint() == other.fingerprint()
-    assert one.newer_than(other.digest()) == one.older_than(other.digest()) == ()
+    assert one.newer_than(other.digest()) == one.older_than(other.digest(), 1.0) == ()
     assert one.merge(max(non_owners, key=lambda each: each.origin), 1.0) is Merged.IGNORED, "it does not come back"
 
 
 @pytest.mark.parametrize("weight", [1, 4])
 def test_latest_non_owners_are_remembered_whatever_their_names(weight: int) -> None:
     """Otherwise, peers that left long ago keep new ones from being heard. Long lists of transfers count for more."""
-    store, origins = store_of(RECORDS[0]), []
-    store.name_owners(frozenset({NAMES["ann"]}))
+    store, origins = store_of(RECORDS[0], is_ann_the_owner=True), []
     for time in range(NON_OWNERS_MAX + 50):
         body = RecordBody(b"%d" % time, (), addresses=bytes((weight - 1) * NON_OWNER_BODY_BYTES_MAX))
         latest = seal(FakeSigner(str(time)), 1, 1, body)
@@ -136,8 +142,7 @@ def test_latest_non_owners_are_remembered_whatever_their_names(weight: int) -> N
 
 
 def test_neighbour_without_addresses_is_remembered() -> None:
-    store, non_owners = store_of(RECORDS[0]), crowd(NON_OWNERS_MAX + 1)
-    store.name_owners(frozenset({NAMES["ann"]}))
+    store, non_owners = store_of(RECORDS[0], is_ann_the_owner=True), crowd(NON_OWNERS_MAX + 1)
     for each in non_owners:
         store.merge(each, 1.0)
     last = max(each.origin for each in non_owners)
@@ -148,8 +153,7 @@ def test_neighbour_without_addresses_is_remembered() -> None:
 
 
 def test_records_of_non_owners_share_one_rate_limit() -> None:
-    store = store_of(RECORDS[0])
-    store.name_owners(frozenset({NAMES["ann"]}))
+    store = store_of(RECORDS[0], is_ann_the_owner=True)
     taken = [store.merge(each, 1.0) is Merged.CHANGED for each in crowd(NON_OWNERS_BURST + 5)]
     assert taken == [True] * NON_OWNERS_BURST + [False] * 5
     newcomer = record("bob", 1, 1)

@@ -16,6 +16,7 @@ from gossip.record_sync import (
     RECORDS_FRAME_BYTES,
     RecordSync,
 )
+from gossip.shares import Shares
 from gossip.wire import (
     CHANNELS_MAX,
     PAYLOAD_BYTES_MAX,
@@ -40,15 +41,19 @@ class Scene:
 
     def __init__(self, *records: Record) -> None:
         self.counters = Counters()
+        self.links, self.outbox, self.words = LinkTable(), Outbox(), Words(b"ours")
+        shares = Shares(self.links)
         self.store = RecordStore(
+            shares=shares,
             is_authentic=lambda it: is_authentic(it, fake_verify),
             is_member=lambda _name, _proofs: True,
             counters=self.counters,
         )
         for each in records:
             self.store.merge(each, 0.0)
-        self.links, self.outbox, self.words = LinkTable(), Outbox(), Words(b"ours")
-        self.record_sync = RecordSync(store=self.store, links=self.links, outbox=self.outbox, counters=self.counters)
+        self.record_sync = RecordSync(
+            store=self.store, links=self.links, shares=shares, outbox=self.outbox, counters=self.counters
+        )
         self.record_sync.register("words", self.words)
         self.ann, self.bob = (self._linked(number, peer) for number, peer in ((1, "ann"), (2, "bob")))
 
@@ -276,11 +281,11 @@ def test_large_answers_are_split() -> None:
     for signer in signers:
         scene.store.merge(seal(signer, 1, 1, RecordBody(bytes(8_000), (), addresses=bytes(20_000))), None)
     told: dict[PeerName, None] = {}
-    for answer in range(3):
+    for answer in range(6):
         known = tuple(entry for entry in scene.store.digest() if entry.origin in told)
         scene.record_sync.digest_received(scene.ann, Digest(known), answer * ANSWER_INTERVAL_S)
         frames = [output[1] for output in scene.sent() if not isinstance(output, Delivered)]
-        assert sum(len(encode(frame)) for frame in frames) < 4 * 2**20
+        assert sum(len(encode(frame)) for frame in frames) < 2 * 2**20
         told |= {record.origin: None for frame in frames if isinstance(frame, Records) for record in frame.records}
     assert {signer.name for signer in signers} <= set(told)
 

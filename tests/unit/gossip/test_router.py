@@ -23,6 +23,7 @@ from gossip.record import is_authentic
 from gossip.record_store import RecordStore
 from gossip.record_sync import RecordSync
 from gossip.router import ROUTES_INTERVAL_S, Router
+from gossip.shares import Shares
 from gossip.topology import Route
 from gossip.unicast import is_authentic_unicast, write_unicast
 from tests.unit.gossip.fake_signer import fake_verify
@@ -38,14 +39,18 @@ class Bench:
         self.counters = Counters()
         self.outbox = Outbox()
         self.links = LinkTable()
+        shares = Shares(self.links)
         store = RecordStore(
+            shares=shares,
             is_authentic=lambda it: is_authentic(it, fake_verify),
             is_member=lambda _name, _proofs: True,
             counters=self.counters,
         )
         for nickname in ("me", "ann", "bob", "cat"):
             store.merge(record(nickname, 1, 1), 0.0)
-        record_sync = RecordSync(store=store, links=self.links, outbox=self.outbox, counters=self.counters)
+        record_sync = RecordSync(
+            store=store, links=self.links, shares=shares, outbox=self.outbox, counters=self.counters
+        )
         record_sync.register("words", Words())
         self.router = Router(
             signer=SIGNERS["me"],
@@ -53,6 +58,7 @@ class Bench:
             store=store,
             links=self.links,
             record_sync=record_sync,
+            shares=shares,
             outbox=self.outbox,
             counters=self.counters,
             now=0.0,
@@ -77,7 +83,7 @@ class Bench:
 
     def hear(self, unicast: wire.Unicast) -> list[Output]:
         """Receive a unicast, and return the outputs."""
-        self.router.unicast_received(unicast)
+        self.router.unicast_received(self.link, unicast, 0.0)
         return self.outbox.take()
 
 
@@ -182,7 +188,8 @@ def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit() -> None:
     assert bench.hear(msgspec.structs.replace(passing, hops=1)) == [
         SendFrame(LinkId(1), wire.encode(msgspec.structs.replace(passing, hops=0)))
     ]
-    assert bench.hear(msgspec.structs.replace(passing, hops=0)) == []
+    last = write_unicast(SIGNERS["ann"], "other", CAT, b"hi", epoch=1, sequence=2)
+    assert bench.hear(msgspec.structs.replace(last, hops=0)) == []
     assert bench.counters == Counters(unroutable=1)
 
 
@@ -228,7 +235,7 @@ def test_unicast_prefers_a_direct_link() -> None:
 def test_unicast_without_hops_is_dropped() -> None:
     conversation = Conversation()
     conversation.meet(1, "bob")
-    lost = wire.Unicast("words", NAMES["eve"], NAMES["bob"], 0, 1, 1, b"", b"", b"")
+    lost = msgspec.structs.replace(write_unicast(SIGNERS["eve"], "words", BOB, b"", epoch=1, sequence=1), hops=0)
     conversation.say(1, lost)
     assert conversation.mesh.counters() == Counters(unroutable=1)
 
@@ -242,7 +249,7 @@ def test_pending_records_are_sent_before_a_unicast() -> None:
     # The shell may take the outputs of several inputs at once.
     news = wire.encode(wire.Records((record("eve", 1, 1),)))
     conversation.mesh.receive(FrameReceived(LinkId(1), news), conversation.now)
-    unicast = wire.Unicast("words", NAMES["eve"], NAMES["cat"], 5, 1, 1, b"", b"hear", b"")
+    unicast = msgspec.structs.replace(write_unicast(SIGNERS["eve"], "words", CAT, b"hear", epoch=1, sequence=1), hops=5)
     conversation.say(1, unicast)
     conversation.reads("""
         >> 1: unicast on words eve to cat, 5 hops left: hear

@@ -19,6 +19,7 @@ from gossip import (
     Dial,
     DialFailed,
     DocumentChanged,
+    Excess,
     FrameReceived,
     Input,
     LinkClosed,
@@ -226,6 +227,8 @@ def _output_text(output: Output) -> str:
             return f"recalled {addresses.decode()}{'' if is_member else ', not by a member'}"
         case DocumentChanged(peer):
             return f"document of {nickname(peer)} changed"
+        case Excess(largest, what):
+            return f"too many {what} from {'/'.join(map(nickname, largest))}"
         case Persist():
             return "persist"
 

@@ -2,12 +2,13 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, IPv4Network
 from random import Random
 
 import gossip
+from gossip import Lineage, PeerName
 from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import PORT, LinkedPeer
@@ -20,6 +21,7 @@ from weavemesh.control.links import ControlLinks, LinkInput
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import NoState
 from weavemesh.credentials.identity import Identity
+from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.summary import RingMembership, Summary
 
 UNIVERSE = IPv4Network("10.32.0.0/24")
@@ -45,17 +47,19 @@ class RingPeer(LinkedPeer):
         self._nickname = nickname or host
         self._has_news = False
         allocator = open_allocator(self.identity, electorate, snapshot=snapshot)
+        self._lineages = Lineages()
         self.pool = AddressPool(
             allocator,
             save=self._save,
             feed=self.driver.feed,
-            ranges_changed=lambda *_: self._news(),
+            ranges_changed=self._ranges_changed,
         )
         self.mesh.register(RING_CHANNEL, self.pool)
         self.mesh.register(NEWCOMER_CHANNEL, NoState())
         self.membership = Membership(
             self.mesh,
             self.pool,
+            self._lineages,
             targets=[f"{target}:{PORT}" for target in targets],
             feed=self.driver.feed,
             clock=asyncio.get_running_loop().time,
@@ -113,6 +117,10 @@ class RingPeer(LinkedPeer):
 
     def _hear_link(self, event: LinkInput) -> None:
         self.driver.feed(event)
+        self._news()
+
+    def _ranges_changed(self, _: object, donors: Mapping[PeerName, Lineage]) -> None:
+        self._lineages.set_donors(donors, own=self.identity.name)
         self._news()
 
     def _news(self) -> None:

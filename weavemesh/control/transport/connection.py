@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final, Protocol, cast
 
 from gossip import PeerName
-from gossip.token_bucket import TokenBucket
+from gossip.link import network_of
 from weavemesh.base.host_port import join_address
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.framing import (
@@ -33,7 +33,7 @@ from weavemesh.control.transport.framing import (
     encode_message,
 )
 from weavemesh.control.transport.interface import Inbox
-from weavemesh.control.transport.rate_limit import RateLimit
+from weavemesh.control.transport.rate_limit import LinkBudget, RateLimit
 from weavemesh.control.transport.tls import TlsChannel
 from weavemesh.credentials.certificates import TlsContexts
 
@@ -44,10 +44,10 @@ DIALLED_HANDSHAKE_S: Final = 45.0
 gave up earlier, it would only dial again."""
 LINGER_S: Final = 2.0
 """How long the rest of the data may take to go out after the end of a link."""
+PAUSE_S_MAX: Final = 10.0
+"""A link that would have to wait longer for its rate limit is closed. It would count as dead by then."""
 CONGESTED_BYTES: Final = 256 * 1024
 """A link is congested if this much data waits to be sent, until only a quarter of it is left."""
-OUTBOX_BYTES_MAX: Final = 8 * 1024 * 1024
-"""If more data waits to be sent, the other end does not read. Eight of the largest frames fit in."""
 RECEIVED_BYTES_MAX: Final = 64 * 1024
 """Read from the socket at once: four TLS records of full length."""
 
@@ -84,7 +84,7 @@ class StreamConnection(asyncio.BufferedProtocol):
     256 KiB for each heartbeat.
     """
 
-    def __init__(self, *, contexts: TlsContexts, outbound: bool, observer: Observer, budget: TokenBucket) -> None:
+    def __init__(self, *, contexts: TlsContexts, outbound: bool, observer: Observer, budget: LinkBudget) -> None:
         """`budget` limits all links of this peer together, see `weavemesh.control.transport.rate_limit`."""
         self.remote_address = ""
         self.local_address = ""
@@ -102,7 +102,8 @@ class StreamConnection(asyncio.BufferedProtocol):
         self._frames_taken = 0
         self._decoder = FrameDecoder()
         self._inbox = Inbox(hold=partial(self._pause_reading, "inbox"), release=partial(self._resume_reading, "inbox"))
-        self._rate_limit = RateLimit(budget)
+        self._budget = budget
+        self._rate_limit: RateLimit
         self._paused_by: set[str] = set()
         self._congestion_changed: Callable[[bool], None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -131,10 +132,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         if self._state is not _State.OPEN:
             return
         self._write(encode_frame(frame))
-        if self.queued_bytes > OUTBOX_BYTES_MAX:
-            reason = f"it does not read what is sent to it ({self.queued_bytes} bytes are waiting)"
-            self._end(LinkFailed(reason, Failure.OVERFLOW))
-            self.abort()
+        self._count_buffers()
 
     def close(self, reason: str) -> None:
         self._end(LinkFailed(reason, Failure.CLOSED))
@@ -170,6 +168,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         self._transport.set_write_buffer_limits(high=CONGESTED_BYTES)
         self.remote_address = _address_of(transport, "peername")
         self.local_address = _address_of(transport, "sockname")
+        self._rate_limit = RateLimit(self._budget, network_of(self.remote_address))
         timeout_s = DIALLED_HANDSHAKE_S if self._outbound else HANDSHAKE_S
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._handshake_expired, timeout_s)
         self._observer.connected(self)
@@ -186,6 +185,10 @@ class StreamConnection(asyncio.BufferedProtocol):
         if self._state is _State.ENDED:
             return
         if self._channel is None:
+            network = self._budget.network(network_of(self.remote_address))
+            if not network.handshakes.take(asyncio.get_running_loop().time()):
+                self._end(LinkFailed("too many handshakes from its address", Failure.BUSY))
+                return
             # Created only now, so that an idle connection needs no memory for TLS.
             self._channel = TlsChannel(self._contexts.accept, outbound=False)
         try:
@@ -199,12 +202,14 @@ class StreamConnection(asyncio.BufferedProtocol):
         except LinkFailed as failure:
             self._end(failure)
         self._inbox.deliver()
+        self._count_buffers()
 
     def pause_writing(self) -> None:
         self._report_congestion(True)
 
     def resume_writing(self) -> None:
         self._report_congestion(False)
+        self._count_buffers()
 
     def eof_received(self) -> bool:
         when = "during the handshake" if self._state is _State.HANDSHAKE else "without a reason"
@@ -218,6 +223,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         if self._timer is not None:
             self._timer.cancel()
         self._channel = self._transport = self._timer = None
+        self._budget.buffers.remove(self._overflow)
         self._closed.set()
         self._observer.closed(self)
 
@@ -231,14 +237,40 @@ class StreamConnection(asyncio.BufferedProtocol):
             raise LinkFailed(f"it violated the protocol: {error}", Failure.VIOLATION) from error
 
     def _limit_rate(self, size: int) -> None:
-        """Stop reading for a while if too much has arrived."""
+        """If too much has arrived, let it wait, and stop reading meanwhile."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         frames, self._frames_taken = self._frames_taken, 0
         pause_s = self._rate_limit.take(size=size, frames=frames, now=now)
         if pause_s > 0 and "rate limit" not in self._paused_by:
             self._pause_reading("rate limit")
-            loop.call_later(pause_s, self._resume_reading, "rate limit")
+            self._inbox.is_paused = True
+            loop.call_later(min(pause_s, PAUSE_S_MAX), self._end_pause, pause_s <= PAUSE_S_MAX)
+        if self._rate_limit.is_excessive and self._peer is not None:
+            self._budget.on_excess(self._peer)
+
+    def _end_pause(self, is_paid: bool) -> None:  # noqa: FBT001 - a callback with one value
+        if not is_paid:
+            self._end(LinkFailed("it sends far too much", Failure.CLOSED))
+            self._inbox.end(discard=True)
+        self._inbox.is_paused = False
+        self._resume_reading("rate limit")
+        self._inbox.deliver()
+
+    def _count_buffers(self) -> None:
+        """If all links together hold too much, end the fullest one of the network that holds the most."""
+        held = self.queued_bytes + self._decoder.buffered_bytes + self._inbox.size_bytes
+        if held <= RECEIVED_BYTES_MAX or self._state is _State.ENDED:
+            self._budget.buffers.remove(self._overflow)
+            return
+        for overflow in self._budget.buffers.put(self._overflow, (network_of(self.remote_address),), held):
+            overflow()
+
+    def _overflow(self) -> None:
+        reason = f"it does not read what is sent to it, or sends too much ({self.queued_bytes} bytes are waiting)"
+        self._end(LinkFailed(reason, Failure.OVERFLOW))
+        self._inbox.end(discard=True)
+        self.abort()
 
     def _report_congestion(self, is_congested: bool) -> None:  # noqa: FBT001 - a callback with one value
         # Not at once, because `send` may have caused it.

@@ -13,7 +13,7 @@ from typing import Final, cast
 from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.listener import ControlListener
-from weavemesh.control.transport.rate_limit import link_budget
+from weavemesh.control.transport.rate_limit import LinkBudget
 from weavemesh.credentials.certificates import LeafIssuer
 
 DIAL_S: Final = 10.0
@@ -28,9 +28,9 @@ Address = tuple[socket.AddressFamily, tuple[str, int]]
 class StreamTransport:
     """Opens and accepts the links of one peer; see `weavemesh.control.transport.interface.Transport`."""
 
-    def __init__(self, issuer: LeafIssuer) -> None:
+    def __init__(self, issuer: LeafIssuer, budget: LinkBudget | None = None) -> None:
         self._issuer = issuer
-        self._budget = link_budget()
+        self._budget = budget or LinkBudget()
 
     async def listen(self, port: int, *, host: str | None = None) -> ControlListener:
         """Accept links; see `ControlListener.open`."""

@@ -87,6 +87,11 @@ class FrameDecoder:
     def __init__(self) -> None:
         self._buffer = bytearray()
 
+    @property
+    def buffered_bytes(self) -> int:
+        """Of the incomplete frame."""
+        return len(self._buffer)
+
     def feed(self, chunk: bytes) -> Iterator[Frame]:
         """The frames that are complete now. Read all of them before you call it again.
 

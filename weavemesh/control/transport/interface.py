@@ -117,12 +117,19 @@ class Inbox:
         self._release = release
         self._frames: deque[bytes] = deque()
         self._bytes = 0
+        self.is_paused = False
+        """No frame is delivered meanwhile. Call `deliver` afterwards."""
         self._held = False
         self._ended = False
         self._on_frame: Callable[[bytes], None] | None = None
         self._next_turn: asyncio.Handle | None = None
         """Delivers the next frame."""
         self._reading: asyncio.Future[None] | None = None
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the frames that are waiting."""
+        return self._bytes
 
     def put(self, frame: bytes) -> None:
         """Store a frame until `deliver`."""
@@ -163,7 +170,7 @@ class Inbox:
     def _deliver_one(self) -> None:
         """Give the reader one frame, and schedule the next one."""
         self._next_turn = None
-        if self._on_frame is None:
+        if self._on_frame is None or (self.is_paused and self._frames):
             return
         if self._frames:
             frame = self._frames.popleft()

@@ -15,14 +15,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip.link import network_of
-from gossip.token_bucket import TokenBucket
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import CONTROL_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
-from weavemesh.control.transport.rate_limit import link_budget
+from weavemesh.control.transport.rate_limit import LinkBudget
 from weavemesh.credentials.certificates import LeafIssuer
 
 HALF_OPEN_MAX: Final = 128
@@ -61,7 +60,7 @@ class Refusal(Struct, frozen=True):
 class ControlListener:
     """Accepts links on one TCP port; see `weavemesh.control.transport.interface.Listener`."""
 
-    def __init__(self, *, issuer: LeafIssuer, port: int, budget: TokenBucket) -> None:
+    def __init__(self, *, issuer: LeafIssuer, port: int, budget: LinkBudget) -> None:
         self.port = port
         self._issuer, self._budget = issuer, budget
         self._server: asyncio.Server | None = None
@@ -73,7 +72,7 @@ class ControlListener:
 
     @classmethod
     async def open(
-        cls, port: int, *, issuer: LeafIssuer, host: str | None = None, budget: TokenBucket | None = None
+        cls, port: int, *, issuer: LeafIssuer, host: str | None = None, budget: LinkBudget | None = None
     ) -> Self:
         """Listen on a TCP port (0: any free one), on all IPv4 and IPv6 addresses or on one.
 
@@ -81,7 +80,7 @@ class ControlListener:
         address does not belong to this host.
         """
         listening = _listening_socket(host, port)
-        listener = cls(issuer=issuer, port=listening.getsockname()[1], budget=budget or link_budget())
+        listener = cls(issuer=issuer, port=listening.getsockname()[1], budget=budget or LinkBudget())
         listener._server = await asyncio.get_running_loop().create_server(
             listener._begin, sock=listening, backlog=ACCEPT_AT_ONCE
         )

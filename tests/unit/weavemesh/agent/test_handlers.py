@@ -94,7 +94,7 @@ def with_handlers(tmp_path: Path, scenario: Callable[[Handlers], Awaitable[None]
             mesh=mesh,
             peers=peers,
             pool=pool,
-            membership=Membership(peer.mesh, pool, targets=(), feed=mesh.feed, clock=lambda: 0.0),
+            membership=Membership(peer.mesh, pool, peers.lineages, targets=(), feed=mesh.feed, clock=lambda: 0.0),
             probes=probes,
             paths=ConnectivityService(
                 mesh,

@@ -16,6 +16,7 @@ from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_merge import membership_of
 from weavemesh.control.this_host import HOST_IDENT
+from weavemesh.peers.lineages import Lineages
 
 PAIR = Electorate.addressed(1)
 ALONE = Electorate.addressed(0)
@@ -182,7 +183,7 @@ class FakeCores:
         self.theirs = view(b"")
         self.events: list[object] = []
         self.allocator = SimpleNamespace(ready=True, owners=lambda: ())
-        self.feed = self.events.append
+        self.feed = lambda event, _cause=(): self.events.append(event)
 
     def peer(self, _: PeerName) -> PeerView:
         return self.theirs
@@ -200,7 +201,7 @@ class FakeCores:
 def test_statements_of_an_excluded_peer_are_ignored_until_it_is_a_member_again() -> None:
     cores = FakeCores()
     membership = Membership(
-        cast("Mesh", cores), cast("AddressPool", cores), targets=(), feed=lambda _: None, clock=lambda: 0.0
+        cast("Mesh", cores), cast("AddressPool", cores), Lineages(), targets=(), feed=lambda _: None, clock=lambda: 0.0
     )
     membership.update()
     cores.events.clear()

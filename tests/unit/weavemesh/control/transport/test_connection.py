@@ -12,11 +12,12 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import issuer, linked, listening, received
 from weavemesh.control.transport import connection as module
 from weavemesh.control.transport import rate_limit
-from weavemesh.control.transport.connection import OUTBOX_BYTES_MAX, StreamConnection
+from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX, Goodbye, Hello, encode_frame, encode_message
 from weavemesh.control.transport.interface import Connection
 from weavemesh.control.transport.listener import ControlListener
+from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
 
 
 def ending(connection: StreamConnection) -> tuple[Failure, str]:
@@ -45,7 +46,7 @@ def test_frames_of_any_size_arrive_in_order() -> None:
             for frame in frames:
                 near.send(frame)
                 far.send(frame)
-                await until(lambda: near.queued_bytes + far.queued_bytes < OUTBOX_BYTES_MAX // 4)
+                await until(lambda: near.queued_bytes + far.queued_bytes < BUFFERED_BYTES_MAX // 4)
             assert await received(far, len(frames)) == frames
             assert await received(near, len(frames)) == frames
 
@@ -112,7 +113,7 @@ def test_link_to_a_peer_that_does_not_read_is_closed() -> None:
                 await asyncio.sleep(0)
             assert ending(near)[0] is Failure.OVERFLOW
             await near.wait_closed()
-            assert near.queued_bytes <= OUTBOX_BYTES_MAX + 2 * len(frame)
+            assert near.queued_bytes <= BUFFERED_BYTES_MAX + 2 * len(frame)
             assert 0 < len(await received(far)) < 60
 
     asyncio.run(scenario())
@@ -125,7 +126,7 @@ def test_slow_reader_slows_the_sender_and_loses_nothing() -> None:
             taken = 0
             for _ in range(120):
                 near.send(frame)
-                if near.queued_bytes > OUTBOX_BYTES_MAX // 2:
+                if near.queued_bytes > BUFFERED_BYTES_MAX // 2:
                     taken += len(await received(far, 1))
             assert near.ending is None
             assert len(await received(far, 120 - taken)) == 120 - taken

@@ -10,9 +10,10 @@ from gossip import PeerName
 from tests.toolkit.memory_links import MemoryConnection, MemoryNetwork
 from tests.unit.weavemesh.control.transport.members import received
 from weavemesh.base.errors import UserError
-from weavemesh.control.transport.connection import CONGESTED_BYTES, OUTBOX_BYTES_MAX
+from weavemesh.control.transport.connection import CONGESTED_BYTES
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.interface import Transport
+from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
 
 ONE, OTHER = PeerName("a" * 16), PeerName("b" * 16)
 
@@ -91,7 +92,7 @@ def test_link_ends_if_the_other_end_does_not_read() -> None:
             for _ in range(8):
                 near.send(frame)
             assert len(await received(far, 8)) == 8
-            for _ in range(OUTBOX_BYTES_MAX // len(frame) + 1):
+            for _ in range(BUFFERED_BYTES_MAX // len(frame) + 1):
                 near.send(frame)
             assert near.ending is not None
             assert near.ending.code is Failure.OVERFLOW

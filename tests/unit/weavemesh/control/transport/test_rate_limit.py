@@ -6,35 +6,48 @@ from weavemesh.control.transport.rate_limit import (
     COST_PER_S,
     LINK_COST_BURST,
     LINK_COST_PER_S,
+    NETWORK_COST_BURST,
+    NETWORK_COST_PER_S,
+    LinkBudget,
     RateLimit,
-    link_budget,
 )
 
 
 def flood(limits: list[RateLimit], *, size: int, frames: int, seconds: float) -> float:
-    """The cost of what the other ends of these links can send if they always send."""
+    """The cost of what is delivered in this time if the other ends of these links always send."""
     cost, free_at = 0.0, [0.0] * len(limits)
     while (now := min(free_at)) < seconds:
         at = free_at.index(now)
         free_at[at] += limits[at].take(size=size, frames=frames, now=now)
-        cost += size + frames * COST_PER_FRAME
+        cost += (size + frames * COST_PER_FRAME) * (free_at[at] < seconds)
     return cost
 
 
 def test_state_of_a_large_mesh_is_not_limited() -> None:
-    limit = RateLimit(link_budget())
-    assert sum(limit.take(size=COST_BURST // 40, frames=1, now=0.0) for _ in range(39)) == 0
+    limit = RateLimit(LinkBudget(), "192.0.2.1")
+    assert sum(limit.take(size=64 * 1024, frames=4, now=0.0) for _ in range(100)) == 0
+    assert not limit.is_excessive
 
 
-@pytest.mark.parametrize(("size", "frames"), [(64 * 1024, 1), (1500, 100)])
-def test_many_links_are_hardly_faster_than_one(size: int, frames: int) -> None:
-    budget = link_budget()
-    most = COST_BURST + 60 * COST_PER_S + 10 * (LINK_COST_BURST + 60 * LINK_COST_PER_S)
-    assert flood([RateLimit(budget) for _ in range(10)], size=size, frames=frames, seconds=60) < 1.1 * most
+@pytest.mark.parametrize(("size", "frames"), [(64 * 1024, 1), (1500, 100), (64 * 1024, 10_000)])
+@pytest.mark.parametrize("networks", [1, 10])
+def test_many_links_are_hardly_faster_than_one(size: int, frames: int, networks: int) -> None:
+    budget = LinkBudget()
+    limits = [RateLimit(budget, f"192.0.2.{number % networks}") for number in range(10)]
+    shared = 1.25 * COST_BURST + 60 * COST_PER_S if networks > 1 else NETWORK_COST_BURST + 60 * NETWORK_COST_PER_S
+    most = shared + 10 * (LINK_COST_BURST + 60 * LINK_COST_PER_S)
+    assert flood(limits, size=size, frames=frames, seconds=60) < 1.1 * most
+    assert all(limit.is_excessive for limit in limits)
 
 
-def test_link_still_carries_heartbeats_while_others_flood() -> None:
-    budget = link_budget()
-    flood([RateLimit(budget) for _ in range(10)], size=1000, frames=1, seconds=60)
-    honest = RateLimit(budget)
-    assert all(honest.take(size=1000, frames=1, now=60 + second / 10) == 0 for second in range(600))
+def test_link_from_the_same_network_still_carries_heartbeats_while_others_flood() -> None:
+    budget = LinkBudget()
+    flood([RateLimit(budget, "192.0.2.1") for _ in range(10)], size=64 * 1024, frames=100, seconds=60)
+    honest = RateLimit(budget, "192.0.2.1")
+    assert all(honest.take(size=1000, frames=1, now=60 + second / 2) == 0 for second in range(20))
+
+
+def test_link_from_another_network_is_not_slowed_while_many_networks_flood() -> None:
+    budget = LinkBudget()
+    flood([RateLimit(budget, f"192.0.2.{number}") for number in range(10)], size=1000, frames=1, seconds=60)
+    assert RateLimit(budget, "198.51.100.1").take(size=256 * 1024, frames=10, now=60) == 0

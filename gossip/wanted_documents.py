@@ -1,0 +1,185 @@
+"""The documents that neighbours have announced, and when each is requested from which of them.
+
+Any neighbour can announce documents that it never sends. So a document is requested from the most reliable neighbour
+that has it, and announcements about peers without addresses are limited for each link.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from math import inf
+
+from msgspec import Struct, field
+
+from gossip.link import Link, LinkTable
+from gossip.record import RANK_NONE, Rank
+from gossip.shares import Shares
+from gossip.types import LinkId, PeerName
+from gossip.wire import RECORDS_MAX
+
+REQUEST_INTERVAL_S = 0.05
+"""The least time between two batches of requests."""
+
+REVIEW_S_PER_DOCUMENT = 0.001
+"""A batch looks at newly announced documents. It looks at all others less often, the more there are."""
+
+REQUEST_TIMEOUT_S = 1.0
+"""Then the document is requested from another neighbour."""
+
+REQUESTS_MAX = 64
+"""Documents that one neighbour is asked for at the same time, so that heartbeats can be sent between them. Those of
+unproven peers are counted separately.
+"""
+
+WANTED_S = 30.0
+"""An announced document is remembered for this long while nobody sends it."""
+
+UNRELIABLE_S = 30.0
+"""A neighbour that has not sent a requested document is asked last for this long."""
+
+SOURCES_MAX = 4
+"""Neighbours that are remembered for one document: the most reliable ones."""
+
+EARLY_MAX = 256
+"""For each link: announced documents of peers that are not known as owners yet. A complete digest brings the others."""
+
+
+class Wanted(Struct):
+    """A document that neighbours have, and this peer has not."""
+
+    heard_at: float
+    work_us: float
+    """What it will probably cost."""
+    ranks: dict[LinkId, Rank] = field(default_factory=dict)
+    """What was announced on each link. Of equally reliable ones, the last is asked first."""
+    requested_from: LinkId | None = None
+
+
+class WantedDocuments:
+    """At most one for each owner of addresses."""
+
+    def __init__(self, links: LinkTable, shares: Shares, *, ready_at: Callable[[PeerName, float], float]) -> None:
+        """`ready_at` returns when the limit of an origin allows its next document."""
+        self._links, self._shares, self._ready_at = links, shares, ready_at
+        self._wanted: dict[PeerName, Wanted] = {}
+        self._new: dict[PeerName, None] = {}
+        self._requested: dict[PeerName, float] = {}
+        """When each unanswered request was sent, the oldest first."""
+        self._review_at = inf
+        self._is_cut = False
+        """Whether documents wait only because their neighbours were asked for too many."""
+        self._no_batch_before = -inf
+
+    def announced(self, link: Link, origin: PeerName, rank: Rank, now: float, *, work_us: float) -> None:
+        """The other end of a link has a document that is missing here."""
+        if origin not in self._shares.owners:
+            link.early_documents[origin] = rank
+            if len(link.early_documents) > (EARLY_MAX if self._shares.owners else RECORDS_MAX):
+                link.early_documents = dict([*link.early_documents.items()][-EARLY_MAX // 2 :])
+            return
+        wanted = self._wanted.get(origin)
+        if wanted is None:
+            wanted = self._wanted[origin] = Wanted(now, work_us)
+        wanted.heard_at = now
+        if rank > wanted.ranks.pop(link.ident, RANK_NONE) and self._is_better(link, origin, wanted, now):
+            self._requested.pop(origin, None)
+            self._new[origin] = None
+        wanted.ranks[link.ident] = rank
+        if len(wanted.ranks) > SOURCES_MAX:
+            del wanted.ranks[min(wanted.ranks, key=lambda ident: self._reliability(self._links.get(ident), now))]
+
+    def requested(self, origin: PeerName) -> Wanted | None:
+        """Return what is known of the document of `origin`, if it was requested."""
+        wanted = self._wanted.get(origin)
+        return None if wanted is None or wanted.requested_from is None else wanted
+
+    def received(self, origin: PeerName, rank: Rank) -> None:
+        """A requested document has arrived."""
+        self._requested.pop(origin, None)
+        if rank >= max(self._wanted[origin].ranks.values(), default=RANK_NONE):
+            del self._wanted[origin]
+        else:
+            self._new[origin] = None  # a newer one was announced meanwhile
+        if not self._requested and self._is_cut:
+            self._review_at = -inf
+
+    def postpone(self, origin: PeerName, *, work_us: float) -> None:
+        """A requested document has arrived, but costs more than its origin may take now."""
+        self._requested.pop(origin, None)
+        self._wanted[origin].work_us = work_us
+
+    def deadline(self) -> float:
+        """Return when `take_requests` is due; infinity if nothing is wanted."""
+        return max(self._no_batch_before, -inf if self._new else self._review_at)
+
+    def take_requests(self, now: float) -> dict[LinkId, list[PeerName]]:
+        """Return which documents to request from which neighbour now."""
+        if now < self.deadline():
+            return {}
+        self._no_batch_before = now + REQUEST_INTERVAL_S
+        new, self._new = self._new, {}
+        is_review = now >= self._review_at
+        if is_review:
+            self._review_at, self._is_cut = inf, False
+            self._expire(now)
+        requests = self._request([*self._wanted] if is_review else new, now)
+        if self._wanted:
+            self._review_at = min(self._review_at, now + len(self._wanted) * REVIEW_S_PER_DOCUMENT)
+        return requests
+
+    def _expire(self, now: float) -> None:
+        for origin in [origin for origin, at in self._requested.items() if now >= at + REQUEST_TIMEOUT_S]:
+            del self._requested[origin]
+            ident = self._wanted[origin].requested_from
+            if ident is not None and (link := self._links.get(ident)) is not None:
+                link.missed_at = now
+        self._wanted = {
+            origin: wanted
+            for origin, wanted in self._wanted.items()
+            if origin in self._requested or (now < wanted.heard_at + WANTED_S and origin in self._shares.owners)
+        }
+
+    def _request(self, origins: Iterable[PeerName], now: float) -> dict[LinkId, list[PeerName]]:
+        """Request no more from one neighbour than there is time for when they arrive."""
+        counts, work_us = Counter[tuple[LinkId | None, bool]](), Counter[tuple[LinkId | None, bool]]()
+        for origin in self._requested:
+            queue = self._wanted[origin].requested_from, self._shares.is_unproven(origin)
+            counts[queue] += 1
+            work_us[queue] += int(self._wanted[origin].work_us)
+        requests: dict[LinkId, list[PeerName]] = {}
+        for origin in origins:
+            wanted, lineage = self._wanted.get(origin), self._shares.of(origin)
+            if wanted is None or origin in self._requested:
+                continue
+            source = self._source(wanted, now)
+            if source is None or self._ready_at(origin, now) > now:
+                continue
+            queue = source, self._shares.is_unproven(origin)
+            needed_us = wanted.work_us + (work_us[queue] if self._shares.is_unproven(origin) else 0)
+            if counts[queue] >= REQUESTS_MAX:
+                self._is_cut = True
+            elif self._shares.has_time(lineage, now, work_us=needed_us):
+                counts[queue] += 1
+                work_us[queue] += int(wanted.work_us)
+                self._requested[origin], wanted.requested_from = now, source
+                wanted.ranks = {source: wanted.ranks[source], **wanted.ranks}  # the others come first next time
+                requests.setdefault(source, []).append(origin)
+        return requests
+
+    def _source(self, wanted: Wanted, now: float) -> LinkId | None:
+        links = [link for ident in reversed(wanted.ranks) if (link := self._links.get(ident)) and not link.is_blocked]
+        if len(links) > 1:
+            return max(links, key=lambda link: self._reliability(link, now)).ident
+        return links[0].ident if links else None
+
+    def _is_better(self, link: Link, origin: PeerName, wanted: Wanted, now: float) -> bool:
+        """Whether to ask this neighbour without waiting for one that was asked."""
+        if origin not in self._requested or wanted.requested_from is None:
+            return True
+        return self._reliability(link, now) > self._reliability(self._links.get(wanted.requested_from), now)
+
+    def _reliability(self, link: Link | None, now: float) -> int:
+        if link is None:
+            return -1
+        return 2 * (now >= link.missed_at + UNRELIABLE_S) + (not self._shares.is_unproven(link.peer))

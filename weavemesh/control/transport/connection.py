@@ -33,7 +33,7 @@ from weavemesh.control.transport.framing import (
     encode_message,
 )
 from weavemesh.control.transport.interface import Inbox
-from weavemesh.control.transport.rate_limit import LinkBudget, RateLimit
+from weavemesh.control.transport.rate_limit import PAUSE_S_MAX, LinkBudget, RateLimit
 from weavemesh.control.transport.tls import TlsChannel
 from weavemesh.credentials.certificates import TlsContexts
 
@@ -44,8 +44,6 @@ DIALLED_HANDSHAKE_S: Final = 45.0
 gave up earlier, it would only dial again."""
 LINGER_S: Final = 2.0
 """How long the rest of the data may take to go out after the end of a link."""
-PAUSE_S_MAX: Final = 10.0
-"""A link that would have to wait longer for its rate limit is closed. It would count as dead by then."""
 CONGESTED_BYTES: Final = 256 * 1024
 """A link is congested if this much data waits to be sent, until only a quarter of it is left."""
 RECEIVED_BYTES_MAX: Final = 64 * 1024
@@ -242,17 +240,16 @@ class StreamConnection(asyncio.BufferedProtocol):
         now = loop.time()
         frames, self._frames_taken = self._frames_taken, 0
         pause_s = self._rate_limit.take(size=size, frames=frames, now=now)
+        if self._rate_limit.is_excessive and self._peer is not None:
+            self._budget.on_excess(self._peer)
+        if pause_s > PAUSE_S_MAX:
+            raise LinkFailed("it sends far too much", Failure.CLOSED)
         if pause_s > 0 and "rate limit" not in self._paused_by:
             self._pause_reading("rate limit")
             self._inbox.is_paused = True
-            loop.call_later(min(pause_s, PAUSE_S_MAX), self._end_pause, pause_s <= PAUSE_S_MAX)
-        if self._rate_limit.is_excessive and self._peer is not None:
-            self._budget.on_excess(self._peer)
+            loop.call_later(pause_s, self._end_pause)
 
-    def _end_pause(self, is_paid: bool) -> None:  # noqa: FBT001 - a callback with one value
-        if not is_paid:
-            self._end(LinkFailed("it sends far too much", Failure.CLOSED))
-            self._inbox.end(discard=True)
+    def _end_pause(self) -> None:
         self._inbox.is_paused = False
         self._resume_reading("rate limit")
         self._inbox.deliver()

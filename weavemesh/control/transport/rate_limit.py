@@ -37,6 +37,9 @@ NETWORKS_MAX: Final = 256
 BUFFERED_BYTES_MAX: Final = 8 * 1024 * 1024
 """What all links together may hold in this process: data that the other end does not read, and unfinished frames."""
 
+PAUSE_S_MAX: Final = 10.0
+"""A link that would have to wait longer is closed. It would count as dead by then."""
+
 SLOWED_S: Final = 5.0
 """A peer is reported when its link was read more slowly for so long, out of twice this time."""
 
@@ -76,17 +79,16 @@ class RateLimit:
         """Whether the link was read more slowly for most of the last seconds."""
 
     def take(self, *, size: int, frames: int, now: float) -> float:
-        """Count what has arrived. Returns for how many seconds it has to wait, usually 0."""
+        """Count what has arrived. Returns for how many seconds it has to wait, usually 0. See PAUSE_S_MAX."""
         cost, user = size + frames * COST_PER_FRAME, (self._network,)
         shared, network = self._budget.cost, self._budget.network(self._network).cost
         ready_at = max(shared.ready_at(user, now, count=cost), network.ready_at(now, count=cost))
         if ready_at > now and (own_at := self._own.ready_at(now, count=cost)) < ready_at:
             self._own.spend(now, count=cost)
             ready_at = own_at
-        else:
+        elif ready_at - now <= PAUSE_S_MAX:
             network.spend(now, count=cost)
-            # One read can bring ten thousand frames. That debt is the network's alone.
-            shared.spend(user, now, count=min(cost, NETWORK_COST_PER_S))
-        self._pauses.spend(now, count=min(ready_at - now, SLOWED_S))
+            shared.spend(user, now, count=cost)
+        self._pauses.spend(now, count=min(ready_at - now, PAUSE_S_MAX))
         self.is_excessive = ready_at > now and self._pauses.ready_at(now, count=0) > now
         return ready_at - now

@@ -8,6 +8,7 @@ from weavemesh.control.transport.rate_limit import (
     LINK_COST_PER_S,
     NETWORK_COST_BURST,
     NETWORK_COST_PER_S,
+    PAUSE_S_MAX,
     LinkBudget,
     RateLimit,
 )
@@ -19,7 +20,7 @@ def flood(limits: list[RateLimit], *, size: int, frames: int, seconds: float) ->
     while (now := min(free_at)) < seconds:
         at = free_at.index(now)
         free_at[at] += limits[at].take(size=size, frames=frames, now=now)
-        cost += (size + frames * COST_PER_FRAME) * (free_at[at] < seconds)
+        cost += (size + frames * COST_PER_FRAME) * (free_at[at] <= min(seconds, now + PAUSE_S_MAX))
     return cost
 
 

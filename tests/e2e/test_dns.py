@@ -8,12 +8,13 @@ import shutil
 import socket
 import struct
 import sys
+import time
 from collections.abc import Iterator
 
 import pytest
 from dns.message import from_wire, make_query
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, kill_agent, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, addresses_of, bring_up, kill_agent, wait_until_well
 from tests.toolkit.docker import dockerd, missing_programs
 from tests.toolkit.lab import PROJECT, Lab, LabError, Machine, Pod, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -292,3 +293,25 @@ def test_options_for_docker(pair: tuple[Machine, Machine]) -> None:
         docker.start("web", *one.weavemesh("dns-args").stdout.split())
         for name in ("db", "db.mesh.internal", "db.one.mesh.internal"):
             assert docker.address("db") in docker("exec", "web", "busybox", "nslookup", name).stdout
+
+
+def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair: tuple[Machine, Machine]) -> None:
+    one, other = pair
+    pod, far = bring_up(one, other)
+    address, wire = addresses_of(one)[0], make_query("one.mesh.internal", "A").to_wire()
+    wait_until(lambda: far.answers(address), what="the tunnel")
+
+    def flood() -> None:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+            for _ in range(5000):
+                client.sendto(wire, (address, 53))
+                time.sleep(0.0001)
+
+    def is_named() -> bool:
+        far.call(flood)
+        return "too many DNS questions come from" in one.weavemesh("status", check=False).stdout
+
+    wait_until(is_named, what="the host in the status")
+    assert dig(pod, "one.mesh.internal") == [address]
+    finds(far, "one.mesh.internal", address)
+    assert dig(far, "+tcp", "one.mesh.internal", server=address) == [address]

@@ -38,9 +38,9 @@ class HostNames:
         named = self._by_name.get(name, ())
         return self._counting(self._peers.lineages.answered.intersection(named)) or self._counting(named)
 
-    def title(self, peer: PeerName) -> str:
-        """The nickname of a host, or else its name."""
-        return self._nicknames.get(peer, peer)
+    def nickname(self, peer: PeerName) -> str:
+        """Empty if it is unknown."""
+        return self._nicknames.get(peer, "")
 
     def shared(self) -> dict[str, tuple[PeerName, ...]]:
         """The names that several hosts have."""

@@ -84,9 +84,12 @@ class Lookup:
             return f"names that end with {reserved} are reserved"
         for ending in endings:
             if host := next(filter(self._presence.keeps_names, self._hosts.find(ending)), None):
-                return f"{'it' if ending == name else ending} is a name of the host {self._hosts.title(host)}"
+                return f"{'it' if ending == name else ending} is a name of the host {self._title(host)}"
         holder = self._find(key_of(name)).holder
-        return None if holder is None else f"a container or an address on {self._hosts.title(holder)} has this name"
+        return None if holder is None else f"a container or an address on {self._title(holder)} has this name"
+
+    def _title(self, peer: PeerName) -> str:
+        return self._hosts.nickname(peer) or peer
 
     def forget(self) -> None:
         """Forget the answers that are kept."""
@@ -109,8 +112,9 @@ class Lookup:
 
         answered = lineages.answered.intersection(hosts)
         chosen = [*islice(addresses(answered), ADDRESSES_MAX)]
-        places = min(ADDRESSES_MAX - len(chosen), UNPROVEN_ADDRESSES_MAX) if chosen else ADDRESSES_MAX
-        chosen += islice(addresses(peer for peer in hosts if peer not in answered), places)
+        places = UNPROVEN_ADDRESSES_MAX if chosen else ADDRESSES_MAX
+        unproven = [*islice(addresses(peer for peer in hosts if peer not in answered), places)]
+        chosen[ADDRESSES_MAX - len(unproven) :] = unproven
         holders = (
             peer
             for peer in chain(answered, hosts)

@@ -146,6 +146,10 @@ class Directory:
         """Why a name for an address outside the mesh does not answer. None for all other entries."""
         return self._lookup.conflict(entry.name) if self._is_outside(entry) else None
 
+    def nickname(self, peer: PeerName) -> str:
+        """That of a host that owns addresses. Empty if it is unknown."""
+        return self._nickname if peer == self._peers.own_name else self.host_names.nickname(peer)
+
     def hosts_with_custom_names(self) -> list[PeerName]:
         """The hosts on which users have added names."""
         return [peer for peer, index in self._index.hosts.items() if index.has_custom]
@@ -156,7 +160,7 @@ class Directory:
             address = self._ipv4(ip_address(text))
         except ValueError:
             address = None
-        found = [] if address is None else [self._owner(address), *self.hosts_with_custom_names()]
+        found = [] if address is None else [self.owner(address), *self.hosts_with_custom_names()]
         name = relative(text, self._domain)
         for each in {text, text.partition("/")[2], name, name.partition("/")[2]} - {""}:
             found += (*self._index.candidates(key_of(each)), *self._index.candidates(key_of(each, is_outside=True)))
@@ -186,7 +190,7 @@ class Directory:
     def _at(self, address: IPAddress) -> Found | None:
         """What the owner of this address has published for it."""
         ipv4 = self._ipv4(address)
-        if ipv4 is None or (peer := self._owner(ipv4)) is None:
+        if ipv4 is None or (peer := self.owner(ipv4)) is None:
             return None
         if peer not in self._index.hosts or not self._index.hosts[peer].mentions(int(ipv4)):
             return None
@@ -202,7 +206,8 @@ class Directory:
             custom = custom or (peer, entry)
         return custom
 
-    def _owner(self, address: IPv4Address) -> PeerName | None:
+    def owner(self, address: IPv4Address) -> PeerName | None:
+        """The host that owns an address."""
         if self._owners.ranges is not self._peers.ranges:
             self._owners = Owners(self._peers.ranges)
         return self._owners.of(address)
@@ -291,7 +296,7 @@ class Directory:
             raise UserError(
                 f"{entry.name!r} cannot be a name", remedy=f"use 1 to {NAME_CHARACTERS_MAX} characters without blanks"
             ) from error
-        if entry.address in self._pool.allocator.universe and self._owner(entry.address) != self._peers.own_name:
+        if entry.address in self._pool.allocator.universe and self.owner(entry.address) != self._peers.own_name:
             raise UserError(
                 f"{entry.address} is not an address of this host",
                 remedy="run this on the host that `weavemesh ipam lookup` names",

@@ -7,6 +7,7 @@ another port.
   policies and connection tracking see only port 53. While no agent listens, a question keeps its port.
 - `prerouting` and `output` translate the server's address to itself. Only the first destination NAT of a connection
   counts, so a container that publishes port 53 at all addresses of the host does not get these questions.
+- `from_tunnel` drops a flood from other hosts. Reading it would use up the time that the server has for this host.
 """
 
 from collections.abc import Mapping
@@ -20,24 +21,28 @@ from weavemesh.linux.nft_rules import Chain, Field, Rule, Table
 NAME: Final = f"{nft.PREFIX}dns"
 SOCKET_PORTS: Final = range(653, 665)
 """The first free one is used. Only root can take them, and NFS clients begin at 665."""
+TUNNEL_PACKETS_PER_S: Final = 500
+"""To the server, from all other hosts together."""
 
 _FIRST, _LAST = -1000, 1000
 _FIELDS: Final[Mapping[Field, Field]] = {"udp sport": "udp dport", "tcp sport": "tcp dport"}
 
 
-def table(ports: Mapping[IPv4Address, int]) -> Table:
-    """The table for sockets at these addresses and ports."""
+def table(ports: Mapping[IPv4Address, int], *, tunnel: str) -> Table:
+    """The table for sockets at these addresses and ports. `tunnel` is the tunnel device."""
     questions: list[Rule] = []
     answers: list[Rule] = []
     translations: list[Rule] = []
     for address, port in sorted(ports.items()):
         from_server, to_server = nft.saddr(IPv4Network(address)), nft.daddr(IPv4Network(address))
         for source, destination in _FIELDS.items():
+            questions.append((nft.iifname(tunnel), to_server, nft.match(destination, PORT), nft.jump("from_tunnel")))
             questions.append((to_server, nft.rewrite(destination, PORT, port), nft.SOCKET_TRANSPARENT_0, nft.ACCEPT))
             questions.append((to_server, nft.rewrite(destination, port, PORT)))
             answers.append((from_server, nft.rewrite(source, port, PORT)))
             translations.append((to_server, nft.match(destination, PORT), nft.dnat(address)))
     chains = (
+        Chain("from_tunnel", ((nft.limit(TUNNEL_PACKETS_PER_S), nft.RETURN), (nft.DROP,))),
         Chain("questions", tuple(questions), "input", _LAST),
         Chain("answers", tuple(answers), "output", _FIRST),
         Chain("prerouting", tuple(translations), "prerouting", nft.DSTNAT - 20, "nat"),

@@ -1,7 +1,7 @@
 """The DNS server: UDP and TCP sockets, and the limits for what arrives there.
 
 Containers are not trusted. A flood costs the agent only a part of its time, BUSY_S. The kernel drops what the agent
-does not read.
+does not read. Other hosts and their pods have smaller limits of their own (`other_hosts`).
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import struct
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from ipaddress import ip_address
 from typing import Final
 
@@ -21,10 +21,12 @@ import dns.opcode
 import dns.rcode
 from dns.message import Message
 
+from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.dns.forwarder import PAYLOAD_BYTES, Forwarder, refusal
+from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.zone import Zone
 
 BUSY_S: Final = 0.3
@@ -32,16 +34,20 @@ BUSY_S: Final = 0.3
 SOURCE_QUESTIONS_PER_S: Final = 1000
 """From one client, so that others get answers too."""
 FORWARDED_MAX: Final = 100
-"""Questions at the same time that wait for the host's resolvers."""
+"""Questions of this host at the same time that wait for the host's resolvers."""
 CONNECTIONS_MAX: Final = 64
-"""TCP connections at the same time. A new one replaces the oldest."""
+"""TCP connections of this host at the same time. A new one replaces the oldest."""
 IDLE_S: Final = 5.0
 """For the next question on a TCP connection, and for reading its answer (RFC 7766, §6.2.3: a few seconds)."""
 
 _QUERY_BYTES_MAX: Final = 4096
 """A question has at most some 300 bytes, with its options."""
+_RECORDS_MAX: Final = 8
+"""A query has one question, and perhaps a record with options and a signature."""
 _READ_S: Final = 2e-5
 """Processor time to read a datagram, or to accept a connection."""
+_REFUSE_S: Final = 1e-5
+"""Processor time to decide that a question gets no answer."""
 _FORWARD_S: Final = 5e-4
 """Processor time to ask a resolver of the host."""
 _SO_MEMINFO: Final = 55
@@ -54,9 +60,11 @@ _PART: Final = "a DNS question"
 class Server:
     """Answers on sockets that `serve` gets."""
 
-    def __init__(self, zone: Zone, forwarder: Forwarder, *, serves: Callable[[IPAddress], bool]) -> None:
+    def __init__(
+        self, zone: Zone, forwarder: Forwarder, others: OtherHosts, *, serves: Callable[[IPAddress], bool]
+    ) -> None:
         """`serves` says whether a client with this address gets answers."""
-        self._zone, self._forwarder, self._serves = zone, forwarder, serves
+        self._zone, self._forwarder, self._others, self._serves = zone, forwarder, others, serves
         self._budget = Budget()
         self._forwarded = 0
         self._connections: list[socket.socket] = []
@@ -84,10 +92,6 @@ class Server:
                         await self._rest()
                         connection = await accept_connection(listener)
                         self._budget.spend(0)
-                        if len(self._connections) >= CONNECTIONS_MAX:
-                            with suppress(OSError):
-                                self._connections.pop(0).shutdown(socket.SHUT_RDWR)
-                        self._connections.append(connection)
                         group.create_task(self._converse(connection))
                         await asyncio.sleep(0)
         finally:
@@ -103,12 +107,16 @@ class Server:
                 self._budget.spend(0)
                 continue
             await asyncio.sleep(0)  # sock_recvfrom does not wait if there is more, and others must run
-            with supervision.contained(_PART), self._counted():
-                query = self._read(wire, source[0])
+            user = self._others.user(source[0])
+            if not self._admits(source[0], user):
+                self._budget.spend(_REFUSE_S)
+                continue
+            with supervision.contained(_PART), self._counted(user):
+                query = _read(wire)
                 if query is not None and (response := self._answer(query)) is not None:
                     _send(datagrams, response, source)
                 elif query is not None:
-                    group.create_task(self._forward_datagram(query, datagrams, source))
+                    group.create_task(self._forward_datagram(query, datagrams, source, user))
 
     async def _rest(self) -> None:
         """Wait while the server has used up its time."""
@@ -116,48 +124,73 @@ class Server:
             await asyncio.sleep(pause_s)
 
     @contextmanager
-    def _counted(self) -> Iterator[None]:
-        """Count the processor time of the block, which does not wait for anything."""
+    def _counted(self, user: Lineage | None) -> Iterator[None]:
+        """Count the processor time of the block, which does not wait for anything. `user` is None for this host."""
         begin = time.thread_time()
         try:
             yield
         finally:
-            self._budget.spend(time.thread_time() - begin)
+            self._spend(user, time.thread_time() - begin)
 
-    async def _forward_datagram(self, query: Message, datagrams: socket.socket, source: tuple[str, int]) -> None:
-        with supervision.contained(_PART):
-            _send(datagrams, await self._forward(query), source)
+    def _spend(self, user: Lineage | None, busy_s: float) -> None:
+        self._budget.spend(busy_s)
+        if user is not None:
+            self._others.spend(user, busy_s)
+
+    async def _forward_datagram(
+        self, query: Message, datagrams: socket.socket, source: tuple[str, int], user: Lineage | None
+    ) -> None:
+        with supervision.contained(_PART), nullcontext() if user is None else self._others.waiting(user):
+            response = await self._forward(query, user)
+            with self._counted(user):
+                _send(datagrams, response, source)
 
     async def _converse(self, connection: socket.socket) -> None:
         """Answer the questions of one connection, one after the other (RFC 7766)."""
         loop = asyncio.get_running_loop()
         with connection, supervision.contained(_PART), suppress(OSError, EOFError, TimeoutError):
             source = connection.getpeername()[0]
-            while True:
-                await self._rest()
-                async with asyncio.timeout(IDLE_S):
-                    wire = await _receive(connection, int.from_bytes(await _receive(connection, 2)))
-                with self._counted():
-                    query = self._read(wire, source)
-                    response = None if query is None else self._answer(query)
-                if query is None:
-                    break
-                response = response or await self._forward(query)
-                async with asyncio.timeout(IDLE_S):
-                    wire = response.to_wire(max_size=65535, prefer_truncation=True, prepend_length=True)
-                    await loop.sock_sendall(connection, wire)
-        with suppress(ValueError):  # a new connection has replaced it
-            self._connections.remove(connection)
+            user = self._others.user(source)
+            with self._place(connection) if user is None else self._others.waiting(user):
+                while True:
+                    await self._rest()
+                    await asyncio.sleep(0)  # one packet can hold many questions
+                    async with asyncio.timeout(IDLE_S):
+                        wire = await _receive(connection, int.from_bytes(await _receive(connection, 2)))
+                    if not self._admits(source, user):
+                        break
+                    with self._counted(user):
+                        query = _read(wire)
+                        response = None if query is None else self._answer(query)
+                    if query is None:
+                        break
+                    response = response or await self._forward(query, user)
+                    with self._counted(user):
+                        wire = response.to_wire(max_size=65535, prefer_truncation=True, prepend_length=True)
+                    async with asyncio.timeout(IDLE_S):
+                        await loop.sock_sendall(connection, wire)
 
-    def _read(self, wire: bytes, source: str) -> Message | None:
-        """The query, or None if it gets no answer."""
-        if not self._serves(ip_address(source)) or not self._budget.take(source, asyncio.get_running_loop().time()):
-            return None
+    @contextmanager
+    def _place(self, connection: socket.socket) -> Iterator[None]:
+        """Give a connection of this host a place during the block."""
+        if len(self._connections) >= CONNECTIONS_MAX:
+            with suppress(OSError):
+                self._connections.pop(0).shutdown(socket.SHUT_RDWR)
+        self._connections.append(connection)
         try:
-            query = dns.message.from_wire(wire, ignore_trailing=True)
-        except (dns.exception.DNSException, ValueError):
-            return None
-        return None if query.flags & dns.flags.QR else query
+            yield
+        finally:
+            with suppress(ValueError):  # a new connection has replaced it
+                self._connections.remove(connection)
+
+    def _admits(self, source: str, user: Lineage | None) -> bool:
+        """Whether a question of this client is read now."""
+        if not self._serves(ip_address(source)):
+            return False
+        if user is not None and not self._others.may_ask(user):
+            self._budget.dropped += 1
+            return False
+        return self._budget.take(source, asyncio.get_running_loop().time())
 
     def _answer(self, query: Message) -> Message | None:
         """The response. None if the question is not about the mesh."""
@@ -168,11 +201,13 @@ class Server:
             return refusal(query, dns.rcode.FORMERR)
         return self._zone.answer(query)
 
-    async def _forward(self, query: Message) -> Message:
-        if self._forwarded >= FORWARDED_MAX:
+    async def _forward(self, query: Message, user: Lineage | None) -> Message:
+        if user is None and self._forwarded >= FORWARDED_MAX:
             return refusal(query, dns.rcode.SERVFAIL)
         if not self._forwarder.knows(query):
-            self._budget.spend(_FORWARD_S)
+            self._spend(user, _FORWARD_S)
+        if user is not None:
+            return await self._forwarder.answer(query)
         self._forwarded += 1
         try:
             return await self._forwarder.answer(query)
@@ -212,6 +247,18 @@ class Budget:
             self._ends_at = now + 1
             self._busy_s = 0.0
             self._questions.clear()
+
+
+def _read(wire: bytes) -> Message | None:
+    """The query, or None if it gets no answer."""
+    # The header has four counts of records. Decoding hundreds of compressed names would take long.
+    if sum(int.from_bytes(wire[at : at + 2]) for at in (4, 6, 8, 10)) > _RECORDS_MAX:
+        return None
+    try:
+        query = dns.message.from_wire(wire[:_QUERY_BYTES_MAX], ignore_trailing=True)
+    except (dns.exception.DNSException, ValueError):
+        return None
+    return None if query.flags & dns.flags.QR else query
 
 
 async def _receive(connection: socket.socket, size: int) -> bytes:

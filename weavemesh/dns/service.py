@@ -7,12 +7,14 @@ from ipaddress import IPv4Address
 from logging import WARNING
 from typing import TYPE_CHECKING, Final
 
+from gossip import Lineage
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.names import is_dns_name
 from weavemesh.directory.service import Directory
 from weavemesh.dns import redirect
+from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.resolver_problem import problem_of
 from weavemesh.dns.sockets import PORT, open_first_free
 from weavemesh.dns.systemd_resolved import Resolved
@@ -140,14 +142,16 @@ class DnsService:
         if self._addresses():
             await self._take_gateway()
             if self._can_redirect is None:
-                self._can_redirect = await _try_table(self._addresses())
+                self._can_redirect = await _try_table(self._addresses(), self._interface)
         for address in self._served.keys() - self._addresses():
             self._served.pop(address)[1].cancel()
         for address in self._addresses() - self._served.keys():
             if (sockets := await self._open(address)) is not None:
                 self._served[address] = sockets[0].getsockname()[1], group.create_task(server.serve(*sockets))
         if self._can_redirect:
-            self._table.declare(redirect.table({address: port for address, (port, _) in self._served.items()}))
+            self._table.declare(
+                redirect.table({address: port for address, (port, _) in self._served.items()}, tunnel=self._interface)
+            )
 
     def _open_server(self, domain: str) -> tuple["Server", "Forwarder"]:
         from weavemesh.dns.forwarder import Forwarder  # not at the top: they load dnspython
@@ -156,7 +160,7 @@ class DnsService:
 
         zone = Zone(self._directory, domain=domain, mesh=self._pods.mesh)
         forwarder = Forwarder(self._addresses)
-        return Server(zone, forwarder, serves=self._serves), forwarder
+        return Server(zone, forwarder, OtherHosts(self._lineage, self._peers.excess), serves=self._serves), forwarder
 
     def _addresses(self) -> set[IPv4Address]:
         own = self._peers.own_address
@@ -165,6 +169,11 @@ class DnsService:
     def _serves(self, client: IPAddress) -> bool:
         """Pods and hosts of the mesh, and the programs of this host."""
         return client == GATEWAY_IPV4 or any(client in network for network in self._pods.mesh())
+
+    def _lineage(self, client: IPAddress) -> Lineage | None:
+        """That of the host of a client. None for this host: a tunnel brings only packets from addresses of its peer."""
+        owner = self._directory.owner(client) if client.version == 4 else None
+        return None if owner is None or owner == self._peers.own_name else self._peers.lineages.of(owner)
 
     async def _take_gateway(self) -> None:
         """Make the host accept packets to the pods' gateway. No device has this address."""
@@ -198,10 +207,10 @@ class DnsService:
             self._changed.set()
 
 
-async def _try_table(addresses: set[IPv4Address]) -> bool:
+async def _try_table(addresses: set[IPv4Address], tunnel: str) -> bool:
     """Whether the kernel accepts the table. Small kernels lack the module nft_socket."""
     try:
-        await nftables.apply(redirect.table(dict.fromkeys(addresses, redirect.SOCKET_PORTS[0])))
+        await nftables.apply(redirect.table(dict.fromkeys(addresses, redirect.SOCKET_PORTS[0]), tunnel=tunnel))
     except NftablesError as error:
         log(WARNING, Event.KERNEL_FAILED, reason=f"no other name server can share port {PORT} with the agent: {error}")
         return False

@@ -6,6 +6,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from ipaddress import IPv4Address
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -19,13 +20,18 @@ import dns.rrset
 import pytest
 from dns.message import Message, make_query, make_response
 
+from gossip import Lineage
 from tests.unit.weavemesh.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
 from weavemesh.base.supervision import InternalErrors
+from weavemesh.base.types import IPAddress
+from weavemesh.dns import other_hosts
 from weavemesh.dns import server as limits
 from weavemesh.dns.forwarder import Forwarder
+from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.server import Budget, Server
 from weavemesh.dns.sockets import open_sockets
+from weavemesh.peers.excess import Excess
 
 SERVER = "127.0.0.1"
 UPSTREAM = "127.0.0.2"
@@ -75,6 +81,12 @@ class Client:
             one.sendto(wire, (SERVER, self.port))
 
 
+def lineage(client: IPAddress) -> Lineage | None:
+    """127.0.1.N are hosts that mallory has invented, and 127.0.2.N are honest hosts."""
+    _, _, group, host = client.packed
+    return {1: ("first", "mallory", f"ghost{host}"), 2: ("first", f"honest{host}")}.get(group)
+
+
 def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, client: str = SERVER) -> None:
     """Run a scenario with a server that serves only `client`."""
 
@@ -90,7 +102,13 @@ def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, clien
         )
         names = FakeNames()
         names.add("db", "10.32.0.10")
-        server = Server(sample_zone(names), forwarder, serves=lambda address: str(address) == client)
+        excess = Excess(lambda _: None)
+        server = Server(
+            sample_zone(names),
+            forwarder,
+            OtherHosts(lineage, excess),
+            serves=lambda address: str(address) == client or lineage(address) is not None,
+        )
         datagrams, listener = open_free_sockets()
         try:
             async with asyncio.TaskGroup() as group:
@@ -256,5 +274,44 @@ def test_name_without_a_dot_is_of_the_mesh_or_the_lan_but_not_of_the_internet(tm
         client.names.add("localhost", "10.32.0.11")
         answers = [addresses(await client.ask(name)) for name in upstream]
         assert answers == [["10.32.0.10"], ["192.168.1.9"], [], ["127.0.0.1"]]
+
+    play(tmp_path, scenario)
+
+
+def test_connections_of_another_host_displace_only_its_own(tmp_path: Path) -> None:
+    async def scenario(client: Client) -> None:
+        honest = [
+            await asyncio.open_connection(SERVER, client.port, local_addr=(it, 0)) for it in (SERVER, "127.0.2.1")
+        ]
+        ghosts = [f"127.0.1.{number + 1}" for number in range(limits.CONNECTIONS_MAX + other_hosts.WAITING_MAX)]
+        silent = [await asyncio.open_connection(SERVER, client.port, local_addr=(ghost, 0)) for ghost in ghosts]
+        honest.append(await asyncio.open_connection(SERVER, client.port, local_addr=("127.0.2.2", 0)))
+        for reader, writer in reversed(honest):
+            writer.write(make_query("db.mesh.internal", "A").to_wire(prepend_length=True))
+            wire = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+            assert addresses(dns.message.from_wire(wire)) == ["10.32.0.10"]
+        for _, writer in (*honest, *silent):
+            writer.close()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(limits, "IDLE_S", 600)
+        play(tmp_path, scenario)
+
+
+def test_questions_of_invented_hosts_leave_time_for_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(other_hosts, "BUSY_S", 1e-9)
+    query = make_query("db.mesh.internal", "A")
+
+    async def scenario(client: Client) -> None:
+        for number in count():
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ghost:
+                ghost.bind((f"127.0.1.{number % 250 + 1}", 0))
+                ghost.sendto(query.to_wire(), (SERVER, client.port))
+            await asyncio.sleep(0.001)
+            if client.server.dropped > 500:
+                break
+        for source in (SERVER, "127.0.2.1"):
+            response = await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port, source=source)
+            assert addresses(response) == ["10.32.0.10"]
 
     play(tmp_path, scenario)

@@ -135,10 +135,11 @@ def requests() -> dict[str, tuple[list[str], Any, Any]]:
             path, query = target.partition("?")[::2]
             kind = type(request) if isinstance(request, msgspec.Struct) else request
             found[f"{method} {path}"] = (list(parse_qs(query)), kind, answer)
+            return ()
 
     for name, method in dict(vars(ApiClient)).items():
         if not name.startswith("_") and name not in ApiClient.__annotations__:
-            hints = {key: hint for key, hint in get_type_hints(method).items() if key != "return"}
+            hints = {key: hint for key, hint in get_type_hints(method).items() if key not in ("return", "called")}
             getattr(Recorder(Path()), name)(**{key: hint if key == "request" else 0 for key, hint in hints.items()})
     return found
 

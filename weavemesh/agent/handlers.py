@@ -17,6 +17,7 @@ import gossip
 from gossip import Target
 from weavemesh import __version__
 from weavemesh.agent.mirror_handlers import MirrorHandlers
+from weavemesh.agent.name_list import list_names
 from weavemesh.agent.pod_services import PodServices
 from weavemesh.agent.policy_handlers import PolicyHandlers
 from weavemesh.agent.ring_handlers import RingHandlers
@@ -30,7 +31,6 @@ from weavemesh.api.messages import (
     ForgetRequest,
     HideRequest,
     NameRequest,
-    NameStatus,
     PodsRequest,
     Readiness,
     StopRequest,
@@ -222,7 +222,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
         """Send packets between pods and report where they get lost."""
         peers = []
         for text in request.peers:
-            hosts = {peer for peer, _ in self.ring.called(text)}
+            hosts = {peer for peer, _ in await self.ring.called(text)}
             peers.append(hosts.pop() if len(hosts) == 1 else text)
         return await self.packets.run(CheckRequest(peers=tuple(peers)), self.status)
 
@@ -250,22 +250,9 @@ class Handlers(Struct, frozen=True, kw_only=True):
             return Changed()
         return Changed(sentences=(f"this host no longer has {' and '.join(map(str, address.all()))}",))
 
-    async def names(self) -> tuple[NameStatus, ...]:
-        """What runs in the mesh, by name."""
-        nicknames = self.membership.nicknames()
-        return tuple(
-            NameStatus(
-                name=entry.name,
-                kind=entry.kind,
-                namespace=entry.namespace,
-                labels=entry.labels,
-                ports=entry.ports,
-                addresses=tuple(map(str, self.directory.addresses(entry))),
-                peer=peer,
-                nickname=nicknames.get(peer, ""),
-            )
-            for peer, entry in sorted(self.directory.entries(), key=lambda found: (found[1].title, found[1].address))
-        )
+    async def names(self, called: Sequence[str] = (), *, added: bool = False) -> bytes:
+        """What runs in the mesh, as JSON."""
+        return await list_names(self.directory, self.peers, called=called, added=added, domain=self.dns.domain)
 
     async def watch_tunnels(self) -> Changed:
         """Keep the state of all tunnels more up to date for some seconds."""
@@ -277,7 +264,12 @@ class Handlers(Struct, frozen=True, kw_only=True):
         name, address = self.dns.relative(request.name), _ipv4(request.address)
         if address is None:
             raise UserError("the address is missing", remedy="see `weavemesh dns add --help`", exit_status=2)
-        await self.directory.add(Entry(address, name, "custom"))
+        entry = Entry(address, name, "custom")
+        await self.directory.add(entry)
+        if conflict := self.directory.conflict(entry):
+            return Changed(
+                sentences=(f"{name} is stored for {address}, but does not answer now: {conflict}; choose another name",)
+            )
         return Changed(sentences=(f"{name} is now a name of {address}",))
 
     async def remove_name(self, request: NameRequest) -> Changed:

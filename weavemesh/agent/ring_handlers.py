@@ -3,6 +3,7 @@
 It checks each request before it passes it to `ipam_crdt`, so that a refusal has a sentence and a remedy.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from ipaddress import IPv4Address, IPv4Network
 
@@ -123,24 +124,27 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
             try:
                 address = IPv4Address(request.subject)
             except ValueError:
-                address = self._address_of(request.subject)
+                address = await self._address_of(request.subject)
         ident = next((ident for ident, held in allocations.items() if held == address), None)
         named = {HOST_IDENT: "this host", EXPOSED_IDENT: "this host", **await self._attached()}
         return self._holder(address, ident, title=named.get(ident or ""))
 
-    def called(self, text: str) -> list[Found]:
+    async def called(self, text: str) -> list[Found]:
         """What has this name in the mesh."""
-        nicknames = self.membership.nicknames()
 
         def names(found: Found) -> Named:
             peer, entry = found
-            return Named(entry.name, entry.namespace, entry.kind, peer, nicknames.get(peer, ""))
+            return Named(entry.name, entry.namespace, entry.kind, peer, self.directory.nickname(peer))
 
-        return called(text, self.directory.entries(), names, domain=self.domain)
+        found: list[Found] = []
+        for peer in self.directory.hosts_for(text):
+            found += called(text, self.directory.entries(peer), names, domain=self.domain)
+            await asyncio.sleep(0)  # a thousand hosts may have the name
+        return called(text, found, names, domain=self.domain)
 
-    def _address_of(self, text: str) -> IPv4Address:
+    async def _address_of(self, text: str) -> IPv4Address:
         """The address of what has this name, which may be "namespace/name". UserError if there is none, or several."""
-        found = self.called(text)
+        found = await self.called(text)
         if not found:
             raise UserError(
                 f"nothing in the mesh is called {text!r}", remedy="`weavemesh ps --all` shows all names and addresses"

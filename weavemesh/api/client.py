@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple, TypeVar, cast
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -187,9 +188,20 @@ class ApiClient:
         """Remove a name that was added on this host."""
         return self._ask("POST", "/v1/names/remove", request, Changed)
 
-    def names(self) -> tuple[NameStatus, ...]:
-        """What runs in the mesh."""
-        return self._ask("GET", "/v1/names", None, tuple[NameStatus, ...])
+    def names(self, *called: str) -> tuple[NameStatus, ...]:
+        """What runs in the mesh, by name. With texts, it may be only what `names_called` needs for them."""
+        return self._names(urlencode([("called", text) for text in called], errors="replace"))
+
+    def added_names(self) -> tuple[NameStatus, ...]:
+        """The names that users have added on all hosts, even those that do not answer."""
+        return tuple(name for name in self._names("added=1") if name.kind == "custom")
+
+    def _names(self, query: str) -> tuple[NameStatus, ...]:
+        def order(name: NameStatus) -> tuple[str, bytes]:
+            return f"{name.namespace}/{name.name}" if name.namespace else name.name, socket.inet_aton(name.addresses[0])
+
+        target = f"/v1/names?{query}" if query else "/v1/names"
+        return tuple(sorted(self._ask("GET", target, None, tuple[NameStatus, ...]), key=order))
 
     def set_pods(self, request: PodsRequest) -> Changed:
         """Tell the agent what Kubernetes knows of the pods of this host."""

@@ -17,8 +17,8 @@ SOCKET_NAME = "agent.sock"
 BODY_BYTES_MAX = 64 * 1024 * 1024
 """For a request. The longest has all network policies of a cluster. A usual one has 1 KiB."""
 
-ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""For an answer. The report of a mesh of a thousand peers has about 2 MiB."""
+ANSWER_BYTES_MAX = 128 * 1024 * 1024
+"""For an answer. The report of a mesh of a thousand peers has about 2 MiB, and its names up to 96 MiB."""
 
 WAIT_S_MAX = 30.0
 """For requests that wait for news (long poll)."""
@@ -172,6 +172,8 @@ class NameStatus(msgspec.Struct, frozen=True, kw_only=True):
     peer: str
     """The host on which it runs."""
     nickname: str
+    conflict: str | None = None
+    """Why a name for an address outside the mesh does not answer. Such names are only among those that were added."""
 
 
 def names_called(names: Sequence[NameStatus], text: str, *, domain: str | None) -> list[NameStatus]:

@@ -3,7 +3,7 @@
 The clients are `weavemesh.api.client` and, for example, `curl --unix-socket`.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Protocol, Self, TypeVar
@@ -36,7 +36,6 @@ from weavemesh.api.messages import (
     MirrorApi,
     MirrorRequest,
     NameRequest,
-    NameStatus,
     PodsRequest,
     PolicyApi,
     Readiness,
@@ -97,8 +96,11 @@ class AgentApi(Protocol):
 
     async def remove_name(self, request: NameRequest) -> Changed: ...
 
-    async def names(self) -> tuple[NameStatus, ...]:
-        """What runs in the mesh."""
+    async def names(self, called: Sequence[str] = (), *, added: bool = False) -> bytes:
+        """What runs in the mesh, host by host: the JSON of a list of `NameStatus`.
+
+        With `called`, only what `names_called` needs for these texts. With `added`, only names that users have added.
+        """
 
     async def set_pods(self, request: PodsRequest) -> Changed: ...
 
@@ -176,6 +178,10 @@ def _handlers(agent: AgentApi, request: Request) -> Handlers:
 
         return handle
 
+    async def names() -> Answer:
+        wanted = parse_qs(query)
+        return Answer(await agent.names(wanted.get("called", ()), added="added" in wanted))
+
     async def stop() -> Answer:
         stop_request = msgspec.json.decode(body or b"{}", type=StopRequest)
         content = msgspec.json.encode(Changed(sentences=("the agent stops; the tunnels stay",)))
@@ -194,7 +200,7 @@ def _handlers(agent: AgentApi, request: Request) -> Handlers:
         "/v1/stop": ("POST", stop),
         "/v1/expose": ("POST", handler(agent.expose, ExposeRequest)),
         "/v1/hide": ("POST", handler(agent.hide, HideRequest)),
-        "/v1/names": ("GET", agent.names),
+        "/v1/names": ("GET", names),
         "/v1/names/add": ("POST", handler(agent.add_name, NameRequest)),
         "/v1/names/remove": ("POST", handler(agent.remove_name, NameRequest)),
         "/v1/pods": ("POST", handler(agent.set_pods, PodsRequest)),

@@ -21,8 +21,8 @@ def explain(
     UserError for an unknown end.
     """
     report = settled_status(client)
-    names = client.names()
     other = other or next(peer.name for peer in report.peers if peer.ourselves)
+    names = client.names(one, other)
     one, other = (_peer_or_text(report, names, text) for text in (one, other))
     sentences: list[str] = []
     if port is not None:

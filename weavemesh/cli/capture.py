@@ -48,7 +48,7 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
     UserError if there is none. If it runs on another host, the remedy says how to run `weavemesh COMMAND` there.
     """
     report = client.status()
-    named = names_called(client.names(), text, domain=domain_of(report))
+    named = names_called(client.names(text), text, domain=domain_of(report))
     addresses = {one.addresses[0] for one in named if one.peer == report.agent.name}
     found = [pod for pod in report.pods if text in _names(pod)] or [
         pod for pod in report.pods if pod.addresses[0] in addresses

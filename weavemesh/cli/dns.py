@@ -34,12 +34,14 @@ def remove(arguments: argparse.Namespace) -> int:
 
 def list_names(arguments: argparse.Namespace) -> int:
     """List the names that were added, on all hosts."""
-    names = [one for one in ApiClient(run_dir(arguments) / SOCKET_NAME).names() if one.kind == "custom"]
+    names = ApiClient(run_dir(arguments) / SOCKET_NAME).added_names()
     if arguments.json:
         print_json(names)
     elif names:
-        rows = [[printable(text) for text in (one.name, one.addresses[0], one.nickname or one.peer)] for one in names]
-        print(tabulate(rows, headers=["NAME", "ADDRESS", "ADDED ON"], tablefmt="plain", disable_numparse=True))
+        headers = ["NAME", "ADDRESS", "ADDED ON", "NO ANSWER BECAUSE"][: 4 if any(one.conflict for one in names) else 3]
+        cells = ((one.name, one.addresses[0], one.nickname or one.peer, one.conflict or "") for one in names)
+        rows = [[printable(text) for text in row[: len(headers)]] for row in cells]
+        print(tabulate(rows, headers=headers, tablefmt="plain", disable_numparse=True))
     else:
         print_note("no names were added with `weavemesh dns add`; `weavemesh ps --all` lists hosts and containers")
     return 0

@@ -23,7 +23,7 @@ def mirror(arguments: argparse.Namespace) -> int:
     if arguments.stop:
         report = client.status()
         mirrors = [one.pod for one in report.mirrors]
-        found = names_called(client.names(), arguments.name, domain=domain_of(report))
+        found = names_called(client.names(arguments.name), arguments.name, domain=domain_of(report))
         addresses = {one.addresses[0] for one in found}
         named = [pod for pod in mirrors if arguments.name in (pod, pod.rpartition("/")[2])] or [
             pod.pod for pod in report.pods if pod.pod and pod.addresses[0] in addresses

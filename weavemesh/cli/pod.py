@@ -158,7 +158,7 @@ def _addresses(client: ApiClient, words: Sequence[str]) -> set[str]:
     """The IPv4 addresses of those words that are names in the mesh."""
     if not words:
         return set()
-    names, domain = client.names(), domain_of(client.status())
+    names, domain = client.names(*words), domain_of(client.status())
     return {one.addresses[0] for word in words for one in names_called(names, word, domain=domain)}
 
 

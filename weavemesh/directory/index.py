@@ -52,14 +52,8 @@ class HostIndex:
         self.has_custom = any(group.kind == "custom" for group in groups)
         self._sort(_rows(groups, universe), blocks)
 
-    def set_blocks(self, blocks: Blocks) -> None:
-        """The host owns these blocks now."""
-        if blocks != self.blocks:
-            self._sort(zip(self._keys, self._addresses, strict=True), blocks)
-        self.blocks = blocks
-
     def _sort(self, rows: Iterable[tuple[int, int]], blocks: Blocks) -> None:
-        self.blocks: Blocks = blocks
+        self.blocks = blocks
         self._bounds = bounds = array("Q", sorted(bound for block in blocks for bound in _bounds(block)))
         marked = sorted(
             (key & ~_NOT_OWNED if key & _OUTSIDE or bisect_right(bounds, address) & 1 else key | _NOT_OWNED, address)
@@ -69,6 +63,12 @@ class HostIndex:
         self._addresses = array("I", [address for _, address in marked])
         self.count = len([key for key, _ in marked if not key & (_STOPPED | _NOT_OWNED)])
         """The names of running things, for addresses that the host owns or that are outside the mesh."""
+
+    def set_blocks(self, blocks: Blocks) -> None:
+        """The host owns these blocks now."""
+        if blocks != self.blocks:
+            self._sort(zip(self._keys, self._addresses, strict=True), blocks)
+        self.blocks = blocks
 
     def owns(self, address: int) -> bool:
         """Whether the address is in one of its blocks."""

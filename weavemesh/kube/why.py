@@ -21,7 +21,7 @@ def explain_on_node(
     """Like `weavemesh.api.why.explain`. Names and addresses of the mesh come before those of Services. UserError."""
     namespaces = {
         text: entry.namespace
-        for entry in agent.names()
+        for entry in agent.names(one, other)
         for text in (entry.name, f"{entry.namespace}/{entry.name}", entry.peer, *entry.addresses)
     }
     if other in namespaces:

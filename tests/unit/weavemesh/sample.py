@@ -1,6 +1,7 @@
 """A mesh of three peers as `weavemesh status` sees it, and an agent that answers the local API with it."""
 
 import asyncio
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -329,8 +330,8 @@ class SampleAgent:
         self.added_names = [one for one in self.added_names if one.name != request.name]
         return Changed(sentences=(f"{request.name} is removed",))
 
-    async def names(self) -> tuple[NameStatus, ...]:
-        return self.named
+    async def names(self, called: Sequence[str] = (), *, added: bool = False) -> bytes:  # noqa: ARG002
+        return msgspec.json.encode(self.named)
 
     async def set_pods(self, request: PodsRequest) -> Changed:
         self.pods = request.pods

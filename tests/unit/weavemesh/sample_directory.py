@@ -32,6 +32,9 @@ class SampleDirectory(Directory):
     def published(self, peer: PeerName) -> Iterator[Entry]:  # noqa: ARG002
         return iter(self.held.values())
 
+    def nickname(self, peer: PeerName) -> str:  # noqa: ARG002
+        return ""
+
     def conflict(self, entry: Entry) -> str | None: ...
 
     def at(self, address: IPAddress) -> Found | None:

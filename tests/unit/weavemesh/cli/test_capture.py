@@ -27,7 +27,7 @@ class Client(ApiClient):
         other = replace(THERE, node=self._node)
         return replace(report, peers=tuple(other if one.name == other.name else one for one in report.peers))
 
-    def names(self) -> tuple[NameStatus, ...]:
+    def names(self, *_: str) -> tuple[NameStatus, ...]:
         db = NameStatus(
             name="db",
             kind="pod",
@@ -64,8 +64,8 @@ def test_the_error_says_where_else_a_pod_runs_and_how_to_run_the_command_there()
 
 def test_pods_of_the_same_name_are_told_apart() -> None:
     class Two(Client):
-        def names(self) -> tuple[NameStatus, ...]:
-            db, *_ = super().names()
+        def names(self, *_: str) -> tuple[NameStatus, ...]:
+            db = super().names()[0]
             return db, replace(db, addresses=("10.44.0.9",), nickname="host3")
 
     assert "2 pods are called 'db': 10.40.0.9 on host2 and 10.44.0.9 on host3; use the address" in remedy(Two(), "db")

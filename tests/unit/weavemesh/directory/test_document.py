@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from weavemesh.directory.document import ENTRIES_MAX, UNPACKED_BYTES_MAX, DocumentInvalid, decode, encode
+from weavemesh.directory.document import ENTRIES_MAX, UNPACKED_BYTES_MAX, DocumentInvalid, decode, encode, weight
 from weavemesh.directory.model import FIRST_MAX, Entry, Kind, NamedPort, container_entry, usable_labels
 
 FIRST = IPv4Address("10.32.0.1")
@@ -101,3 +101,25 @@ def test_an_entry_that_is_too_large_does_not_displace_others() -> None:
     large, *others = pods(9)
     content, count = encode([replace(large, labels={f"{n:060}": "" for n in range(9000)}), *others])
     assert (decode(content), count) == (tuple(others), 8)
+
+
+@pytest.mark.parametrize(
+    "unpacked",
+    [
+        b"\x91\x95\xa1\xff\xa0\x80\x90\x90",
+        b"\x91\x9a\xa3pod\xa0\x80\x90\x90\x80\x90\xc3\xc3" + b"\x91" * 200_000 + b"\0",
+    ],
+    ids=["no UTF-8", "deeply nested"],
+)
+def test_any_bytes_are_refused_and_have_a_weight(unpacked: bytes) -> None:
+    with pytest.raises(DocumentInvalid):
+        decode(zlib.compress(unpacked))
+    assert weight(zlib.compress(unpacked)) > 0 and weight(unpacked) >= len(unpacked)
+
+
+def test_weight_follows_what_a_document_inflates_to() -> None:
+    assert weight(encode(pods(110))[0]) < 5 * 1024
+    members, labels = [(1, "a")] * ENTRIES_MAX, dict.fromkeys(map(str, range(128)), "")
+    assert weight(packed(("pod", "", {}, (), members))) > 20 * 1024
+    assert weight(packed(("pod", "", {}, (), members, labels))) > 36 * 1024
+    assert weight(packed(("pod", "", {}, (), members[:1], {}, [("", "", 1)] * 60_000))) > 100 * 1024

@@ -139,13 +139,15 @@ def test_a_user_who_cannot_read_the_folders(pair: tuple[Machine, Machine]) -> No
         assert result.stderr.endswith("; run it as root\n")
 
 
-def test_a_torn_ring_file(pair: tuple[Machine, Machine]) -> None:
+def test_a_torn_identity_without_a_copy(pair: tuple[Machine, Machine]) -> None:
     one, _ = pair
     one.weavemesh("up")
     one.weavemesh("down")
-    one.run("truncate", "-s", "-20", "/var/lib/weavemesh/ring")
-    line = refused(one, "up", says="/var/lib/weavemesh/ring is damaged")
+    one.run("truncate", "-s", "0", "/var/lib/weavemesh/identity.key", "/var/lib/weavemesh/identity.key.copy")
+    line = refused(one, "up", says="/var/lib/weavemesh/identity.key is damaged")
     assert "weavemesh reset" in line
+    one.weavemesh("reset")
+    one.weavemesh("up")
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,8 @@ from weavemesh.agent import startup
 from weavemesh.agent.answered_peers import follow_answers, read_answered
 from weavemesh.agent.handlers import Handlers
 from weavemesh.agent.lifecycle import Lifecycle
+from weavemesh.agent.lost_files import LostFiles, has_published_policies
+from weavemesh.agent.lost_ring import LostRing
 from weavemesh.agent.planner import TunnelPlanner
 from weavemesh.agent.pod_services import PodServices
 from weavemesh.api.messages import SOCKET_NAME
@@ -94,14 +96,20 @@ class Agent:
         mtus: PathMtus,
         host_addresses: tuple[IPAddress, ...],
         electorate: Electorate | None,
+        saved_ring: bytes | None,
+        lost_ring: LostRing | None,
         on_ready: Callable[[str], None],
     ) -> None:
         """UserError if the state folder does not fit the configuration. Nothing has changed then."""
         startup.refuse_changed_ipv6_range(config, folder)
         now, started_at = asyncio.get_running_loop().time(), time.time()
-        saved_ring, epoch = folder.read(startup.RING_FILE), folder.next_epoch(started_at)
+        epoch = folder.next_epoch(started_at)
         core = startup.open_mesh(config, identity, secrets, folder, epoch=epoch, now=now)
-        allocator = startup.open_allocator(config, identity, electorate, saved_ring, now)
+        if lost_ring is None:
+            allocator = startup.open_allocator(config, identity, electorate, saved_ring, now)
+        else:
+            allocator = lost_ring.allocator()
+        had_policies = has_published_policies(core.document(identity.name))
         relay, relay_autosave = startup.open_relay(config, folder)
 
         self._config, self._secrets, self._identity, self._kernel = config, secrets, identity, kernel
@@ -122,6 +130,7 @@ class Agent:
             feed=self._mesh.feed,
             ranges_changed=self._peers.set_ranges,
         )
+        self._pool.former_ula = lost_ring.ula if lost_ring else None
         self._membership = Membership(
             core,
             self._pool,
@@ -174,6 +183,7 @@ class Agent:
             kernel=kernel,
             started_at=started_at,
             epoch=epoch,
+            lost_ring=lost_ring,
             on_ready=on_ready,
         )
         self._peers.watch_each(self._reconciler.peer_changed)
@@ -203,6 +213,7 @@ class Agent:
             rules=PolicyRules(is_enforced=config.policy == "enforce"),
             guard=table_guard(),
         )
+        self._lost_files = LostFiles(folder, self._policy.sources, had_policies=had_policies)
         self._denials = Denials(self._policy)
         self._flows = FlowService(self._directory, self._denials)
         self._mirrors = MirrorService(self._directory, self._pool, folder, own_name=self._peers.own_name)
@@ -251,18 +262,25 @@ class Agent:
         host_addresses = await kernel.host_addresses()
         mtu = config.mtu or tunnel_mtu(await kernel.underlay_mtu())
         folder = stack.enter_context(StateFolder.open(config.state_dir))
+        identity = Identity.load_or_create(folder.path, nickname=config.nickname)
+        founders = electorate(config, await resolve_all(config.targets), host_addresses)
+        saved_ring = folder.read(startup.RING_FILE)
         agent = cls(
             config,
             folder=folder,
             secrets=secrets,
-            identity=Identity.load_or_create(folder.path, nickname=config.nickname),
+            identity=identity,
             kernel=kernel,
             mtus=await startup.open_mtus(kernel, device_mtu=mtu),
             host_addresses=host_addresses,
-            electorate=electorate(config, await resolve_all(config.targets), host_addresses),
+            electorate=founders,
+            saved_ring=saved_ring,
+            lost_ring=None if saved_ring else await LostRing.find(config, identity, folder, kernel, founders),
             on_ready=on_ready,
         )
         stack.push_async_callback(agent._pods.close)
+        await agent._lost_files.close_if_policies_are_lost()
+        folder.complete_copies()
         await agent._mesh.open(config.port)
         stack.callback(agent._mesh.close)
         agent._api = ApiServer.open(config.run_dir / SOCKET_NAME)
@@ -314,6 +332,8 @@ class Agent:
                 self._denials,
                 self._mirrors,
                 self._peers.excess,
+                self._lost_files,
+                self._lifecycle,
             ),
             stop_agent=stopped.set,
         )

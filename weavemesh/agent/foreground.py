@@ -16,8 +16,7 @@ import msgspec
 from weavemesh.agent import systemd_service
 from weavemesh.api.agent_process import AgentLock
 from weavemesh.base.errors import NewerState, UserError
-from weavemesh.base.private_file import write_private
-from weavemesh.base.state_folder import LOCK_FILE, StateFolder
+from weavemesh.base.state_folder import LOCK_FILE, LOST, StateFolder, set_aside, write_file
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig
 from weavemesh.config.folders import keep_state_dir
 from weavemesh.config.options import OPTIONS_FILE, LastStart, Options, confirm_start, last_start, save_start
@@ -147,11 +146,11 @@ class _SavedOptions:
         self._was_there = self._state_dir.exists()
         with StateFolder.open(self._state_dir):
             try:
-                self.last = last_start(self._state_dir)
+                self.last = last_start(self._state_dir, repair=True)
             except NewerState:
                 raise
             except UserError:
-                pass  # damaged options are replaced, because the user has given new ones
+                set_aside(self._state_dir / OPTIONS_FILE, LOST)  # the user has given new options
             # The file may have options that only a newer release knows.
             self._content = None if self.last is None else (self._state_dir / OPTIONS_FILE).read_bytes()
             before = None if self.last is None else self.last.succeeded
@@ -174,7 +173,7 @@ class _SavedOptions:
             if self._content is None:
                 save_start(self._state_dir, None)
             else:
-                write_private(self._state_dir / OPTIONS_FILE, self._content, overwrite=True)
+                write_file(self._state_dir / OPTIONS_FILE, self._content)
             self._remove_if_empty()
 
     def _remove_if_empty(self) -> None:

@@ -14,6 +14,7 @@ from logging import INFO, WARNING
 import ipam_crdt
 from ipam_crdt import Allocator, Owner
 from weavemesh.agent import startup
+from weavemesh.agent.lost_ring import LostRing
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.errors import Problem, UserError
 from weavemesh.base.logs import Event, log
@@ -66,6 +67,7 @@ class Lifecycle:
         kernel: Kernel,
         started_at: float,
         epoch: int,
+        lost_ring: LostRing | None = None,
         on_ready: Callable[[str], None],
     ) -> None:
         """`started_at` and `epoch` identify this run of the agent. `on_ready` gets the sentence for the user."""
@@ -74,6 +76,7 @@ class Lifecycle:
         self._membership, self._probes, self._reconciler = membership, probes, reconciler
         self._kernel = kernel
         self._started_at, self._epoch = started_at, epoch
+        self._lost_ring = lost_ring
         self._on_ready = on_ready
         self._merge = MeshMerge(
             mesh.core,
@@ -92,6 +95,8 @@ class Lifecycle:
 
     async def run(self) -> None:
         """Join the mesh, get an address, set up the tunnels, and report that the agent is ready. Then probe tunnels."""
+        if self._lost_ring is not None:
+            await self._get_ring_back(self._lost_ring)
         owners = self._pool.allocator.owners()
         while (address := await self._get_address()) is not None:
             await self._wait_for_former_peers(owners)
@@ -105,6 +110,11 @@ class Lifecycle:
                 await self._wait_for_lost_address(address)  # then start again
                 probing.cancel()
 
+    @property
+    def failures(self) -> tuple[str, ...]:
+        """What the loss of the ring has cost, as sentences with the remedy."""
+        return () if self._lost_ring is None else self._lost_ring.failures(self._pool)
+
     async def waits_for(self) -> str | None:
         """What a ready host still waits for, as a sentence: another mesh, or its tunnel device."""
         if (waits_for := self._merge.waits_for()) is not None:
@@ -113,6 +123,24 @@ class Lifecycle:
         return None if await self._kernel.has_interface() else missing
 
     # The steps of a start
+
+    async def _get_ring_back(self, lost: LostRing) -> None:
+        """Copy the ring from other hosts. Waits as long as it takes, unless there are no others."""
+        while not self._pool.allocator.ready and not self._peers.has_left:
+            if lost.may_create():
+                self._pool.replace_allocator(lost.allocator())
+                break
+            self._membership.request_ring()
+            failures = self._mesh.links.failures
+            startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
+            self.readiness.step(lost.waiting_sentence())
+            await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=ADDRESS_CHECK_S)
+        lost.end()
+        # The host's former address may belong to another peer by now.
+        if (address := self._pool.address_of(HOST_IDENT)) is not None and not any(
+            address in network for network in self._pool.allocator.owned(Owner(self._identity.name))
+        ):
+            self._pool.feed(ipam_crdt.Release(HOST_IDENT))
 
     async def _get_address(self) -> IPv4Address | None:
         """This host's address in the mesh. Waits as long as it takes. None if the host has left the mesh."""

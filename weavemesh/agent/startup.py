@@ -1,7 +1,7 @@
 """Opens the stored state when the agent starts, and refuses the start if that state cannot be used.
 
-The agent does not start if the file of the address ring is damaged, or belongs to another peer or another range.
-Otherwise it could give the same address to two pods.
+The agent does not start if the file of the address ring belongs to another peer or another range. Otherwise it could
+give the same address to two pods.
 """
 
 import random
@@ -182,10 +182,12 @@ def open_allocator(
     now: float,
     *,
     ring_id: bytes | None = None,
+    held: Mapping[str, IPv4Address] | None = None,
 ) -> Allocator:
     """The allocator of this peer. UserError if its snapshot cannot be used.
 
-    With a snapshot, the electorate has no effect. Without one, `ring_id` is the ring to enter, if any.
+    With a snapshot, the electorate has no effect. Without one, `ring_id` is the ring to enter, if any, and
+    `held` has the addresses that are in use.
     """
     try:
         return Allocator(
@@ -199,6 +201,7 @@ def open_allocator(
             now=now,
             unix_offset=time.time() - now,
             ring_id=ring_id,
+            held=held,
         )
     except ipam_crdt.UniverseMismatch as error:
         raise UserError(

@@ -57,6 +57,8 @@ class NewerState(UserError):
 
     def __init__(self, path: object, reason: object, *, otherwise: str = "") -> None:
         """`otherwise`: how to do without that release."""
+        if otherwise and os.path.exists(f"{path}.copy"):
+            otherwise = f"remove {path}.copy, then {otherwise}"
         super().__init__(
             f"{path} was written by a newer weavemesh ({reason})",
             remedy="install that release again, or upgrade to a later one" + (f"; or {otherwise}" if otherwise else ""),

@@ -17,6 +17,11 @@ TEMPORARY_SUFFIX = ".wm-tmp"
 """Marks unfinished files, so that `sweep` can remove what a `kill -9` has left."""
 
 _FULL = (errno.ENOSPC, errno.EDQUOT)
+_DAMAGED = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)
+
+
+class Unusable(UserError):
+    """Something else than a file is at the path, or the file is too large, or the disk cannot read it."""
 
 
 def read_private(path: Path, *, what: str, bytes_max: int) -> bytes | None:
@@ -41,7 +46,7 @@ def read_private(path: Path, *, what: str, bytes_max: int) -> bytes | None:
     finally:
         os.close(descriptor)
     if len(content) > bytes_max:
-        raise UserError(
+        raise Unusable(
             f"{what} in {path} is larger than {bytes_max} bytes",
             remedy="check that this is the right file, or restore it from a backup",
         )
@@ -128,9 +133,9 @@ def _sync_folder(folder: str) -> None:
 
 def _refuse_shared(path: Path, what: str, status: os.stat_result) -> None:
     if stat.S_ISDIR(status.st_mode):
-        raise UserError(f"{path} should contain {what} but is a folder", remedy="give the path of the file in it")
+        raise Unusable(f"{path} should contain {what} but is a folder", remedy="give the path of the file in it")
     if not stat.S_ISREG(status.st_mode):
-        raise UserError(f"{path} should contain {what} but is not a regular file", remedy="give another path")
+        raise Unusable(f"{path} should contain {what} but is not a regular file", remedy="give another path")
     mode = stat.S_IMODE(status.st_mode)
     if mode & 0o077:
         can = "readable" if mode & 0o044 else "writable" if mode & 0o022 else "executable"
@@ -144,4 +149,5 @@ def _refuse_shared(path: Path, what: str, status: os.stat_result) -> None:
 
 def _unreadable(path: Path, what: str, error: OSError) -> UserError:
     remedy = permission_remedy() if isinstance(error, PermissionError) else "check the disk and the path"
-    return UserError(f"cannot read {what} from {path}: {error.strerror or error}", remedy=remedy)
+    kind = Unusable if error.errno in _DAMAGED else UserError
+    return kind(f"cannot read {what} from {path}: {error.strerror or error}", remedy=remedy)

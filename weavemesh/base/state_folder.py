@@ -1,27 +1,38 @@
 """The state folder: small files that survive crashes and power failures, used by one agent at a time.
 
-Each file begins with a line that contains its format and a checksum, so that damage is detected. The keys are in the
-same folder, but belong to `weavemesh.credentials.identity`.
+Each file begins with a line that contains its format and a checksum, so that damage is detected. The keys and the
+options are in the same folder, but have formats of their own.
+
+Each file has a copy beside it. If the file is damaged or missing, the copy takes its place. A damaged file is kept
+under another name. Without a usable copy, its reader continues as if there were no file
+(`weavemesh.agent.lost_files`, `weavemesh.agent.lost_ring`).
 """
 
 import fcntl
 import hashlib
 import os
 import stat
+from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
+from logging import WARNING
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 from weavemesh.base.errors import NewerState, UserError
+from weavemesh.base.logs import Event, log
 from weavemesh.base.private_file import (
     PRIVATE_FOLDER_MODE,
     PRIVATE_MODE,
+    Unusable,
     make_folder,
     read_private,
     sweep,
     unwritable,
     write_private,
 )
+
+T = TypeVar("T")
 
 DEFAULT_FOLDER: Final = Path("/var/lib/weavemesh")
 LOCK_FILE: Final = "lock"
@@ -30,6 +41,20 @@ SEAL_VERSION: Final = 1
 _SEAL: Final = b"weavemesh-state"
 FILE_BYTES_MAX: Final = 64 * 1024 * 1024
 """The address ring of a thousand peers takes about 1 MiB."""
+
+_UNSEALED: Final = ("identity.key", "wireguard.key", "last-options.json")
+"""They have formats of their own, so only their copies are sealed."""
+_WRITTEN_OFTEN: Final = ("ring", "names", "delegated", "mesh", "answered")
+"""Nobody waits until their copies are on disk. After a power failure, such a copy is like a backup of 30 s before."""
+FILES: Final = (
+    *_UNSEALED,
+    *_WRITTEN_OFTEN,
+    *("policies", "mirrors", "relay", "ipv6-range", "state-folder", "kubernetes", EPOCH_FILE),
+)
+_WRITTEN_AT_EACH_START: Final = (EPOCH_FILE, "last-options.json")
+"""Their first copies come from `complete_copies`, so that a start that is refused adds no file."""
+COPY, DAMAGED, LOST = ".copy", ".damaged", ".lost"
+"""Ends of names. A damaged file is kept as LOST if there was no usable copy."""
 
 
 class SealBroken(ValueError):
@@ -61,6 +86,140 @@ def unseal(sealed: bytes) -> bytes:
     return content
 
 
+def copy_of(path: Path) -> Path:
+    """Where the copy of a file is."""
+    return path.with_name(path.name + COPY)
+
+
+def read_file(path: Path, decode: Callable[[bytes], T], *, repair: bool = False) -> T | None:
+    """The decoded file, or its copy if the file is damaged or missing. None if there is neither.
+
+    `decode` raises SealBroken for damage, and so does this if no copy helps. With `repair`, the copy also replaces the
+    file, which needs the lock of the folder. NewerState, UserError.
+    """
+    damage: SealBroken | None = None
+    try:
+        if (content := _content(path)) is not None:
+            return decode(content)
+    except SealTooNew as error:
+        # One flipped bit in the number of the format looks the same.
+        has_copy = _read_copy(path) is not None
+        raise _newer(path, error, has_copy=has_copy) from error
+    except SealBroken as error:
+        damage = error
+    with suppress(SealBroken, SealTooNew):
+        if (content := _read_copy(path)) is not None:
+            decoded = decode(content)
+            if repair:
+                kept = None if damage is None else set_aside(path, DAMAGED)
+                write_private(path, content, overwrite=True)
+                reason = f"{damage or 'it is missing'}; its copy has replaced it"
+                log(WARNING, Event.STATE_UNUSABLE, file=path, reason=reason, kept_as=kept)
+            return decoded
+    if damage is not None:
+        raise damage
+    return None
+
+
+def read_or_give_up(path: Path, decode: Callable[[bytes], T]) -> T | None:
+    """Like `read_file` with `repair`. A damaged file without a usable copy is set aside, and the result is None."""
+    try:
+        return read_file(path, decode, repair=True)
+    except SealBroken as error:
+        log(WARNING, Event.STATE_UNUSABLE, file=path, reason=error, kept_as=set_aside(path, LOST))
+        return None
+
+
+def write_file(path: Path, content: bytes) -> None:
+    """Replace a file and its copy. UserError if the file cannot be written."""
+    write_private(path, content, overwrite=True)
+    if path.name not in _WRITTEN_AT_EACH_START or copy_of(path).exists():
+        _write_copy(path, content)
+
+
+def remove_file(path: Path) -> None:
+    """Delete a file and its copy, if they exist."""
+    copy_of(path).unlink(missing_ok=True)
+    path.unlink(missing_ok=True)
+
+
+def set_aside(path: Path, suffix: str) -> Path:
+    """Give a damaged file another name, and return that. Earlier ones stay. UserError."""
+    names = (f"{path.name}{f'.{number}' if number > 1 else ''}{suffix}" for number in count(1))
+    kept = next(kept for kept in map(path.with_name, names) if not os.path.lexists(kept))
+    try:
+        return path.rename(kept)
+    except OSError as error:
+        raise unwritable(path, error) from error
+
+
+def refuse_flipped_bit(path: Path, content: bytes) -> None:
+    """SealBroken if the content of a file without a checksum differs from its copy in exactly one bit."""
+    copy = _read_copy(path) or b""
+    if len(copy) == len(content) and (int.from_bytes(copy) ^ int.from_bytes(content)).bit_count() == 1:
+        raise SealBroken("one bit is flipped")
+
+
+def is_state_name(name: str) -> bool:
+    """Whether this is the name of a state file, of its copy, or of a damaged one."""
+    for suffix in (DAMAGED, LOST):
+        if name.endswith(suffix):
+            name = name.removesuffix(suffix).rstrip("0123456789").removesuffix(".")
+    return name.removesuffix(COPY) in (*FILES, LOCK_FILE)
+
+
+def _newer(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:
+    newer = NewerState(path, error)
+    if has_copy:
+        newer.remedy += f"; if none has run here, the file is damaged: remove it, and {copy_of(path)} takes its place"
+    return newer
+
+
+def _content(path: Path) -> bytes | None:
+    try:
+        return read_private(path, what="the state", bytes_max=FILE_BYTES_MAX)
+    except Unusable as error:
+        raise SealBroken(error.sentence) from error
+
+
+def _read_copy(path: Path) -> bytes | None:
+    """What the file contained when the copy was written. None if the copy is missing or unusable."""
+    with suppress(SealBroken, SealTooNew, UserError):
+        sealed = _content(copy_of(path)) or b""
+        content = unseal(sealed)
+        return content if path.name in _UNSEALED else sealed
+    return None
+
+
+def _write_copy(path: Path, content: bytes) -> None:
+    """A copy that cannot be written is removed, because it would bring back an earlier state."""
+    copy, sealed = copy_of(path), seal(content) if path.name in _UNSEALED else content
+    try:
+        if copy.is_dir():
+            set_aside(copy, DAMAGED)
+        if path.name not in _WRITTEN_OFTEN:
+            write_private(copy, sealed, overwrite=True)
+            return
+        # In place, because some file systems wait for the disk when a file is renamed over another one.
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+        with open(os.open(copy, flags, PRIVATE_MODE), "wb") as file:
+            file.write(sealed)
+            file.truncate()
+    except (OSError, UserError):
+        with suppress(OSError):
+            copy.unlink()
+
+
+def _drop_outdated_copies(folder: Path) -> None:
+    """Earlier releases write no copies. If one of them has run since, the epoch differs from its copy."""
+    with suppress(SealBroken, SealTooNew, UserError):
+        epoch, copy = _content(folder / EPOCH_FILE), _read_copy(folder / EPOCH_FILE)
+        if epoch is not None and copy is not None and unseal(epoch) != unseal(copy):
+            for name in FILES:
+                with suppress(OSError):
+                    copy_of(folder / name).unlink()
+
+
 class StateFolder:
     """An open state folder. It is locked until `close` or the end of the process."""
 
@@ -79,6 +238,7 @@ class StateFolder:
         _close_to_others(path)
         folder = cls(path, _lock(path))
         sweep(path)
+        _drop_outdated_copies(path)
         return folder
 
     def __enter__(self) -> Self:
@@ -94,36 +254,33 @@ class StateFolder:
             self._lock = -1
 
     def read(self, name: str) -> bytes | None:
-        """The content that was last written under this name; None if there is none. UserError if it is damaged.
+        """The content that was last written under this name; None if there is none, or if it is `lost`. UserError.
 
         The checksum shows that weavemesh wrote the content. So if the caller cannot decode it, that is NewerState.
         """
-        path = self.path / name
-        sealed = read_private(path, what="the state", bytes_max=FILE_BYTES_MAX)
-        if sealed is None:
-            return None
-        try:
-            return unseal(sealed)
-        except SealTooNew as error:
-            raise NewerState(path, error) from error
-        except SealBroken as error:
-            raise UserError(
-                f"{path} is damaged: {error}",
-                remedy="restore it from a backup, or run `weavemesh reset` to start as a new peer (then remove the old "
-                "one with `weavemesh rmpeer`)",
-            ) from error
+        return read_or_give_up(self.path / name, unseal)
 
     def write(self, name: str, content: bytes) -> None:
         """Replace the content under this name. The new content is on disk when this returns.
 
         It waits for the disk, from milliseconds to seconds. UserError if the disk is full, read-only or failing.
         """
-        write_private(self.path / name, seal(content), overwrite=True)
+        write_file(self.path / name, seal(content))
 
     def remove(self, name: str) -> None:
         """Delete what is stored under this name, if anything."""
-        with suppress(FileNotFoundError):
-            (self.path / name).unlink()
+        remove_file(self.path / name)
+
+    def lost(self, name: str) -> list[Path]:
+        """The damaged files of this name that had no usable copy, until a person removes them."""
+        return sorted(self.path.glob(f"{name}*{LOST}"))
+
+    def complete_copies(self) -> None:
+        """Write the copies that are missing or differ. Call it after the files were read, and before others write."""
+        for path in (self.path / name for name in FILES):
+            with suppress(SealBroken, UserError):
+                if (content := _content(path)) is not None and content != _read_copy(path):
+                    _write_copy(path, content)
 
     def next_epoch(self, unix_now: float) -> int:
         """The number of this run of the agent, larger than those of all runs before. It is on disk when returned.
@@ -133,7 +290,7 @@ class StateFolder:
         """
         last = self.read(EPOCH_FILE)
         if last is not None and not last.isdigit():
-            raise UserError(f"{self.path / EPOCH_FILE} does not contain a number", remedy="remove that file")
+            raise UserError(f"{self.path / EPOCH_FILE} does not contain a number", remedy="remove it and its copy")
         epoch = max(int(last or b"0") + 1, int(unix_now))
         self.write(EPOCH_FILE, b"%d" % epoch)
         return epoch
@@ -156,6 +313,8 @@ def _close_to_others(path: Path) -> None:
 def _lock(path: Path) -> int:
     """A descriptor that holds the lock until it is closed. Child processes do not inherit it (PEP 446)."""
     file = path / LOCK_FILE
+    if file.is_dir():
+        set_aside(file, DAMAGED)
     try:
         descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, PRIVATE_MODE)
     except OSError as error:

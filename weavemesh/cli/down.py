@@ -19,7 +19,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
-from weavemesh.base.state_folder import LOCK_FILE, StateFolder
+from weavemesh.base.state_folder import LOCK_FILE, StateFolder, is_state_name
 from weavemesh.cli.output import print_sentences, run_dir, state_dir
 from weavemesh.config.folders import forget_state_dir
 from weavemesh.config.kept import last_options
@@ -166,7 +166,10 @@ def _foreign_files(state: Path) -> list[str]:
     """The names of all files in the state folder that weavemesh has not written, sorted."""
     if not state.is_dir():
         return []
-    return sorted(entry.name for entry in state.iterdir() if not _is_ours(entry))
+    entries = sorted(state.iterdir())
+    others = [entry.name for entry in entries if not _is_ours(entry)]
+    # A damaged file has only its name, which counts in a folder with other files of ours.
+    return others if len(others) == len(entries) else [name for name in others if not is_state_name(name)]
 
 
 def _is_ours(entry: Path) -> bool:

@@ -26,7 +26,8 @@ def state_dir(arguments: argparse.Namespace) -> Path:
     """The state folder from --state-dir, WEAVEMESH_STATE_DIR, the last start or the default, as an absolute path."""
     from weavemesh.config.folders import kept_state_dir  # not at the top: it loads hashlib
 
-    return _folder(getattr(arguments, "state_dir", None), "WEAVEMESH_STATE_DIR", kept_state_dir(run_dir(arguments)))
+    given = getattr(arguments, "state_dir", None) or os.environ.get("WEAVEMESH_STATE_DIR")
+    return Path(os.path.abspath(given)) if given else kept_state_dir(run_dir(arguments))
 
 
 def _folder(flag: str | None, variable: str, default: str | Path) -> Path:

@@ -5,9 +5,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from weavemesh.base.errors import NewerState
-from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder, write_private
-from weavemesh.base.state_folder import DEFAULT_FOLDER, SealTooNew, seal, unseal
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder
+from weavemesh.base.state_folder import (
+    DEFAULT_FOLDER,
+    SealBroken,
+    read_file,
+    read_or_give_up,
+    remove_file,
+    seal,
+    unseal,
+    write_file,
+)
 from weavemesh.config.options import DEFAULT_RUN_DIR
 
 STATE_DIR_FILE: Final = "state-folder"
@@ -15,29 +24,36 @@ STATE_DIR_FILE: Final = "state-folder"
 
 
 def kept_state_dir(run_dir: Path) -> Path:
-    """The state folder with which the agent of this run folder was last ready. NewerState."""
-    try:
-        return Path(os.fsdecode(unseal(_state_dir_file(run_dir).read_bytes())))
-    except SealTooNew as error:  # with the default folder, this host would become another peer
-        raise NewerState(_state_dir_file(run_dir), error) from error
-    except (OSError, ValueError):
+    """The state folder with which the agent of this run folder was last ready.
+
+    UserError if that is not known any more: with the default folder, this host would become another peer.
+    """
+    path = _state_dir_file(run_dir)
+    if not os.access(path.parent, os.R_OK):  # it does not exist, or this is not root
         return DEFAULT_FOLDER
+    try:
+        kept = read_file(path, unseal)
+    except SealBroken as error:
+        raise UserError(
+            f"{path} names the state folder of this host, but it is damaged: {error}",
+            remedy="name that folder with `weavemesh up --state-dir`",
+        ) from error
+    return DEFAULT_FOLDER if kept is None else Path(os.fsdecode(kept))
 
 
 def keep_state_dir(run_dir: Path, *, state_dir: Path) -> None:
     """Let later commands find this state folder. UserError."""
-    if state_dir == kept_state_dir(run_dir):
-        return
     path = _state_dir_file(run_dir)
-    make_folder(path.parent, mode=PRIVATE_FOLDER_MODE)
-    write_private(path, seal(os.fsencode(state_dir)), overwrite=True)
+    if read_or_give_up(path, unseal) is not None or state_dir != DEFAULT_FOLDER:
+        make_folder(path.parent, mode=PRIVATE_FOLDER_MODE)
+        write_file(path, seal(os.fsencode(state_dir)))
 
 
 def forget_state_dir(run_dir: Path, *, state_dir: Path) -> None:
     """Let later commands use the default again, if this state folder was kept."""
-    if state_dir == kept_state_dir(run_dir):
-        with suppress(OSError):
-            _state_dir_file(run_dir).unlink()
+    with suppress(OSError, UserError):
+        if state_dir == kept_state_dir(run_dir) and _state_dir_file(run_dir).exists():
+            remove_file(_state_dir_file(run_dir))
             _state_dir_file(run_dir).parent.rmdir()
 
 

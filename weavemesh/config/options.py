@@ -13,8 +13,7 @@ from typing import Annotated, Final, get_args, get_type_hints
 import msgspec
 
 from weavemesh.base import user_text
-from weavemesh.base.errors import NewerState, UserError
-from weavemesh.base.private_file import read_private, write_private
+from weavemesh.base.errors import UserError
 
 DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 
@@ -22,8 +21,6 @@ OPTIONS_FILE = "last-options.json"
 """The file in the state folder with the options of the last start. It contains no secret."""
 
 _FORMAT = 1
-_OPTIONS_BYTES_MAX = 1024 * 1024
-"""Enough for a thousand host names with 253 characters each, the longest possible ones."""
 
 _CHANGING: Final = threading.Lock()
 """The agent may become ready while a thread saves its targets."""
@@ -282,23 +279,30 @@ def saved_options(state_dir: Path) -> Options | None:
     return None if last is None else last.options
 
 
-def last_start(state_dir: Path) -> LastStart | None:
-    """None if there was no start. UserError if the file is damaged."""
+def last_start(state_dir: Path, *, repair: bool = False) -> LastStart | None:
+    """None if there was no start. UserError if the file is damaged and has no copy. `repair` is as for `read_file`."""
+    # Not at the top: it loads hashlib.
+    from weavemesh.base.state_folder import SealBroken, SealTooNew, read_file, refuse_flipped_bit
+
     path = state_dir / OPTIONS_FILE
-    content = read_private(path, what="the options of the last start", bytes_max=_OPTIONS_BYTES_MAX)
-    if content is None:
-        return None
-    try:
-        text = user_text.decode(content, what="it")
-        if (number := msgspec.json.decode(text, type=_Format).format) <= _FORMAT:
+
+    def decode(content: bytes) -> LastStart:
+        refuse_flipped_bit(path, content)
+        try:
+            text = user_text.decode(content, what="it")
+            if (number := msgspec.json.decode(text, type=_Format).format) > _FORMAT:
+                raise SealTooNew(f"format {number}")
             return msgspec.json.decode(text, type=LastStart)
-    except (msgspec.DecodeError, UserError) as error:
-        reason = error.sentence if isinstance(error, UserError) else error
+        except (msgspec.DecodeError, UserError) as error:
+            raise SealBroken(error.sentence if isinstance(error, UserError) else error) from error
+
+    try:
+        return read_file(path, decode, repair=repair)
+    except SealBroken as error:
         raise UserError(
-            f"the options of the last start in {path} cannot be read: {reason}",
+            f"the options of the last start in {path} cannot be read: {error}",
             remedy=f"give all options again with `weavemesh up --no-resume …`, or remove {path}",
         ) from error
-    raise NewerState(path, f"format {number}")
 
 
 def save_options(state_dir: Path, options: Options | None) -> None:
@@ -308,11 +312,12 @@ def save_options(state_dir: Path, options: Options | None) -> None:
 
 def save_start(state_dir: Path, start: LastStart | None) -> None:
     """Replace the file; None deletes it. UserError."""
-    path = state_dir / OPTIONS_FILE
+    from weavemesh.base.state_folder import remove_file, write_file
+
     if start is None:
-        path.unlink(missing_ok=True)
-        return
-    write_private(path, msgspec.json.format(msgspec.json.encode(start), indent=2) + b"\n", overwrite=True)
+        remove_file(state_dir / OPTIONS_FILE)
+    else:
+        write_file(state_dir / OPTIONS_FILE, msgspec.json.format(msgspec.json.encode(start), indent=2) + b"\n")
 
 
 def confirm_start(state_dir: Path) -> None:

@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from gossip import PeerName
 from weavemesh.base import user_text
-from weavemesh.base.errors import NewerState, UserError
-from weavemesh.base.private_file import read_private, write_private
+from weavemesh.base.errors import UserError
+from weavemesh.base.state_folder import SealBroken, SealTooNew, read_file, read_or_give_up, write_file
 from weavemesh.base.types import PrivateKey, PublicKey
 
 IDENTITY_FILE: Final = "identity.key"
@@ -38,7 +38,6 @@ KEYS_KEPT: Final = 1024
 """Decoded public keys in the cache, up to 1 KiB each. Decoding takes a fifth of the time of a verification."""
 _NAME_BYTES: Final = 10
 """80 bits, 16 characters of base32. Finding a second key for a name would take 2^80 tries."""
-_FILE_BYTES_MAX: Final = 1024
 _FIELD: Final = 2**255 - 19
 """The prime field of both curves."""
 
@@ -109,7 +108,8 @@ class Identity:
     def load_or_create(cls, folder: Path, *, nickname: str | None = None) -> Self:
         """The identity in this folder. Missing keys are created, and are on disk when this returns.
 
-        UserError if a key file is damaged, if others can read it, or if it cannot be written.
+        The caller has locked the folder. UserError if the identity is lost, if others can read a key, or if it cannot
+        be written.
         """
         return cls(
             identity_key=Ed25519PrivateKey.from_private_bytes(_load_or_create(folder / IDENTITY_FILE, kind="identity")),
@@ -120,7 +120,7 @@ class Identity:
     def renew_wireguard_key(self, folder: Path) -> None:
         """Replace the WireGuard key. The new one is on disk when this returns. UserError if it cannot be written."""
         seed = _new_key()
-        write_private(folder / WIREGUARD_FILE, _render("wireguard", seed), overwrite=True)
+        write_file(folder / WIREGUARD_FILE, _render("wireguard", seed))
         self._use_wireguard_key(seed)
 
     def _use_wireguard_key(self, seed: bytes) -> None:
@@ -170,25 +170,26 @@ def _nickname(given: str | None) -> str:
 
 
 def _load_or_create(path: Path, *, kind: str) -> bytes:
-    what = f"the {kind} key"
-    content = read_private(path, what=what, bytes_max=_FILE_BYTES_MAX)
-    if content is None:
-        private = _new_key()
-        try:
-            write_private(path, _render(kind, private), overwrite=False)
-        except FileExistsError:
-            content = read_private(path, what=what, bytes_max=_FILE_BYTES_MAX) or b""
-        else:
-            return private
-    if (head := re.match(rb"weavemesh \w+ key (\d+)\s", content)) and int(head[1]) > 1:
-        raise NewerState(path, f"format {int(head[1])}")
-    known = _parse(kind, content)
-    if known is None:
+    """A lost WireGuard key is replaced, as in a rotation. A lost identity is not: its addresses would be lost, too."""
+
+    def decode(content: bytes) -> bytes:
+        if (head := re.match(rb"weavemesh \w+ key (\d{1,9})\s", content)) and int(head[1]) > 1:
+            raise SealTooNew(f"format {int(head[1])}")
+        if (private := _parse(kind, content)) is None:
+            raise SealBroken("it is no key" if content.strip() else "it is empty")
+        return private
+
+    try:
+        known = read_file(path, decode, repair=True) if kind == "identity" else read_or_give_up(path, decode)
+    except SealBroken as error:
         raise UserError(
-            f"{what} in {path} is {'damaged' if content.strip() else 'empty'}",
+            f"the {kind} key in {path} is damaged ({error}), and there is no usable copy",
             remedy="restore it from a backup, or run `weavemesh reset` to start as a new peer (then remove the old "
             "one with `weavemesh rmpeer`)",
-        )
+        ) from error
+    if known is None:
+        known = _new_key()
+        write_file(path, _render(kind, known))
     return known
 
 

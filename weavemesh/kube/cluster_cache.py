@@ -1,6 +1,6 @@
 """What the agent of a node stores about its cluster, so that it can restart while the API server is down.
 
-Only an agent that is in the mesh writes this file. So if the file exists, the state folder also contains the ring.
+Only an agent that is in the mesh writes this file. So if the file exists, the node elects no founder.
 """
 
 from pathlib import Path
@@ -9,8 +9,7 @@ from typing import Final
 import msgspec
 
 from weavemesh.base.errors import NewerState
-from weavemesh.base.private_file import write_private
-from weavemesh.base.state_folder import StateFolder, seal
+from weavemesh.base.state_folder import StateFolder, seal, write_file
 
 FILE: Final = "kubernetes"
 
@@ -31,11 +30,11 @@ class ClusterCache(msgspec.Struct, frozen=True, kw_only=True):
 
     def save(self, state_dir: Path) -> None:
         """Write the file durably. UserError."""
-        write_private(state_dir / FILE, seal(msgspec.json.encode(self)), overwrite=True)
+        write_file(state_dir / FILE, seal(msgspec.json.encode(self)))
 
 
 def load_cache(folder: StateFolder) -> ClusterCache | None:
-    """The saved state; None if there is none. UserError if the file is damaged."""
+    """The saved state; None if there is none, or if it is lost. NewerState."""
     content = folder.read(FILE)
     if content is None:
         return None

@@ -6,7 +6,6 @@ those without a veth to this host, count as running until the runtime deletes th
 """
 
 import asyncio
-import logging
 import os
 import socket
 from collections.abc import Mapping, Sequence
@@ -21,8 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.base.errors import NewerState, UserError
-from weavemesh.base.logs import Event, log
-from weavemesh.base.state_folder import SealTooNew, StateFolder, unseal
+from weavemesh.base.state_folder import SealBroken, StateFolder, read_file, unseal
 from weavemesh.base.types import IPAddress, IPInterface
 from weavemesh.linux.rtnetlink import in_thread
 from weavemesh.pods import delegated_links
@@ -63,12 +61,18 @@ def stored_gateways(state_dir: Path) -> frozenset[bytes]:
     return _load(state_dir).gateways
 
 
+def stored_addresses(state_dir: Path) -> dict[str, IPv4Address]:
+    """The addresses that pods of other plugins have got, by ident."""
+    return {ident: IPv4Address(pod.addresses[0]) for ident, pod in _load(state_dir).pods.items()}
+
+
 class DelegatedPods:
     """The pods of other plugins on this host."""
 
     def __init__(self, addresses: AddressSource, folder: StateFolder) -> None:
         self._addresses = addresses
         self._folder = folder
+        folder.read(FILE)  # repairs it
         self._stored = _load(folder.path)
         self._pods = dict(self._stored.pods)
         self._gateways = self._stored.gateways
@@ -189,11 +193,8 @@ class DelegatedPods:
 def _load(state_dir: Path) -> _Stored:
     """A damaged file is no reason not to start: without it, no address is released. NewerState."""
     try:
-        return msgspec.msgpack.decode(unseal((state_dir / FILE).read_bytes()), type=_Stored)
-    except (FileNotFoundError, NotADirectoryError):
-        pass
-    except (SealTooNew, msgspec.DecodeError) as error:
+        return msgspec.msgpack.decode(read_file(state_dir / FILE, unseal) or b"\x80", type=_Stored)
+    except SealBroken:
+        return _Stored()
+    except msgspec.DecodeError as error:
         raise NewerState(state_dir / FILE, error) from error
-    except (OSError, ValueError) as error:
-        log(logging.WARNING, Event.CONTAINER_FAILED, file=state_dir / FILE, reason=f"it is ignored: {error}")
-    return _Stored()

@@ -25,6 +25,8 @@ from weavemesh.status.report import (
 
 NOT_READY = "this host is not ready: "
 """The first words of the problem while the agent is starting."""
+RING_LOST = "its address ring is lost"
+"""The first words of a step of the start that brings its own remedy, after the first semicolon."""
 
 _START_OTHERS = (
     "start the other hosts of the mesh, or create a new mesh on one host, and only on one, by `weavemesh stop` and "
@@ -163,7 +165,10 @@ def _coverage(live: int, others: int) -> str:
 def _agent_problems(
     agent: AgentStatus, ipam: IpamStatus, router: RouterStatus, findings: Sequence[Problem]
 ) -> Iterator[Problem]:
-    if not agent.ready:
+    if not agent.ready and (agent.waiting_for or "").startswith(RING_LOST):
+        sentence, _, remedy = (agent.waiting_for or "").partition("; ")
+        yield Problem(sentence=f"{NOT_READY}{sentence}", remedy=remedy)
+    elif not agent.ready:
         remedy = "wait some seconds, then see the agent's log"
         if not ipam.ready:  # a failed connection may have a more specific remedy
             remedy = next(filter(None, (_split_remedy(target.reason)[1] for target in router.targets)), _START_OTHERS)

@@ -136,6 +136,7 @@ def test_relay_state_is_restored_unless_it_is_damaged(tmp_path: Path) -> None:
         autosave.changed()
         await autosave.save_now()
         assert open_relay(config(), folder)[0].last_nonces() == {"a": 2**63}
+        (tmp_path / f"{RELAY_FILE}.copy").unlink()
         for damaged in (b"torn", seal(b"no mapping")):
             write_private(tmp_path / RELAY_FILE, damaged, overwrite=True)
             assert open_relay(config(), folder)[0].last_nonces() == {}

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.toolkit.damage import DAMAGES
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_folder import EPOCH_FILE, SealBroken, SealTooNew, StateFolder, seal, unseal
+from weavemesh.base.state_folder import EPOCH_FILE, SealBroken, SealTooNew, StateFolder, is_state_name, seal, unseal
 
 
 def test_sealed_content_can_be_unsealed() -> None:
@@ -42,15 +43,49 @@ def test_next_agent_reads_what_was_written(tmp_path: Path) -> None:
         assert folder.read("ring") is None
 
 
-def test_damaged_file_is_reported_with_a_remedy(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["ring", "policies"])
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_the_copy_replaces_a_damaged_file(tmp_path: Path, name: str, damage: str) -> None:
+    with StateFolder.open(tmp_path) as folder:
+        folder.write(name, b"an earlier and longer content")
+        folder.write(name, b"one")
+        whole = (tmp_path / name).read_bytes()
+        for _ in range(2):
+            DAMAGES[damage](tmp_path / name)
+            assert folder.read(name) == b"one"
+            assert (tmp_path / name).read_bytes() == whole
+        assert len([*tmp_path.glob(f"{name}*.damaged")]) == (0 if damage == "missing" else 2)
+        assert not folder.lost(name)
+        assert all(is_state_name(path.name) for path in tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_damaged_copy_is_written_again(tmp_path: Path, damage: str) -> None:
     with StateFolder.open(tmp_path) as folder:
         folder.write("ring", b"one")
-        whole = (tmp_path / "ring").read_bytes()
-        (tmp_path / "ring").write_bytes(whole[:-1])
-        with pytest.raises(UserError, match=r"ring is damaged: it is cut off.*weavemesh reset"):
-            folder.read("ring")
-        (tmp_path / "ring").write_bytes(whole.replace(b" 1 ", b" 9 ", 1))
-        with pytest.raises(UserError, match=r"newer weavemesh .*upgrade"):
+        DAMAGES[damage](tmp_path / "ring.copy")
+        folder.complete_copies()
+        (tmp_path / "ring").unlink()
+        assert folder.read("ring") == b"one"
+
+
+def test_a_copy_is_not_used_after_a_release_without_copies_has_run(tmp_path: Path) -> None:
+    with StateFolder.open(tmp_path) as folder:
+        folder.next_epoch(1)
+        folder.write("policies", b"open")
+        folder.complete_copies()
+    (tmp_path / "epoch").write_bytes(seal(b"2"))
+    (tmp_path / "policies").write_bytes(seal(b"closed")[:-1])
+    with StateFolder.open(tmp_path) as folder:
+        assert folder.read("policies") is None
+        assert [path.read_bytes() for path in folder.lost("policies")] == [seal(b"closed")[:-1]]
+
+
+def test_a_file_of_a_newer_release_is_not_replaced_by_its_copy(tmp_path: Path) -> None:
+    with StateFolder.open(tmp_path) as folder:
+        folder.write("ring", b"one")
+        (tmp_path / "ring").write_bytes(seal(b"one").replace(b" 1 ", b" 9 ", 1))
+        with pytest.raises(UserError, match=r"newer weavemesh .*upgrade.*if none has run here.*ring.copy"):
             folder.read("ring")
 
 

@@ -17,7 +17,7 @@ def test_identity_is_created_once(tmp_path: Path) -> None:
     kept = Identity.load_or_create(tmp_path, nickname="host1")
     assert (kept.name, kept.public_key, kept.wireguard_key) == (made.name, made.public_key, made.wireguard_key)
     assert is_peer_name(made.name)
-    assert sorted(os.listdir(tmp_path)) == [IDENTITY_FILE, WIREGUARD_FILE]
+    assert {name.removesuffix(".copy") for name in os.listdir(tmp_path)} == {IDENTITY_FILE, WIREGUARD_FILE}
     assert all((tmp_path / name).stat().st_mode & 0o777 == 0o600 for name in os.listdir(tmp_path))
 
 
@@ -73,7 +73,7 @@ def test_private_keys_are_not_shown() -> None:
 
 
 @pytest.mark.parametrize("file", [IDENTITY_FILE, WIREGUARD_FILE])
-def test_damage_at_any_byte_of_a_key_file_is_detected(tmp_path: Path, file: str) -> None:
+def test_damage_at_any_byte_of_a_key_file_is_repaired(tmp_path: Path, file: str) -> None:
     Identity.load_or_create(tmp_path)
     path = tmp_path / file
     whole = path.read_bytes()
@@ -82,11 +82,23 @@ def test_damage_at_any_byte_of_a_key_file_is_detected(tmp_path: Path, file: str)
     ]
     for content in damaged:
         path.write_bytes(content)
-        with pytest.raises(UserError, match=r"is (damaged|empty)") as failure:
-            Identity.load_or_create(tmp_path)
-        assert str(path) in failure.value.sentence
-        assert "weavemesh reset" in failure.value.remedy
-        assert path.read_bytes() == content
+        Identity.load_or_create(tmp_path)
+        assert path.read_bytes() == whole
+        assert (tmp_path / f"{file}.damaged").read_bytes() == content
+        (tmp_path / f"{file}.damaged").unlink()
+
+
+def test_without_copies_only_the_wireguard_key_is_replaced(tmp_path: Path) -> None:
+    before = Identity.load_or_create(tmp_path)
+    for path in tmp_path.glob(f"{WIREGUARD_FILE}*"):
+        path.write_bytes(b"")
+    after = Identity.load_or_create(tmp_path)
+    assert after.name == before.name
+    assert after.wireguard_public_key != before.wireguard_public_key
+    for path in tmp_path.glob(f"{IDENTITY_FILE}*"):
+        path.write_bytes(b"")
+    with pytest.raises(UserError, match=r"identity.key is damaged.*weavemesh reset"):
+        Identity.load_or_create(tmp_path)
 
 
 def test_key_file_that_others_can_read_is_refused(tmp_path: Path) -> None:

@@ -19,8 +19,8 @@ def test_a_saved_cache_can_be_loaded(tmp_path: Path) -> None:
     assert (tmp_path / FILE).stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.parametrize("content", [b"", b"{}", seal(b"{}"), seal(b"\xff")])
-def test_a_damaged_cache_is_an_error(tmp_path: Path, content: bytes) -> None:
+@pytest.mark.parametrize("content", [seal(b"{}"), seal(b"\xff")])
+def test_a_cache_of_a_newer_release_is_an_error(tmp_path: Path, content: bytes) -> None:
     with StateFolder.open(tmp_path) as folder:
         (tmp_path / FILE).touch(mode=0o600)
         (tmp_path / FILE).write_bytes(content)

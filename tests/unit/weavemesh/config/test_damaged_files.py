@@ -1,0 +1,40 @@
+"""The kept options and the kept state folder survive damage to their files."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.toolkit.damage import DAMAGES
+from weavemesh.base.errors import UserError
+from weavemesh.base.state_folder import StateFolder
+from weavemesh.config.folders import STATE_DIR_FILE, forget_state_dir, keep_state_dir, kept_state_dir
+from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
+
+
+def test_no_flipped_bit_changes_the_kept_options(tmp_path: Path) -> None:
+    options = Options(targets=("192.0.2.1",), ipalloc_range="10.48.0.0/16")
+    save_options(tmp_path, options)
+    with StateFolder.open(tmp_path) as folder:
+        folder.complete_copies()
+    whole = (tmp_path / OPTIONS_FILE).read_bytes()
+    for at in range(len(whole)):
+        (tmp_path / OPTIONS_FILE).write_bytes(whole[:at] + bytes([whole[at] ^ 2]) + whole[at + 1 :])
+        assert saved_options(tmp_path) == options
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_the_kept_state_folder_is_found_after_damage(tmp_path: Path, damage: str) -> None:
+    keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
+    DAMAGES[damage](tmp_path / STATE_DIR_FILE)
+    assert kept_state_dir(tmp_path) == Path("/srv/state")
+
+
+def test_a_lost_state_folder_is_not_taken_for_the_default(tmp_path: Path) -> None:
+    keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
+    for path in tmp_path.iterdir():
+        path.write_bytes(b"")
+    with pytest.raises(UserError, match="--state-dir"):
+        kept_state_dir(tmp_path)
+    forget_state_dir(tmp_path, state_dir=Path("/srv/other"))
+    keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
+    assert kept_state_dir(tmp_path) == Path("/srv/state")

@@ -1,0 +1,80 @@
+"""Says what is lost with a state file that had no usable copy, and closes the containers if that was their policies.
+
+The content of other files comes again from the other hosts, the API server, the clock or the options. For the address
+ring, see `weavemesh.agent.lost_ring`.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from weavemesh.base.state_folder import StateFolder
+from weavemesh.directory import document
+from weavemesh.linux import nftables
+from weavemesh.policy import rules
+from weavemesh.policy import sources as policy_sources
+from weavemesh.policy.sources import PolicySources
+
+CLOSING_POLICY: Final = "policies-were-lost"
+"""Takes the place of lost policies until a person deletes it. Policies only add to what it allows, which is nothing."""
+
+_LOSSES: Final = {
+    "names": (
+        "the labels of this host's containers and the names that were added by hand",
+        "restart the containers that need labels, repeat `weavemesh dns add`",
+    ),
+    "mirrors": ("the traffic mirrors of this host", "start them again with `weavemesh mirror`"),
+    "delegated": ("the bridges of the pods that another CNI plugin has connected", "restart those pods"),
+}
+"""By file: what it contained, and how to get that again."""
+
+
+class LostFiles:
+    """The losses of this host's state folder."""
+
+    def __init__(self, folder: StateFolder, sources: PolicySources, *, had_policies: bool) -> None:
+        """`had_policies`: the cache of the mesh shows that policies were applied on this host."""
+        self._folder, self._sources, self._had_policies = folder, sources, had_policies
+        self._lost = {name: folder.lost(name) for name in _LOSSES}
+
+    async def close_if_policies_are_lost(self) -> None:
+        """Call it before the rules of the kernel are changed. UserError.
+
+        A node of Kubernetes keeps its rules until the API server has answered.
+        """
+        if self._sources.is_node or (self._folder.path / policy_sources.FILE).exists():
+            return
+        if self._had_policies or self._folder.lost(policy_sources.FILE) or await asyncio.to_thread(_has_policy_rules):
+            self._sources.apply([{"policies": {CLOSING_POLICY: {"for": "any", "in": "none", "out": "none"}}}])
+            await self._sources.save()
+
+    @property
+    def failures(self) -> tuple[str, ...]:
+        """The losses that no person has dealt with, as sentences with the remedy."""
+        found = [
+            f"{self._folder.path / name} was damaged and had no usable copy, so {content} are lost; "
+            f"{remedy}, and then remove {' '.join(kept)}"
+            for name, (content, remedy) in _LOSSES.items()
+            if (kept := [str(path) for path in self._lost[name] if path.exists()])
+        ]
+        if any(policy.name == CLOSING_POLICY for policy in self._sources.by_source.get(policy_sources.LOCAL, ())):
+            found.append(
+                f"the network policies in {self._folder.path / policy_sources.FILE} were lost, so all connections of "
+                "containers are denied that no policy allows; apply the policies again, and then run "
+                f"`weavemesh policy delete {CLOSING_POLICY}`"
+            )
+        return tuple(found)
+
+
+def has_published_policies(content: bytes | None) -> bool:
+    """Whether this document of a host contains policies."""
+    with suppress(document.DocumentInvalid):
+        return bool(content and document.decode_policies(content))
+    return False
+
+
+def _has_policy_rules() -> bool:
+    """Whether an earlier agent has enforced policies."""
+    with suppress(nftables.NftablesError, OSError):
+        return any(name.startswith(rules.NAME) for name in nftables.tables())
+    return False

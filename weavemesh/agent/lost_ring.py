@@ -1,0 +1,188 @@
+"""Starts a host whose file of the address ring is lost together with its copy.
+
+A host that was in a mesh creates no second ring, whatever its options say. It copies the ring from the other hosts, and
+waits for them as long as it takes. It creates the ring again only if it was alone, or if a person says so.
+
+The addresses that were in use are known from the kernel and from other files. They are taken before there is a ring.
+"""
+
+import asyncio
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Network
+from logging import WARNING
+from math import inf
+from typing import Final, Self
+
+import msgspec
+
+import gossip
+from gossip.record import open_body
+from gossip.snapshot import decode_snapshot
+from ipam_crdt import Allocator, Electorate, Owner, RemoteViolation
+from ipam_crdt.block import Block
+from ipam_crdt.wire import Statement, decode_statement
+from weavemesh.agent import startup
+from weavemesh.agent.answered_peers import read_answered
+from weavemesh.base.errors import UserError
+from weavemesh.base.logs import Event, log
+from weavemesh.base.state_folder import EPOCH_FILE, StateFolder
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
+from weavemesh.credentials.identity import Identity
+from weavemesh.directory import saved
+from weavemesh.directory import service as directory
+from weavemesh.linux.rtnetlink import in_thread
+from weavemesh.peers.ipv6 import ipv6_prefix
+from weavemesh.pods.delegated import stored_addresses
+from weavemesh.pods.model import WiringFailed
+from weavemesh.pods.wiring import list_pod_links
+from weavemesh.status.diagnose import RING_LOST
+from weavemesh.tunnel.interface import Tunnel
+from weavemesh.tunnel.state import ObservedState
+
+WAIT_FILE: Final = "wait-for-ring"
+"""In the state folder, while this host waits for the others. A person removes it if there are none."""
+LISTEN_S: Final = 10.0
+"""A host that was started before, but shows no sign of a mesh, waits this long for other hosts to dial it."""
+
+
+class LostRing:
+    """What is still known of the ring, and whether this host may create it again."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        identity: Identity,
+        folder: StateFolder,
+        *,
+        ring_id: bytes | None,
+        held: dict[str, IPv4Address],
+        ula: IPv6Network | None,
+        wait_s: float,
+    ) -> None:
+        self._config, self._identity, self._folder = config, identity, folder
+        self._ring_id, self._held = ring_id, held
+        self.ula = ula
+        """The /96 of the running pods' IPv6 addresses; None if it is unknown."""
+        self._create_at = asyncio.get_running_loop().time() + wait_s
+        self._has_created = False
+
+    @classmethod
+    async def find(
+        cls, config: AgentConfig, identity: Identity, folder: StateFolder, kernel: Tunnel, founders: Electorate | None
+    ) -> Self | None:
+        """For a state folder without a ring, before the epoch is written. None if this host never had a ring."""
+        signs = {name for name in (EPOCH_FILE, startup.IPV6_FILE, WAIT_FILE) if _was_written(folder, name)}
+        statement = _last_statement(config, identity, folder)
+        if not signs and statement is None:
+            return None
+        device = None
+        with suppress(UserError):
+            device = await kernel.observe()
+        addresses = [one.ip for one in device.addresses] if device else []
+        if statement is None and not addresses and signs == {EPOCH_FILE}:
+            # Probably the first start was interrupted.
+            if founders is None or founders.expected > 1:
+                return None
+            wait_s = LISTEN_S
+        elif WAIT_FILE not in signs and _was_alone(config, identity, folder, statement, device):
+            wait_s = 0.0
+        else:
+            wait_s = inf
+            folder.write(WAIT_FILE, b"")
+        ring_id = statement.ring_id if statement else None
+        ula = next((IPv6Network((int(one), 96), strict=False) for one in addresses if one.version == 6), None)
+        held = await _held(config, folder, next((one for one in addresses if one.version == 4), None))
+        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / startup.RING_FILE, reason=RING_LOST, held=len(held))
+        ula = ula or ipv6_prefix(config.ipalloc_range6, ring_id)
+        return cls(config, identity, folder, ring_id=ring_id, held=held, ula=ula, wait_s=wait_s)
+
+    def may_create(self) -> bool:
+        """Whether no other host is expected to have the ring."""
+        if self._create_at == inf and not (self._folder.path / WAIT_FILE).exists():
+            self._create_at = -inf
+        return asyncio.get_running_loop().time() >= self._create_at
+
+    def allocator(self) -> Allocator:
+        """An allocator with the addresses that are in use. It creates the ring if it may, and otherwise copies it."""
+        self._has_created = self.may_create()
+        founders, now = Electorate.counted(1) if self._has_created else None, asyncio.get_running_loop().time()
+        return startup.open_allocator(
+            self._config, self._identity, founders, None, now, ring_id=self._ring_id, held=self._held
+        )
+
+    def waiting_sentence(self) -> str:
+        """Why this host is not ready, with the remedy."""
+        if self._create_at != inf:
+            return f"there is no address ring, so it listens for other hosts for {LISTEN_S:g} s before it creates one"
+        return (
+            f"{RING_LOST}, and no other host of its mesh has sent it yet; start one of them, or name one with "
+            "`weavemesh connect HOST`; only if no other host has the ring any more, remove "
+            f"{self._folder.path / WAIT_FILE}, and this host creates it again"
+        )
+
+    def end(self) -> None:
+        """There is a ring again."""
+        with suppress(OSError):
+            self._folder.remove(WAIT_FILE)
+
+    def failures(self, pool: AddressPool) -> tuple[str, ...]:
+        """What the loss has cost, as sentences with the remedy."""
+        idents = self._held.keys() - {HOST_IDENT, EXPOSED_IDENT}
+        old = sorted(self._held[ident] for ident in idents if pool.address_of(ident) == self._held[ident])
+        if not (old and self._has_created) or self._ring_id is not None or self._config.ipalloc_range6 is not None:
+            return ()
+        more = f" and {len(old) - 1} more" if len(old) > 1 else ""
+        sentence = (
+            "the address ring was lost and created again with another IPv6 range, so older containers have only IPv4; "
+            f"create the containers at {old[0]}{more} again"
+        )
+        return (sentence,)
+
+
+def _was_written(folder: StateFolder, name: str) -> bool:
+    return folder.read(name) is not None or bool(folder.lost(name))
+
+
+def _last_statement(config: AgentConfig, identity: Identity, folder: StateFolder) -> Statement | None:
+    """What this host has last stated about addresses, if the cache of the mesh has that."""
+    with suppress(UserError, gossip.GossipError, RemoteViolation):
+        for record in decode_snapshot(folder.read(startup.MESH_FILE) or b"").records:
+            if record.origin == identity.name:
+                return decode_statement(open_body(record).addresses, Block.of(config.ipalloc_range))
+    return None
+
+
+def _was_alone(
+    config: AgentConfig,
+    identity: Identity,
+    folder: StateFolder,
+    statement: Statement | None,
+    device: ObservedState | None,
+) -> bool:
+    """Whether it is certain that no other host owns addresses."""
+    if device is not None and device.peers:
+        return False
+    if statement is None:
+        return device is not None and bool(device.addresses) and not config.targets and not read_answered(folder)
+    owned = sum(block.size for block, ownership in statement.blocks if ownership.owner == Owner(identity.name))
+    return owned == config.ipalloc_range.num_addresses
+
+
+async def _held(config: AgentConfig, folder: StateFolder, own: IPv4Address | None) -> dict[str, IPv4Address]:
+    """The address of each ident. `own` is that of the host. If two have the same one, the kernel is right."""
+    found = [*stored_addresses(folder.path).items()]
+    with suppress(msgspec.DecodeError):  # the directory reports it
+        entries = saved.decode(folder.read(directory.FILE) or b"\x80")
+        found += [(ident, entry.address) for ident, entry in entries.items() if entry.kind != "custom"]
+    with suppress(OSError, WiringFailed):
+        routes = await in_thread(lambda netlink: netlink.routes())
+        local = (route.destination.network_address for route in routes if route.kind == "local")
+        found += [(EXPOSED_IDENT, address) for address in local if address.version == 4]
+        links = await asyncio.to_thread(list_pod_links, {})
+        found += [(link.ident, link.ipv4) for link in links.values() if link.ident and link.ipv4]
+    if own is not None:
+        found.append((HOST_IDENT, own))
+    idents = {address: ident for ident, address in found if address in config.ipalloc_range}
+    return {ident: address for ident, address in found if idents.get(address) == ident}

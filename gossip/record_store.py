@@ -72,8 +72,8 @@ USUAL_BYTES = 4 * 1024
 LINK_BYTES, REPORT_BYTES = 100, 300
 """The memory for each link and each report of a record, decoded."""
 
-BODY_BYTE_US = 1.0
-"""The work for each byte of a record."""
+BODY_BYTE_US, DISPLACEMENT_US = 0.6, 500
+"""The work for each byte of a record, and to find the non-owner that a new one displaces."""
 
 
 Place = tuple[float, PeerName]
@@ -114,6 +114,8 @@ class Known(Struct):
     place: Place
     was_proven: bool
     """Whether the origin has been a proven owner."""
+    is_shared: bool = False
+    """Whether all peers remember it. Only these records are in the fingerprint and in digests."""
 
     @property
     def links(self) -> tuple[PeerName, ...]:
@@ -140,6 +142,8 @@ class RecordStore:
         self.proves = is_member
         self._counters = counters
         self._known: dict[PeerName, Known] = {}
+        self._non_owner_counts: dict[PeerName, int] = {}
+        """As how many non-owners each one counts."""
         self._shares = shares
         self._me = me
         self._room = Room(shares, what="records", usual_bytes=USUAL_BYTES)
@@ -177,11 +181,10 @@ class RecordStore:
         """These peers have another lineage now."""
         self._without_room += self._room.regroup(changed)
         for origin in changed:
-            if origin in self._known and not self._shares.is_unproven(origin):
-                self._known[origin].was_proven = True
-        if self._last_non_owner is not None:
-            self._last_non_owner = None
-            self._rebuild_fingerprint()
+            self._non_owner_counts.pop(origin, None)
+            if (known := self._known.get(origin)) is not None:
+                known.was_proven |= not self._shares.is_unproven(origin)
+                self._classify(origin, known)
         self.have_non_owners_changed = True
 
     def surplus(self, is_near: Callable[[PeerName], bool]) -> tuple[PeerName, ...]:
@@ -195,27 +198,27 @@ class RecordStore:
         if not self.have_non_owners_changed:
             return ()
         self.have_non_owners_changed = False
-        non_owners = [origin for origin in self._known if self.is_non_owner(origin)]
-        remembered, room, last_non_owner = set[PeerName](), NON_OWNERS_MAX, None
-        for place in sorted(self._known[origin].place for origin in non_owners if self.is_member(origin)):
-            _, origin = place
-            remembered.add(origin)
-            room -= _count(self._known[origin].record)
-            if room <= 0:
-                last_non_owner = place
-                break
-        if last_non_owner != self._last_non_owner:
-            self._last_non_owner = last_non_owner
-            self._rebuild_fingerprint()
-        others = (origin for origin in non_owners if origin not in remembered and not is_near(origin))
-        return [origin for origin in others if self._host_of(origin, self._known[origin].links) is None]
+        counts, last = self._non_owner_counts, self._last_non_owner
+        members = [origin for origin in counts if self._known[origin].is_member]
+        self._last_non_owner, room = None, NON_OWNERS_MAX
+        if sum(counts.values()) >= NON_OWNERS_MAX:
+            for place in sorted(self._known[origin].place for origin in members):
+                room -= counts[place[1]]
+                if room <= 0:
+                    self._last_non_owner = place
+                    break
+        for origin in counts if self._last_non_owner != last else ():
+            self._classify(origin, self._known[origin])
+        others = (it for it in counts if not (self._known[it].is_shared and self._known[it].is_member))
+        return [it for it in others if not is_near(it) and self._host_of(it, self._known[it].links) is None]
 
     def forget(self, origin: PeerName) -> None:
         """Remove the record of `origin`."""
         known = self._known.pop(origin, None)
         self._room.remove(origin)
         self._shares.guests.pop(origin, None)
-        if known is not None and self._is_shared(known.place):
+        self._non_owner_counts.pop(origin, None)
+        if known is not None and known.is_shared:
             self._fingerprint ^= known.mark
         if known is not None and known.body.addresses and origin not in self._shares.owners:
             self._archive.add(known.record, was_proven=known.was_proven)
@@ -286,8 +289,8 @@ class RecordStore:
         place = self._place(record.origin, body)
         was_proven = not self._shares.is_unproven(origin) or (known is not None and known.was_proven)
         self._known[origin] = Known(record, rank, body, is_member, heard_at, mark, bucket, place, was_proven)
-        self._fingerprint ^= mark if self._is_shared(place) else 0
-        self._fingerprint ^= known.mark if known is not None and self._is_shared(known.place) else 0
+        self._classify(origin, self._known[origin])
+        self._fingerprint ^= known.mark if known is not None and known.is_shared else 0
         if known is None or (known.place, _count(known.record)) != (place, _count(record)):
             self.have_non_owners_changed |= self.is_non_owner(record.origin)
         if known is None:
@@ -312,9 +315,7 @@ class RecordStore:
 
     def digest(self) -> tuple[DigestEntry, ...]:
         """Return the rank of each record."""
-        return tuple(
-            DigestEntry(origin, *known.rank) for origin, known in self._known.items() if self._is_shared(known.place)
-        )
+        return tuple(DigestEntry(origin, *known.rank) for origin, known in self._known.items() if known.is_shared)
 
     def newer_than(self, digest: tuple[DigestEntry, ...]) -> tuple[PeerName, ...]:
         """Return the origins whose record is newer here than in `digest`, or missing there. Proven ones come first."""
@@ -323,7 +324,7 @@ class RecordStore:
         newer = [
             origin
             for origin, known in self._known.items()
-            if known.rank > theirs.get(origin, RANK_NONE) and self._is_shared(known.place)
+            if known.rank > theirs.get(origin, RANK_NONE) and known.is_shared
         ]
         return (*forgotten, *_few(newer, lambda origin: origin not in theirs and self._shares.is_unproven(origin)))
 
@@ -358,8 +359,11 @@ class RecordStore:
         return None
 
     def _work_us(self, record: Record, known: Known | None) -> float:
-        is_new = known is None and not self.is_non_owner(record.origin)
-        return SIGNED_US + BODY_BYTE_US * len(record.body) + NEW_PEER_US * is_new
+        if self.is_non_owner(record.origin):
+            further_us = 0 if self._last_non_owner is None else DISPLACEMENT_US
+        else:
+            further_us = NEW_PEER_US if known is None else 0
+        return SIGNED_US + BODY_BYTE_US * len(record.body) + further_us
 
     def _read(self, record: Record) -> tuple[RecordBody, bool]:
         """Decode a record, and check whether its origin is a member. A non-owner must be one."""
@@ -376,10 +380,13 @@ class RecordStore:
         """Whether all peers remember the peer at this place. Otherwise only its neighbours do."""
         return self._last_non_owner is None or place <= self._last_non_owner or not self.is_non_owner(place[1])
 
-    def _rebuild_fingerprint(self) -> None:
-        self._fingerprint = 0
-        for known in self._known.values():
-            self._fingerprint ^= known.mark if self._is_shared(known.place) else 0
+    def _classify(self, origin: PeerName, known: Known) -> None:
+        """Count a record as that of a non-owner, and in the fingerprint, or not."""
+        if self.is_non_owner(origin):
+            self._non_owner_counts[origin] = _count(known.record)
+        if known.is_shared != self._is_shared(known.place):
+            known.is_shared = not known.is_shared
+            self._fingerprint ^= known.mark
 
     def _is_within_rate(self, record: Record, known: Known | None, now: float, brought_by: PeerName | None) -> bool:
         """Whether the origin keeps to its limit, and there is time for it."""

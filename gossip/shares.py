@@ -18,7 +18,7 @@ from gossip.link import Link, LinkTable, network_of
 from gossip.record import RANK_NONE, Rank
 from gossip.types import PeerName
 
-WORK_BURST_US = 4_000_000
+WORK_BURST_US = 3_500_000
 """At once: a new peer takes the records and documents of a thousand others."""
 
 WORK_US_PER_SECOND = 20_000
@@ -30,7 +30,7 @@ FRAME_US, ENTRY_US, BYTE_US = 60, 3, 0.01
 SIGNED_US = 400
 """To check a signature, and to pass on what was signed."""
 
-NEW_PEER_US = 1500
+NEW_PEER_US = 500
 """To set up all that the caller needs for a new owner of addresses."""
 
 CHANGED_PEER_US = 30

@@ -18,7 +18,7 @@ def join_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-@lru_cache(maxsize=4096)
+@lru_cache(maxsize=256)
 def plain_host(host: str) -> str:
     """An IPv4-mapped IPv6 address as IPv4; anything else unchanged."""
     try:

@@ -2,6 +2,7 @@
 
 import hmac
 from base64 import b64decode, b64encode
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_address
 from typing import Self
 
@@ -95,13 +96,14 @@ class Endpoint(Struct, frozen=True):
     port: int
     """UDP port, 1…65535."""
 
-    @classmethod
-    def parse(cls, text: str) -> Self:
+    @staticmethod
+    @lru_cache(maxsize=256)  # each endpoint of a peer is needed several times in a row
+    def parse(text: str) -> "Endpoint":
         """Read what `text` returns. ValueError for anything else."""
         host, port = split_address(text)
         if port is None:
             raise ValueError(f"{text!r} has no port")
-        return cls(ip_address(host), port)
+        return Endpoint(ip_address(host), port)
 
     def text(self) -> str:
         """The address and port as `wg` prints them: `192.0.2.1:6783` or `[2001:db8::1]:6783`."""

@@ -20,8 +20,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, Self
 
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from weavemesh.base import user_text
@@ -189,8 +187,8 @@ class ClusterSecret:
         return Scrypt(salt=_SALT, length=32, n=SCRYPT_N, r=SCRYPT_R, p=SCRYPT_P).derive(text)
 
     def _derive(self, label: bytes, length: int) -> bytes:
-        """HKDF-Expand (RFC 5869, §2.3). `_root` is the result of HKDF-Extract."""
-        return HKDFExpand(algorithm=SHA256(), length=length, info=b"weavemesh/1 " + label).derive(self._root)
+        """HKDF-Expand (RFC 5869, §2.3) for up to 32 bytes. `_root` is the result of HKDF-Extract."""
+        return hmac.digest(self._root, b"weavemesh/1 " + label + b"\x01", "sha256")[:length]
 
 
 def _checksum(raw: bytes) -> bytes:

@@ -34,8 +34,8 @@ SIGNATURE_DOMAIN: Final = b"weavemesh/1 signed record\x00"
 WIREGUARD_DOMAIN: Final = b"weavemesh/1 wireguard key\x00"
 WIREGUARD_PROOF_BYTES: Final = 32 + 64
 """An Ed25519 public key and a signature."""
-KEYS_KEPT: Final = 1024
-"""Decoded public keys in the cache, up to 1 KiB each. Decoding takes a fifth of the time of a verification."""
+KEYS_KEPT: Final = 2048
+"""WireGuard keys of other peers in the cache. Each status needs all of them, and a proof takes 0.2 ms."""
 _NAME_BYTES: Final = 10
 """80 bits, 16 characters of base32. Finding a second key for a name would take 2^80 tries."""
 _FIELD: Final = 2**255 - 19
@@ -50,18 +50,12 @@ def name_of(public_key: bytes) -> PeerName:
 def verify(name: PeerName, public_key: bytes, message: bytes, signature: bytes) -> bool:
     """Whether the peer signed the message: the key must match the name, and the signature must match the key."""
     try:
-        owner, key = _name_and_key(public_key)
-        if owner != name:
+        if name_of(public_key) != name:
             return False
-        key.verify(signature, SIGNATURE_DOMAIN + message)
+        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, SIGNATURE_DOMAIN + message)
     except (InvalidSignature, ValueError):
         return False
     return True
-
-
-@lru_cache(maxsize=KEYS_KEPT)
-def _name_and_key(public_key: bytes) -> tuple[PeerName, Ed25519PublicKey]:
-    return name_of(public_key), Ed25519PublicKey.from_public_bytes(public_key)
 
 
 @lru_cache(maxsize=KEYS_KEPT)

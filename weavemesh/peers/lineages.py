@@ -40,10 +40,6 @@ class Lineages:
         lineage = self.of(peer)
         return lineage if lineage is _NON_OWNER else lineage[:-1]
 
-    def has_no_place(self, peer: PeerName) -> bool:
-        """Whether a peer owns addresses, but has lost at the limit for unproven ones."""
-        return peer in self._donors and peer not in self.placed
-
     def scale(self) -> float:
         """A factor for limits that are sized for UNPROVEN_MAX hosts. They grow with each host that has answered."""
         return 1 + len(self.answered) / UNPROVEN_MAX

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import Lineage, Mesh, PeerName, PeerView, Target
+from gossip import UNPROVEN_MAX, Lineage, Mesh, PeerName, PeerView, Target
 from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.host_port import split_address
@@ -38,6 +38,7 @@ class _Entry(Struct, frozen=True):
     """Its own address in the mesh, according to its summary."""
     had_address: bool
     """It has had an address since we know it. Before that, it does not answer connectivity checks."""
+    made_of: object
 
 
 class PeerTable:
@@ -233,10 +234,13 @@ class PeerTable:
             summary = before.summary
         if summary is None:
             return None
-        address = None if summary.overlay_ipv4 is None else IPv4Address(summary.overlay_ipv4)
-        if not self.owned(name) and (before is None or self.lineages.has_no_place(name)):
-            # It waits for its first block, perhaps with a hundred others, or it is invented.
+        if not self.owned(name) and (before is None or len(self._entries) >= self.lineages.scale() * UNPROVEN_MAX - 1):
+            # It waits for its first block, perhaps with a hundred others. Or it has none left, and room is short.
             return None
+        made_of = (summary, view.proofs, view.linked and view.linked.address, self._chosen.get(name), self._depends_on)
+        if before is not None and before.made_of == made_of:  # usually, only its links have changed
+            return replace(before, path=replace(before.path, reachable=view.reachable))
+        address = None if summary.overlay_ipv4 is None else IPv4Address(summary.overlay_ipv4)
         planned = planned_peer(
             view,
             summary,
@@ -247,7 +251,7 @@ class PeerTable:
         if planned is None:
             return None
         had_address = address is not None or (before is not None and before.had_address)
-        return _Entry(summary, planned, path_peer(view, summary), address, had_address)
+        return _Entry(summary, planned, path_peer(view, summary), address, had_address, made_of)
 
 
 DIAL_ADDRESSES_MAX = 4

@@ -172,15 +172,15 @@ class Directory:
         """What DNS answers for a name in lower case, without the domain. The entries are only for `addresses`."""
         return self._lookup.resolve(name)
 
-    def named(self, name: str, host: PeerName | None = None) -> tuple[Found, ...]:
-        """All entries of this name, in upper or lower case. With `host`, only those on that host."""
-        hosts = self.hosts_for(name) if host is None else [host]
-        return tuple(found for peer in hosts for found in self.entries(peer) if found[1].name.lower() == name.lower())
+    def named(self, name: str) -> tuple[Found, ...]:
+        """All entries of this name, in upper or lower case."""
+        candidates = (found for peer in self.hosts_for(name) for found in self.entries(peer))
+        return tuple(found for found in candidates if found[1].name.lower() == name.lower())
 
-    def titled(self, title: str, host: PeerName | None = None) -> tuple[Found, ...]:
+    def titled(self, title: str) -> tuple[Found, ...]:
         """All entries of this name, or of this "namespace/name"."""
         namespace, _, name = title.rpartition("/")
-        return tuple(found for found in self.named(name, host) if namespace in ("", found[1].namespace))
+        return tuple(found for found in self.named(name) if namespace in ("", found[1].namespace))
 
     def at(self, address: IPAddress) -> Found | None:
         """What uses this address of the mesh. A name that a user has added comes last."""

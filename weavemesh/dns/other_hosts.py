@@ -11,7 +11,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.peers.excess import Excess
 
 BUSY_S: Final = 0.04
-"""Processor time in each second for all other hosts together. It is enough for some 200 questions."""
+"""Processor time in each second for all other hosts together. It is enough for some 100 questions."""
 BURST_S: Final = 0.1
 WAITING_MAX: Final = 64
 """TCP connections, and questions that wait for the host's resolvers."""

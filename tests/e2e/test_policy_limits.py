@@ -1,17 +1,29 @@
-"""The labels of invented hosts do not use up what the network policies of an honest host need."""
+"""The labels and packets of one member do not use up what the network policies of an honest host need."""
 
 import json
+import socket
+import sys
 from typing import Any
 
 import pytest
 
-from tests.toolkit.agent import logged_internal_errors, wait_until_well
+from tests.toolkit.agent import file_of, logged_internal_errors, wait_until_well
 from tests.toolkit.inventor import NICKNAME, inventor
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import Machine, running, wait_until
+from weavemesh.api.client import ApiClient
+from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.policy.denials import KEPT_MAX
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 PORT = 5432
+FLOOD = """
+import itertools, socket, sys, time
+sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+for count in itertools.count():
+    sender.sendto(b"", (sys.argv[1], 1024 + count % 60000))
+    time.sleep(0.0002)
+"""
 Trio = tuple[Machine, Machine, Machine]
 
 
@@ -75,3 +87,28 @@ def test_pods_that_come_and_go_elsewhere_do_not_make_a_host_replace_its_table(tr
 
             wait_until(has_followed, what=f"{count} pods in the set")
             assert table(one) == first
+
+
+def test_denied_packets_of_one_member_do_not_hide_those_of_others(trio: Trio) -> None:
+    one, two, three = trio
+    db = start(one, two, {"closed": {"for": "app=db", "in": "none"}})
+    three.weavemesh("up", "192.0.2.1")
+    wait_until_well(one, three)
+    (tool, (address, _)), (scanner, _) = two.add_container("tool"), three.add_container("scanner")
+    api = ApiClient(file_of(one, "/run/weavemesh") / SOCKET_NAME)
+
+    def logged() -> int:
+        return api.denials(known=0, wait_s=0).known
+
+    def ports() -> set[int | None]:
+        return {it.port for it in api.denials(known=0, wait_s=0).denials if it.client.address == address}
+
+    with running(scanner.start(sys.executable, "-c", FLOOD, db)):
+        wait_until(lambda: "noisy-in" in one.nft("list", "ruleset"), what="a limit of its own for the scanner")
+        with tool.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as client:
+            for port in range(1, 11):
+                client.sendto(b"", (db, port))
+        wait_until(lambda: len(ports()) == 10, what="all denied packets of the honest host")
+        before = logged()
+        wait_until(lambda: logged() > before + KEPT_MAX, what="enough packets to fill the table")
+        assert len(ports()) == 10

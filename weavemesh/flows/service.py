@@ -6,14 +6,16 @@ agent reads them for a limited part of the time, and says how many it has missed
 
 import asyncio
 import time
-from collections import deque
+from collections import Counter, deque
+from collections.abc import Callable
 from contextlib import closing, suppress
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossip import FairShare, Lineage
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import PROTOCOLS, WITH_PORTS
@@ -35,7 +37,11 @@ WAIT_S_MAX: Final = 5.0
 KEPT_MAX: Final = 10_000
 """Events that nobody has fetched yet."""
 OPEN_MAX: Final = 5_000
-"""Flows in one answer: a port scan opens connections to any number of ports."""
+"""Flows in one answer: a port scan opens connections to any number of ports. The largest client loses first."""
+SHARED_AT_ONCE: Final = 25
+"""So many flows of one host get or lose their places in an answer together."""
+NAMED_AT_ONCE: Final = 10
+"""Flows whose ends are looked up without a break for the event loop."""
 
 
 class _Names(dict[bytes, tuple[IPAddress, str | None]]):
@@ -76,6 +82,7 @@ class FlowService:
         pods = self._pods()
         try:
             totals = await asyncio.to_thread(_totals, pods)
+            shown = await asyncio.to_thread(_shown, totals, self._denials.policy.senders())
         except OSError as error:
             raise _unusable(error) from error
         names, now = _Names(self._directory), time.time()
@@ -83,7 +90,7 @@ class FlowService:
             _key(flow): flow for flow in map(_denied_flow, (await self._denials.recent(known=0, wait_s=0)).denials)
         }
         flows: list[Flow] = []
-        for total in totals[:OPEN_MAX]:
+        for total in shown:
             one = total.example
             state: State = "open" if one.is_answered else "unanswered"
             flow = _flow(one, names, at=now, state=state, connections=total.connections, traffic=total.traffic)
@@ -92,7 +99,9 @@ class FlowService:
                 del denied[_key(flow)]
                 flow = replace(flow, verdict=judged.verdict, policies=judged.policies, reason=judged.reason)
             flows.append(flow)
-        return Flows(flows=(*flows, *denied.values()), missed=len(totals[OPEN_MAX:]), notes=_notes())
+            if len(flows) % NAMED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return Flows(flows=(*flows, *denied.values()), missed=len(totals) - len(shown), notes=_notes())
 
     async def news(self, *, known: int, wait_s: float) -> Flows:
         """New and ended connections, and denied packets, after the first `known` ones. Waits up to `wait_s` for one.
@@ -190,6 +199,28 @@ def _totals(pods: frozenset[bytes]) -> list[_Total]:
         key = one.client, one.target, one.target_port, one.server, one.port, one.protocol, one.is_answered
         totals.setdefault(key, _Total(one)).add(one.traffic())
     return sorted(totals.values(), key=lambda total: (total.traffic or (0, 0), total.connections), reverse=True)
+
+
+def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage]) -> list[_Total]:
+    """Those that fit into an answer, in the same order. The first ones of each client's host stay."""
+    if len(totals) <= OPEN_MAX:
+        return totals
+    senders = {client: sender(ip_address(client)) for client in {total.example.client for total in totals}}
+    room = FairShare[tuple[Lineage, int]](limit=OPEN_MAX)
+    sizes: dict[tuple[Lineage, int], int] = {}
+    for lineage, count in Counter(senders[total.example.client] for total in totals).items():
+        for first in range(0, min(count, OPEN_MAX), SHARED_AT_ONCE):
+            sizes[lineage, first] = min(SHARED_AT_ONCE, count - first)
+            room.put((lineage, first), lineage, sizes[lineage, first])
+    places = Counter[Lineage]()
+    for key in room:
+        places[key[0]] += sizes[key]
+    shown = []
+    for total in totals:
+        places[senders[total.example.client]] -= 1
+        if places[senders[total.example.client]] >= 0:
+            shown.append(total)
+    return shown
 
 
 def _flow(

@@ -12,7 +12,7 @@
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from ipaddress import IPv4Address, ip_network
+from ipaddress import IPv4Address, IPv4Network, ip_network
 from itertools import product
 from typing import Final
 
@@ -123,6 +123,10 @@ class Family(Struct, frozen=True):
         """The address in this network that belongs to an IPv4 address."""
         return self.prefix + address.packed
 
+    def block(self, block: IPv4Network) -> IPNetwork:
+        """The same for a block."""
+        return ip_network((self.address(block[0]), 8 * len(self.prefix) + block.prefixlen))
+
 
 _Parts = tuple[int | None, tuple[Part, ...]]
 """Parts of a rule, and the version of IP to which they limit it."""
@@ -172,8 +176,11 @@ class Compiler:
         self._chains: dict[str, PolicyChain] = {}
         """By name."""
 
-    def common(self, number: int) -> Iterator[Chain]:
-        """The chains that all packets pass. `number` is that of the rules, as it is in the connection's mark."""
+    def common(self, number: int, noisy: Sequence[IPv4Network] = ()) -> Iterator[Chain]:
+        """The chains that all packets pass. `number` is that of the rules, as it is in the connection's mark.
+
+        Denied packets from the `noisy` blocks of the mesh have a limit of their own for the log.
+        """
         allowed_out = nft.ct_mark(_EGRESS_ALLOWED | number, MARK_MASK ^ _INGRESS_ALLOWED)
         allowed_in = nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, MARK_MASK)
         elsewhere = [(nft.no(nft.saddr(one.network)), nft.no(nft.daddr(one.network))) for one in self.families]
@@ -198,7 +205,11 @@ class Compiler:
             )
             last = nft.DROP if self._is_enforced else side.allow
             replies = (nft.CT_DIRECTION_REPLY, *reply_log), (nft.CT_DIRECTION_REPLY, last)
-            yield Chain(f"denied-{side.word}", ((nft.COUNTER,), *replies, log, (last,)))
+            apart = nft.goto(f"noisy-{side.word}")
+            sorting = ((nft.saddr(one.block(block)), apart) for block in noisy for one in self.families)
+            yield Chain(f"denied-{side.word}", ((nft.COUNTER,), *sorting, *replies, log, (last,)))
+            if noisy:
+                yield Chain(f"noisy-{side.word}", (*replies, log, (last,)))
         note_out = nft.set_ct_mark(_EGRESS_ALLOWED | number, MARK_MASK)
         yield Chain("allowed-out", ((note_out,), (nft.ACCEPT,)), changes_last=True)
         # Other rules may have judged the egress of this packet, just before these came into force.

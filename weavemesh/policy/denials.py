@@ -1,7 +1,8 @@
 """Collects the packets that network policies deny, for `weavemesh policy watch`.
 
 The kernel logs at most some hundred a second. Which policy denies one is found out when somebody asks, so a flood costs
-little.
+little. A host that sends many such packets gets a limit of its own in the kernel, and the largest sender loses its
+connections first. So those of other hosts are still seen.
 """
 
 import asyncio
@@ -11,9 +12,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from gossip import FairBucket, FairShare, Lineage
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
+from weavemesh.base.types import IPAddress
 from weavemesh.linux.nflog import LoggedPacket, PacketLog
 from weavemesh.policy.answers import Denial, DeniedEnd, RecentDenials
 from weavemesh.policy.compiler import LOG_GROUP
@@ -23,16 +26,27 @@ from weavemesh.policy.service import PolicyService
 
 KEPT_MAX: Final = 500
 """Connections. Older ones are forgotten."""
+NAMED_BURST, NAMED_PER_SECOND = 100, 20
+"""The ends of so many packets are looked up at once, and others when somebody asks. Senders beyond that are noisy."""
+NOISY_S: Final = 30.0
+"""A sender stays noisy for this time."""
+NOISY_INTERVAL_S: Final = 1.0
+"""Between two changes of the rules for noisy senders."""
+DETAILS_BYTES_MAX: Final = 4096
+"""An end whose labels and ports need more memory is not kept, but looked up again."""
 RETRY_S: Final = 10.0
 
 _DIRECTIONS: Final[dict[str, Direction]] = {"in": "ingress", "out": "egress"}
+_Key = tuple[object, ...]
 
 
 class _Denied(Struct, frozen=True):
     """Packets between two addresses, of one protocol and to one port."""
 
-    client: End
-    server: End
+    client: End | IPAddress
+    server: End | IPAddress
+    """Only the address if it has yet to be looked up."""
+    sender: Lineage
     protocol: str
     port: int | None
     direction: Direction
@@ -47,9 +61,13 @@ class Denials:
     """The connections that were denied last on this host."""
 
     def __init__(self, policy: PolicyService) -> None:
-        self._policy = policy
-        self._denied: dict[tuple[object, ...], _Denied] = {}
+        self.policy = policy
+        self._denied: dict[_Key, _Denied] = {}
         """In the order of the last packet."""
+        self._room = FairShare[_Key](limit=KEPT_MAX)
+        self._lookups = FairBucket(burst=NAMED_BURST, per_second=NAMED_PER_SECOND)
+        self._noisy_until: dict[str, float] = {}
+        self._noisy_timer: asyncio.TimerHandle | None = None
         self.count = 0
         """The denied packets so far."""
         self._has_news = asyncio.Event()
@@ -58,7 +76,7 @@ class Denials:
     @property
     def failures(self) -> tuple[str, ...]:
         """Why denied connections are not seen, as a sentence with the remedy."""
-        return self._failure if self._policy.policies.policies else ()
+        return self._failure if self.policy.policies.policies else ()
 
     async def run(self) -> None:
         """Collect packets until cancelled."""
@@ -87,9 +105,15 @@ class Denials:
         key = (client, server, packet.protocol, port, direction)
         before = self._denied.pop(key, None)  # the last one comes last
         self.count += 1
+        sender = self.policy.senders()(packet.source)
+        if self._lookups.take(sender, time.monotonic()):
+            ends = self._kept(client), self._kept(server)
+        else:
+            ends = (client, server) if before is None else (before.client, before.server)
+            self._note_noisy(sender[-1])
         self._denied[key] = _Denied(
-            client=self._policy.end(client),
-            server=self._policy.end(server),
+            *ends,
+            sender=sender,
             protocol=packet.protocol,
             port=port,
             direction=direction,
@@ -97,10 +121,42 @@ class Denials:
             last_at=time.time(),
             number=self.count,
         )
-        if len(self._denied) > KEPT_MAX:
-            del self._denied[next(iter(self._denied))]
+        for lost in self._room.put(key, sender):
+            self._forget_oldest(lost)
         self._has_news.set()
         self._has_news = asyncio.Event()
+
+    def _kept(self, address: IPAddress) -> End | IPAddress:
+        """What has the address now. It may be gone when somebody asks."""
+        end = self.policy.end(address)
+        labels, ports = ({}, ()) if end.entry is None else (end.entry.labels, end.entry.ports)
+        size = 128 * (len(labels) + len(ports)) + sum(map(len, (*labels, *labels.values())))
+        return end if size <= DETAILS_BYTES_MAX else address
+
+    def _forget_oldest(self, lost: _Key) -> None:
+        """This connection has lost its room. It gets that of the oldest one of the same sender, or of its group."""
+        sender, newest = self._denied[lost].sender, next(reversed(self._denied))
+        oldest = next(
+            key
+            for length in range(len(sender), -1, -1)
+            for key, denied in self._denied.items()
+            if denied.sender[:length] == sender[:length] and key != newest
+        )
+        del self._denied[oldest]
+        if oldest != lost:
+            self._room.remove(oldest)
+            self._room.put(lost, sender)
+
+    def _note_noisy(self, sender: str) -> None:
+        self._noisy_until[sender] = time.monotonic() + NOISY_S
+        if self._noisy_timer is None:
+            self._follow_noisy()
+
+    def _follow_noisy(self) -> None:
+        now, loop = time.monotonic(), asyncio.get_running_loop()
+        self._noisy_until = {sender: until for sender, until in self._noisy_until.items() if until > now}
+        self._noisy_timer = loop.call_later(NOISY_INTERVAL_S, self._follow_noisy) if self._noisy_until else None
+        self.policy.set_noisy(self._noisy_until)
 
     async def recent(self, *, known: int, wait_s: float) -> RecentDenials:
         """The connections with packets after the first `known` ones. Waits up to `wait_s` for one."""
@@ -119,21 +175,21 @@ class Denials:
 
     def _explain(self, denied: _Denied) -> Denial:
         """With the policies in force now."""
-        found = judge(
-            self._policy.policies, denied.client, denied.server, denied.protocol, denied.port, denied.direction
-        )
+        ends = denied.client, denied.server
+        client, server = (end if isinstance(end, End) else self.policy.end(end) for end in ends)
+        found = judge(self.policy.policies, client, server, denied.protocol, denied.port, denied.direction)
         return Denial(
             last_at=denied.last_at,
             count=denied.count,
-            client=_named(denied.client),
-            server=_named(denied.server),
+            client=_named(client),
+            server=_named(server),
             protocol=denied.protocol,
             port=denied.port,
             direction=denied.direction,
             policies=() if found.allowed else found.policies,
             reason="the policies or labels have changed, and would allow it now" if found.allowed else found.sentence,
             remedy=found.remedy,
-            dropped=self._policy.is_enforced,
+            dropped=self.policy.is_enforced,
         )
 
 

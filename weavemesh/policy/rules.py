@@ -5,7 +5,7 @@ not changed stays the same object, so that `weavemesh.linux.nftables` finds the 
 """
 
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from math import inf
 from typing import Final
 
@@ -40,6 +40,7 @@ class PolicyRules:
         """Those of the last table, by the name of the set for IPv4."""
         self._epoch = 0
         """Counts the changes of the mesh's networks."""
+        self._noisy: tuple[IPv4Network, ...] = ()
         self._is_stricter = False
         """Since the last table, the rules may have become stricter."""
         self._number = 0
@@ -78,6 +79,11 @@ class PolicyRules:
             self._own = dict(own)
             self._is_compiled = False
 
+    def set_noisy(self, blocks: tuple[IPv4Network, ...]) -> None:
+        """Set the blocks whose denied packets must not use up the log's limit for the others."""
+        if blocks != self._noisy:
+            self._noisy, self._chains = blocks, ()
+
     def table(self) -> Table | None:
         """The table as it should be now. None if no policy concerns a pod of this host."""
         if not self._is_compiled:
@@ -95,7 +101,7 @@ class PolicyRules:
             self._is_stricter = False
             self._chains = ()
         marks_epoch, number = divmod(self._number, _NUMBERS)
-        self._chains = self._chains or (*self._compiler.common(number << 24), *self._host.chains)
+        self._chains = self._chains or (*self._compiler.common(number << 24, self._noisy), *self._host.chains)
         return Table(NAME, self._chains, self._host.maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)
 
     def _compile(self, policies: Policies, families: tuple[Family, ...]) -> None:

@@ -6,19 +6,20 @@ Without policies, there is no table in the kernel and no work.
 
 import asyncio
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from gossip import PeerName
+from gossip import Lineage, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool
+from weavemesh.directory.index import Owners
 from weavemesh.directory.model import Entry, Labels
 from weavemesh.directory.service import Directory
 from weavemesh.linux.nft_table_guard import NftTableGuard
@@ -40,6 +41,10 @@ APPLY_S: Final = 5.0
 """How long a caller waits for the kernel, which needs milliseconds."""
 PAUSE_S: Final = 0.02
 """Between two changes of the rules that no caller waits for."""
+NOISY_BLOCKS_MAX: Final = 32
+"""Each denied packet is compared with each of them. The largest ones are chosen."""
+OUTSIDE: Final = ("outside",)
+"""In place of a lineage, for addresses that no host owns."""
 _IPVS: Final = Path("/sys/class/net/kube-ipvs0")
 """The interface of kube-proxy in IPVS mode."""
 _IPVS_PROBLEM: Final = (
@@ -76,6 +81,8 @@ class PolicyService:
         self._compiled: Policies | None = None
         """Those that the rules follow now."""
         self._labels = PeerLabels(directory, sources.peers, rules, wake=self._wake)
+        self._owners = Owners({})
+        self._noisy: tuple[IPv4Network, ...] = ()
         self._closed_since: dict[IPv4Address, float] = {}
         """The pods of this host that are closed because labels are unknown."""
         self.cluster_failures: tuple[str, ...] = ()
@@ -131,6 +138,28 @@ class PolicyService:
         found = self._directory.user(address)
         is_mesh = any(address in network for network in self._networks())
         return End(address, None if found is None else found[1], is_mesh)
+
+    def senders(self) -> Callable[[IPAddress], Lineage]:
+        """Tells with whom an address counts in limits: the lineage of its present owner, or OUTSIDE. For any thread."""
+        peers, networks = self.sources.peers, self._networks()
+        if self._owners.ranges is not peers.ranges:
+            self._owners = Owners(peers.ranges)
+        owners = self._owners
+
+        def lineage(address: IPAddress) -> Lineage:
+            is_mesh = any(address in network for network in networks)
+            owner = owners.of(IPv4Address(address.packed[-4:])) if is_mesh else None
+            return OUTSIDE if owner is None else peers.lineages.of(owner)
+
+        return lineage
+
+    def set_noisy(self, senders: Iterable[str]) -> None:
+        """Set the hosts whose denied packets have a limit of their own for the log."""
+        owned = (block for name in senders for block in self.sources.peers.owned(PeerName(name)))
+        blocks = tuple(sorted(collapse_addresses(owned), key=lambda block: block.prefixlen)[:NOISY_BLOCKS_MAX])
+        if blocks != self._noisy:
+            self._noisy = blocks
+            self._wake()
 
     # Changes of policies. They are in force and on disk when the method returns. UserError.
 
@@ -234,6 +263,7 @@ class PolicyService:
         self._closed_since = {address: self._closed_since.get(address, time.monotonic()) for address in closed}
         if policies.policies:
             self._rules.set_own(own)
+            self._rules.set_noisy(self._noisy)
         self._guard.declare(await asyncio.to_thread(self._rules.table) if is_new else self._rules.table())
         self._compiled = policies
 

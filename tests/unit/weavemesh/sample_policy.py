@@ -1,7 +1,9 @@
 """A policy service in memory, which enforces nothing."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 
+from gossip import Lineage
+from weavemesh.base.types import IPAddress
 from weavemesh.policy.model import Direction, Policies, Policy
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import LOCAL, PolicySources
@@ -24,6 +26,12 @@ class SamplePolicies(PolicyService):
     @property
     def failures(self) -> tuple[str, ...]:
         return ()
+
+    def senders(self) -> Callable[[IPAddress], Lineage]:
+        """The first three bytes of an address name its host, and the first two the host that has given it."""
+        return lambda address: (address.packed[:2].hex(), address.packed[:3].hex())
+
+    def set_noisy(self, senders: Iterable[str]) -> None: ...
 
     def selected(self) -> int:
         return 0

@@ -102,6 +102,21 @@ def test_only_connections_of_own_pods_are_news(monkeypatch: pytest.MonkeyPatch) 
     run(monkeypatch, scenario)
 
 
+def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch: pytest.MonkeyPatch) -> None:
+    scans = [event(f"10.40.{port % 200}.1", "10.32.0.2", port) for port in range(2 * service.OPEN_MAX)]
+    monkeypatch.setattr(service, "connections", lambda _: [*scans, event("10.33.0.7", "10.32.0.2", 80)])
+
+    async def scenario(flows: FlowService) -> None:
+        answer = await flows.flows()
+        assert answer.flows[-1].source == "10.33.0.7"
+        assert service.OPEN_MAX - service.SHARED_AT_ONCE <= len(answer.flows) <= service.OPEN_MAX
+        assert answer.missed == len(scans) + 1 - len(answer.flows)
+
+    directory = SampleDirectory()
+    directory.put("web", WEB)
+    asyncio.run(scenario(FlowService(directory, Denials(SamplePolicies()))))
+
+
 def test_what_the_kernel_drops_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(flows: FlowService) -> None:
         first = await flows.news(known=0, wait_s=0)

@@ -121,6 +121,28 @@ def test_a_port_scan_does_not_fill_the_memory() -> None:
     run(scenario)
 
 
+def test_invented_hosts_do_not_displace_the_connections_of_others() -> None:
+    async def scenario(seen: Denials) -> None:
+        seen.add(SYN)
+        for number in range(3 * denials.KEPT_MAX):
+            seen.add(packet(f"10.40.{number % 250}.1", 40000, "10.32.0.3", number))
+        kept = (await seen.recent(known=0, wait_s=0)).denials
+        assert (len(kept), kept[0].client.name) == (denials.KEPT_MAX, "shop/web")
+        assert (kept[-1].port, kept[-1].server.name) == (3 * denials.KEPT_MAX - 1, "shop/db")
+
+    run(scenario)
+
+
+def test_among_equal_senders_the_oldest_connection_is_forgotten() -> None:
+    async def scenario(seen: Denials) -> None:
+        for number in range(denials.KEPT_MAX + 10):
+            seen.add(packet(f"{10 + number // 200}.{number % 200}.0.1", 40000, "10.32.0.3", number))
+        kept = (await seen.recent(known=0, wait_s=0)).denials
+        assert [one.port for one in kept] == list(range(10, denials.KEPT_MAX + 10))
+
+    run(scenario)
+
+
 def test_a_log_that_cannot_be_read_is_a_problem_only_with_policies(monkeypatch: pytest.MonkeyPatch) -> None:
     def taken(group: int) -> PacketLog:
         raise UserError(f"another program has {group}", remedy="end it")

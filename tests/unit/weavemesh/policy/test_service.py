@@ -60,6 +60,8 @@ class Rules(PolicyRules):
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         self.own = own
 
+    def set_noisy(self, blocks: object) -> None: ...
+
     def table(self) -> Table | None:
         self.count += 1
         return Table(f"weavemesh-{self.count}", ()) if self.policies.policies else None

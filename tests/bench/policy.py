@@ -40,6 +40,7 @@ from weavemesh.policy.rules import PolicyRules
 EXCHANGES = 10_000
 HOSTS, PODS_EACH = 91, 110
 NAMESPACES, POLICIES = 100, 1000
+MANY_HOSTS = 1100
 CHANGES = 50
 RUNS, PACKETS = 200, 500
 ANCHOR = "table inet anchor { chain forward { type filter hook forward priority 0; ct state established accept; }; }"
@@ -133,6 +134,33 @@ async def measure_rules() -> list[Row]:
             times.append(time.perf_counter() - began)
         middle, least = statistics.median(times) * 1e3, min(times) * 1e3
         rows.append((f"one more pod {title}: median and fastest", f"{middle:.2f}, {least:.2f} ms", "1 ms"))
+    return rows
+
+
+async def measure_documents() -> list[Row]:
+    """The processor time for the documents of 1,100 hosts, without decoding them, and with the work of the kernel."""
+    policies, _ = large_mesh()
+    rules = PolicyRules(is_enforced=True)
+    rules.set_policies(policies)
+    rules.set_mesh(NETWORKS)
+    rules.set_own({entry.address: entry for entry in (sample_pod(0, number) for number in range(PODS_EACH))})
+    table = compiled(rules)
+    await nftables.apply(table)
+    rows = []
+    for title, first, at_once in (("new", 0, 20), ("changed by one pod", 1, 5)):
+        spent = 0.0
+        for start in range(0, MANY_HOSTS, at_once):
+            hosts = {
+                PeerName(f"host-{host}"): [sample_pod(host, first + number) for number in range(PODS_EACH)]
+                for host in range(start, start + at_once)
+            }
+            began = time.process_time()
+            for peer, pods in hosts.items():
+                rules.set_pods(peer, pods)
+            before, table = table, compiled(rules)
+            await nftables.apply(table, before)
+            spent += time.process_time() - began
+        rows.append((f"documents of {MANY_HOSTS} hosts, {title}: each", f"{spent / MANY_HOSTS * 1e3:.2f} ms", ""))
     return rows
 
 
@@ -253,6 +281,7 @@ def main() -> None:
     exchanges = int(sys.argv[1]) if len(sys.argv) > 1 else EXCHANGES
     with Lab() as lab:
         rows = lab.machine("rules").call_async(measure_rules)
+        rows += lab.machine("documents").call_async(measure_documents)
         rows += measure_packets(lab)
         if exchanges:
             outcome = exchange_under_load(lab, exchanges)

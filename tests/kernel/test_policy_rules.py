@@ -127,6 +127,29 @@ def test_a_restarted_agent_judges_the_connections_that_old_rules_allowed(scene: 
     assert nftables_of(scene.host.machine) == [f"{NAME}-b"]
 
 
+def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats(scene: Scene) -> None:
+    web, db = (scene.host.entry(name, app=name) for name in ("web", "db"))
+    scene.enforce(FOR_WEB)
+
+    async def main() -> None:
+        guard = table_guard()
+        running = asyncio.ensure_future(guard.run())  # noqa: TID251
+        guard.declare(scene.rules.table())
+        await guard.wait_applied()
+        names = nftables.tables()
+        assert scene.arrives("web", "db")
+        for _ in range(64):
+            for pods in ([web, db], [db]):
+                scene.rules.set_pods(PeerName("host"), pods)
+                guard.declare(scene.rules.table())
+        await guard.wait_applied()
+        assert not scene.arrives("web", "db")
+        assert nftables.tables() == names, "the table is not replaced as a whole"
+        running.cancel()
+
+    scene.host.machine.call_async(main)
+
+
 def test_rules_that_a_killed_agent_left_stay_until_there_are_new_ones(scene: Scene) -> None:
     scene.enforce(CLOSED)
     machine = scene.host.machine

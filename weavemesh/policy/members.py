@@ -146,7 +146,8 @@ class MemberSets:
         """
         described, samples = _described(pods)
         before = self._hosts.get(peer, _NO_PODS)
-        if work_max <= 0 and len(before.elements) > USUAL_WORK * len(pods):
+        elements_before, unusual = before.elements, max(0, len(before.elements) - USUAL_WORK * len(pods))
+        if unusual and work_max <= 0:
             before = self._remove(peer, set(before.addresses))  # it would be too much work to keep some
         pairs = zip(before.addresses, before.hashes, strict=True)
         before = self._remove(peer, {address for address, hashed in pairs if described.get(address) != hashed})
@@ -167,7 +168,8 @@ class MemberSets:
             work += len(matched[hashed])
         if added:
             self._add(peer, added, elements)
-            work += len(before.elements) // USUAL_WORK
+        if added or before.elements is not elements_before:
+            work += unusual // 8  # to copy an element is cheaper than to add it
         return Progress(work, len(added) == len(described), len(before.elements) + len(elements))
 
     def update(self) -> tuple[dict[PeerName, Group], set[int]]:

@@ -25,7 +25,7 @@ ROUND_WORK_MAX: Final = 40_000
 """For one change of the kernel's table. A new pod may have to wait for it."""
 ELEMENTS_MAX: Final = 2_000_000
 """In all sets, for 1,100 hosts: 16 for each pod."""
-HOST_ELEMENTS_MAX: Final = 65_536
+HOST_ELEMENTS_MAX: Final = 32_768
 """Each change of a host passes over all its elements."""
 RETRY_S: Final = 1.0
 """For hosts that wait for a limit."""
@@ -85,7 +85,7 @@ class PeerLabels:
             self._note(peer, self._rules.set_pods(peer, pods, work_max=USUAL_WORK * len(pods)))
             await asyncio.sleep(0)
             while peer in self._waiting and peer in self._room and self._may_work(peer):
-                self._step(peer, may_work=True)
+                self._step(peer, STEP_WORK_MAX)
                 await asyncio.sleep(0)
             self._unread.remove(peer)
         if own in self._changed or own in self._unread:
@@ -108,7 +108,7 @@ class PeerLabels:
             may_work = self._may_work(peer)
             if peer in self._changed or (may_work and work < ROUND_WORK_MAX):
                 async with lock:
-                    work += self._step(peer, may_work=may_work and work < ROUND_WORK_MAX)
+                    work += self._step(peer, max(1, min(STEP_WORK_MAX, ROUND_WORK_MAX - work)) if may_work else 0)
                 await asyncio.sleep(0)
             if may_work and peer in self._waiting and peer in self._room:
                 self._retry_at = now
@@ -122,14 +122,14 @@ class PeerLabels:
         is_ready = self._work.ready_at(self._peers.lineages.of(peer), now, count=STEP_WORK_MAX) <= now
         return is_ready and peer not in self._full
 
-    def _step(self, peer: PeerName, *, may_work: bool) -> int:
+    def _step(self, peer: PeerName, work_max: int) -> int:
         """Read the present document of a host. Returns the work."""
         pods = self._directory.users(peer) if self._is_needed else ()
-        progress = self._rules.set_pods(peer, pods, work_max=STEP_WORK_MAX if may_work else 0)
+        progress = self._rules.set_pods(peer, pods, work_max=work_max)
         # To read the same document again is work, too.
         again = 0 if peer in self._changed else 2 * len(pods)
         self._changed.discard(peer)
-        if may_work:
+        if work_max:
             self._work.spend(self._peers.lineages.of(peer), self._clock(), count=progress.work + again)
         self._note(peer, progress)
         return progress.work + again
@@ -150,8 +150,14 @@ class PeerLabels:
     def _note_excess(self, peer: PeerName) -> None:
         if self._clock() >= self._noted_at + RETRY_S:
             self._noted_at = self._clock()
-            largest = self._work.largest() if peer in self._room else self._room.largest()
-            self._peers.excess.note(self._peers.lineages.of(peer) if peer in self._full else largest, _WHAT)
+            if peer in self._full:
+                largest = self._peers.lineages.of(peer)
+            elif peer in self._room:
+                largest = self._work.largest()
+            else:  # it has lost its room, so it may be missing in the largest group
+                lineage, largest = self._peers.lineages.of(peer), self._room.largest()
+                largest = largest if largest and largest == lineage[: len(largest)] else lineage
+            self._peers.excess.note(largest, _WHAT)
 
     def _wake_within(self, seconds: float) -> None:
         at = self._clock() + seconds

@@ -5,17 +5,21 @@ from ipaddress import IPv4Address, IPv6Network
 from random import Random
 from typing import Any
 
+from msgspec.structs import replace
+
 from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, from_pods, network_policy
-from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.linux.nft_elements import keys_of, packed
+from weavemesh.directory.model import Entry, Kind, NamedPort
+from weavemesh.linux.nft_elements import keys_of, missing, packed
 from weavemesh.linux.nft_rules import Chain, Table
-from weavemesh.policy.model import Policies
+from weavemesh.policy.model import Pods, Policies, Policy, Rule
 from weavemesh.policy.names import unique_names
 from weavemesh.policy.read import read
 from weavemesh.policy.rules import PolicyRules
+from weavemesh.policy.selector import Selector
 
 HERE, THERE = PeerName("here"), PeerName("there")
+KINDS: tuple[Kind, ...] = ("pod", "pod", "container", "host")
 DB = Entry(IPv4Address("10.32.0.2"), "db", "pod", "shop", {"app": "db"})
 WEB = Entry(IPv4Address("10.33.0.2"), "web", "pod", "shop", {"app": "web"})
 ACCESS = network_policy("access", {"app": "db"}, ingress=[from_pods(app="web")])
@@ -172,6 +176,56 @@ def test_any_order_of_changes_gives_the_same_table() -> None:
         rules.set_pods(THERE, others)
         rules.set_own({entry.address: entry for entry in own})
         assert content(rules.table()) == content(rules_for(found, own, others).table())
+
+
+def test_sets_have_what_their_selectors_match_and_differences_lead_there() -> None:
+    random = Random(2)
+    texts = ["", "app=a", "app in (a, b),tier", "app!=a", "!tier", "tier", "tier=b,app notin (b)", "app=b,tier=a"]
+    selectors = [Selector.parse(text) for text in texts]
+    namespaces = {"shop": {"app": "a"}, "lab": {"app": "b", "tier": "a"}}
+
+    def some_policies() -> Policies:
+        peers = (
+            Pods(random.choice(selectors), random.choice(["shop", "", None, None]), random.choice(selectors))
+            for _ in range(random.randrange(1, 8))
+        )
+        return Policies((Policy("all", Pods(), (Rule(peers=tuple(peers)),)),), namespaces)
+
+    def some_pod(address: IPv4Address) -> Entry:
+        labels = {key: random.choice("abc") for key in ("app", "tier") if random.random() < 0.7}
+        return Entry(address, "x", random.choice(KINDS), random.choice(["shop", "lab", "new", ""]), labels)
+
+    pods: dict[IPv4Address, tuple[PeerName, Entry]] = {}
+    found, rules = some_policies(), rules_for(policies(), [DB])
+    before = Table("weavemesh-none")
+    for _ in range(500):
+        found = some_policies() if random.random() < 0.2 else found
+        rules.set_policies(found)
+        for address in (WEB.address + random.randrange(20) for _ in range(3)):
+            host = random.choice([HERE, THERE, PeerName("nowhere")])
+            pods[address] = host, pods[address][1] if address in pods and random.random() < 0.5 else some_pod(address)
+        for host in random.sample([HERE, THERE], 2):
+            rules.set_pods(host, [pod for peer, pod in pods.values() if peer == host])
+        table = table_of(rules)
+        old = {one.name: one.number for one in before.sets}
+        added = missing(table.groups, before.groups, {old[it.name]: it.number for it in table.sets if it.name in old})
+        for one in (one for one in table.sets if not one.prefix):
+            members = rules._host.sets[one.name]
+            assert isinstance(members, Pods)
+            there = (pod for peer, pod in pods.values() if peer != "nowhere")
+            expected = {pod.address.packed for pod in there if members.matches(pod, namespaces)}
+            assert elements(table, one.name) == expected
+            if one.name in old:
+                assert set(packed(added.get(one.number, ()), has_port=False)) == expected - elements(before, one.name)
+        before = table
+
+
+def test_the_work_for_a_pod_does_not_grow_with_selectors_that_cannot_match() -> None:
+    many = [network_policy(f"p{n}", {}, ingress=[from_pods(stage="live", app=f"app{n}")]) for n in range(1000)]
+    rules = rules_for(policies(*many), [DB])
+    pods = [Entry(WEB.address + n, "x", "pod", "shop", {"stage": "live", "app": f"app{n}"}) for n in range(1024)]
+    assert rules.set_pods(THERE, pods).work <= 3 * len(pods)
+    assert rules.set_pods(THERE, [*pods[1:], replace(pods[0], labels={"app": "app7"})]).work <= 3
 
 
 def content(table: Table | None) -> object:

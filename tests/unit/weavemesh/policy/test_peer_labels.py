@@ -1,0 +1,112 @@
+"""What the labels of other hosts cost is limited, the largest user waits first, and a pod that waits is in no set."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from ipaddress import IPv4Address
+from pathlib import Path
+
+import pytest
+
+from tests.toolkit.policy_exchange import MESH
+from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.directory.model import Entry
+from weavemesh.directory.service import Directory
+from weavemesh.linux.nft_elements import address_of
+from weavemesh.policy import peer_labels
+from weavemesh.policy.model import Policies
+from weavemesh.policy.peer_labels import PeerLabels
+from weavemesh.policy.read import read
+from weavemesh.policy.rules import PolicyRules
+
+DB = Entry(IPv4Address("10.32.0.2"), "db", "container")
+WEB = Entry(FAR, "web", "container", labels={"app": "web"})
+SELECTORS = ["app=web", *(f"heavy,x!={number}" for number in range(200))]
+
+
+def heavy(count: int, version: str = "1") -> list[Entry]:
+    """Pods of LIAR that 200 selectors match."""
+    return [Entry(LIARS_BLOCK[number], "x", "container", labels={"heavy": version}) for number in range(count)]
+
+
+class Scene:
+    def __init__(self, host: Host, directory: Directory) -> None:
+        self.host, self.rules = host, PolicyRules(is_enforced=True)
+        self.labels = PeerLabels(directory, host.table, self.rules, wake=lambda: None)
+        directory.watch_each(self.labels.changed)
+        self.rules.set_mesh((MESH,))
+        self.rules.set_own({DB.address: DB})
+
+    async def select(self, selectors: list[str]) -> None:
+        assert self.rules.set_policies(
+            Policies(read({"policies": {"a": {"for": "any", "in": [{"from": selectors}]}}}, is_local=True))
+        )
+        self.labels.restart()
+        await self.labels.complete()
+
+    async def in_sets(self) -> set[IPv4Address]:
+        for _ in range(20):
+            await self.labels.follow(asyncio.Lock())
+        table = self.rules.table()
+        assert table is not None
+        return {IPv4Address(address_of(one)) for group in table.groups.values() for one in group}
+
+
+def play(folder: Path, scenario: Callable[[Scene], Awaitable[None]]) -> None:
+    host = Host(folder)
+
+    async def run(directory: Directory, _: AddressPool) -> None:
+        scene = Scene(host, directory)
+        await scene.select(SELECTORS)
+        await scenario(scene)
+
+    asyncio.run(host.run(run))
+
+
+@pytest.fixture(autouse=True)
+def no_time_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_labels, "WORK_PER_SECOND", 1e-6)
+    monkeypatch.setattr(peer_labels, "RETRY_S", 0)
+
+
+def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path: Path) -> None:
+    async def scenario(scene: Scene) -> None:
+        scene.host.say(LIAR, *heavy(60))
+        assert len(await scene.in_sets()) == 60
+        assert not scene.host.table.excess.failures
+
+    play(tmp_path, scenario)
+
+
+def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_labels, "WORK_BURST", 20_000)
+
+    async def scenario(scene: Scene) -> None:
+        kept, changed = (Entry(LIARS_BLOCK[n], "x", "container", labels={"app": "web"}) for n in (62, 63))
+        for version in "123":
+            scene.host.say(LIAR, kept, changed, *heavy(60, version))
+            await scene.in_sets()
+        assert LIAR in scene.host.table.excess.failures[0]
+        scene.host.say(OTHER, WEB)
+        scene.host.say(LIAR, kept, Entry(changed.address, "x", "container", labels={"app": "tool"}))
+        assert await scene.in_sets() <= {WEB.address, kept.address}
+        assert WEB.address in await scene.in_sets()
+        await scene.select([*SELECTORS, "other"])
+        assert await scene.in_sets() == {WEB.address, kept.address}
+
+    play(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("limit", ["ELEMENTS_MAX", "HOST_ELEMENTS_MAX"])
+def test_the_sets_have_a_limited_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+    monkeypatch.setattr(peer_labels, limit, 4000)
+
+    async def scenario(scene: Scene) -> None:
+        scene.host.say(LIAR, *heavy(60))
+        await scene.in_sets()
+        scene.host.say(OTHER, WEB)
+        found = await scene.in_sets()
+        assert WEB.address in found and len(found) <= 31
+        assert LIAR in scene.host.table.excess.failures[0]
+
+    play(tmp_path, scenario)

@@ -10,7 +10,7 @@ from array import array
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from math import inf
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -22,6 +22,8 @@ from weavemesh.policy.selector import Selector
 
 USUAL_WORK: Final = 16
 """For one pod, at most. With 1,000 usual policies it is about 8."""
+USUAL_SETS_MAX: Final = 32
+"""A pod is *costly* if more sets could have it. Each costs a message to the kernel, so its work takes longer."""
 _NEAR_BITS: Final = 12
 """Addresses are near each other if only so many last bits differ."""
 
@@ -47,11 +49,20 @@ _Label = tuple[bool, str, str | None] | None
 class Progress(Struct, frozen=True):
     """What `MemberSets.set_pods` has done."""
 
-    work: int
-    is_complete: bool
-    """False if some pods are in no set yet, not even in that of `Known`."""
-    elements: int
+    work: int = 0
+    costly_work: int = 0
+    """The part of it for costly pods."""
+    left: Literal["nothing", "costly", "any"] = "nothing"
+    """The pods that are in no set yet, not even in that of `Known`."""
+    elements: int = 0
     """Those that the host has now, in all sets."""
+
+
+class _Match(Struct, frozen=True):
+    elements: set[int] | None
+    """Those of a pod if its address were 0. None: it was not matched, because it is costly."""
+    work: int
+    is_costly: bool
 
 
 class _Selectors:
@@ -74,8 +85,8 @@ class _Selectors:
             for label in min(choices, key=lambda labels: sum(uses[label] for label in labels), default=[None]):
                 self._filed.setdefault(pods.namespace, {}).setdefault(label, []).append((pods, self.numbers[pods]))
 
-    def match(self, pod: Entry) -> tuple[list[int], int]:
-        """The elements for this pod if its address were 0, and the work that this has cost."""
+    def match(self, pod: Entry, *, with_costly: bool) -> _Match:
+        """Find the sets of a pod."""
         candidates: list[tuple[Pods, int]] = []
         for namespace in (None, pod.namespace):
             if filed := self._filed.get(namespace):
@@ -85,13 +96,18 @@ class _Selectors:
                     for key, value in labels.items():
                         candidates += filed.get((is_of_namespace, key, value), ())
                         candidates += filed.get((is_of_namespace, key, None), ())
-        elements = {element(number) for pods, number in candidates if pods.matches(pod, self.namespaces)}
+        elements = {
+            element(number, port=port.number)
+            for port in (pod.ports if self._ports else ())
+            if (number := self._ports.get((port.name, port.protocol.lower()))) is not None
+        }
+        is_costly, work = len(candidates) + len(elements) > USUAL_SETS_MAX, 1 + (len(pod.labels) + len(pod.ports)) // 8
+        if is_costly and not with_costly:
+            return _Match(None, work, is_costly)
+        elements.update(element(number) for pods, number in candidates if pods.matches(pod, self.namespaces))
         if self._known is not None and has_known_namespace(pod, self.namespaces):
             elements.add(element(self._known))
-        for port in pod.ports if self._ports else ():
-            if (number := self._ports.get((port.name, port.protocol.lower()))) is not None:
-                elements.add(element(number, port=port.number))
-        return list(elements), 1 + len(candidates) + (len(pod.labels) + len(pod.ports)) // 8
+        return _Match(elements, work + len(candidates), is_costly)
 
 
 def _required(pods: Pods) -> Iterator[list[_Label]]:
@@ -139,7 +155,9 @@ class MemberSets:
         self._hosts, self._near, self._shrunk = {}, {}, set()
         return True
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf) -> Progress:
+    def set_pods(
+        self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf, with_costly: bool = True
+    ) -> Progress:
         """Set all that a host describes. If two hosts describe an address, the later one counts.
 
         A pod that has gone or changed always leaves its sets. Pods enter sets only until `work_max` is reached.
@@ -155,22 +173,30 @@ class MemberSets:
             del described[address]
         added: dict[int, int] = {}
         elements: list[int] = []
-        matched: dict[int, list[int]] = {}
-        work = 0
+        matches: dict[int, _Match] = {}
+        work = costly_work = 0
+        left: Literal["nothing", "costly", "any"] = "nothing"
         for address, hashed in described.items():
             if work >= work_max:
+                left = "any"
                 break
-            if hashed not in matched:
-                matched[hashed], cost = self._selectors.match(samples[hashed])
-                work += cost
-            added[address] = hashed
-            elements += map(element(0, address).__or__, matched[hashed])
-            work += len(matched[hashed])
+            cost = 0
+            if (match := matches.get(hashed)) is None:
+                match = matches[hashed] = self._selectors.match(samples[hashed], with_costly=with_costly)
+                cost = match.work
+            if match.elements is None:
+                left = "costly"
+            else:
+                added[address] = hashed
+                elements += map(element(0, address).__or__, match.elements)
+                cost += len(match.elements)
+                costly_work += cost if match.is_costly else 0
+            work += cost
         if added:
             self._add(peer, added, elements)
         if added or before.elements is not elements_before:
             work += unusual // 8  # to copy an element is cheaper than to add it
-        return Progress(work, len(added) == len(described), len(before.elements) + len(elements))
+        return Progress(work, costly_work, left, len(before.elements) + len(elements))
 
     def update(self) -> tuple[dict[PeerName, Group], set[int]]:
         """The elements of each host, and the numbers of the sets that may have lost some since the last call."""

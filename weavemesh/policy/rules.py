@@ -67,9 +67,11 @@ class PolicyRules:
             self._epoch += 1
             self._compile(self._compiler.policies, families)
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf) -> Progress:
+    def set_pods(
+        self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf, with_costly: bool = True
+    ) -> Progress:
         """Set everything that a host describes. This host is one of them. See `MemberSets.set_pods`."""
-        return self._members.set_pods(peer, pods, work_max=work_max)
+        return self._members.set_pods(peer, pods, work_max=work_max, with_costly=with_costly)
 
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         """Set the pods of this host. None: its labels are not known yet, so it is isolated."""

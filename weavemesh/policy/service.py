@@ -224,6 +224,10 @@ class PolicyService:
             except Exception:
                 self._is_due.set()
                 raise
+            # Otherwise changes would pile up, and a new pod would never find the last table applied.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(APPLY_S):
+                    await self._guard.wait_applied()
             await asyncio.sleep(PAUSE_S)
 
     async def _in_force(self) -> None:

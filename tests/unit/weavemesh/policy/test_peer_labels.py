@@ -65,7 +65,8 @@ def play(folder: Path, scenario: Callable[[Scene], Awaitable[None]]) -> None:
 
 @pytest.fixture(autouse=True)
 def no_time_passes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_labels, "WORK_PER_SECOND", 1e-6)
+    for rate in ("WORK_PER_SECOND", "UNPROVEN_COSTLY_PER_SECOND"):
+        monkeypatch.setattr(peer_labels, rate, 1e-6)
     monkeypatch.setattr(peer_labels, "RETRY_S", 0)
 
 
@@ -79,11 +80,12 @@ def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path: Path) -> None:
 
 
 def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_labels, "WORK_BURST", 20_000)
+    monkeypatch.setattr(peer_labels, "WORK_BURST", 100_000)
+    monkeypatch.setattr(peer_labels, "UNPROVEN_COSTLY_BURST", 10**9)
 
     async def scenario(scene: Scene) -> None:
         kept, changed = (Entry(LIARS_BLOCK[n], "x", "container", labels={"app": "web"}) for n in (62, 63))
-        for version in "123":
+        for version in "0123456789":
             scene.host.say(LIAR, kept, changed, *heavy(60, version))
             await scene.in_sets()
         assert LIAR in scene.host.table.excess.failures[0]
@@ -93,6 +95,20 @@ def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path: Path, monkeyp
         assert WEB.address in await scene.in_sets()
         await scene.select([*SELECTORS, "other"])
         assert await scene.in_sets() == {WEB.address, kept.address}
+
+    play(tmp_path, scenario)
+
+
+def test_costly_pods_wait_for_the_first_answer_of_their_tunnel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peer_labels, "UNPROVEN_COSTLY_BURST", 5000)
+
+    async def scenario(scene: Scene) -> None:
+        usual = Entry(LIARS_BLOCK[63], "x", "container", labels={"app": "web"})
+        scene.host.say(LIAR, *heavy(60), usual)
+        found = await scene.in_sets()
+        assert usual.address in found and len(found) < 40
+        scene.host.table.answered(LIAR)
+        assert len(await scene.in_sets()) == 61
 
     play(tmp_path, scenario)
 

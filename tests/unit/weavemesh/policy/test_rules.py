@@ -130,7 +130,7 @@ def test_open_connections_are_judged_again_only_after_changes_that_could_forbid_
     assert number(table_of(rules)) == before, "one more pod"
     rules.set_own({DB.address: DB, IPv4Address("10.32.0.3"): None})
     assert number(table_of(rules)) == before, "one more pod on this host"
-    changes: list[Callable[[], None]] = [
+    changes: list[Callable[[], object]] = [
         lambda: rules.set_pods(THERE, [other]),
         lambda: rules.set_own({DB.address: DB}),
         lambda: rules.set_policies(policies(ACCESS, network_policy("all", {}))),

@@ -53,9 +53,9 @@ class Rules(PolicyRules):
     def set_mesh(self, networks: tuple[IPNetwork, ...]) -> None:
         self.networks = networks
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = 0) -> Progress:  # noqa: ARG002
+    def set_pods(self, peer: PeerName, pods: Sequence[Entry], **_: object) -> Progress:
         self.pods[peer] = tuple(pods)
-        return Progress(0, is_complete=True, elements=0)
+        return Progress()
 
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         self.own = own

@@ -170,6 +170,8 @@ class PathSimulator(Simulator[PathHost]):
         super().__init__(seed=seed, hosts=[], delay_s=delay_s, loss=loss)
         self.missing_links: set[frozenset[int]] = set()
         """Pairs of hosts without a control link."""
+        self.invented: dict[PeerName, tuple[PathPeer, IPv4Address]] = {}
+        """Peers that all hosts hear of, with their addresses in the mesh."""
         self.distance: dict[tuple[int, int], float] = {}
         for index, kind in enumerate(kinds):
             outside = IPv4Address(f"198.51.100.{index + 1}")
@@ -239,7 +241,7 @@ class PathSimulator(Simulator[PathHost]):
         """Give a host the present information of the mesh about all others."""
         if not host.is_up:
             return
-        peers = {}
+        peers = {name: peer for name, (peer, _) in self.invented.items()}
         for other in self.hosts:
             if other is host or other.life == 0:
                 continue
@@ -249,8 +251,9 @@ class PathSimulator(Simulator[PathHost]):
             peers[other.name] = PathPeer(endpoints, ports, self._has_control_path(host, other))
             host.device.setdefault(other.name, Tunnel())
         self.feed(host, PathPeers(peers))
-        addresses = {ProbeName(name): self.by_name[name].overlay_address for name in peers}
-        host.core.prober.receive(ProbeTargets(addresses), self.now)
+        addresses = {ProbeName(name): self.by_name[name].overlay_address for name in peers if name in self.by_name}
+        invented = {ProbeName(name): address for name, (_, address) in self.invented.items()}
+        host.core.prober.receive(ProbeTargets(invented | addresses), self.now)
         host.core.prober.receive(TunnelsInUse(frozenset(addresses)), self.now)
         self.advance(host)
 
@@ -399,7 +402,10 @@ class PathSimulator(Simulator[PathHost]):
             self.feed(host, CheckReceived(packet.sender, source))
             return
         end = End(source, Endpoint(host.nat.outside, to.port))
-        self.feed(host, AllocationRequested(packet.sender, PeerName(str(allocate_for)), end, nonce, uses_relay))
+        checked = host.core.paths.checked(packet.sender)
+        self.feed(
+            host, AllocationRequested(packet.sender, PeerName(str(allocate_for)), end, nonce, uses_relay, checked)
+        )
 
     def _receive_in_tunnel(self, host: PathHost, source: Endpoint, packet: Packet) -> None:
         tunnel = host.device.get(packet.sender)

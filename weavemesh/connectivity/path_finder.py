@@ -89,7 +89,8 @@ class PathFinder:
                     self._receive_from_peer(event, path, now)
 
     def tick(self, now: float) -> None:
-        self._timeouts.timer_fired(self.deadline(), now)
+        self._set_timers()
+        self._timeouts.timer_fired(min(self._timers.next_at(), now), now)
         due = self._timers.take_due(now)
         self._touched += due
         for peer in due:
@@ -99,14 +100,17 @@ class PathFinder:
             self._end_wait(peer, self._paths[peer], now)
 
     def deadline(self) -> float | None:
+        self._set_timers()
+        deadline = min(self._timers.next_at(), self._rounds.next_at())
+        return None if deadline == inf else deadline
+
+    def _set_timers(self) -> None:
         while self._touched:
             peer = self._touched.pop()
             path = self._paths.get(peer)
             self._timers.set(peer, inf if path is None else path.deadline())
             if path is None or not path.is_waiting:
                 self._rounds.remove(peer)
-        deadline = min(self._timers.next_at(), self._rounds.next_at())
-        return None if deadline == inf else deadline
 
     def outputs(self) -> list[events.PathOutput]:
         return self._outbox.outputs()

@@ -88,7 +88,7 @@ class PeerPath(Struct):
     @property
     def is_held(self) -> bool:
         """No signal is sent and no relay is chosen, because the endpoints of the peer come first."""
-        return self.is_waiting and self.via is None
+        return self.is_waiting and self.via is None and self.round == 0
 
     def is_urgent(self, now: float) -> bool:
         """A path is in use, or failed a moment ago."""

@@ -232,7 +232,7 @@ class Prober:
                 assert_never(event)
 
     def tick(self, now: float) -> None:
-        if late_s := self._timeouts.timer_fired(self.deadline(), now):
+        if late_s := self._timeouts.timer_fired(min(self._timers.next_at(), now), now):
             for target in (self._targets[name] for name in self._answering):
                 target.unanswered = [sent_at + late_s for sent_at in target.unanswered]
         while self._in_flight:

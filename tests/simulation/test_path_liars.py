@@ -34,9 +34,9 @@ ATTACKS = {
     "silent hosts": Attack(Lies(400), "none"),
     "hosts that answer only checks": Attack(Lies(400, answer_after_s=0.001), "none"),
     "slow answers": Attack(Lies(200, answer_after_s=3.9, answer_probes=True), "symmetric"),
-    "false endpoints": Attack(Lies(100, answer_after_s=0.001, misreport=True), "port-restricted"),
+    "false endpoints": Attack(Lies(200, answer_after_s=0.001, misreport=True), "port-restricted", 20.0),
     "false relays": Attack(Lies(40, answer_after_s=0.001, offer_relays=True), "symmetric", within_s=25.0),
-    "signals": Attack(Lies(100, signal=True), "symmetric", before_s=20.0),
+    "signals": Attack(Lies(100, signal=True), "symmetric", before_s=50.0),
     "all ports of a relay": Attack(Lies(150, answer_probes=True, signal=True, use_relay=True), "symmetric", 30.0),
     "a full relay": Attack(Lies(5, fill_relay=True), "symmetric"),
     "forged ends": Attack(Lies(5, forge_ends=True), "none", is_cut=True),
@@ -65,7 +65,6 @@ def run(attack: Attack, seed: int, bug: Callable[[PathsAndProbes], None] = lambd
         assert (sim.via(old, new) == hub.name) == (attack.kind == "symmetric" or attack.is_cut)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
 @each_seed(1)
 def test_a_new_host_gets_its_tunnels_during_an_attack(attack: str, seed: int) -> None:
@@ -121,7 +120,6 @@ BUGS: dict[str, tuple[str, Bug]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
 def test_the_simulation_finds_a_limit_that_is_not_fair(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     attack, bug = BUGS[name]

@@ -9,7 +9,7 @@ from weavemesh.connectivity.fairness import LineageOf, shares, unrelated
 
 ANNOUNCED_MAX = 4
 """A NAT that uses another port for each destination shows each peer another endpoint, and none helps the others."""
-CHANGES_MAX = 32
+CHANGES_MAX = 128
 CHANGES_PER_SECOND = 0.2
 """Observations that may change what this host announces to the whole mesh. Others count when they are repeated."""
 

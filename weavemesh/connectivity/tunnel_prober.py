@@ -232,7 +232,7 @@ class Prober:
                 assert_never(event)
 
     def tick(self, now: float) -> None:
-        if late_s := self._timeouts.timer_fired(min(self._timers.next_at(), now), now):
+        if late_s := self._timeouts.timer_fired(min(self._next_timer_at(), now), now):
             for target in (self._targets[name] for name in self._answering):
                 target.unanswered = [sent_at + late_s for sent_at in target.unanswered]
         while self._in_flight:
@@ -250,9 +250,11 @@ class Prober:
             self._send_probe(name, self._targets[name], now)
 
     def deadline(self) -> float | None:
-        expires_at = next((probe.expires_at for probe in self._in_flight.values()), inf)
-        deadline = min(self._timers.next_at(), self._first_probes.next_at(), self._later_probes.next_at(), expires_at)
+        deadline = min(self._next_timer_at(), self._first_probes.next_at(), self._later_probes.next_at())
         return None if deadline == inf else deadline
+
+    def _next_timer_at(self) -> float:
+        return min(self._timers.next_at(), next((probe.expires_at for probe in self._in_flight.values()), inf))
 
     def outputs(self) -> list[ProbeOutput]:
         outputs, self._outputs = self._outputs, []

@@ -1,9 +1,12 @@
 """The path finder step by step. `tests/simulation/test_path.py` tests it in whole networks."""
 
 from ipaddress import IPv4Address
+from random import Random
 from typing import TypeGuard
 
-from gossip import PeerName
+import pytest
+
+from gossip import UNPROVEN, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.events import (
     DIRECT,
@@ -24,6 +27,7 @@ from weavemesh.connectivity.events import (
     TunnelSilent,
 )
 from weavemesh.connectivity.path_finder import PathFinder
+from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.timing import (
     REAPPLY_AFTER_S,
     REFRESH_INTERVAL_S,
@@ -229,3 +233,45 @@ def test_a_removed_peer_is_forgotten() -> None:
     paths.receive(PathPeers({}), 1.0)
     assert paths.view(PEER) is None and paths.via(PEER) is None
     assert paths.deadline() is None
+
+
+def with_ghosts(*, reachable: bool) -> tuple[PathFinder, PathPeers]:
+    paths = PathFinder(name=US, nonce=100, lineage_of=lambda peer: (UNPROVEN, "mallory", peer))
+    ghosts = {PeerName(f"ghost{number}"): PathPeer((FIRST,), range(0), reachable) for number in range(1000)}
+    return paths, PathPeers(ghosts)
+
+
+def test_silent_peers_cause_no_pass_over_all_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+    paths, ghosts = with_ghosts(reachable=True)
+    paths.receive(ghosts, 0.0)
+    run(paths, until=1.0)
+    looked: list[None] = []
+    deadline = PeerPath.deadline
+
+    def counted(path: PeerPath) -> float:
+        looked.append(None)
+        return deadline(path)
+
+    monkeypatch.setattr(PeerPath, "deadline", counted)
+    outputs = run(paths, until=61.0)
+    assert len(outputs) < 1500 and len(looked) < 5000
+
+
+def test_a_peer_that_has_never_answered_is_searched_only_while_the_mesh_reaches_it() -> None:
+    paths, reachable = with_ghosts(reachable=True)
+    paths.receive(reachable, 0.0)
+    run(paths, until=10.0)
+    paths.receive(with_ghosts(reachable=False)[1], 10.0)
+    run(paths, until=20.0)
+    assert paths.deadline() is None
+    paths.receive(reachable, 30.0)
+    assert run(paths, until=31.0)
+
+
+def test_a_peer_cannot_answer_a_check_to_the_endpoint_of_another_host() -> None:
+    paths = PathFinder(name=US, nonce=100, rng=Random(1))
+    paths.receive(PathPeers({PEER: PathPeer((FIRST, SECOND), range(0), reachable=True)}), 0.0)
+    received = next(output for output in run(paths, until=0.0) if checks_at(output, FIRST))
+    for guess in (received.nonce, received.nonce + 1, 102):
+        paths.receive(CheckAnswered(PEER, guess, OURS), 0.01)
+    assert paths.checked(PEER) == (FIRST,)

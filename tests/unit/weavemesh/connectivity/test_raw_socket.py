@@ -8,6 +8,7 @@ from ipaddress import ip_address
 import pytest
 
 from weavemesh.base.types import Endpoint
+from weavemesh.connectivity import flood_guard
 from weavemesh.connectivity.raw_socket import RawPort
 
 MAGIC = b"WMK1"
@@ -93,3 +94,29 @@ def test_a_refused_datagram_counts_as_lost() -> None:
         raw.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("address", LOOPBACKS)
+def test_the_kernel_drops_a_flood_but_not_other_senders_at_its_address(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(flood_guard, "DATAGRAMS_BURST", 10)
+    monkeypatch.setattr(flood_guard, "DATAGRAMS_PER_SECOND", 0.001)
+    monkeypatch.setattr(flood_guard, "BLOCKED_S", 1000.0)
+    with udp(address) as owner, udp(address) as speaker:
+        to = owner.getsockname()
+
+        async def scenario() -> None:
+            raw = RawPort.open(port=to[1], others=range(0), magic=MAGIC)
+            arrived = aiter(raw)
+            # The second flood is larger than the buffer of the socket.
+            for count in (100, 10_000):
+                for _ in range(count):
+                    speaker.sendto(MAGIC + b"..mallory", to)
+                speaker.sendto(MAGIC + b"..anne", to)
+                async with asyncio.timeout(60):
+                    while b"anne" not in (await anext(arrived))[0]:
+                        pass
+            raw.close()
+
+        asyncio.run(scenario())

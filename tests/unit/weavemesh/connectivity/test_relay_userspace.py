@@ -156,7 +156,7 @@ def test_pairs_are_limited_and_existing_ones_stay(monkeypatch: pytest.MonkeyPatc
 
 
 def test_packets_beyond_the_rate_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay_userspace, "PACKETS_BURST", 2.5)
+    monkeypatch.setattr(relay_userspace, "PACKETS_BURST", 3.0)
     monkeypatch.setattr(relay_userspace, "PACKETS_PER_SECOND", 0.001)
 
     async def scenario() -> None:
@@ -168,6 +168,24 @@ def test_packets_beyond_the_rate_are_dropped(monkeypatch: pytest.MonkeyPatch) ->
             await until(lambda: relay.traffic()[NAMES][0] == 3)
             await asyncio.sleep(0.05)
             assert six.received() == [b"0", b"1", b"2"]
+            relay.close()
+
+    asyncio.run(scenario())
+
+
+def test_a_pair_of_the_largest_group_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(relay_userspace, "PAIRS_MAX", 2)
+
+    async def scenario() -> None:
+        with peers() as (four, six), peers() as first, peers() as second:
+            relay = UserspaceRelay(lambda peer: ("mallory", peer) if peer.startswith("ghost") else (peer,))
+            invented = [
+                Forwarding(PeerName(f"ghost{number}"), PeerName(f"ghost{number + 2}"), one.end, other.end)
+                for number, (one, other) in enumerate((first, second))
+            ]
+            assert len(relay.forward(invented)) == 2
+            forwarded = relay.forward([*invented, pair_of(four, six)])
+            assert NAMES in forwarded and len(forwarded) == 2
             relay.close()
 
     asyncio.run(scenario())

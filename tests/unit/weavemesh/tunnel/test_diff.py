@@ -243,3 +243,14 @@ def test_there_is_no_incremental_diff_if_a_peer_leaves_or_an_endpoint_or_the_dev
     assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3, key=public_key(8))))) is None
     assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3), mtu=1380))) is None
     assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3), address="10.32.0.9"))) is None
+
+
+def test_peers_that_have_never_answered_cause_no_read() -> None:
+    def unproven(known: PlanInput) -> DesiredState:
+        return plan(replace(known, unproven={peer(3).name}))
+
+    ranges = {2: "10.33.2.0/24", 3: "10.33.3.0/24"}
+    before = unproven(plan_input(ranges, peer(2), peer(3)))
+    assert incremental_diff(before, unproven(plan_input(ranges, peer(2), peer(3, at=endpoint(9))))) == ()
+    for after in (plan_for(2), unproven(plan_input(ranges, peer(2), peer(3, key=public_key(8))))):
+        assert incremental_diff(before, after) == diff(after, observed(before), now=0.0)

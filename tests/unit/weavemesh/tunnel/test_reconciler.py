@@ -7,10 +7,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
-from weavemesh.base.types import PrivateKey
+from weavemesh.base.types import PrivateKey, PublicKey
+from weavemesh.connectivity import pace
 from weavemesh.tunnel import reconciler
 from weavemesh.tunnel.reconciler import Reconciler
-from weavemesh.tunnel.state import DesiredState
+from weavemesh.tunnel.state import DesiredState, WireGuardPeer
 
 DESIRED = DesiredState(
     interface="wm0", mtu=1420, private_key=PrivateKey(bytes(32)), listen_port=6783, addresses=(), peers=(), routes=()
@@ -115,3 +116,31 @@ def test_without_a_plan_nothing_is_applied() -> None:
 
     asyncio.run(scenario())
     assert tunnel.applied == [DESIRED]
+
+
+def test_changes_of_a_heavy_user_wait_and_those_of_others_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pace, "ITEMS_PER_SECOND", 0.0001)
+    monkeypatch.setattr(pace, "PROMPT_S", 0.0)
+    monkeypatch.setattr(reconciler, "CHECK_INTERVAL_S", 10_000.0)
+    monkeypatch.setattr(reconciler, "PLAN_INTERVAL_S", 0.0)
+    tunnel = RecordingTunnel()
+    desired = replace(DESIRED, peers=(WireGuardPeer(PublicKey(bytes(32)), None, None, ()),))
+
+    async def scenario() -> None:
+        tested = Reconciler(tunnel, lambda: desired)
+        applied = asyncio.Event()
+        async with asyncio.TaskGroup() as group, asyncio.timeout(60):
+            running = group.create_task(tested.run())
+            for _ in range(1000):
+                tested.peer_changed("mallory")
+            await tested.settle()
+            tunnel.on_apply = applied.set
+            tested.peer_changed("mallory")
+            tested.changed()
+            await asyncio.sleep(0.2)
+            assert not applied.is_set()
+            tested.peer_changed("anne")
+            await applied.wait()
+            running.cancel()
+
+    asyncio.run(scenario())

@@ -35,7 +35,7 @@ class Lies:
     """They answer checks after this time."""
     answer_probes: bool = False
     misreport: bool = False
-    """They say that checks come from other endpoints, each time from new ones."""
+    """They say that checks come from other endpoints."""
     offer_relays: bool = False
     """They accept allocations, and forward nothing."""
     signal: bool = False

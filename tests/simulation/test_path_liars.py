@@ -13,6 +13,7 @@ from tests.simulation.path_simulator import PathHost, PathsAndProbes
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
 from weavemesh.connectivity import observed_endpoints, path_finder, relay_selection, timing
+from weavemesh.connectivity.events import AddressesChanged
 from weavemesh.connectivity.fairness import FairQueue, SharedTimeouts
 from weavemesh.connectivity.relay import Relay
 from weavemesh.peers.peer import ProbeName
@@ -50,6 +51,8 @@ def run(attack: Attack, seed: int, bug: Callable[[PathsAndProbes], None] = lambd
     sim.start(hub)
     sim.start(old)
     sim.run(attack.before_s)
+    if attack.lies.misreport:
+        sim.feed(old, AddressesChanged())
     sim.start(new)
 
     def is_alive(one: PathHost, other: PathHost) -> bool:

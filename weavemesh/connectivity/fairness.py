@@ -31,7 +31,7 @@ def shares(peers: Iterable[Name], lineage_of: LineageOf) -> dict[Name, float]:
     >>> shares(["anne", "ghost1", "ghost2"], lambda peer: (peer,) if peer == "anne" else ("mallory", peer))
     {'anne': 0.5, 'ghost1': 0.25, 'ghost2': 0.25}
     """
-    paths = {peer: (*lineage_of(peer), peer) for peer in peers}
+    paths: dict[Name, Lineage] = {peer: (*lineage_of(peer), peer) for peer in peers}
     nodes = {path[:length] for path in paths.values() for length in range(1, len(path) + 1)}
     members = Counter(node[:-1] for node in nodes)
     weights: dict[Lineage, float] = {(): 1.0}

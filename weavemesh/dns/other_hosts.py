@@ -11,7 +11,9 @@ from weavemesh.base.types import IPAddress
 from weavemesh.peers.excess import Excess
 
 BUSY_S: Final = 0.04
-"""Processor time in each second for all other hosts together. It is enough for some 100 questions."""
+"""Processor time in each second for all other hosts together. It is enough for 50 to 100 questions."""
+LOOP_S: Final = 3e-4
+"""Processor time of the event loop for a question, which the server cannot measure."""
 BURST_S: Final = 0.1
 WAITING_MAX: Final = 64
 """TCP connections, and questions that wait for the host's resolvers."""
@@ -42,7 +44,7 @@ class OtherHosts:
 
     def spend(self, user: Lineage, busy_s: float) -> None:
         """Count processor time."""
-        self._time.spend(user, asyncio.get_running_loop().time(), count=busy_s)
+        self._time.spend(user, asyncio.get_running_loop().time(), count=busy_s + LOOP_S)
 
     @contextmanager
     def waiting(self, user: Lineage) -> Iterator[None]:

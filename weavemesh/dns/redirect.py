@@ -21,7 +21,7 @@ from weavemesh.linux.nft_rules import Chain, Field, Rule, Table
 NAME: Final = f"{nft.PREFIX}dns"
 SOCKET_PORTS: Final = range(653, 665)
 """The first free one is used. Only root can take them, and NFS clients begin at 665."""
-TUNNEL_PACKETS_PER_S: Final = 250
+TUNNEL_PACKETS_PER_S: Final = 150
 """To the server, from all other hosts together."""
 
 _FIRST, _LAST = -1000, 1000

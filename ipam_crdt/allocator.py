@@ -7,6 +7,8 @@ Modules
 -------
     ring.py                who owns a block, and why: read this first
     statements.py          whose statements count for the blocks of an owner; postponed.py: those that came early
+    clock.py               the time for leases and versions, which one wrong clock does not move
+    shares.py              which peers lose first where a limit is reached
     reclaim.py             renew our lease; reclaim the addresses of peers that are gone
     handover.py            a peer that leaves transfers its blocks
     state.py               the ring, our statement and our addresses, with their snapshot
@@ -33,8 +35,9 @@ from itertools import islice
 from random import Random
 from typing import assert_never
 
-from ipam_crdt.block import Block
+from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.bootstrap import Bootstrap
+from ipam_crdt.clock import Clock, Reading
 from ipam_crdt.donor_selection import DonorSelection
 from ipam_crdt.errors import LocalMisuse, RemoteViolation
 from ipam_crdt.events import (
@@ -49,6 +52,7 @@ from ipam_crdt.events import (
     MessageReceived,
     Output,
     OwnershipChanged,
+    PeersProven,
     PeersReachable,
     Persist,
     Publish,
@@ -64,21 +68,23 @@ from ipam_crdt.paxos import Election
 from ipam_crdt.pending_requests import PendingRequest, PendingRequests
 from ipam_crdt.postponed import Postponed
 from ipam_crdt.problems import Findings
-from ipam_crdt.reclaim import Reclaim
+from ipam_crdt.reclaim import REVIEW_S, Reclaim, signed_at
 from ipam_crdt.ring import RING_ID_BYTES, Change, Donors, Ring
+from ipam_crdt.shares import Shares
 from ipam_crdt.snapshot import read_votes
 from ipam_crdt.space_requests import SpaceRequests
 from ipam_crdt.state import AllocatorState
-from ipam_crdt.statements import CLOCK_ERROR_S_MAX, NON_OWNER_BYTES_MAX, Statements
+from ipam_crdt.statements import NON_OWNER_BYTES_MAX, Statements
 from ipam_crdt.status import IpamStatus, OwnerStatus, WaitingStatus
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner, is_owner_name
 from ipam_crdt.votes import VOTES_FORMAT, Electorate
-from ipam_crdt.wire import Accept, Deny, Request, decode_message, decode_ring, decode_statement
+from ipam_crdt.wire import Accept, Deny, Request, Statement, decode_message, decode_ring, decode_statement
 
 PREFIX_LENGTH_MAX = 30
 """A smaller range has no usable address: its first and its last one are reserved."""
 DAY_S = 86_400
-DISPUTES_SHOWN_MAX = 8
+SHOWN_MAX = 8
+"""Disputes in the status; also wrong clocks."""
 LEFT = "this peer has left the mesh; run `weavemesh reset` and then `weavemesh up` to join as a new peer"
 
 
@@ -108,7 +114,7 @@ class Allocator:
         `held`: the addresses that idents use although the snapshot is lost, each once.
         `subnet`: pods get addresses from this part of the universe, unless they claim one; None for the whole universe.
         `lease_s`: how long this peer may be silent before others can reclaim its addresses.
-        `unix_offset`: `now` plus this is the time in seconds since 1970.
+        `unix_offset`: `now` plus this is the wall clock in seconds since 1970.
 
         Raises LocalMisuse (unusable owner name, universe or subnet), SnapshotCorrupt, SnapshotForeign,
         UniverseMismatch.
@@ -126,10 +132,12 @@ class Allocator:
         self._now = now
         self._outputs: list[Output] = []
         self._state = AllocatorState(owner, Block.of(universe), Block.of(subnet), lease_s)
-        self._donors = DonorSelection(owner, Block.of(subnet), rng)
-        self._findings = Findings()
+        self._shares = Shares(self._state)
+        self._donors = DonorSelection(owner, Block.of(subnet), rng, self._shares.of)
+        self._findings = Findings(self._shares.of)
         self._pending = PendingRequests(self._state)
-        self._space_requests = SpaceRequests(self._outputs, self._state, self._donors, self._pending)
+        self._postponed = Postponed(self._shares, now)
+        self._space_requests = SpaceRequests(self._outputs, self._state, self._donors, self._pending, self._postponed)
         votes = None if snapshot is None else read_votes(snapshot)
         if snapshot is not None and votes is None:
             self._state.restore(snapshot)
@@ -142,17 +150,17 @@ class Allocator:
         self._joining = Joining(None if electorate is None else electorate.expected - 1, ring_id)
         election = Election(owner, electorate=electorate, snapshot=votes, rng=rng, now=now)
         self._bootstrap = Bootstrap(self._outputs, self._state, election)
-        self._statements = Statements(self._state, unix_offset=unix_offset, rng=rng, now=now)
-        self._reclaim = Reclaim(self._state, self._statements, rng)
-        self._handover = Handover(self._outputs, self._state, self._statements, self._reclaim)
-        self._postponed = Postponed()
+        self._clock = Clock(now=now, wall_offset=unix_offset, last=self._state.written_at)
+        self._statements = Statements(self._state, self._clock, self._shares, rng)
+        self._reclaim = Reclaim(self._state, self._statements, self._clock, self._shares, rng)
+        self._handover = Handover(self._outputs, self._state, self._statements, self._reclaim, self._clock)
         self._advance()
 
     # Inputs and outputs
 
     def receive(self, event: Input, now: float) -> None:
         """Process one input. `outputs()` has the results."""
-        self._now = self._statements.now = now
+        self._now = self._clock.now = now
         match event:
             case Allocate(ident, deadline):
                 self._request(PendingRequest(ident, None, deadline, now))
@@ -163,19 +171,12 @@ class Allocator:
                 self._state.release(ident)
             case RingReceived() | StatementReceived() | MessageReceived():
                 self._receive_from_peer(event)
-            case PeersReachable(owners):
-                for lost in set(self._donors.reachable) - set(owners):
-                    self._findings.clear_source(lost)
-                self._donors.set_reachable(owners)
-                self._reclaim.set_reachable(owners)
-                self._bootstrap.set_reachable(owners, now)
-            case InitialPeers(owners):
-                self._state.targets = self._donors.targets = frozenset(owners)
-                self._bootstrap.set_known(owners, now)
+            case PeersReachable() | PeersProven() | InitialPeers():
+                self._set_peers(event)
             case ElectorateChanged(electorate):
                 self._bootstrap.set_electorate(electorate, now)
             case ClockChanged(unix_offset):
-                self._statements.unix_offset = unix_offset
+                self._clock.set_wall(unix_offset)
             case Gone() | Leave() | Yield():
                 self._command(event)
             case _:
@@ -184,7 +185,7 @@ class Allocator:
 
     def tick(self, now: float) -> None:
         """Do what is due. An early, late or repeated call does no harm."""
-        self._now = self._statements.now = now
+        self._now = self._clock.now = now
         self._advance()
 
     def deadline(self) -> float | None:
@@ -194,7 +195,7 @@ class Allocator:
         if ring is None:
             times += [self._bootstrap.deadline(), self._joining.deadline()]
         else:
-            times += [self._reclaim.review_at, self._handover.deadline()]
+            times += [self._reclaim.review_at, self._handover.deadline(), self._postponed.deadline()]
             if self._pending and not self._state.is_paused:
                 times += [claim.ask_at for claim in self._pending.claims()]
                 times.append(self._donors.deadline(ring))
@@ -202,7 +203,9 @@ class Allocator:
 
     def outputs(self) -> list[Output]:
         """Return what the caller has to do, in this order. Each output is returned once."""
-        statement = self._state.take_statement(self._unix, is_heard=self._reclaim.is_heard)
+        statement = self._state.take_statement(
+            self._unix, is_heard=self._reclaim.is_heard, wall_ahead_s=int(self._clock.ahead_s)
+        )
         snapshot = self._state.take_snapshot()
         first: list[Output] = [] if snapshot is None else [Persist(snapshot)]
         if statement is not None:
@@ -260,9 +263,9 @@ class Allocator:
 
     def claimants(self, network: IPv4Network) -> tuple[Owner, ...]:
         """Return the other peers that claim a part of this range that is ours here, sorted."""
-        block, disputes = Block.of(network), self._statements.disputes() if self._state.ring else ()
-        ours = [(source, part) for source, part, owner in disputes if owner == self._owner]
-        return tuple(sorted({source for source, part in ours if block.covers(part) or part.covers(block)}))
+        ring = self._state.ring
+        ours = ring.owned_within(self._owner, Block.of(network)) if ring else []
+        return tuple(sorted({source for block, _ in ours for source, _, _ in self._statements.disputes(block)}))
 
     def allocations(self) -> Mapping[str, IPv4Address]:
         """Return the address of each ident."""
@@ -288,7 +291,8 @@ class Allocator:
         """Return the status for people."""
         ring = self._state.ring
         self._findings.set_losses(self._losses())
-        self._findings.set_disputes(islice(self._statements.disputes() if ring else (), DISPUTES_SHOWN_MAX))
+        self._findings.set_disputes(islice(self._statements.disputes() if ring else (), SHOWN_MAX))
+        self._report_clocks()
         return IpamStatus(
             universe=self.universe,
             ring_id=self.ring_id,
@@ -312,6 +316,21 @@ class Allocator:
         else:
             self._outputs += self._pending.add(pending)
 
+    def _set_peers(self, event: PeersReachable | PeersProven | InitialPeers) -> None:
+        match event:
+            case PeersReachable(owners):
+                for lost in self._donors.reachable.difference(owners):
+                    self._findings.clear_source(lost)
+                self._donors.set_reachable(owners)
+                self._reclaim.set_reachable(owners)
+                self._bootstrap.set_reachable(owners, self._now)
+            case PeersProven(proven, unheard):
+                self._state.proven = self._donors.proven = proven
+                self._statements.set_unheard(unheard)
+            case InitialPeers(owners):
+                self._state.targets = self._donors.targets = frozenset(owners)
+                self._bootstrap.set_known(owners, self._now)
+
     def _command(self, command: Gone | Leave | Yield) -> None:
         match command:
             case Gone(owner):
@@ -329,8 +348,10 @@ class Allocator:
         if self._state.ring is None:
             self._bootstrap.advance(self._now)
             self._join()
-        for statement in self._postponed.take_due():
-            self._receive_from_peer(statement)
+        if self._state.ring is not None and self._reclaim.follow_clock():
+            self._postponed.wake_all()
+        if (statement := self._postponed.take_due(self._now)) is not None:
+            self._receive_from_peer(statement, is_new=False)
         self._apply(self._handover.advance())
         if self._state.ring is not None:
             if self._now >= self._reclaim.review_at:
@@ -357,7 +378,7 @@ class Allocator:
 
     @property
     def _unix(self) -> int:
-        return int(self._statements.unix)
+        return int(self._clock.unix)
 
     # Changes of the ring
 
@@ -380,7 +401,8 @@ class Allocator:
         if moved:
             self._outputs.append(OwnershipChanged())
         for change in moved:
-            self._postponed.note_new_block(change.after.owner)
+            self._postponed.wake(change.after.owner)
+            self._statements.note_new_block(change.after.owner)
             if change.after.owner == self._owner:
                 self._donors.note_answer(change.source)
         for claim in self._pending.claims():
@@ -389,7 +411,9 @@ class Allocator:
 
     # Inputs from other peers
 
-    def _receive_from_peer(self, event: RingReceived | StatementReceived | MessageReceived) -> None:
+    def _receive_from_peer(
+        self, event: RingReceived | StatementReceived | MessageReceived, *, is_new: bool = True
+    ) -> None:
         if not is_owner_name(event.source):
             return
         try:
@@ -397,7 +421,7 @@ class Allocator:
                 case RingReceived(source, payload):
                     self._receive_ring(source, payload)
                 case StatementReceived():
-                    self._receive_statement(event)
+                    self._receive_statement(event, is_new=is_new)
                 case MessageReceived(source, payload):
                     self._receive_message(source, payload)
         except RemoteViolation as violation:
@@ -418,28 +442,40 @@ class Allocator:
             self._findings.clear_source(source)
             self._joining.receive(source, ring, self._now)
 
-    def _receive_statement(self, event: StatementReceived) -> None:
+    def _receive_statement(self, event: StatementReceived, *, is_new: bool) -> None:
         ring, source = self._state.ring, event.source
         if ring is None:
             return
         self._postponed.discard(source)
-        if len(event.payload) > NON_OWNER_BYTES_MAX and not ring.blocks_of(source):
+        if len(event.payload) > NON_OWNER_BYTES_MAX and source not in ring:
             self._postponed.add(event)
             return
         statement = decode_statement(event.payload, ring.universe)
         if statement.ring_id != ring.ring_id:
             if source != self._owner:  # our old statement may belong to a ring that we have given up
                 self._findings.add_other_ring(source, statement.ring_id, ring.ring_id)
-        elif statement.written_at > self._unix + CLOCK_ERROR_S_MAX:
-            raise RemoteViolation("statement from the future")
+            return
+        self._findings.clear_source(source)
+        if is_new and source != self._owner and event.is_member:
+            wall, ahead_s = statement.clock or (signed_at(source, statement), None)
+            reading = Reading(wall - self._now, statement.lease_s, ahead_s)
+            self._clock.hear(source, reading, written_at=statement.written_at)
+        if statement.written_at > self._clock.latest and source != self._owner:
+            self._postponed.add(event)
         else:
-            self._findings.clear_source(source)
-            self._apply(self._statements.receive(source, statement, is_member=event.is_member))
-            self._handover.note_statement(source, statement)
-            if self._statements.is_cut(source):
-                self._postponed.add(event)
-            if ring.blocks_of(source) and (self._reclaim.is_left_to_us(source) or self.has_left):
-                self._reclaim.review_at = self._now  # a peer that leaves waits until its successor has its blocks
+            self._use_statement(event, statement)
+
+    def _use_statement(self, event: StatementReceived, statement: Statement) -> None:
+        source = event.source
+        self._apply(self._statements.receive(source, statement, is_member=event.is_member))
+        self._handover.note_statement(source, statement)
+        given = [entry for entry in statement.blocks if entry[1].owner == self._owner != source]
+        if unused := self._state.unused(source, given):
+            self._apply(unused)
+        if unused or self._statements.may_be_cut(source):
+            self._postponed.add(event)
+        if (self._reclaim.is_left_to_us(source) or self.has_left) and self.owned(source):
+            self._reclaim.hurry()  # a peer that leaves waits until its successor has its blocks
 
     def _receive_message(self, source: Owner, payload: bytes) -> None:
         ring = self._state.ring
@@ -464,6 +500,15 @@ class Allocator:
 
     # Parts of the status
 
+    def _report_clocks(self) -> None:
+        """Statements from before our start show old clocks, until the peers have sent their newest ones."""
+        is_informed = self._state.ring is not None and self._now >= self._statements.listening_since + REVIEW_S
+        clocks = self._clock.wrong_clocks() if is_informed else []
+        clocks.sort(key=lambda clock: -self._shares.of(clock.peer or self._owner))
+        future = self._statements.future_transfers() if is_informed and self._clock.is_confirmed() else ()
+        transfers = [(source, block, version - self._unix) for source, block, version in islice(future, SHOWN_MAX)]
+        self._findings.set_clocks(clocks[:SHOWN_MAX], transfers)
+
     def _losses(self) -> dict[Owner, list[int]]:
         """Return the addresses of our pods that now belong to other peers, by owner."""
         ring, losses = self._state.ring, dict[Owner, list[int]]()
@@ -480,7 +525,7 @@ class Allocator:
         return OwnerStatus(
             owner=owner,
             ranges=ranges,
-            addresses=sum(network.num_addresses for network in ranges),
+            addresses=sum(1 << (ADDRESS_BITS - network.prefixlen) for network in ranges),
             free=self._state.space.free_count if is_self else None,
             reachable=is_self or self._donors.is_reachable(owner),
         )

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Generic, TypeVar
 
-from ipam_crdt.block import Block, carve
+from ipam_crdt.block import ADDRESS_BITS, Block, carve
 
 Value = TypeVar("Value")
 
@@ -18,8 +18,17 @@ class BlockMap(Generic[Value]):
     def __init__(self, entries: Iterable[tuple[Block, Value]] = ()) -> None:
         self._entries: list[tuple[Block, Value]] = []
         self._starts: list[int] = []
-        for block, value in entries:
-            self.put(block, value)
+        end, last = 0, None
+        for entry in entries:
+            (start, length), value = entry
+            if start < end or (start == end and last is not None and last[0].length == length and last[1] == value):
+                self.put(*entry)
+                last = self._entries[-1]
+            else:  # most entries come in order, and join no other one
+                self._entries.append(entry)
+                self._starts.append(start)
+                last = entry
+            end = last[0].start + (1 << (ADDRESS_BITS - last[0].length))
 
     def __iter__(self) -> Iterator[tuple[Block, Value]]:
         return iter(self._entries)
@@ -34,26 +43,37 @@ class BlockMap(Generic[Value]):
 
     def within(self, block: Block) -> list[tuple[Block, Value]]:
         """Return the entries within a block, in order. An entry that is larger is cut to the block."""
-        before = bisect_right(self._starts, block.start) - 1
-        if before >= 0 and self._entries[before][0].covers(block):
-            return [(block, self._entries[before][1])]
-        return self._entries[bisect_left(self._starts, block.start) : bisect_left(self._starts, block.end)]
+        start, length = block
+        before = bisect_right(self._starts, start) - 1
+        if before >= 0:
+            (first, its_length), value = self._entries[before]
+            if its_length <= length and not (first ^ start) >> (ADDRESS_BITS - its_length):
+                return [(block, value)]
+        end = start + (1 << (ADDRESS_BITS - length))
+        return self._entries[bisect_left(self._starts, start) : bisect_left(self._starts, end)]
 
     def put(self, block: Block, value: Value) -> None:
         """Set the value of all addresses of a block."""
-        self.remove(block)
         index = bisect_left(self._starts, block.start)
-        self._replace(index, index, [(block, value)])
-        self._join(block, value)
+        if index < len(self._entries) and self._entries[index][0] == block:
+            self._entries[index] = block, value
+        else:
+            self.remove(block)
+            index = bisect_left(self._starts, block.start)
+            self._entries.insert(index, (block, value))
+            self._starts.insert(index, block.start)
+        self._join(index)
 
     def remove(self, block: Block) -> None:
         """Remove all addresses of a block."""
-        first, last = bisect_right(self._starts, block.start) - 1, bisect_left(self._starts, block.end)
-        if first >= 0 and self._entries[first][0].covers(block):
+        first = bisect_right(self._starts, block.start) - 1
+        if first >= 0 and self._entries[first][0] == block:
+            del self._entries[first], self._starts[first]
+        elif first >= 0 and self._entries[first][0].covers(block):
             whole, value = self._entries[first]
             self._replace(first, first + 1, [(part, value) for part in carve(whole, block) if part != block])
         else:
-            self._replace(bisect_left(self._starts, block.start), last, [])
+            self._replace(bisect_left(self._starts, block.start), bisect_left(self._starts, block.end), [])
 
     def check(self) -> list[str]:
         """Return violated invariants as sentences. There are none unless this module has a bug."""
@@ -69,15 +89,19 @@ class BlockMap(Generic[Value]):
             violations.append("the index is not that of the entries")
         return violations
 
-    def _join(self, block: Block, value: Value) -> None:
-        """Join the block with its other half while their values are equal, then the result with its own other half."""
-        while block.length > 0:
-            parent = block.parent()
-            lower = bisect_left(self._starts, parent.start)
-            if self._entries[lower : lower + 2] != [(half, value) for half in parent.halves()]:
+    def _join(self, index: int) -> None:
+        """Join an entry with its other half while their values are equal, then the result with its own other half."""
+        while True:
+            block, value = self._entries[index]
+            size = 1 << (ADDRESS_BITS - block.length)
+            other = index - 1 if block.start & size else index + 1
+            if not 0 <= other < len(self._entries) or self._entries[other] != (
+                (block.start ^ size, block.length),
+                value,
+            ):
                 return
-            block = parent
-            self._replace(lower, lower + 2, [(block, value)])
+            index = min(index, other)
+            self._replace(index, index + 2, [(block.parent(), value)])
 
     def _replace(self, first: int, last: int, entries: list[tuple[Block, Value]]) -> None:
         self._entries[first:last] = entries

@@ -4,14 +4,15 @@ Only one request is on its way at a time. A peer that does not answer within `AN
 A peer that has nothing to give is asked again after `DENIED_BACKOFF_S`. This time doubles with each further denial, up
 to `DENIED_BACKOFF_MAX_S`: an address may become free at any moment.
 
-The choice is random, weighted by the number of addresses that each peer owns. Peers that we were told to join come
-first. Others may be invented by an attacker that gives one block to two peers.
+The choice is random, weighted by the number of addresses that each peer owns and by its share (`shares.py`). Peers that
+we were told to join come first, then proven ones. Others may be invented by an attacker: they never answer, or give one
+block to two peers.
 
 When many peers start at once, the peer that they join answers late. So a peer without a block repeats its request to
 that peer before it asks others. Otherwise it would get a block from each of them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from ipaddress import IPv4Address
 from random import Random
 
@@ -42,11 +43,16 @@ class _Denial(Struct, frozen=True):
 class DonorSelection:
     """The peers that can be asked for a block, and the one that was asked last."""
 
-    def __init__(self, owner: Owner, subnet: Block, rng: Random) -> None:
+    def __init__(
+        self, owner: Owner, subnet: Block, rng: Random, share: Callable[[Owner], float] = lambda _: 1.0
+    ) -> None:
         """`subnet` is the range from which a block is needed."""
         self._owner = owner
         self._subnet = subnet
         self._rng = rng
+        self._share = share
+        self.proven: frozenset[Owner] | None = None
+        """The peers that have shown that they exist; None for all."""
         self.reachable: frozenset[Owner] = frozenset()
         """The peers that can be asked now."""
         self.targets: frozenset[Owner] = frozenset()
@@ -121,13 +127,21 @@ class DonorSelection:
             fresh = candidates
         if not fresh:
             return None
-        fresh = [owner for owner in fresh if owner in self.targets] or fresh
-        weights = [ring.size_of(owner) for owner in fresh]
-        self._asked = self._rng.choices(fresh, weights)[0]
+        self._asked = self._choose(ring, fresh)
         is_mesh_slow = bool(self._silent) and not ring.blocks_of(self._owner)
         self._answer_by, self._repeats = now + (SLOW_ANSWER_S if is_mesh_slow else ANSWER_S), 0
         self.request_number += 1
         return self._asked
+
+    def _choose(self, ring: Ring, candidates: list[Owner]) -> Owner:
+        preferred = [owner for owner in candidates if owner in self.targets] or [
+            owner for owner in candidates if self.proven is None or owner in self.proven
+        ]
+        if not preferred and self._owner in ring:  # one lost request must not put a proven peer behind all others
+            self._silent -= self.targets | (self.proven or frozenset())
+        candidates = preferred or candidates
+        weights = [ring.size_of(owner) * (self._share(owner) or 1 / ring.owner_count) for owner in candidates]
+        return self._rng.choices(candidates, weights)[0]
 
     def deadline(self, ring: Ring) -> float | None:
         """Return when `next_donor` may have another result; None if only an input can change it."""

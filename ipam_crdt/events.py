@@ -73,6 +73,15 @@ class PeersReachable(Struct, frozen=True):
     owners: tuple[Owner, ...]
 
 
+class PeersProven(Struct, frozen=True):
+    """Which peers have shown that they exist. Before the first of these inputs, all count as proven."""
+
+    proven: frozenset[Owner]
+    """Their tunnels have answered, or they have a link with us. They come first where a limit is reached."""
+    unheard: frozenset[Owner] = frozenset()
+    """Owners whose statements the caller has no room for. They do not count as silent."""
+
+
 class Gone(Struct, frozen=True):
     """A person or the cluster declares a peer gone for ever. Our statement spreads this.
 
@@ -99,7 +108,7 @@ class Yield(Struct, frozen=True):
 
 
 class ClockChanged(Struct, frozen=True):
-    """The clock was set, or the host was suspended. `now` plus `unix_offset` is the time in seconds since 1970."""
+    """The clock was set, or the host was suspended. `now` plus `unix_offset` is the wall clock, since 1970."""
 
     unix_offset: float
 
@@ -128,6 +137,7 @@ Input = (
     | StatementReceived
     | MessageReceived
     | PeersReachable
+    | PeersProven
     | InitialPeers
     | ElectorateChanged
     | Gone

@@ -14,6 +14,7 @@ others run release 0.1.0. The same holds for blocks that the leaving peer was no
 from math import inf
 
 from ipam_crdt.block import Block
+from ipam_crdt.clock import Clock
 from ipam_crdt.events import Output, Send
 from ipam_crdt.reclaim import Reclaim
 from ipam_crdt.ring import Change, Ring
@@ -33,13 +34,16 @@ LEAVING_S = 12.0
 class Handover:
     """Our offer when we leave, and the offers of other peers."""
 
-    def __init__(self, outputs: list[Output], state: AllocatorState, statements: Statements, reclaim: Reclaim) -> None:
+    def __init__(
+        self, outputs: list[Output], state: AllocatorState, statements: Statements, reclaim: Reclaim, clock: Clock
+    ) -> None:
+        self._clock = clock
         self._outputs = outputs
         self._state = state
         self._statements = statements
         self._reclaim = reclaim
         self._expected: dict[Owner, float] = {}
-        """The peers whose offer we have accepted, and until when we wait for their blocks."""
+        """The peers whose offer we have accepted, and until when we wait for their blocks. The oldest is first."""
         self._leave_by: float | None = None
         self._offer_at = -inf
         self._offered_at: dict[Owner, float] = {}
@@ -63,7 +67,7 @@ class Handover:
     def begin(self) -> None:
         """Begin to leave. `advance` does the rest."""
         if not self.is_leaving:
-            self._leave_by = self._statements.now + LEAVING_S
+            self._leave_by = self._clock.now + LEAVING_S
 
     def deadline(self) -> float | None:
         """Return when `advance` is due; None if we do not leave."""
@@ -73,8 +77,9 @@ class Handover:
 
     def advance(self) -> list[Change]:
         """Send the next offer or leave, if that is due. Return the changes of the ring."""
-        now, state = self._statements.now, self._state
-        self._expected = {owner: until for owner, until in self._expected.items() if now < until}
+        now, state = self._clock.now, self._state
+        while self._expected and self._expected[oldest := next(iter(self._expected))] <= now:
+            del self._expected[oldest]
         if self._leave_by is None:
             return []
         if self._receiver is not None or now >= self._leave_by or state.ring is None or self._reclaim.is_listening:
@@ -97,7 +102,7 @@ class Handover:
             self._receiver = source
         else:
             self._refusing.add(source)
-            self._offer_at = self._statements.now
+            self._offer_at = self._clock.now
 
     def note_statement(self, source: Owner, statement: Statement) -> None:
         """A statement can bring blocks that we wait for, or confirm our transfer."""
@@ -111,13 +116,14 @@ class Handover:
             ]
 
     def _candidates(self) -> list[Owner]:
-        """Return the reachable owners that have not left, those that we trust first. Next are those that have had
-        a block for the longest time: they are the most likely to stay.
+        """Return the reachable owners that have not left, the proven and the trusted ones first. Next are those that
+        have had a block for the longest time: they are the most likely to stay.
         """
         state, ring = self._state, self._state.ring
         if ring is None:
             return []
-        trusted = self._statements.donors, state.successors, state.targets
+        proven = {owner for owner in state.reachable if state.is_proven(owner)}
+        trusted = proven, self._statements.donors, state.successors, state.targets
         staying = [
             owner for owner in ring.owners() if owner in state.reachable and not self._statements.has_left(owner)
         ]
@@ -129,7 +135,7 @@ class Handover:
         state, receiver, changes = self._state, self._receiver, list[Change]()
         if receiver is not None and not self._reclaim.is_listening:
             for block in state.space.blocks:
-                changes += state.transfer(block, receiver, int(self._statements.unix))
+                changes += state.transfer(block, receiver, int(self._clock.unix))
         self._unconfirmed = [(change.block, change.after.version) for change in changes]
         self._leave_by = None
         self._reclaim.leave(sorted(self._candidates(), key=lambda owner: owner != receiver))
@@ -139,15 +145,20 @@ class Handover:
 
     def answer(self, source: Owner, ring: Ring, offer: Request) -> None:
         """Accept or deny the blocks of a peer that leaves."""
-        blocks = ring.blocks_of(source)
-        if self._state.is_paused or not blocks or not self._state.has_room_for(blocks):
+        state, blocks = self._state, ring.blocks_of(source)
+        # Invented peers could fill our statement. What we have given to them needs no further entry.
+        is_welcome = state.is_proven(source) or all(map(state.has_entry, blocks))
+        if state.is_paused or not blocks or not is_welcome or not state.has_room_for(blocks):
             self._send(source, Deny(offer.ring_id, offer.address, DenyReason.FULL, offer.number))
             return
-        self._expected[source] = self._statements.now + EXPECTED_S
-        self._state.note_request(source, int(self._statements.unix))
+        self._expected.pop(source, None)
+        self._expected[source] = self._clock.now + EXPECTED_S
+        self._state.note_request(source, int(self._clock.unix))
         # The peers that were removed there must stay removed.
-        for owner in sorted({*self._reclaim.gone()}.intersection(self._statements.of(source).gone)):
-            self._reclaim.declare_gone(owner)
+        is_believed = state.is_proven(source) and not self._statements.is_silent(source)
+        for owner in sorted(self._statements.declared_by(source)) if is_believed else ():
+            if owner in ring and owner not in state.reachable:
+                self._reclaim.declare_gone(owner)
         self._send(source, Accept(offer.ring_id))
 
     def _send(self, destination: Owner, message: Message) -> None:

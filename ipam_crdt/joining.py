@@ -9,7 +9,8 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from ipam_crdt.block import Block
-from ipam_crdt.ring import Ownership, Ring
+from ipam_crdt.block_map import BlockMap
+from ipam_crdt.ring import OwnershipMap, Ring
 from ipam_crdt.types import Owner
 
 Value = TypeVar("Value")
@@ -42,21 +43,22 @@ class Joining:
             return None
         ring_id = _most_common(ring.ring_id for ring in self._rings.values())
         rings = [ring for ring in self._rings.values() if ring.ring_id == ring_id]
-        return Ring(ring_id, rings[0].universe, _most_shown(rings))
+        ownerships = _most_shown(rings[0].universe, [OwnershipMap(ring) for ring in rings])
+        # A peer of release 0.1.0 sends no donors.
+        donors = [ring.donors for ring in rings if any(its for _, its in ring.donors)]
+        return Ring(ring_id, rings[0].universe, ownerships, _most_shown(rings[0].universe, donors) if donors else ())
 
     def deadline(self) -> float | None:
         """Return when `choose` has a result at the latest; None if no ring was received."""
         return self._choose_at
 
 
-def _most_shown(rings: list[Ring]) -> list[tuple[Block, Ownership]]:
-    """Return for each address the ownership that most rings have."""
-    parts: list[tuple[Block, tuple[Ownership, ...]]] = [(rings[0].universe, ())]
-    for ring in rings:
-        parts = [
-            (part, (*ownerships, ownership)) for block, ownerships in parts for part, ownership in ring.within(block)
-        ]
-    return [(part, _most_common(ownerships)) for part, ownerships in parts]
+def _most_shown(universe: Block, maps: list[BlockMap[Value]]) -> list[tuple[Block, Value]]:
+    """Return for each address the value that most of the maps have."""
+    parts: list[tuple[Block, tuple[Value, ...]]] = [(universe, ())]
+    for shown in maps:
+        parts = [(part, (*values, value)) for block, values in parts for part, value in shown.within(block)]
+    return [(part, _most_common(values)) for part, values in parts]
 
 
 def _most_common(values: Iterable[Value]) -> Value:

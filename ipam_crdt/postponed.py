@@ -1,40 +1,59 @@
-"""Long statements that are read again when their peer gets a block.
+"""Statements that are read again later: when their peer gets a block, when we ask it for one, or when the time moves.
 
 Statements arrive in any order, above all after a restart. One can be about blocks that its peer does not own yet in our
 ring. `statements.py` keeps only a little of that, because any invented peer could send it.
 """
 
 from ipam_crdt.events import StatementReceived
+from ipam_crdt.shares import Shares
 from ipam_crdt.types import Owner
 
 POSTPONED_MAX = 512
-"""At most 10 MiB, as bytes that the caller keeps anyway. The oldest one is dropped first."""
+"""At most 10 MiB, as bytes that the caller keeps anyway. The peer with the smallest share loses its statement first."""
+BURST_BYTES, BYTES_PER_S = 128 * 1024, 4 * 1024
+"""How much is read again. One short statement can give blocks to hundreds of peers that have sent long ones."""
 
 
 class Postponed:
-    """The newest statement of each peer, if it was not kept completely."""
+    """The newest statement of each peer, if it was not used completely."""
 
-    def __init__(self) -> None:
-        self._waiting: dict[Owner, StatementReceived] = {}
-        self._due: dict[Owner, StatementReceived] = {}
+    def __init__(self, shares: Shares, now: float) -> None:
+        self._shares = shares
+        self._statements: dict[Owner, StatementReceived] = {}
+        self._due: dict[Owner, None] = {}
+        self._paid_at = now
+        """When all that was read again would be done at BYTES_PER_S."""
 
     def add(self, event: StatementReceived) -> None:
-        """Keep a statement until its peer gets a block."""
-        self._waiting[event.source] = event
-        if len(self._waiting) > POSTPONED_MAX:
-            del self._waiting[next(iter(self._waiting))]
+        """Keep a statement."""
+        self._statements[event.source] = event
+        if len(self._statements) > POSTPONED_MAX:
+            self.discard(min(self._statements, key=self._shares.of))
 
     def discard(self, source: Owner) -> None:
         """This peer has sent a newer statement."""
-        self._waiting.pop(source, None)
+        self._statements.pop(source, None)
         self._due.pop(source, None)
 
-    def note_new_block(self, owner: Owner) -> None:
-        """This peer has got a block."""
-        if owner in self._waiting:
-            self._due[owner] = self._waiting.pop(owner)
+    def wake(self, source: Owner) -> None:
+        """The statement of this peer may have news now."""
+        if source in self._statements:
+            self._due[source] = None
 
-    def take_due(self) -> list[StatementReceived]:
-        """Return the statements to read again now."""
-        due, self._due = self._due, {}
-        return [*due.values()]
+    def wake_all(self) -> None:
+        """Any statement may have news now."""
+        self._due = dict.fromkeys(self._statements)
+
+    def deadline(self) -> float | None:
+        """Return when `take_due` has a statement; None if none is due."""
+        return self._paid_at - BURST_BYTES / BYTES_PER_S if self._due else None
+
+    def take_due(self, now: float) -> StatementReceived | None:
+        """Return a statement to read again now: that of the peer with the largest share."""
+        due_at = self.deadline()
+        if due_at is None or now < due_at:
+            return None
+        event = self._statements[self._shares.largest_first(self._due)[0]]
+        self.discard(event.source)
+        self._paid_at = max(now, self._paid_at) + len(event.payload) / BYTES_PER_S
+        return event

@@ -3,22 +3,25 @@
 The text after the last semicolon is the remedy.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
 
 from ipam_crdt.block import Block
+from ipam_crdt.clock import WrongClock
 from ipam_crdt.errors import RemoteViolation
 from ipam_crdt.types import Owner
 
 FINDINGS_MAX = 64
-"""More than anybody reads. The oldest finding is dropped first."""
+"""More than anybody reads. That about the peer with the smallest share is dropped first; of equal ones the oldest."""
+SET_CLOCK = "for example with `timedatectl set-ntp true`"
 
 
 class Findings:
     """The present findings, one for each subject."""
 
-    def __init__(self) -> None:
-        self._sentences: dict[tuple[str, str], str] = {}
+    def __init__(self, share: Callable[[Owner], float] = lambda _: 0.0) -> None:
+        self._share = share
+        self._sentences: dict[tuple[str, Owner], str] = {}
 
     def sentences(self) -> tuple[str, ...]:
         """Return all findings, the oldest first. If several peers have the same problem, only one of them is named."""
@@ -84,11 +87,47 @@ class Findings:
                 "change the cluster secret",
             )
 
+    def set_clocks(self, clocks: Iterable[WrongClock], transfers: Iterable[tuple[Owner, Block, float]]) -> None:
+        """Report exactly these wrong clocks, and these transfers that are dated so many seconds ahead."""
+        self._clear("clock")
+        upgrade = "correct the clock of that host if it is still wrong, and upgrade weavemesh there"
+        for source, block, ahead_s in transfers:
+            self._add(
+                ("clock", source),
+                f"{source} has given {block} away while its clock was {_span(ahead_s)} ahead, so no host uses these "
+                f"addresses; {upgrade}: it then repeats the transfer",
+            )
+        for clock in clocks:
+            self._add(("clock", clock.peer or Owner("")), _about_clock(clock))
+
     def _clear(self, kind: str) -> None:
         for key in [key for key in self._sentences if key[0] == kind]:
             del self._sentences[key]
 
-    def _add(self, key: tuple[str, str], sentence: str) -> None:
-        if key not in self._sentences and len(self._sentences) >= FINDINGS_MAX:
-            del self._sentences[next(iter(self._sentences))]
+    def _add(self, key: tuple[str, Owner], sentence: str) -> None:
         self._sentences[key] = sentence
+        if len(self._sentences) > FINDINGS_MAX:
+            del self._sentences[min(self._sentences, key=self._weight)]
+
+    def _weight(self, key: tuple[str, Owner]) -> float:
+        kind, peer = key
+        return 1.0 if kind == "loss" or not peer else self._share(peer)
+
+
+def _about_clock(clock: WrongClock) -> str:
+    differs = f"{_span(clock.ahead_s)} {'ahead of' if clock.ahead_s > 0 else 'behind'}"
+    if clock.peer is None:
+        return f"the clock of this host is {differs} those of the other hosts; correct it, {SET_CLOCK}"
+    compare = "run `date -u` on both hosts and correct the wrong clock"
+    if clock.is_old_release:
+        verb, remedy = "is or was", f"{compare}, then upgrade weavemesh on {clock.peer}"
+    else:
+        verb, remedy = "is", f"correct it there, {SET_CLOCK}" if clock.is_certain else compare
+    return f"the clock of {clock.peer} {verb} {differs} that of this host; {remedy}"
+
+
+def _span(seconds: float) -> str:
+    """Return a difference between two clocks, roughly."""
+    seconds = abs(seconds)
+    unit_s, unit = next((it for it in ((86_400, "days"), (3_600, "hours")) if seconds >= 2 * it[0]), (60, "minutes"))
+    return f"about {max(2, round(seconds / unit_s))} {unit}"

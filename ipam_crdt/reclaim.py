@@ -20,7 +20,10 @@ Reclaim the blocks of a peer
 from collections.abc import Sequence
 from random import Random
 
-from ipam_crdt.ring import Change, Ownership, Ring
+from ipam_crdt.block import Block
+from ipam_crdt.clock import CLOCK_ERROR_S_MAX, STEP_S_MAX, Clock
+from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring
+from ipam_crdt.shares import Shares
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.statements import Statements
 from ipam_crdt.types import Owner
@@ -32,6 +35,8 @@ their records within two or three seconds after the first link.
 """
 ALONE_S = 60.0
 """A peer that reaches no other peer does not wait for longer than this."""
+REDATE_AFTER_S = 60.0
+"""If all clocks are set back, right versions look like those from the future. They may be set forward again."""
 RENEWALS_PER_LEASE = 4
 """How often a peer publishes its statement within a lease."""
 RECLAIM_LEASES, USE_LEASES = 1.5, 2
@@ -52,17 +57,24 @@ RECLAIMED_MAX = 64
 """How many reclaimed blocks a peer holds at a time. Beyond that, it only takes back blocks that it has given away:
 they need no further entry in its statement.
 """
+RECLAIMED_RESERVE = 16
+"""So many of these places, and of those in our statement, are only for blocks of proven peers."""
 
 
 class Reclaim:
     """What a peer does from time to time: renew its statement, and reclaim blocks."""
 
-    def __init__(self, state: AllocatorState, statements: Statements, rng: Random) -> None:
+    def __init__(
+        self, state: AllocatorState, statements: Statements, clock: Clock, shares: Shares, rng: Random
+    ) -> None:
+        self._clock = clock
+        self._shares = shares
         self._state = state
         self._statements = statements
         self._rng = rng
         self._delay_s = rng.uniform(*ANY_PEER_DELAY_S)
-        self._reviewed_at = statements.now
+        self._reviewed_at = self._hurry_at = self._redate_at = clock.now
+        self._offset, self._stated_wall = clock.offset, (clock.wall_offset, clock.offset)
         self.review_at = self._reviewed_at + ALONE_S
         self.is_listening = self._has_lease_expired()
         """We were silent for longer than our lease, so others may have reclaimed our blocks. We listen before we use
@@ -72,23 +84,54 @@ class Reclaim:
     def set_reachable(self, owners: tuple[Owner, ...]) -> None:
         """Exactly these peers can be reached. If there were none before, listen first."""
         is_first, self._state.reachable = bool(owners) and not self._state.reachable, frozenset(owners)
+        self._clock.set_reachable(self._state.reachable)
         if is_first:
-            self._statements.since = int(self._statements.unix)
-            self.review_at = min(self._statements.now, self._reviewed_at + ALONE_S) + REVIEW_S
+            self._statements.listening_since = self._clock.now
+            self.review_at = min(self._clock.now, self._reviewed_at + ALONE_S) + REVIEW_S
             self.is_listening |= self._has_lease_expired()
         if self._state.ring is not None:
+            self._listen_if_expired()
             self._renew()
+
+    def follow_clock(self) -> bool:
+        """Act on a change of the wall clock or of the time. Return whether the time has moved."""
+        clock, before = self._clock, self._offset
+        self._listen_if_expired()
+        has_moved = abs(clock.offset - before) > STEP_S_MAX
+        if has_moved:
+            self._offset = clock.offset
+        wall, offset = self._stated_wall
+        if clock.wall_offset < wall - STEP_S_MAX:
+            self._redate_at = clock.now + REDATE_AFTER_S
+        if max(abs(clock.wall_offset - wall), abs(clock.offset - offset)) > STEP_S_MAX:
+            self._stated_wall = clock.wall_offset, clock.offset
+            self._state.renew(self._state.successors)
+        return has_moved
+
+    def _listen_if_expired(self) -> None:
+        """If the time has moved beyond our lease, we were suspended or our clock was slow."""
+        if self._clock.offset > self._offset + STEP_S_MAX and not self.is_listening and self._has_lease_expired():
+            self.is_listening, self.review_at = True, self._clock.now + REVIEW_S
+
+    def hurry(self) -> None:
+        """Review at once. Other peers can cause this only once between two reviews, and never end our listening."""
+        now = self._clock.now
+        if self._state.has_left or (now >= self._hurry_at and not self.is_listening):
+            self.review_at, self._hurry_at = now, now + REVIEW_S
 
     def review(self) -> list[Change]:
         """Update the ring, renew our statement, and reclaim what is due. Return the changes."""
-        now = self._statements.now
+        now = self._clock.now
         self._reviewed_at, self.review_at = now, now + REVIEW_S
+        self._shares.expire()
         self._renew()
         changes = self._statements.follow_all()
         self.is_listening = False
         self._renew()
         if self.is_heard:
             self._statements.rejoin()
+            if now >= self._redate_at and self._clock.is_confirmed():
+                self._state.redate(int(self._clock.unix))
             changes += self._resolve_reclaimed() + self._reclaim()
             if len(self._state.gone) > GONE_MAX:
                 self._update_gone()
@@ -105,17 +148,21 @@ class Reclaim:
         """Give up the blocks that we still own, as if we had been silent for long. So a successor reclaims them at
         once.
         """
-        self._state.written_at = int(self._statements.unix - USE_LEASES * self._state.lease_s)
+        self._state.written_at = max(1, int(self._clock.unix - USE_LEASES * self._state.lease_s))
         self._state.declare_gone((self._state.owner,), non_members=False)
         self._state.renew(tuple(successors or self._state.successors)[:SUCCESSORS_MAX])
 
     def _has_lease_expired(self) -> bool:
-        return self._state.ring is not None and self._statements.is_silent(self._state.owner)
+        """By the time, or by the wall clock: we may have been switched off for as long as that shows."""
+        wall_ahead_s = max(0.0, self._clock.ahead_s)
+        return self._state.ring is not None and self._statements.is_silent(self._state.owner, 1, -wall_ahead_s)
 
     def _renew(self) -> None:
         """Publish our statement again if it is time and others can hear it."""
         state, successors = self._state, self._successors()
-        is_due = not state.written_at or self._statements.is_silent(state.owner, 1 / RENEWALS_PER_LEASE)
+        is_due = not 0 < state.written_at <= self._clock.unix + STEP_S_MAX or self._statements.is_silent(
+            state.owner, 1 / RENEWALS_PER_LEASE
+        )
         is_better = not {*successors} <= {*state.successors} and len(successors) > len(
             self._remaining(state.successors)
         )
@@ -142,7 +189,7 @@ class Reclaim:
         ownerships, named = self._state.statement.blocks, self._state.successors
         receivers = [ownership.owner for _, ownership in sorted(ownerships, key=lambda entry: entry[1])]
         if sum(block.size for block, _ in ownerships) == self._ring.universe.size:
-            return self._remaining([owner for owner in receivers if self._ring.blocks_of(owner)]) or self._inherited()
+            return self._remaining([owner for owner in receivers if owner in self._ring]) or self._inherited()
         return self._remaining(named) or self._inherited() or self._remaining(receivers if named else ())
 
     def _inherited(self) -> list[Owner]:
@@ -155,7 +202,7 @@ class Reclaim:
         """Return those of the peers that are still in the mesh, each once, and without us."""
         state = self._state
         others = [peer for peer in dict.fromkeys(peers) if peer != state.owner and not self._statements.has_left(peer)]
-        absent = {peer for peer in others if peer not in state.reachable and self._ring.blocks_of(peer)}
+        absent = {peer for peer in others if peer not in state.reachable and peer in self._ring}
         expected = absent and absent.difference(self.gone())
         return [peer for peer in others if peer in state.reachable or peer in expected]
 
@@ -168,30 +215,33 @@ class Reclaim:
             return
         if owner is None:
             state.declare_gone(state.gone, non_members=True)
-        elif owner not in (state.owner, *state.gone):
+        elif owner != state.owner and owner not in state.gone:
             state.declare_gone((*state.gone, owner), non_members=state.are_non_members_gone)
 
     def _update_gone(self) -> None:
-        """Declare only peers gone that still own blocks. Those that are reclaimed next come first, because our
-        statement may not have room for all.
+        """Declare only peers gone that still own blocks. Our statement may not have room for all. So the largest shares
+        come first, and of equal ones those that are reclaimed next.
         """
         state, gone = self._state, frozenset(self.gone())
         non_members = state.are_non_members_gone and any(True for _ in self._statements.non_members())
         names = sorted((name for name in state.gone if name in gone), key=self.free_in_s)
+        if len(names) > GONE_MAX:
+            names = self._shares.largest_first(names)
         state.declare_gone(names, non_members=non_members)
 
     def gone(self) -> tuple[Owner, ...]:
         """Return the owners that are gone: they have left, or they are declared gone and cannot be reached."""
-        left = {source for source, stated in self._statements if source in stated.gone}
+        left = {source for source, stated in self._statements if stated.gone}
         gone, non_members = {*self._state.gone}, self._state.are_non_members_gone
         for source, stated in self._statements:
-            if (stated.gone or stated.are_non_members_gone) and not self._statements.is_silent(source):
-                gone.update(stated.gone)
+            declared = self._statements.declared_by(source)
+            if (declared or stated.are_non_members_gone) and not self._statements.is_silent(source):
+                gone.update(declared)
                 non_members |= stated.are_non_members_gone
         if non_members:
             gone.update(self._statements.non_members())
         gone -= {self._state.owner, *self._state.reachable}
-        return tuple(sorted(owner for owner in gone | left if self._ring.blocks_of(owner)))
+        return tuple(owner for owner in self._ring.owners() if owner in gone or owner in left)
 
     def is_left_to_us(self, owner: Owner) -> bool:
         """Whether a peer that has left named us as a successor. False if it left before we came: another peer may have
@@ -199,12 +249,12 @@ class Reclaim:
         """
         stated = self._statements.of(owner)
         is_asked = owner in stated.gone and self._state.owner in stated.successors
-        return is_asked and self._statements.since <= signed_at(owner, stated)
+        return is_asked and int(self._statements.listening_since + self._clock.offset) <= signed_at(owner, stated)
 
     def free_in_s(self, owner: Owner) -> float:
         """Return the least time until others use the addresses of a peer that is gone."""
-        stated, unix = self._statements.of(owner), self._statements.unix
-        has_successor = not {self._state.owner, *self._state.reachable}.isdisjoint(stated.successors)
+        stated, unix = self._statements.of(owner), self._clock.unix
+        has_successor = any(it == self._state.owner or it in self._state.reachable for it in stated.successors)
         leases = RECLAIM_LEASES * (1 if has_successor else self._statements.orphaned_leases(owner))
         return _used_at(stated, max(unix, stated.written_at + leases * stated.lease_s)) - unix
 
@@ -214,24 +264,34 @@ class Reclaim:
         Leave a block that a reachable peer states as its own: we may have missed the transfer. If we have not, the ring
         follows that peer when the block is orphaned.
         """
-        claimed = [part for source, part in self._statements.claims() if source in self._state.reachable]
         due = [
-            (owner, block)
-            for owner in self.gone()
-            if self._is_our_turn(owner)
-            for block in self._ring.blocks_of(owner)
-            if not any(block.covers(part) for part in claimed)
+            (owner, block) for owner in self.gone() if self._is_our_turn(owner) for block in self._ring.blocks_of(owner)
         ]
+        if not due or self._clock.is_ahead_of_all():
+            return []
+        # Adjacent blocks join, and so leave room for more.
+        due.sort(key=lambda entry: (-self._shares.of(entry[0]), entry[1]))
+        claims = OwnershipMap(sorted(self._statements.claims(), key=lambda entry: entry[1]))
         reclaimed, changes = dict(self._state.reclaimed), list[Change]()
+        room = min(RECLAIMED_MAX - len(reclaimed), self._state.room)
         for owner, block in due:
-            if len(reclaimed) >= RECLAIMED_MAX and not self._state.has_entry(block):
+            reserve = 0 if self._state.is_proven(owner) else RECLAIMED_RESERVE
+            if (room <= reserve and not self._state.has_entry(block)) or self._is_claimed(block, claims):
                 continue
+            room -= 1
             stated = self._statements.of(owner)
-            reclaimed[block] = owner, int(_used_at(stated, self._statements.unix))
+            reclaimed[block] = owner, int(_used_at(stated, self._clock.unix))
             ownership = Ownership(self._ring.version(block) + VERSION_STEP, self._state.owner)
             changes += self._state.set_ownership(block, ownership)
         self._state.set_reclaimed(reclaimed)
         return changes
+
+    def _is_claimed(self, block: Block, claims: OwnershipMap) -> bool:
+        return any(
+            ownership < claim and ownership.owner != claim.owner
+            for claimed, claim in claims.within(block)
+            for _, ownership in self._ring.within(claimed)
+        )
 
     def _is_our_turn(self, owner: Owner) -> bool:
         stated, us = self._statements.of(owner), self._state.owner
@@ -247,9 +307,12 @@ class Reclaim:
         """
         us, reclaimed, changes = self._state.owner, dict(self._state.reclaimed), list[Change]()
         for block, (former, until) in self._state.reclaimed.items():
+            at_most = int(_used_at(self._statements.of(former), self._clock.unix))
+            if until > at_most + CLOCK_ERROR_S_MAX:  # it was set by a wrong clock
+                reclaimed[block] = former, at_most
             authorities = [*self._statements.authorities(former), us]
             rivals = [owner for owner in authorities if owner != us and self._statements.is_claimed(block, owner)]
-            if self._ring.owners_within(block) != (us,) or (not rivals and self._statements.unix >= until):
+            if self._ring.owners_within(block) != (us,) or (not rivals and self._clock.unix >= until):
                 del reclaimed[block]
             elif rivals and authorities.index(rivals[0]) < authorities.index(us):
                 del reclaimed[block]

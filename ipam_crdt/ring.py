@@ -34,6 +34,7 @@ which owners came through which member, so that limits can count invented peers 
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import filterfalse
 from typing import NamedTuple
 
 from ipam_crdt.block import ADDRESS_BITS, Block
@@ -47,14 +48,18 @@ the owners of a ring, even if an attacker invents peers.
 """
 DONORS_MAX = 6
 """For each block. In a mesh of a thousand peers, a block has had two or three owners."""
+DONORS_KEPT = 3
+"""The earliest donors are never left out. Otherwise a member could hide behind a chain of invented peers."""
+FURTHER_CHANGES_MAX = 512
+"""Changes that one call follows beyond the next owner of each block. Blocks can pass through many invented peers."""
 
 
 class Ownership(NamedTuple):
     """Who owns a block. Of two ownerships, the one with the greater version is newer."""
 
     version: int
-    """When the block was transferred, in seconds since 1970. It is at least one more than the version before. 1 in a
-    new ring.
+    """When the block was transferred, in seconds since 1970 (`clock.py`). It is at least one more than the version
+    before. 1 in a new ring.
     """
     owner: Owner
     """Only this peer gives the addresses to its pods, and only this peer can transfer the block."""
@@ -93,6 +98,7 @@ class Ring:
         """The same by owner, without versions."""
         self.donors = BlockMap[Donors]([(universe, ()), *donors])
         """Read-only."""
+        self._donors_by_owner: Mapping[Owner, Donors] | None = None
         for block, ownership in ownerships:
             self.put(block, ownership)
 
@@ -112,9 +118,22 @@ class Ring:
     def __iter__(self) -> Iterator[tuple[Block, Ownership]]:
         return iter(self._ownerships)
 
+    def __contains__(self, peer: object) -> bool:
+        """Whether a peer owns a block."""
+        return peer in self._blocks
+
+    def non_owners(self, peers: Iterable[Owner]) -> list[Owner]:
+        """Return those of the peers that own no block."""
+        return [*filterfalse(self._blocks.__contains__, peers)]
+
     def within(self, block: Block) -> list[tuple[Block, Ownership]]:
         """Return the ownerships of the addresses of a block."""
         return self._ownerships.within(block)
+
+    def owned_within(self, owner: Owner, block: Block) -> list[tuple[Block, Ownership]]:
+        """Return the ownerships of one peer within a block, without a look at those of others."""
+        parts = self._blocks[owner].within(block) if owner in self._blocks else ()
+        return [entry for part, _ in parts for entry in self.within(part)]
 
     def version(self, block: Block) -> int:
         """Return the greatest version within a block."""
@@ -151,13 +170,19 @@ class Ring:
         If its blocks have different ones, those with the fewest owners behind them count. Otherwise any peer could
         make another one count with it, by a transfer that the other has not asked for.
         """
+        if self._donors_by_owner is None:
+            self._donors_by_owner = self._choose_donors()
+        return self._donors_by_owner
+
+    def _choose_donors(self) -> Mapping[Owner, Donors]:
         choices: dict[Owner, dict[Donors, None]] = {}
         for block, donors in self.donors:
             for _, ownership in self.within(block):
                 choices.setdefault(ownership.owner, {})[donors] = None
         behind = Counter[Donors]()
         for donors, count in Counter(donors for choice in choices.values() for donors in choice).items():
-            behind.update(dict.fromkeys(_beginnings(donors), count))
+            for beginning in _beginnings(donors):
+                behind[beginning] += count
 
         def crowd(donors: Donors) -> list[int]:
             return [behind[beginning] for beginning in _beginnings(donors)]
@@ -166,14 +191,20 @@ class Ring:
 
     def put(self, block: Block, ownership: Ownership) -> None:
         """Set the ownership of a block."""
-        for part, before in self.within(block):
-            self._blocks[before.owner].remove(part)
-            if not self._blocks[before.owner]:
-                del self._blocks[before.owner]
-            for piece, donors in self.donors.within(part) if before.owner != ownership.owner else ():
-                self.donors.put(piece, self._passed_on((*donors, before.owner), to=ownership.owner))
+        owner = ownership.owner
+        for part, (_, former) in self.within(block):
+            if former != owner:
+                self._blocks[former].remove(part)
+                if not self._blocks[former]:
+                    del self._blocks[former]
+                for piece, donors in self.donors.within(part):
+                    self.donors.put(piece, self._passed_on((*donors, former), to=owner))
+                self._donors_by_owner = None
         self._ownerships.put(block, ownership)
-        self._blocks.setdefault(ownership.owner, BlockMap()).put(block, None)
+        if owner not in self._blocks:
+            self._blocks[owner] = BlockMap([(block, None)])
+        elif self._blocks[owner].within(block) != [(block, None)]:
+            self._blocks[owner].put(block, None)
 
     def _passed_on(self, donors: Donors, *, to: Owner) -> Donors:
         """Return the donors of a block after a transfer. Of too many, one that owns nothing is left out first."""
@@ -181,7 +212,7 @@ class Ring:
             return donors[: donors.index(to)]
         if len(donors) <= DONORS_MAX:
             return donors
-        left_out = next((donor for donor in donors if donor not in self._blocks), donors[-1])
+        left_out = next((donor for donor in donors[DONORS_KEPT:] if donor not in self._blocks), donors[-1])
         return tuple(donor for donor in donors if donor != left_out)
 
     def follow(
@@ -195,22 +226,23 @@ class Ring:
 
         `authorities` returns the peers whose statements count for the blocks of an owner; the first one that has news
         is followed. `stated_by` returns what a peer states. Versions beyond `latest` are ignored: no transfer could
-        follow the greatest possible version.
+        follow the greatest possible version. A block that has passed through many owners may need further calls.
         """
         changes: list[Change] = []
-        pending = [*blocks]
+        pending, limit = [*blocks], 0
         while pending:
-            for part, ownership in self.within(pending.pop()):
-                heard = (
-                    _newer(part, ownership, source, stated_by(source), latest)
-                    for source in authorities(ownership.owner)
-                )
-                newer = next(filter(None, heard), [])
-                for change in newer:
-                    self.put(change.block, change.after)
-                if newer:
-                    changes += newer
-                    pending.append(part)  # the new owner may have transferred it again
+            moved: list[Block] = []
+            for part, ownership in (entry for block in pending for entry in self.within(block)):
+                if limit and len(changes) >= limit:
+                    return changes
+                for source in authorities(ownership.owner):
+                    if newer := _newer(part, ownership, source, stated_by(source), latest):
+                        for change in newer:
+                            self.put(change.block, change.after)
+                        changes += newer
+                        moved.append(part)  # the new owner may have transferred it again
+                        break
+            pending, limit = moved, limit or len(changes) + FURTHER_CHANGES_MAX
         return changes
 
     def check(self) -> list[str]:

@@ -10,6 +10,7 @@ from ipam_crdt.block import Block
 from ipam_crdt.donor_selection import ANSWER_S, DonorSelection
 from ipam_crdt.events import Output, Send
 from ipam_crdt.pending_requests import PendingRequests
+from ipam_crdt.postponed import Postponed
 from ipam_crdt.ring import Ring
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
@@ -20,8 +21,14 @@ class SpaceRequests:
     """Requests for a block, from us and to us."""
 
     def __init__(
-        self, outputs: list[Output], state: AllocatorState, donors: DonorSelection, pending: PendingRequests
+        self,
+        outputs: list[Output],
+        state: AllocatorState,
+        donors: DonorSelection,
+        pending: PendingRequests,
+        postponed: Postponed,
     ) -> None:
+        self._postponed = postponed
         self._outputs = outputs
         self._state = state
         self._donors = donors
@@ -40,7 +47,7 @@ class SpaceRequests:
                     self._request(ring, owner, pending.address, unix)
         if len(claims) == len(self._pending):
             # A peer without a block wants an address again in a moment, and then continues its search.
-            if claims or ring.blocks_of(self._state.owner):
+            if claims or self._state.owner in ring:
                 self._donors.reset()
             return
         donor = self._donors.next_donor(ring, now)
@@ -49,6 +56,7 @@ class SpaceRequests:
 
     def _request(self, ring: Ring, owner: Owner, address: int | None, unix: int) -> None:
         self._state.note_request(owner, unix)
+        self._postponed.wake(owner)  # it may have given us a block that we did not accept then
         number = self._donors.request_number
         self._send(owner, Request(ring.ring_id, address, *self._state.subnet, number))
 
@@ -63,7 +71,7 @@ class SpaceRequests:
         if block is None:
             self.deny(source, request, reason)
         elif request.address is None:
-            self._served = {owner: number for owner, number in self._served.items() if ring.blocks_of(owner)}
+            self._served = {owner: number for owner, number in self._served.items() if owner in ring}
             self._served[source] = request.number
         return block
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.block_map import BlockMap
 from ipam_crdt.block_size import block_size
+from ipam_crdt.clock import CLOCK_ERROR_S_MAX
 from ipam_crdt.errors import SnapshotForeign, UniverseMismatch
 from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring, smallest_length
 from ipam_crdt.snapshot import Snapshot, read_snapshot, write_snapshot, write_votes
@@ -41,6 +42,12 @@ TRANSFERS_PLANNED = TRANSFERS_MAX - ADDRESS_BITS
 """We spread our free addresses over this many entries. The rest is only for peers that take any block."""
 SMALL_TRANSFERS_MAX = STATEMENT_BLOCKS_MAX // 2
 """A peer that asks for single addresses could fill our statement. Above this many smallest blocks, it gets none."""
+RESERVE_SHARE, RESERVE_ENTRIES = 16, 32
+"""The reserve is this fraction of the addresses that we have ever had, and so many entries of our statement."""
+UNPROVEN_RECEIVERS_MAX = 3
+"""If so many peers have got blocks from us and are not proven, further ones get nothing of the reserve."""
+GIVEN_MAX, GIVEN_ENTRIES_MAX = 16_384, 64
+"""A peer that has got so many addresses or blocks from us gets nothing of the reserve."""
 
 
 class AllocatorState:
@@ -71,6 +78,8 @@ class AllocatorState:
         """The peers that we were accepted to join."""
         self.reachable: frozenset[Owner] = frozenset()
         """The other peers that can get a message now."""
+        self.proven: frozenset[Owner] | None = None
+        """The peers that have shown that they exist; None for all."""
         self.reclaimed: Mapping[Block, tuple[Owner, int]] = {}
         """The blocks that we have reclaimed and do not use yet: the former owner, and until when, in seconds since
         1970.
@@ -124,6 +133,10 @@ class AllocatorState:
         """Whether we have given up all our blocks for good."""
         return self.owner in self.gone
 
+    def is_proven(self, peer: Owner) -> bool:
+        """Whether a peer has shown that it exists."""
+        return self.proven is None or peer in self.proven or peer in self.targets
+
     # The ring and our statement
 
     def apply(self, changes: Iterable[Change], unix: int) -> None:
@@ -131,15 +144,29 @@ class AllocatorState:
         assert self.ring is not None
         self._ring_payload = None
         ours = [change for change in changes if self.owner in (change.before.owner, change.after.owner)]
-        accepted = [
-            change for change in ours if change.after.owner != self.owner or self._is_trusted(change.source, unix)
-        ]
-        for change in accepted:
-            self._stated.put(change.block, change.after)
+        room = TRANSFERS_PLANNED - sum(owner == self.owner for _, (_, owner) in self._stated) if ours else 0
+        accepted = False
+        for change in ours:
+            is_gift = change.after.owner == self.owner != change.source
+            if not is_gift or (room > 0 and self._is_trusted(change.source, unix)):
+                self._stated.put(change.block, change.after)
+                room, accepted = room - is_gift, True
         if accepted:
             self._statement_changed()
         elif ours:
             self.space.set_owned(self._usable())
+
+    def unused(self, source: Owner, given: Iterable[tuple[Block, Ownership]]) -> list[Change]:
+        """Return those of the transfers of a peer to us that are in the ring, but not in our statement: we had not
+        asked for them at that time. `apply` accepts them if we have asked the peer since.
+        """
+        assert self.ring is not None
+        return [
+            Change(part, ownership, ownership, source)
+            for block, stated in given
+            for part, ownership in self.ring.owned_within(self.owner, block)
+            if ownership == stated and all(ours < stated for _, ours in self._stated.within(part))
+        ]
 
     def set_ownership(self, block: Block, ownership: Ownership) -> list[Change]:
         """Set the ownership of a block in the ring. The caller passes the returned changes to `apply`."""
@@ -168,15 +195,20 @@ class AllocatorState:
     def note_request(self, donor: Owner, unix: int) -> None:
         """We ask this peer for a block, so a block from it may be used, also after a restart."""
         assert self.ring is not None
-        if unix - self._asked.get(donor, -ASKED_S) < ASKED_AGAIN_S:
+        if 0 <= unix - self._asked.get(donor, -ASKED_S) < ASKED_AGAIN_S:
             return
-        recent = {name: at for name, at in self._asked.items() if unix - at < ASKED_S and self.ring.blocks_of(name)}
+        recent = {name: at for name, at in self._asked.items() if abs(unix - at) < ASKED_S and name in self.ring}
         self._asked = recent | {donor: unix}
         self._must_persist = True
 
     def has_room_for(self, blocks: Sequence[Block]) -> bool:
         """Whether our statement has room for these blocks of another peer."""
         return len(self.space.blocks) + len(blocks) <= BLOCKS_MAX and self._fits(blocks, TRANSFERS_MAX)
+
+    @property
+    def room(self) -> int:
+        """How many further blocks we may reclaim. With more, our statement would lose entries."""
+        return min(BLOCKS_MAX - len(self.space.blocks) - len(self.reclaimed), STATEMENT_BLOCKS_MAX - len(self._stated))
 
     def has_entry(self, block: Block) -> bool:
         """Whether exactly this block is an entry of our statement. Then it changes its owner without a further one."""
@@ -190,7 +222,7 @@ class AllocatorState:
         """
         assert self.ring is not None
         for block, (version, owner) in [*self._stated] if len(self._stated) > TRANSFERS_PLANNED else ():
-            if version < unix - LEASE_S_MAX and not self.ring.blocks_of(owner):
+            if version < unix - LEASE_S_MAX and owner not in self.ring:
                 self._stated.remove(block)
                 self._must_persist = self._must_publish = True
         changes: list[Change] = []
@@ -199,15 +231,42 @@ class AllocatorState:
                 changes += self.set_ownership(block, Ownership(version, self.owner))
         return changes
 
-    def merge_statement(self, statement: Statement) -> None:
-        """Merge an earlier statement of ours that other peers have kept. It has news if our disk was restored from a
-        backup.
+    def redate(self, unix: int) -> None:
+        """Give the present time to the entries of our statement that have a version from the future.
+
+        Other peers ignore such a transfer, so nobody uses the block. Its owner stays the same: it may have seen the
+        transfer.
         """
-        if statement.written_at > self.written_at:
+        assert self.ring is not None
+        future = [entry for entry in self._stated if entry[1].version > unix + CLOCK_ERROR_S_MAX]
+        for block, stated in future:
+            self._stated.put(block, Ownership(unix, stated.owner))
+            self.redate_ring(block, Ownership(unix, stated.owner), unix + CLOCK_ERROR_S_MAX)
+        if future:
+            self._statement_changed()
+
+    def redate_ring(self, block: Block, ownership: Ownership, latest: int) -> None:
+        """Replace the versions beyond `latest` that this owner has within a block."""
+        assert self.ring is not None
+        for part, (version, owner) in self.ring.within(block):
+            if version > latest and owner == ownership.owner:
+                self.ring.put(part, ownership)
+                self._ring_payload = None
+
+    def merge_statement(self, statement: Statement, latest: int) -> None:
+        """Merge an earlier statement of ours that other peers have kept. It has news if our disk was restored from a
+        backup. Dates beyond `latest` are no news.
+        """
+        if latest >= statement.written_at > self.written_at:
             self.written_at, self.successors = statement.written_at, statement.successors
             self.lease_s = statement.lease_s
             self._must_persist = self._must_publish = True
-        stated = OwnershipMap(sorted((*self._stated, *statement.blocks), key=lambda entry: entry[1].version))
+        earlier = [
+            (block, stated)
+            for block, stated in statement.blocks
+            if stated.version <= latest or {ours.owner for _, ours in self._stated.within(block)} != {stated.owner}
+        ]
+        stated = OwnershipMap(sorted((*self._stated, *earlier), key=lambda entry: entry[1].version))
         if [*stated] != [*self._stated]:
             self._stated = stated
             self._statement_changed()
@@ -245,9 +304,9 @@ class AllocatorState:
 
     def _is_trusted(self, source: Owner, unix: int) -> bool:
         """Whether we may use a block that this peer transfers to us."""
-        is_asked = unix - self._asked.get(source, -ASKED_S) < ASKED_S
+        is_asked = source in self._asked and -CLOCK_ERROR_S_MAX < unix - self._asked[source] < ASKED_S
         is_expected = is_asked or source in self.targets
-        return source == self.owner or (is_expected and len(self.space.blocks) < BLOCKS_MAX)
+        return is_expected and len(self.space.blocks) < BLOCKS_MAX
 
     def _fits(self, blocks: Sequence[Block], entries_max: int) -> bool:
         """Whether our statement stays within a limit, or does not grow, if these blocks change their owner."""
@@ -305,11 +364,18 @@ class AllocatorState:
         """
         smallest = smallest_length(self.universe)
         is_small = address is not None or subnet != self.universe
-        small_count = sum(block.length == smallest for block, _ in self._stated)
-        if is_small and small_count > SMALL_TRANSFERS_MAX:
+        small_count = sum(block.length == smallest for block, _ in self._stated) if is_small else 0
+        is_limited = self._is_limited(to)
+        is_short = (
+            len(self._stated) > TRANSFERS_PLANNED - RESERVE_ENTRIES
+            or small_count > SMALL_TRANSFERS_MAX - RESERVE_ENTRIES
+        )
+        spare = self.space.free_count - sum(block.size for block, _ in self._stated) // RESERVE_SHARE
+        if small_count > SMALL_TRANSFERS_MAX or (is_limited and (is_short or spare <= 0)):
             return None, DenyReason.FULL
         if address is None:
-            block = self.space.donation(subnet, smallest, size=self._size_for(to, subnet))
+            size = self._size_for(to, subnet)
+            block = self.space.donation(subnet, smallest, size=min(size, spare) if is_limited else size)
         elif address not in self.space:
             return None, DenyReason.NOT_MINE
         else:
@@ -318,6 +384,17 @@ class AllocatorState:
                 return None, DenyReason.TAKEN
         fits = block is not None and self._fits([block], TRANSFERS_PLANNED if is_small else TRANSFERS_MAX)
         return block if fits else None, DenyReason.FULL
+
+    def _is_limited(self, asker: Owner) -> bool:
+        """Whether a peer gets nothing of our reserve: it has got much, or is one of many that may be invented."""
+        given = [block.size for block, ownership in self._stated if ownership.owner == asker]
+        if sum(given) >= GIVEN_MAX or len(given) >= GIVEN_ENTRIES_MAX:
+            return True
+        if self.is_proven(asker):
+            return False
+        assert self.ring is not None
+        receivers = {ownership.owner for _, ownership in self._stated if ownership.owner in self.ring}
+        return len(receivers - (self.proven or frozenset()) - {self.owner}) >= UNPROVEN_RECEIVERS_MAX
 
     def _size_for(self, to: Owner, subnet: Block) -> int:
         assert self.ring is not None
@@ -350,7 +427,7 @@ class AllocatorState:
             Snapshot(self.owner, ring, statement, allocations, freed, reclaimed, more_gone, self._asked)
         )
 
-    def take_statement(self, unix: int, *, is_heard: bool) -> bytes | None:
+    def take_statement(self, unix: int, *, is_heard: bool, wall_ahead_s: int = 0) -> bytes | None:
         """Return our statement if it has to be published. Call it before `take_snapshot`."""
         if not self._must_publish or self.ring is None:
             return None
@@ -358,7 +435,8 @@ class AllocatorState:
         if is_heard:
             self._must_persist |= self.lease_s != self.wanted_lease_s
             self.written_at, self.lease_s = unix, self.wanted_lease_s
-        return encode_statement(replace(self.statement, written_at=self.written_at or unix))
+        clock = max(0, unix + wall_ahead_s), wall_ahead_s
+        return encode_statement(replace(self.statement, written_at=self.written_at or unix, clock=clock))
 
     def ring_payload(self) -> bytes:
         """Return our ring, encoded, for new peers. Without a ring, return the votes, or else our universe."""

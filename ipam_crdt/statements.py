@@ -17,12 +17,17 @@ peer applies it to others only after it has itself listened for one lease. Befor
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from operator import itemgetter
 from random import Random
+from typing import cast
 
 from msgspec.structs import replace
 
 from ipam_crdt.block import Block
+from ipam_crdt.clock import Clock
 from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring
+from ipam_crdt.shares import Shares
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
 from ipam_crdt.wire import Statement
@@ -31,12 +36,14 @@ ORPHANED_LEASES = 12
 """After so many leases of silence, a block is orphaned: the statements of all peers count for it."""
 LISTENED_S_MAX = 43_200
 """A peer listens for one lease before it treats others as silent, but never longer than this."""
-CLOCK_ERROR_S_MAX = 86_400
-"""Certificates do not tolerate a greater difference between two clocks, either."""
+RETURN_S = 20.0
+"""After a start, a peer has the newest statements of all others within this time."""
 NON_OWNERS_MAX, NON_OWNER_BYTES_MAX = 512, 1_024
 """How many statements of peers without addresses are kept, and their greatest length. Such peers may be invented."""
 DISPUTED_MAX = 32
-"""Blocks kept of a statement that contradicts the ring; also the number of such statements that a review uses."""
+"""Blocks kept of a statement that contradicts the ring. Also how many such statements count for orphaned blocks."""
+ALL_DISPUTED_MAX = 2_048
+"""If all statements together have more of these blocks, each keeps only its share, and at least one."""
 
 NOTHING = OwnershipMap()
 
@@ -44,95 +51,197 @@ NOTHING = OwnershipMap()
 class Statements:
     """The newest statement of each peer. Of its blocks, only those are kept that differ from the ring."""
 
-    def __init__(self, state: AllocatorState, *, unix_offset: float, rng: Random, now: float) -> None:
-        """`unix_offset` plus `now` is the time in seconds since 1970."""
-        self.now = now
-        """The caller sets it before each call."""
-        self.unix_offset = unix_offset
+    def __init__(self, state: AllocatorState, clock: Clock, shares: Shares, rng: Random) -> None:
         self._state = state
+        self._clock = clock
+        self._shares = shares
         self._rng = rng
         self._latest: dict[Owner, Statement] = {}
-        """In the order in which they were received."""
+        """In the order in which they were received. Their `gone` has at most the peer itself."""
+        self._declared: dict[Owner, str] = {}
+        """The peers that each statement declares gone, with blanks between them. That needs a quarter of the memory."""
+        self._disputed_count = 0
+        self._may_be_cut: set[Owner] = set()
         self._non_members: set[Owner] = set()
         """The peers that cannot prove any more that they are members."""
         self._any_peers: list[Owner] = []
+        self._expired_at = state.written_at + state.lease_s if state.written_at else None
+        """When the lease of our last run ends. None once we have heard what happened since."""
+        self._unheard: frozenset[Owner] = frozenset()
+        self._audible_at: dict[Owner, float] = {}
+        """Since when we wait for a statement of these owners, on the clock of `now`. Earlier silence is unknown."""
         self.donors: set[Owner] = set()
         """The peers that state that they have transferred one of our blocks to us."""
-        self.since = int(self.unix)
-        """Since when this peer listens to others, in seconds since 1970. `Reclaim` sets it."""
+        self.listening_since = clock.now
+        """Since when this peer listens to others, on the clock of `now`. `Reclaim` sets it."""
 
     def __iter__(self) -> Iterator[tuple[Owner, Statement]]:
         return iter(self._latest.items())
 
     def of(self, owner: Owner) -> Statement:
         """Return the statement of a peer, also our own. A peer without a statement counts as silent since we began to
-        listen.
+        listen for one.
         """
         if owner == self._state.owner:
             return self._state.statement
-        return self._latest.get(owner) or Statement(b"", NOTHING, self.since, self._state.lease_s, (), ())
+        if owner in self._latest:
+            return self._latest[owner]
+        since = max(self.listening_since, self._audible_at.get(owner, self.listening_since))
+        return Statement(b"", NOTHING, int(since + self._clock.offset), self._state.lease_s, (), ())
+
+    def declared_by(self, source: Owner) -> list[Owner]:
+        """Return the peers that another one declares gone."""
+        return cast("list[Owner]", self._declared.get(source, "").split())
 
     def has_left(self, owner: Owner) -> bool:
         """Whether a peer states that it has left."""
         return owner in self.of(owner).gone
 
-    def is_cut(self, owner: Owner) -> bool:
-        """Whether more of the statement of another peer may differ from the ring than is kept."""
-        return owner in self._latest and len(self._latest[owner].blocks) >= DISPUTED_MAX
+    def may_be_cut(self, source: Owner) -> bool:
+        """Whether more of the statement of another peer may differ from the ring than is kept, now or later."""
+        return source in self._may_be_cut
 
-    @property
-    def unix(self) -> float:
-        """The time in seconds since 1970."""
-        return self.now + self.unix_offset
+    def set_unheard(self, owners: frozenset[Owner]) -> None:
+        """We get no statements of these owners, so we cannot tell whether they are silent."""
+        self._audible_at |= dict.fromkeys(self._unheard - owners, self._clock.now)
+        self._unheard = owners - {self._state.owner}
+
+    def note_new_block(self, owner: Owner) -> None:
+        """A peer has got a block. If we have no statement of it, one will follow."""
+        if owner not in self._latest and owner != self._state.owner:
+            self._audible_at.setdefault(owner, self._clock.now)
 
     # Receive statements
 
     def receive(self, source: Owner, statement: Statement, *, is_member: bool) -> list[Change]:
         """Store the newest statement of a peer, and update the blocks that this peer owns. Return the changes."""
-        is_ours = source == self._state.owner
-        if not is_ours or statement.written_at >= self._state.written_at:  # any peer can replay an old one of ours
+        us, ring, latest = self._state.owner, self._ring, self._clock.latest
+        if source != us or statement.written_at >= self._state.written_at:  # any peer can replay an old one of ours
             (self._non_members.discard if is_member else self._non_members.add)(source)
-        if is_ours:
-            self._state.merge_statement(statement)
-            return self._follow(self._ring.blocks_of(source), lambda owner: [owner])
-        self._latest.pop(source, None)
+        if source == us:
+            self._state.merge_statement(statement, latest)
+            return self._follow(ring.blocks_of(source), lambda owner: [owner])
+        is_new = source not in self._latest
+        self._forget(source)
+        self._audible_at.pop(source, None)
         self._latest[source] = statement
-        changes = self._follow(self._ring.blocks_of(source), lambda owner: [owner])
-        disputed = [entry for entry in statement.blocks if self._is_disputed(source, *entry)]
-        self._latest[source] = replace(
-            statement, blocks=OwnershipMap(disputed[:DISPUTED_MAX]), written_at=max(1, statement.written_at)
-        )
-        ours = (entry for block in self._ring.blocks_of(self._state.owner) for entry in statement.blocks.within(block))
-        is_donor = any(ownership.owner == self._state.owner for _, ownership in ours)
-        (self.donors.add if is_donor else self.donors.discard)(source)
-        self._forget_non_owner()
+        news, differing = self._compare(source, statement)
+        changes = self._follow(news, lambda owner: [owner])
+        gone = (source,) if source in statement.gone else ()
+        written_at = max(1, statement.written_at)
+        self._latest[source] = replace(statement, blocks=NOTHING, written_at=written_at, gone=gone, clock=None)
+        self._keep(source, differing, DISPUTED_MAX)
+        if len(self._latest[source].blocks) > 1:
+            self._may_be_cut.add(source)
+        if statement.gone:
+            self._declared[source] = " ".join(statement.gone)
+        given = (block for block, stated in statement.blocks if stated.owner == us)
+        if any(ring.owned_within(us, block) for block in given):
+            self.donors.add(source)
+        if is_new and source not in ring:
+            self._limit_non_owners()
+        if self._disputed_count > ALL_DISPUTED_MAX + len(self._latest):
+            self._limit_disputed()
         return changes
 
+    def _compare(self, source: Owner, statement: Statement) -> tuple[list[Block], list[tuple[Block, Ownership]]]:
+        """Return the blocks of a peer for which its statement has news, and the entries that differ from the ring."""
+        news, differing, latest = list[Block](), list[tuple[Block, Ownership]](), self._clock.latest
+        for block, stated in statement.blocks:
+            present = self._ring.within(block)
+            if present != [(block, stated)]:
+                differing.append((block, stated))
+                theirs = self._ring.owned_within(source, block)
+                news += [part for part, ownership in theirs if ownership < stated]
+                if stated.owner == source and any(stated.version <= latest < it.version for _, it in theirs):
+                    self._state.redate_ring(block, stated, latest)
+        return news, differing
+
+    def _keep(self, source: Owner, entries: Iterable[tuple[Block, Ownership]], count: int) -> None:
+        """Keep so many of these entries of a statement, of those that the ring may have to follow later. First come
+        the blocks that the peer claims for itself.
+        """
+        claims_first = sorted(entries, key=lambda entry: entry[1].owner != source)
+        disputed = [*islice((entry for entry in claims_first if self._is_disputed(source, *entry)), count)]
+        before, blocks = self._latest[source], OwnershipMap(sorted(disputed)) if disputed else NOTHING
+        self._disputed_count += len(blocks) - len(before.blocks)
+        self._latest[source] = replace(before, blocks=blocks)
+
     def _follow(self, blocks: Iterable[Block], authorities: Callable[[Owner], Iterable[Owner]]) -> list[Change]:
-        latest = int(self.unix) + CLOCK_ERROR_S_MAX
-        return self._ring.follow(blocks, authorities, lambda source: self.of(source).blocks, latest)
+        return self._ring.follow(blocks, authorities, self._blocks_stated_by, self._clock.latest)
+
+    def _blocks_stated_by(self, source: Owner) -> OwnershipMap:
+        return self.of(source).blocks if source in self._latest or source == self._state.owner else NOTHING
 
     def _is_disputed(self, source: Owner, block: Block, stated: Ownership) -> bool:
-        """Whether a statement differs from the ring in such a way that the ring may have to follow it later."""
-        return any(
-            ownership < stated or ownership.owner != source == stated.owner for _, ownership in self._ring.within(block)
+        """Whether the ring may have to follow an entry later. That is assumed if it covers many blocks."""
+        present = self._ring.within(block)
+        return len(present) > DISPUTED_MAX or any(
+            it < stated or it.owner != source == stated.owner for _, it in present
         )
 
-    def _forget_non_owner(self) -> None:
-        if len(self._latest) > self._ring.owner_count + NON_OWNERS_MAX:
-            forgotten = next(name for name in self._latest if not self._ring.blocks_of(name))
-            del self._latest[forgotten]
+    def _limit_disputed(self) -> None:
+        for source, statement in [*self._latest.items()]:
+            if len(statement.blocks) > 1:
+                count = max(1, int(self._shares.of(source) * ALL_DISPUTED_MAX / 2))
+                if len(statement.blocks) > count:
+                    self._keep(source, statement.blocks, count)
+
+    def _limit_non_owners(self) -> None:
+        non_owners = self._ring.non_owners(self._latest)
+        for _ in range(len(non_owners) - NON_OWNERS_MAX):
+            forgotten = next((name for name in non_owners if not self._state.is_proven(name)), non_owners[0])
+            non_owners.remove(forgotten)
+            self._forget(forgotten)
             self._non_members.discard(forgotten)
-            self.donors.discard(forgotten)
+
+    def _forget(self, source: Owner) -> None:
+        if source in self._latest:
+            self._disputed_count -= len(self._latest.pop(source).blocks)
+        self._declared.pop(source, None)
+        self._may_be_cut.discard(source)
+        self.donors.discard(source)
 
     # Whose statements count
 
     def follow_all(self) -> list[Change]:
         """Update the whole ring: an owner may have become silent for long enough since the last call."""
-        disputing = [name for name, stated in self._latest.items() if stated.blocks and name not in self._non_members]
-        some = self._rng.sample(disputing, min(len(disputing), DISPUTED_MAX))
-        self._any_peers = sorted([*some, self._state.owner], reverse=True)
-        return self._follow([self._ring.universe], self.authorities)
+        us, ring = self._state.owner, self._ring
+        self._forget_the_past()
+        members = self._claimants()
+        if len(members) > DISPUTED_MAX:
+            least = 1 / len(members) ** 2
+            members.sort(key=lambda name: self._rng.expovariate(1) / (self._shares.of(name) or least))
+        self._any_peers = sorted([*members[:DISPUTED_MAX], us], reverse=True)
+        # A block can only change if a statement that counts for it has a newer version.
+        due = [*ring.blocks_of(us), *(block for block, _ in self._outdated(self._state.statement.blocks))]
+        for owner, statement in self._latest.items():
+            for source in (owner, *statement.successors):
+                stated = self._latest[source].blocks if source in self._latest else NOTHING
+                if stated and (source == owner or self.is_silent(owner)):
+                    due += (block for block, _ in self._outdated(stated, owner))
+        claims = (entry for source in members[:DISPUTED_MAX] for entry in self._latest[source].blocks)
+        newest = OwnershipMap(sorted((it for it in claims if it[1].version <= self._clock.latest), key=itemgetter(1)))
+        due += (block for block, ownership in self._outdated(newest) if self._is_orphaned(ownership.owner))
+        return self._follow(dict.fromkeys(due), self.authorities)
+
+    def _outdated(self, stated: OwnershipMap, owner: Owner | None = None) -> list[tuple[Block, Ownership]]:
+        """Return the entries of the ring, or those of one owner, that are older than these."""
+        ring, latest = self._ring, self._clock.latest
+        return [
+            entry
+            for block, newer in stated
+            if newer.version <= latest
+            for entry in (ring.within(block) if owner is None else ring.owned_within(owner, block))
+            if entry[1] < newer
+        ]
+
+    def _forget_the_past(self) -> None:
+        if self._state.reachable and self._clock.now > self.listening_since + RETURN_S:
+            self._expired_at = None
+        self._limit_non_owners()
+        self._clock.keep_only(self._latest)
+        self._audible_at = {owner: at for owner, at in self._audible_at.items() if owner in self._ring}
 
     def rejoin(self) -> None:
         """Count ourselves as a member again: what we publish from now on proves it."""
@@ -141,20 +250,30 @@ class Statements:
     def authorities(self, owner: Owner) -> Iterator[Owner]:
         """Yield the peers whose statements count for the blocks of this owner, the most important one first."""
         yield owner
-        if self.is_silent(owner):
+        if self.is_silent(owner) or (owner == self._state.owner and self._was_away()):
             yield from self.of(owner).successors
-        leases, is_ours = self.orphaned_leases(owner), owner == self._state.owner
-        if self.is_silent(owner, leases) and (is_ours or self.has_listened(owner)):
+        if self._is_orphaned(owner):
             yield from self._any_peers
+
+    def _is_orphaned(self, owner: Owner) -> bool:
+        is_silent = self.is_silent(owner, self.orphaned_leases(owner))
+        return is_silent and (owner == self._state.owner or self.has_listened(owner))
+
+    def _was_away(self) -> bool:
+        """Whether our lease ended before this run, as all others count. A slow clock does not show that."""
+        return self._expired_at is not None and self._clock.have_all_passed(self._expired_at)
 
     def is_silent(self, owner: Owner, leases: float = 1, plus_s: float = 0.0) -> bool:
         """Whether a peer has been silent for this many leases. We are not, if no other peer could ever hear us."""
         stated = self.of(owner)
-        return stated.written_at > 0 and self.unix >= stated.written_at + leases * stated.lease_s + plus_s
+        silent_s = self._clock.unix - stated.written_at
+        if owner in self._audible_at:
+            silent_s = min(silent_s, self._clock.now - self._audible_at[owner])
+        return stated.written_at > 0 and silent_s >= leases * stated.lease_s + plus_s and owner not in self._unheard
 
     def has_listened(self, owner: Owner) -> bool:
         """Whether we have listened for a lease of this peer. Before that, what we know about it may be old."""
-        return self.unix >= self.since + min(self.of(owner).lease_s, LISTENED_S_MAX)
+        return self._clock.now >= self.listening_since + min(self.of(owner).lease_s, LISTENED_S_MAX)
 
     def orphaned_leases(self, owner: Owner) -> int:
         """Return after how many leases of silence the statements of all peers count for the blocks of this owner."""
@@ -172,33 +291,47 @@ class Statements:
         ownerships = self.of(source).blocks.within(block)
         return any(ownership.owner == source for _, ownership in ownerships) and not self.is_silent(source)
 
-    def disputes(self) -> Iterator[tuple[Owner, Block, Owner]]:
-        """Yield each block that a peer claims and that belongs to another: the peer, the block, its owner.
+    def disputes(self, within: Block | None = None) -> Iterator[tuple[Owner, Block, Owner]]:
+        """Yield each block that a peer claims and that belongs to another: the peer, the block, its owner. Without a
+        range, yield only one for each peer. Peers with a larger share come first.
 
         An old statement of a peer that is gone still claims what others have got since. That is no dispute.
         """
-        return (
-            (stated.owner, part, ownership.owner)
-            for part, ownership, stated in self._disputed()
-            if ownership < stated or stated.owner in self._state.reachable
-        )
+        for source in self._shares.largest_first(self._claimants()):
+            found = (
+                (source, part, ownership.owner)
+                for part, ownership, stated in self._claimed(source, within or self._ring.universe)
+                if ownership < stated or source in self._state.reachable
+            )
+            yield from found if within else islice(found, 1)
 
-    def claims(self) -> Iterator[tuple[Owner, Block]]:
-        """Yield those of the disputed blocks that the ring gives to the claiming peer once they are orphaned."""
-        latest = int(self.unix) + CLOCK_ERROR_S_MAX
-        return (
-            (stated.owner, part)
-            for part, ownership, stated in self._disputed()
-            if ownership < stated and stated.version <= latest
-        )
+    def claims(self) -> list[tuple[Block, Ownership]]:
+        """Return what reachable peers claim for themselves, and the ring may not show."""
+        reachable, latest = self._state.reachable, self._clock.latest
+        claims = (entry for name in self._claimants() if name in reachable for entry in self._own_entries(name))
+        return [entry for entry in claims if entry[1].version <= latest]
 
-    def _disputed(self) -> Iterator[tuple[Block, Ownership, Ownership]]:
-        """Yield each block that a peer claims and that belongs to another, with both ownerships: ring, statement."""
+    def future_transfers(self) -> Iterator[tuple[Owner, Block, int]]:
+        """Yield a block of each owner whose transfer is ignored, because its version is from the future."""
+        latest = self._clock.latest
         for source, statement in self._latest.items():
-            for block, stated in () if source in self._non_members else statement.blocks:
-                for part, ownership in self._ring.within(block):
-                    if ownership.owner != source == stated.owner:
-                        yield part, ownership, stated
+            for block, stated in statement.blocks:
+                if stated.version > latest and stated.owner != source == self._ring.owner_at(block.start):
+                    yield source, block, stated.version
+                    break
+
+    def _claimants(self) -> list[Owner]:
+        return [name for name, stated in self._latest.items() if stated.blocks and name not in self._non_members]
+
+    def _own_entries(self, source: Owner) -> list[tuple[Block, Ownership]]:
+        return [entry for entry in self._latest[source].blocks if entry[1].owner == source]
+
+    def _claimed(self, source: Owner, within: Block) -> Iterator[tuple[Block, Ownership, Ownership]]:
+        """Yield each block that a peer claims and that belongs to another, with both ownerships: ring, statement."""
+        for block, stated in self._latest[source].blocks.within(within):
+            for part, ownership in self._ring.within(block) if stated.owner == source else ():
+                if ownership.owner != source:
+                    yield part, ownership, stated
 
     @property
     def _ring(self) -> Ring:

@@ -32,6 +32,8 @@ PAYLOAD_BYTES_MAX = 2**20
 """One gossip frame."""
 STATEMENT_BLOCKS_MAX = 512
 """Blocks in a statement: 8 KiB."""
+DONOR_NAMES_MAX = 2**DIVISIONS_MAX
+"""Names of donors in an encoded ring. Beyond that, the latest donors are left out: the ring must fit into a frame."""
 SUCCESSORS_MAX = 3
 GONE_MAX = 64
 """Peers that one statement can declare gone. A peer leaves the list when it owns nothing any more."""
@@ -57,7 +59,7 @@ class Statement(Struct, frozen=True):
     blocks: OwnershipMap
     """The blocks that the peer owns, and those that it has transferred, with the ownership that followed its own."""
     written_at: int
-    """In seconds since 1970, by the clock of the peer."""
+    """In seconds since 1970, by the time of the peer (`clock.py`)."""
     lease_s: int
     """How long the peer may be silent before others can reclaim its addresses."""
     successors: tuple[Owner, ...]
@@ -68,6 +70,8 @@ class Statement(Struct, frozen=True):
     """Whether all peers that do not prove that they are members were declared gone. An attacker can have given
     addresses to thousands of invented peers.
     """
+    clock: tuple[int, int] | None = None
+    """The wall clock of the peer in seconds since 1970, and how far that is ahead of its time. Not in release 0.1.0."""
 
 
 class DenyReason(Enum):
@@ -162,6 +166,7 @@ class _WireStatement(_WireHead):
     names: Annotated[list[str], msgspec.Meta(max_length=STATEMENT_BLOCKS_MAX)]
     blocks: Annotated[list[_WireBlock], msgspec.Meta(max_length=STATEMENT_BLOCKS_MAX)]
     are_non_members_gone: bool = False
+    clock: tuple[_Seconds, Annotated[int, msgspec.Meta(gt=-SECONDS_MAX, lt=SECONDS_MAX)]] | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -174,10 +179,7 @@ _message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Mes
 def encode_ring(ring: Ring | None, universe: Block) -> bytes:
     """Encode a ring for a new peer, or only the universe if there is no ring."""
     names, ownerships = ([], []) if ring is None else _to_wire(ring)
-    blocks: dict[Donors, list[tuple[int, int]]] = {}
-    for block, donors in ring.donors if ring else ():
-        blocks.setdefault(donors, []).append((block.start, block.length))
-    wire = [_WireDonors([*donors], its) for donors, its in blocks.items() if donors]
+    wire = [] if ring is None else _donors_to_wire(ring)
     return RING_FORMAT + _encoder.encode(_WireRing(ring.ring_id if ring else b"", *universe, names, ownerships, wire))
 
 
@@ -209,6 +211,7 @@ def encode_statement(statement: Statement) -> bytes:
         names,
         ownerships,
         statement.are_non_members_gone,
+        statement.clock,
     )
     return STATEMENT_FORMAT + _encoder.encode(wire)
 
@@ -219,7 +222,7 @@ def decode_statement(payload: bytes, universe: Block) -> Statement:
     ownerships = OwnershipMap(_from_wire(wire.names, wire.blocks, universe))
     successors, gone = tuple(map(_owner, wire.successors)), tuple(map(_owner, wire.gone))
     return Statement(
-        wire.ring_id, ownerships, wire.written_at, wire.lease_s, successors, gone, wire.are_non_members_gone
+        wire.ring_id, ownerships, wire.written_at, wire.lease_s, successors, gone, wire.are_non_members_gone, wire.clock
     )
 
 
@@ -265,15 +268,28 @@ def _to_wire(ownerships: Iterable[tuple[Block, Ownership]]) -> tuple[list[str], 
 def _from_wire(names: list[str], wire: list[_WireBlock], universe: Block) -> list[tuple[Block, Ownership]]:
     """Decode ownerships. The blocks must be in order, must not overlap, and must not be too small."""
     owners = [_owner(name) for name in names]
-    position = universe.start
+    position, end, smallest = universe.start, universe.end, smallest_length(universe)
     ownerships = []
     for item in wire:
-        block = _block(item.start, item.length, universe, not_before=position)
+        start, size = item.start, 1 << (ADDRESS_BITS - item.length)
+        if item.length > smallest or start % size or not position <= start <= end - size:
+            raise RemoteViolation(f"invalid block: {start}/{item.length}")
         if item.owner >= len(owners):
             raise RemoteViolation("block without an owner")
-        ownerships.append((block, Ownership(item.version, owners[item.owner])))
-        position = block.end
+        ownerships.append((Block(start, item.length), Ownership(item.version, owners[item.owner])))
+        position = start + size
     return ownerships
+
+
+def _donors_to_wire(ring: Ring) -> list[_WireDonors]:
+    distinct, depth = {donors for _, donors in ring.donors}, DONORS_MAX
+    while sum(map(len, distinct)) > DONOR_NAMES_MAX:
+        depth -= 1
+        distinct = {donors[:depth] for donors in distinct}
+    blocks: dict[Donors, list[tuple[int, int]]] = {}
+    for block, donors in ring.donors:
+        blocks.setdefault(donors[:depth], []).append(block)
+    return [_WireDonors([*donors], its) for donors, its in blocks.items() if donors]
 
 
 def _donors_from_wire(wire: list[_WireDonors], universe: Block) -> list[tuple[Block, Donors]]:
@@ -283,9 +299,9 @@ def _donors_from_wire(wire: list[_WireDonors], universe: Block) -> list[tuple[Bl
     return sorted((_block(*block, universe), donors) for donors, blocks in named for block in blocks)
 
 
-def _block(start: int, length: int, universe: Block, *, not_before: int = 0) -> Block:
+def _block(start: int, length: int, universe: Block) -> Block:
     block = Block(start, length)
-    if not block.is_aligned or not universe.covers(block) or length > smallest_length(universe) or start < not_before:
+    if not block.is_aligned or not universe.covers(block) or length > smallest_length(universe):
         raise RemoteViolation(f"invalid block: {start}/{length}")
     return block
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ipam_crdt import Owner, RemoteViolation
 from ipam_crdt.block import ADDRESS_BITS, Block
-from ipam_crdt.ring import Ownership, OwnershipMap, Ring, smallest_length
+from ipam_crdt.ring import DONORS_MAX, Ownership, OwnershipMap, Ring, smallest_length
 from ipam_crdt.types import OWNER_LENGTH_MAX
 from ipam_crdt.wire import (
     LEASE_S_MAX,
@@ -51,6 +51,7 @@ statements = st.builds(
     st.integers(1, LEASE_S_MAX),
     st.lists(names, max_size=3).map(tuple),
     st.lists(names, max_size=3).map(tuple),
+    clock=st.none() | st.tuples(seconds, st.integers(1 - SECONDS_MAX, SECONDS_MAX - 1)),
 )
 numbers = st.integers(0, REQUEST_NUMBERS - 1)
 messages = st.one_of(
@@ -82,7 +83,17 @@ def test_ring_round_trip(ring_id: bytes, entries: OwnershipMap) -> None:
     ring = Ring(ring_id, UNIVERSE, [(UNIVERSE, Ownership(1, Owner("anne"))), *entries])
     heard, universe = decode_ring(encode_ring(ring, UNIVERSE))
     assert heard is not None and ([*heard], heard.ring_id, universe) == ([*ring], ring_id, UNIVERSE)
-    assert heard.check() == []
+    assert heard.check() == [] and [*heard.donors] == [*ring.donors]
+
+
+@given(st.lists(st.tuples(blocks, st.sampled_from(["anne", "bert", "carl"]).map(Owner)), max_size=20))
+def test_each_owner_has_few_donors_and_is_not_among_them(transfers: list[tuple[Block, Owner]]) -> None:
+    ring = Ring.create(bytes(16), UNIVERSE, (Owner("first"),))
+    for version, (block, owner) in enumerate(transfers, start=2):
+        ring.put(block, Ownership(version, owner))
+        assert (*sorted(ring.donors_by_owner()),) == ring.owners()
+    for owner, donors in ring.donors_by_owner().items():
+        assert owner not in donors and len({*donors}) == len(donors) <= DONORS_MAX
 
 
 def decode_anything(payload: bytes) -> None:

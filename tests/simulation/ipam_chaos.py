@@ -76,8 +76,8 @@ class LyingSimulator(IpamSimulator):
         statement = Statement(
             self.ring_id,
             ownerships,
-            int(UNIX_OFFSET + self.now + self.rng.choice([0, 0, -90_000, 90_000])),
-            self.rng.choice([1, 900, 86_400]),
+            int(UNIX_OFFSET + self.now + self.rng.choice(self.false_dates_s)),
+            self.rng.choice(self.false_leases_s),
             self.rng.choice([(), self.liars, tuple(host.name for host in self.hosts[:3])]),
             self.rng.choice([(), tuple(host.name for host in self.hosts)]),
         )
@@ -106,6 +106,8 @@ class LyingSimulator(IpamSimulator):
             self.state(liar, ownerships, self.rng.choice([[host], running]))
 
     liar_rank = 1
+    false_leases_s: tuple[int, ...] = 1, 900, 86_400
+    false_dates_s: tuple[int, ...] = 0, 0, -90_000, 90_000
 
 
 def run_chaos(seed: int) -> IpamSimulator:

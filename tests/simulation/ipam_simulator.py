@@ -310,6 +310,8 @@ class IpamSimulator(Simulator[IpamHost]):
         statement = decode_statement(payload, Block.of(self.universe))
         host.gone = frozenset(statement.gone)
         host.has_named_liar |= not set(LIARS).isdisjoint(statement.successors)
+        # A liar can pass a block on in the same step, so that no ring ever shows it as the owner.
+        self.tainted |= self.mask(block.network() for block, stated in statement.blocks if stated.owner in LIARS)
         for name in host.gone:
             self.by_name[name].is_declared_gone = True
         if not host.is_known:

@@ -4,6 +4,7 @@ import pytest
 
 from ipam_crdt import Allocate
 from tests.simulation.ipam_chaos import run_chaos, run_long, run_lost_transfer
+from tests.simulation.ipam_clocks import run_late_return, run_wrong_clock
 from tests.simulation.ipam_crowd import Cluster, Crowd, Star
 from tests.simulation.ipam_simulator import QUIET_S, IpamSimulator
 from tests.toolkit.simulator import each_seed, trace_in_another_process
@@ -17,6 +18,16 @@ def test_no_address_has_two_owners_whatever_members_state(seed: int) -> None:
 @each_seed(30)
 def test_absent_peers_keep_addresses_and_those_of_gone_peers_are_reclaimed(seed: int) -> None:
     run_long(seed)
+
+
+@each_seed(30)
+def test_one_wrong_clock_costs_no_address_and_all_hosts_name_it(seed: int) -> None:
+    run_wrong_clock(seed)
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_removed_host_that_comes_back_gives_up_its_blocks(*, is_slow: bool) -> None:
+    run_late_return(0, is_slow=is_slow)
 
 
 def test_block_stays_with_its_receiver_if_no_other_peer_has_heard_of_the_transfer() -> None:

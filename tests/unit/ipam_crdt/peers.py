@@ -45,6 +45,7 @@ def allocator(
     snapshot: bytes | None = None,
     now: float = 0.0,
     lease_s: int = LEASE_S,
+    clock_error_s: int = 0,
 ) -> Allocator:
     """An allocator whose random seed is its name."""
     return Allocator(
@@ -56,7 +57,7 @@ def allocator(
         snapshot=snapshot,
         rng=Random(owner),
         now=now,
-        unix_offset=UNIX,
+        unix_offset=UNIX + clock_error_s,
     )
 
 
@@ -90,8 +91,12 @@ def refusal(outputs: Sequence[Output]) -> str:
 class Mesh:
     """The first peer creates the ring, and the others are told to join it."""
 
-    def __init__(self, *names: Owner, universe: IPv4Network = UNIVERSE) -> None:
+    def __init__(
+        self, *names: Owner, universe: IPv4Network = UNIVERSE, clock_errors_s: dict[Owner, int] | None = None
+    ) -> None:
         self.now = 0.0
+        self.clock_errors_s = clock_errors_s or {}
+        """Of the wall clock with which each peer starts."""
         self.universe = universe
         self.peers: dict[Owner, Allocator] = {}
         """The running peers."""
@@ -108,7 +113,13 @@ class Mesh:
         """Start a peer, or start it again."""
         electorate = ALONE if name in self.targets else None
         peer = allocator(
-            name, electorate, universe=self.universe, snapshot=self.disks.get(name), now=self.now, lease_s=lease_s
+            name,
+            electorate,
+            universe=self.universe,
+            snapshot=self.disks.get(name),
+            now=self.now,
+            lease_s=lease_s,
+            clock_error_s=self.clock_errors_s.get(name, 0),
         )
         self.peers[name] = peer
         self._perform(name, checked(peer))

@@ -114,7 +114,7 @@ def test_restored_backup_merges_the_last_statement() -> None:
     state.apply(state.transfer(UPPER, BERT, NOW), NOW)
     state.renew((CARL,))
     state.take_statement(NOW, is_heard=True)
-    backup.merge_statement(state.statement)
+    backup.merge_statement(state.statement, NOW)
     assert (backup.successors, backup.written_at) == ((CARL,), NOW)
     assert [*stated(backup)] == [*stated(state)]
 

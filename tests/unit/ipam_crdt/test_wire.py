@@ -39,7 +39,8 @@ def statement(**changed: object) -> bytes:
 
 def test_additional_elements_of_a_statement_are_ignored() -> None:
     assert decode_statement(statement(), UNIVERSE).successors == ("bert",)
-    assert decode_statement(statement(are_non_members_gone=True, more="of a later release"), UNIVERSE).gone == ("carl",)
+    later = statement(are_non_members_gone=True, clock=[1_800_000_000, 0], more="of a later release")
+    assert decode_statement(later, UNIVERSE).gone == ("carl",)
 
 
 @pytest.mark.parametrize(

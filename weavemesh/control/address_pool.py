@@ -125,7 +125,9 @@ class AddressPool:
         self.allocator.receive(event, now)
         if self._passes.request(cause, now):
             self._has_news.set()
-        if self._waiting and not isinstance(event, ipam_crdt.RingReceived | ipam_crdt.PeersReachable):
+        if self._waiting and not isinstance(
+            event, ipam_crdt.RingReceived | ipam_crdt.PeersReachable | ipam_crdt.PeersProven
+        ):
             self._has_news.set()
             self._is_urgent.set()
         self._wake()

@@ -84,6 +84,7 @@ class Membership:
     def update(self) -> None:
         """The peers, the targets or the address ring have changed."""
         has_named = self._name_initial_peers()
+        self._tell_proven()
         self._tell_reachable(self._mesh.reachable())
         if has_named and self._entered is not None:
             self.request_ring()
@@ -163,6 +164,12 @@ class Membership:
         """Whether a peer is reachable and has published a statement, which it does only in a ring."""
         view = self._mesh.peer(peer)
         return view is not None and view.reachable and view.hops != 0 and bool(view.addresses)
+
+    def _tell_proven(self) -> None:
+        """A new host has no tunnel before it has addresses. So a link with it counts, too."""
+        proven = self._lineages.answered.union(link.peer for link in self._mesh.links() if link.established)
+        unheard = (owner for owner in self._pool.allocator.owners() if PeerName(owner) not in self._lineages.placed)
+        self._pool.feed(ipam_crdt.PeersProven(frozenset(map(Owner, proven)), frozenset(unheard)), None)
 
     def _tell_reachable(self, names: tuple[PeerName, ...]) -> None:
         """Tell the ring which peers are reachable, the nearest first, and log what has changed."""

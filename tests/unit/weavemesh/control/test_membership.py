@@ -194,6 +194,9 @@ class FakeCores:
     def reachable(self) -> tuple[PeerName, ...]:
         return ()
 
+    def links(self) -> tuple[()]:
+        return ()
+
     def targets(self) -> tuple[()]:
         return ()
 

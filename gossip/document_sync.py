@@ -73,7 +73,7 @@ WEIGHT_US = 0.15
 """The work for each byte of the weight of a document."""
 
 ABSENT_S = 30.0
-"""While there is not room for all documents, that of an unproven peer is forgotten when it is unreachable so long."""
+"""While room for documents is short, that of an unproven peer is forgotten when it is unreachable for so long."""
 
 DIGEST_INTERVAL_S = 10.0
 """The least time between two complete digests while new documents arrive all the time: the hashes of two peers are then
@@ -159,8 +159,8 @@ class DocumentSync:
         self._write_at = -inf
 
     def review(self, absent_s: Callable[[PeerName], float]) -> None:
-        """If documents were refused, give back the room of peers that have gone. Call it every few seconds."""
-        if not self._room.refused:
+        """If room is short, give back that of peers that have gone. Call it every few seconds."""
+        if not self.is_short_of_room:
             return
         unproven = (origin for origin in (*self._known, *self._room.refused) if self._shares.is_unproven(origin))
         self._absent = {origin for origin in unproven if absent_s(origin) >= ABSENT_S}
@@ -171,9 +171,9 @@ class DocumentSync:
             self._room.note_excess()
 
     @property
-    def has_refused(self) -> bool:
+    def is_short_of_room(self) -> bool:
         """Whether `review` has something to do."""
-        return bool(self._room.refused)
+        return self._room.is_short
 
     def content(self, origin: PeerName) -> bytes | None:
         """Return the document of `origin`; None if there is none."""

@@ -481,7 +481,7 @@ class Mesh:
             self._link_manager.deadline(),
             self._record_sync.deadline(),
             self._document_sync.deadline(),
-            self._repair_at if self._links.currents() or self._document_sync.has_refused else None,
+            self._repair_at if self._links.currents() or self._document_sync.is_short_of_room else None,
         )
         soonest = min([when for when in due if when is not None], default=None)
         # A time in the past is not a stall: that task was only waiting for an input.

@@ -63,7 +63,7 @@ class Router:
         """Whether the routes must be searched again. This is needed only while links are avoided; other changes are
         applied at once.
         """
-        self._search_at = now
+        self._search_at = self._started_at = now
         self._lost: dict[PeerName, None] = {}
         self._reachable_until: dict[PeerName, float] = {}
         self._windows: dict[PeerName, ReplayWindow] = {}
@@ -143,7 +143,7 @@ class Router:
 
     def absent_s(self, peer: PeerName, now: float) -> float:
         """Return for how long `peer` has been unreachable; 0 if it is reachable."""
-        return 0.0 if peer in self._routes else now - self._reachable_until.get(peer, -inf)
+        return 0.0 if peer in self._routes else now - self._reachable_until.get(peer, self._started_at)
 
     def unreachable_count(self) -> int:
         """Return the number of known peers without a route."""

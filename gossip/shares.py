@@ -182,6 +182,11 @@ class Room:
         rank, weight = self.refused[origin]
         return rank if self._room.used + weight > self._limit() else RANK_NONE
 
+    @property
+    def is_short(self) -> bool:
+        """Whether more than half of it is used, or something was refused."""
+        return 2 * self._room.used > self._limit() or bool(self.refused)
+
     def note_excess(self) -> None:
         """Report the largest user."""
         self._shares.note_excess(self._room.largest(), self._what)

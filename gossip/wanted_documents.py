@@ -36,7 +36,7 @@ WANTED_S = 30.0
 """An announced document is remembered for this long while nobody sends it."""
 
 UNRELIABLE_S = 30.0
-"""A neighbour that has not sent a requested document is asked last for this long."""
+"""A neighbour that has not sent the requested document of a proven peer is asked last for this long."""
 
 SOURCES_MAX = 4
 """Neighbours that are remembered for one document: the most reliable ones."""
@@ -82,7 +82,7 @@ class WantedDocuments:
         if wanted is None:
             wanted = self._wanted[origin] = Wanted(now, work_us)
         wanted.heard_at = now
-        if rank > wanted.ranks.pop(link.ident, RANK_NONE) and self._is_better(link, origin, wanted, now):
+        if rank > wanted.ranks.get(link.ident, RANK_NONE) and self._is_better(link, origin, wanted, now):
             self._requested.pop(origin, None)
             self._new[origin] = None
         wanted.ranks[link.ident] = rank
@@ -97,10 +97,12 @@ class WantedDocuments:
     def received(self, origin: PeerName, rank: Rank) -> None:
         """A requested document has arrived."""
         self._requested.pop(origin, None)
-        if rank >= max(self._wanted[origin].ranks.values(), default=RANK_NONE):
-            del self._wanted[origin]
+        wanted = self._wanted[origin]
+        wanted.ranks = {ident: newer for ident, newer in wanted.ranks.items() if newer > rank}
+        if wanted.ranks:
+            self._new[origin] = None
         else:
-            self._new[origin] = None  # a newer one was announced meanwhile
+            del self._wanted[origin]
         if not self._requested and self._is_cut:
             self._review_at = -inf
 
@@ -131,7 +133,8 @@ class WantedDocuments:
     def _expire(self, now: float) -> None:
         for origin in [origin for origin, at in self._requested.items() if now >= at + REQUEST_TIMEOUT_S]:
             del self._requested[origin]
-            ident = self._wanted[origin].requested_from
+            # An honest neighbour may have had no room for the document of an unproven peer after all.
+            ident = None if self._shares.is_unproven(origin) else self._wanted[origin].requested_from
             if ident is not None and (link := self._links.get(ident)) is not None:
                 link.missed_at = now
         self._wanted = {

@@ -1,19 +1,17 @@
 """What a hostile member of the mesh cannot do, and how a host with an old secret is excluded."""
 
 import json
-import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
 from gossip.record_store import NON_OWNERS_MAX
 from tests.toolkit.agent import SECRET_FILE, addresses_of, undisturbed, wait_until_well
-from tests.toolkit.lab import BIN, PROJECT, Machine, running, wait_until
+from tests.toolkit.inventor import inventor
+from tests.toolkit.lab import Machine, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
-PROGRAM = PROJECT / "tests/toolkit/hostile_member.py"
 DROP_CONNECTIVITY_CHECKS = """
 table inet deaf {
     chain in { type filter hook prerouting priority -500; iifname "eth0" udp dport 6783 @th,64,32 0x574d4b31 drop; }
@@ -23,40 +21,7 @@ table inet deaf {
 """Such a machine answers connectivity checks only inside the tunnel."""
 
 
-class Hostile:
-    """A hostile member on another machine, which has a link with an agent."""
-
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
-        self._process = process
-
-    def until(self, beginning: str) -> str:
-        """The next line of its output that begins so."""
-        assert self._process.stdout is not None
-        while not (line := self._process.stdout.readline()).startswith(beginning):
-            assert line, "the program has ended"
-        return line
-
-    def begin(self, lie: str) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.write(f"{lie}\n")
-        self._process.stdin.flush()
-
-    def say(self, lie: str) -> None:
-        self.begin(lie)
-        self.until("said")
-
-
-@contextmanager
-def hostile(machine: Machine, address: str) -> Iterator[Hostile]:
-    command = machine.command(str(BIN / "python"), str(PROGRAM), address)
-    pipe = subprocess.PIPE
-    with (
-        subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env={"PYTHONPATH": str(PROJECT)}) as process,
-        running(process),
-    ):
-        member = Hostile(process)
-        member.until("linked")
-        yield member
+hostile = partial(inventor, program="tests.toolkit.hostile_member")
 
 
 @pytest.fixture

@@ -380,8 +380,8 @@ class GossipSimulator(Simulator[GossipHost]):
 
     def _check_document(self, host: GossipHost, peer: PeerName) -> None:
         content = host.core.document(peer)
-        if content is None:
-            return
+        if content is None or peer not in self._by_name:
+            return  # an invented peer
         origin = self._by_name[peer]
         assert content in origin.documents, f"{host.name} believes what {peer} never published"
         number = origin.documents.index(content)

@@ -1,7 +1,7 @@
 """A hostile member of the mesh. It connects to an agent with the cluster secret of its machine, and sends false
 messages.
 
-    python tests/toolkit/hostile_member.py ADDRESS
+    python -m tests.toolkit.hostile_member ADDRESS
 
 It prints `linked` for each new link, and a line for each link that ends. It always connects again. Commands on standard
 input:
@@ -28,6 +28,7 @@ from ipam_crdt import Owner
 from ipam_crdt.block import Block
 from ipam_crdt.ring import Ownership, OwnershipMap
 from ipam_crdt.wire import Request, Statement, encode_message, encode_statement
+from tests.toolkit.inventor import tell
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.check.messages import PodRequest, encode
 from weavemesh.control.links import ControlLinks, LinkInput
@@ -80,7 +81,7 @@ class HostileMember:
             self._driver.feed(gossip.ConnectTargets((Target(f"{address}:{PORT}"),), replace=True))
             while line := await commands.readline():
                 await self._lie(*line.decode().split())
-                _tell("said")
+                tell("said")
             for task in tasks:
                 task.cancel()
 
@@ -182,16 +183,11 @@ class HostileMember:
 
     def _hear(self, event: LinkInput) -> None:
         if isinstance(event, gossip.LinkOpened):
-            _tell("linked")
+            tell("linked")
         elif isinstance(event, gossip.LinkClosed | gossip.DialFailed):
-            _tell(f"no link: {event.reason}")
+            tell(f"no link: {event.reason}")
         self._driver.feed(event)
         self._has_news.set()
-
-
-def _tell(line: str) -> None:
-    sys.stdout.write(f"{line}\n")
-    sys.stdout.flush()
 
 
 async def main() -> None:

@@ -53,7 +53,7 @@ from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.directory.service import Directory
 from weavemesh.dns.service import DnsService
 from weavemesh.flows.service import FlowService
-from weavemesh.linux import original_settings
+from weavemesh.linux import malloc, original_settings
 from weavemesh.metrics.server import MetricsServer
 from weavemesh.mirror.service import MirrorService
 from weavemesh.peers.table import PeerTable
@@ -72,6 +72,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
 
     UserError if it cannot start, or if all peers that it should join have another cluster secret.
     """
+    malloc.keep_heap_small()
     logs.configure(level=config.log_level)
     asyncio.get_running_loop().set_exception_handler(supervision.errors.add_of_callback)
     async with AsyncExitStack() as stack:

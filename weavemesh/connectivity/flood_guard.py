@@ -18,8 +18,8 @@ from gossip import FairBucket
 DATAGRAMS_BURST: Final = 2000
 DATAGRAMS_PER_SECOND: Final = 200.0
 """From all sources together. Beyond that, the datagrams of heavy users are counted."""
-EXCESS_MAX: Final = 50
-"""A source with so many of these in `BLOCKED_S` is blocked. A peer sends a few datagrams in that time."""
+EXCESS_MAX: Final = 200
+"""A source with so many of these in `BLOCKED_S` is blocked. In that time, a peer refreshes up to 128 allocations."""
 BLOCKED_S: Final = 5.0
 BLOCKED_MAX: Final = 64
 """Sources at one time. The kernel limits the size of a filter."""

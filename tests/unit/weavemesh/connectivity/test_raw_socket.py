@@ -102,6 +102,7 @@ def test_the_kernel_drops_a_flood_but_not_other_senders_at_its_address(
 ) -> None:
     monkeypatch.setattr(flood_guard, "DATAGRAMS_BURST", 10)
     monkeypatch.setattr(flood_guard, "DATAGRAMS_PER_SECOND", 0.001)
+    monkeypatch.setattr(flood_guard, "EXCESS_MAX", 50)
     monkeypatch.setattr(flood_guard, "BLOCKED_S", 1000.0)
     with udp(address) as owner, udp(address) as speaker:
         to = owner.getsockname()

@@ -1,0 +1,45 @@
+"""Requests for test pods: invented hosts get a limited number of answers, and do not displace other hosts."""
+
+import asyncio
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any, cast
+
+from gossip import PeerName
+from weavemesh.base.errors import Problem
+from weavemesh.check.messages import PodRequest, encode
+from weavemesh.check.pod_exchange import REQUESTS_BURST, PodExchange
+from weavemesh.cni.frame import Answer, Call
+
+
+def test_invented_hosts_do_not_use_up_the_answers() -> None:
+    listeners: list[Any] = []
+    answered: list[PeerName] = []
+
+    async def refuse(_: Call) -> Answer:
+        return Answer(1, b'{"msg":"no address"}')
+
+    async def no_problems() -> Sequence[Problem]:
+        return ()
+
+    async def scenario() -> None:
+        enough = asyncio.Event()
+
+        def send(_channel: str, peer: PeerName, _content: bytes) -> None:
+            answered.append(peer)
+            enough.set()
+
+        mesh = SimpleNamespace(listen=lambda _, hear: listeners.append(hear), send=send)
+        lineages = SimpleNamespace(of=lambda peer: (peer,) if peer == "anne" else ("mallory", peer))
+        exchange = PodExchange(
+            perform=refuse, mesh=cast("Any", mesh), peers=cast("Any", SimpleNamespace(lineages=lineages))
+        )
+        for name in (*(f"ghost{number}" for number in range(5000)), "anne"):
+            listeners[0](SimpleNamespace(source=name, payload=encode(PodRequest(nonce=1))))
+        async with asyncio.TaskGroup() as group:
+            serving = group.create_task(exchange.serve(no_problems, group))
+            await enough.wait()
+            serving.cancel()
+
+    asyncio.run(scenario())
+    assert PeerName("anne") in answered and len(answered) < 4 * REQUESTS_BURST

@@ -41,10 +41,6 @@ def give_what_is_in_use(space: Space, *_: object, **__: object) -> Block | None:
     return max(space.blocks, default=None)
 
 
-def believe_everybody(statements: Statements, owner: Owner) -> list[Owner]:
-    return [owner, *(source for source, _ in statements)]
-
-
 def the_owner_alone(_: Statements, owner: Owner) -> list[Owner]:
     return [owner]
 
@@ -85,7 +81,7 @@ RULES: dict[str, tuple[str, Callable[..., object] | int, Callable[[int], object]
     "return a deadline when something is due": ("allocator.Allocator.deadline", never_wake, run_chaos, 0),
     "a transfer has a newer version": ("state.AllocatorState.transfer", transfer_without_a_newer_version, run_chaos, 0),
     "donate only free blocks": ("space.Space.donation", give_what_is_in_use, run_chaos, 0),
-    "only statements of the owner count": ("statements.Statements.authorities", believe_everybody, run_chaos, 0),
+    "only statements of the owner count": ("statements.Statements._is_orphaned", yes, run_chaos, 0),
     "merge our statements from before a backup": ("state.AllocatorState.merge_statement", nothing, run_long, 0),
     "listen after a long absence": ("reclaim.Reclaim._has_lease_expired", no, run_late_return, 0),
     "statements of successors count after a lease": ("statements.Statements.authorities", the_owner_alone, run_long, 0),

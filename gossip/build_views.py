@@ -22,9 +22,13 @@ class PeerViews:
 
     def peers(self, now: float) -> tuple[PeerView, ...]:
         """Return all peers that are known or have a link: this peer first, then by name."""
+        return tuple(self._view(peer, now) for peer in self.names())
+
+    def names(self) -> tuple[PeerName, ...]:
+        """Return the names of `peers`."""
         others = dict.fromkeys((*self._store, *self._links.neighbours()))
         others.pop(self._me, None)
-        return tuple(self._view(peer, now) for peer in (self._me, *sorted(others)))
+        return (self._me, *sorted(others))
 
     def peer(self, name: PeerName, now: float) -> PeerView | None:
         """Return one peer; None if it is unknown and has no link."""

@@ -281,6 +281,10 @@ class Mesh:
         """Return all peers that are known or have a link: this peer first, then by name."""
         return self._build_views.peers(self._now)
 
+    def names(self) -> tuple[PeerName, ...]:
+        """Return the names of `peers`, for a caller that reads them one by one."""
+        return self._build_views.names()
+
     def peer(self, name: PeerName) -> PeerView | None:
         """Return one peer; None if it is unknown and has no link."""
         return self._build_views.peer(name, self._now)

@@ -83,7 +83,7 @@ class FakeKernel:
     def invalidate(self) -> None:
         """See Tunnel. This one always reads its state."""
 
-    async def observe(self) -> ObservedState | None:
+    async def observe(self, *, with_routes: bool = True) -> ObservedState | None:  # noqa: ARG002
         """See Tunnel."""
         return self._state if self._state.mtu else None
 

@@ -70,6 +70,8 @@ def printable(text: str) -> str:
     >>> printable("n1\x1b[2J\n")
     'n1\\x1b[2J\\n'
     """
+    if text.isprintable():
+        return text
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
 
 

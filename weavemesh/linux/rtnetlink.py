@@ -8,7 +8,7 @@ import errno
 import socket
 import struct
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_interface, ip_network
 from typing import Final, Literal, TypeVar
 
@@ -276,6 +276,12 @@ class RouteSocket(NetlinkSocket):
         """The routes with this protocol number, or all (None), in all tables and both address families."""
         # The kernel filters by protocol only since Linux 4.20.
         return tuple(one for one in self._routes(protocol or 0) if protocol in (None, one.protocol))
+
+    def own_routes_to(self, destinations: Collection[IPNetwork]) -> tuple[KernelRoute, ...]:
+        """Our routes to these networks. The others are not decoded."""
+        packed = {network.network_address.packed for network in destinations}
+        found = self._routes(PROTOCOL, wanted=lambda message: raw_attribute(message, _RTMSG.size, _RTA_DST) in packed)
+        return tuple(one for one in found if one.protocol == PROTOCOL)
 
     def default_routes(self) -> tuple[KernelRoute, ...]:
         """The default routes through interfaces, in all tables."""

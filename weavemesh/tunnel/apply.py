@@ -142,10 +142,10 @@ class Kernel:
         """True if an interface has the device's name, even one of another data path."""
         return await self._link_of_that_name() is not None
 
-    async def observe(self) -> ObservedState | None:
+    async def observe(self, *, with_routes: bool = True) -> ObservedState | None:
         """See Tunnel. UserError if the state cannot be read."""
         try:
-            observed, _ = await self._observe()
+            observed, _ = await self._observe(with_routes=with_routes)
         except (DeviceError, OSError) as error:
             raise UserError(
                 reason(error), remedy=f"delete it with `ip link del {self._interface}`: the agent creates it again"
@@ -235,10 +235,11 @@ class Kernel:
 
     # -- observing ------------------------------------------------------------------------------------
 
-    async def _observe(self) -> tuple[ObservedState, int | None]:
+    async def _observe(self, *, with_routes: bool = True) -> tuple[ObservedState, int | None]:
         """Read the kernel's state, and the index of the device's interface."""
         link = await self._link()
-        routes = tuple(_routes(await in_thread(lambda netlink: netlink.routes()), link.index if link else None))
+        held = await in_thread(lambda netlink: netlink.routes()) if with_routes else ()
+        routes = tuple(_routes(held, link.index if link else None))
         if link is None:
             return absent(self._interface, routes), None
         state = await self._device.read()

@@ -38,8 +38,8 @@ class Tunnel(Protocol):
         """Another program may have changed something: the next `apply` reads the kernel's state."""
         ...
 
-    async def observe(self) -> ObservedState | None:
-        """The current state, with the counters of the peers. None without a device."""
+    async def observe(self, *, with_routes: bool = True) -> ObservedState | None:
+        """The current state, with the counters of the peers. None without a device. Routes are most of the work."""
         ...
 
     async def routes_overlapping(self, network: IPNetwork) -> tuple[str, ...]:

@@ -30,7 +30,7 @@ class RecordingTunnel:
     def invalidate(self) -> None:
         self.invalidations += 1
 
-    async def observe(self) -> ObservedState | None:
+    async def observe(self, *, with_routes: bool = True) -> ObservedState | None:  # noqa: ARG002
         return replace(absent("wm0", ()), up=True)
 
     async def routes_overlapping(self, network: IPNetwork) -> tuple[str, ...]:

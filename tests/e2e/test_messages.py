@@ -7,8 +7,8 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of
 from tests.toolkit.lab import Lab, Machine, wait_until
-from weavemesh.api.settled_status import LINK_S
 from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.status.connecting import LINK_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

@@ -6,11 +6,12 @@ Requests about the address ring are in `weavemesh.agent.ring_handlers`.
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
-from typing import Protocol
+from itertools import islice
+from typing import Protocol, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
 import gossip
@@ -61,22 +62,30 @@ from weavemesh.linux.nftables import NftablesError
 from weavemesh.linux.sysctl import Settings
 from weavemesh.mirror.service import MirrorService
 from weavemesh.peers.clones import problem_of_original
+from weavemesh.peers.summary import Summary, summary_of
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods.addresses import InvalidAddress
 from weavemesh.pods.model import PodLink, WiringFailed, host_ifname
 from weavemesh.policy.denials import Denials
 from weavemesh.policy.service import PolicyService
 from weavemesh.status import collect, host_requirements
+from weavemesh.status.connecting import Connecting
 from weavemesh.status.diagnose import diagnose, title
 from weavemesh.status.host_requirements import DISK
-from weavemesh.status.report import AgentStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
+from weavemesh.status.ranking import Ranking
+from weavemesh.status.report import AgentStatus, PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
 from weavemesh.tunnel.interface import Tunnel
 from weavemesh.tunnel.state import ObservedState
 
 PROTOCOL = "weavemesh/1"
 WAITING_INTERVAL_S = 0.2
 """Between two checks of a host that is ready but waits for something."""
+PEERS_PER_STEP = 100
+"""The status is made in steps of a few milliseconds. Other tasks run between them."""
+PATHS_PER_STEP = 2000
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+
+T = TypeVar("T")
 
 
 class Service(Protocol):
@@ -118,6 +127,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
     """The parts that can have problems."""
     stop_agent: Callable[[], None]
     unmet_needs: Callable[..., Awaitable[Mapping[str, Problem]]] = host_requirements.unmet
+    connecting: Connecting = field(default_factory=Connecting)
 
     @property
     def ring(self) -> RingHandlers:
@@ -142,20 +152,24 @@ class Handlers(Struct, frozen=True, kw_only=True):
         """Requests about traffic mirroring."""
         return MirrorHandlers(mirrors=self.mirrors, directory=self.directory, ring=self.ring, policy=self.policy_api)
 
-    async def status(self) -> StatusReport:
-        """The status, with the problems that follow from it."""
+    async def status(self, *, brief: bool = False) -> StatusReport:
+        """The status, with the problems that follow from it. `weavemesh.status.report` says what a brief one lacks."""
         filters = await self.pod_services.other_filters.problems()
         findings = [*self.secrets.failures, *(one for service in self.services for one in service.failures)]
         device = await self._device(findings)
-        known = self._known(device)
+        known = await self._known(device, is_brief=brief)
+        peers = await _in_steps(collect.peer_statuses(known), PEERS_PER_STEP)
+        indirect = await _in_steps(collect.indirect_paths(known), PATHS_PER_STEP)
         allocations = self.pool.allocator.allocations()
+        waiting_for = self.readiness.last or "waiting for a peer with an address ring"
+        ipam = collect.ipam_status(known, waiting_for=waiting_for, allocations=allocations)
         pods = {ident: address for ident, address in allocations.items() if ident not in (HOST_IDENT, EXPOSED_IDENT)}
         links: dict[str, PodLink] = {}
         try:
             links = await self._links()
         except WiringFailed as error:
             findings.append(f"the pods' interfaces cannot be listed: {error.reason}")
-        return diagnose(
+        report = diagnose(
             generated_at=known.unix_now,
             agent=self._agent(
                 known.unix_now, waits_for=await self._waits_for(), device_is_up=device is not None and device.up
@@ -173,16 +187,12 @@ class Handlers(Struct, frozen=True, kw_only=True):
                     for peer, endpoint in sorted(self.paths.paths.observed.by_peer().items())
                 ),
                 relayed=await self._relayed(findings),
-                indirect=collect.indirect_paths(known),
+                indirect=indirect,
                 counters=asdict(self.mesh.core.counters()),
                 terminations=self.mesh.links.terminations,
             ),
-            peers=collect.peer_statuses(known),
-            ipam=collect.ipam_status(
-                known,
-                waiting_for=self.readiness.last or "waiting for a peer with an address ring",
-                allocations=allocations,
-            ),
+            peers=peers,
+            ipam=ipam,
             pods=collect.pod_statuses(
                 pods,
                 links,
@@ -194,6 +204,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             policy=await self.policy_api.status(),
             mirrors=self.mirror_api.status(),
             refusal=self._refusal(),
+            excess=collect.problems_of(self.peers.excess.failures),
             findings=(
                 *self._clone_problems(known.now),
                 *supervision.errors.problems(),
@@ -203,10 +214,11 @@ class Handlers(Struct, frozen=True, kw_only=True):
                 *await self.mirror_api.problems(),
                 *collect.problems_of(findings),
                 *await self._unmet_needs(
-                    findings, device, {pods[ident]: ident for ident in pods.keys() & links.keys()}
+                    findings, device, {pods[ident]: ident for ident in pods.keys() & links.keys()}, peers
                 ),
             ),
         )
+        return replace(report, connecting_s=self.connecting.duration_s(report, known.now))
 
     async def report(self) -> dict[str, object]:
         """The status and the counters of the cores for a bug report, without secrets."""
@@ -214,7 +226,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             "status": await self.status(),
             "config": {name: str(value) for name, value in _plain(self.config).items()},
             "gossip": asdict(self.mesh.core.counters()),
-            "peers_known": len(self.mesh.core.peers()),
+            "peers_known": len(self.mesh.core.names()),
             "violations": {"gossip": self.mesh.core.check(), "ipam": self.pool.allocator.check()},
         }
 
@@ -361,13 +373,20 @@ class Handlers(Struct, frozen=True, kw_only=True):
         return await self.waits_for() if self.readiness.ready and self.readiness.refusal is None else None
 
     async def _unmet_needs(
-        self, findings: Sequence[str], device: ObservedState | None, pods: Mapping[IPv4Address, str]
+        self,
+        findings: Sequence[str],
+        device: ObservedState | None,
+        pods: Mapping[IPv4Address, str],
+        peers: Sequence[PeerStatus],
     ) -> list[Problem]:
         """What this host lacks to forward pods' packets, unless it is in `findings`. `pods` are idents by address."""
         routes: dict[IPNetwork, str] | None = None
         if device is not None and device.up:
             routes = {IPv4Network(address): host_ifname(ident) for address, ident in pods.items()}
-            routes |= {network: device.interface for peer in device.peers for network in peer.allowed_ips}
+            # Invented hosts could keep the routes changing, and the check waits for a route that is missing.
+            keys = {peer.public_key for peer in peers if peer.foremost}
+            tunnels = [tunnel for tunnel in device.peers if tunnel.public_key.text() in keys]
+            routes |= {network: device.interface for tunnel in tunnels for network in tunnel.allowed_ips}
         unmet = await self.unmet_needs(self.config.state_dir, self.pod_services.addresses.mesh(), routes)
         if self.pool.problem is not None:
             unmet = {**unmet, DISK: Problem(sentence=self.pool.problem.sentence, remedy=self.pool.problem.remedy)}
@@ -400,16 +419,24 @@ class Handlers(Struct, frozen=True, kw_only=True):
 
     async def _device(self, findings: list[str]) -> ObservedState | None:
         try:
-            return await self.kernel.observe()
+            return await self.kernel.observe(with_routes=False)
         except FAILURES as error:
             findings.append(describe_failure(f"reading the tunnel device {self.config.interface}", error))
             return None
 
-    def _known(self, device: ObservedState | None) -> collect.StatusInputs:
+    async def _known(self, device: ObservedState | None, *, is_brief: bool) -> collect.StatusInputs:
+        views = filter(None, map(self.mesh.core.peer, self.mesh.core.names()))
+        peers = await _in_steps(((view, summary_of(view)) for view in views), PEERS_PER_STEP)
+        summaries: dict[str, Summary] = {view.name: summary for view, summary in peers if summary}
+        ranking = Ranking([view.name for view, _ in peers], self.peers.lineages)
+        await asyncio.sleep(0)
         return collect.StatusInputs(
             now=asyncio.get_running_loop().time(),
             unix_now=time.time(),
-            peers=self.mesh.core.peers(),
+            peers=tuple(view for view, _ in peers),
+            summaries=summaries,
+            ranking=ranking,
+            placed=self.peers.lineages.placed,
             links=self.mesh.core.links(),
             targets=self.mesh.core.targets(),
             tunnels={peer.public_key: peer for peer in device.peers} if device else {},
@@ -419,9 +446,10 @@ class Handlers(Struct, frozen=True, kw_only=True):
             ring=self.pool.allocator.status(),
             ula=self.pool.ula,
             own_address=self.pool.address_of(HOST_IDENT),
-            nicknames=self.membership.nicknames(),
+            nicknames={name: summary.nickname for name, summary in summaries.items()},
             clones=self.peers.clones,
             secrets=self.secrets,
+            is_brief=is_brief,
         )
 
     def _refusal(self) -> Problem | None:
@@ -444,6 +472,15 @@ class Handlers(Struct, frozen=True, kw_only=True):
             RelayedStatus(one=one, other=other, packets=packets, octets=octets)
             for (one, other), (packets, octets) in sorted(counted.items())
         )
+
+
+async def _in_steps(items: Iterable[T], per_step: int) -> tuple[T, ...]:
+    """Take all items from a generator, and let other tasks run in between."""
+    left, taken = iter(items), list[T]()
+    while step := [*islice(left, per_step)]:
+        taken += step
+        await asyncio.sleep(0)
+    return tuple(taken)
 
 
 def _plain(config: AgentConfig) -> dict[str, object]:

@@ -119,9 +119,9 @@ class ApiClient:
         self._path = path
         self._timeout_s = timeout_s
 
-    def status(self) -> StatusReport:
-        """The status of the agent."""
-        return self._ask("GET", "/v1/status", None, StatusReport)
+    def status(self, *, brief: bool = False) -> StatusReport:
+        """The status of the agent. `weavemesh.status.report` says what a brief one lacks."""
+        return self._ask("GET", "/v1/status?brief=1" if brief else "/v1/status", None, StatusReport)
 
     def watch_tunnels(self) -> Changed:
         """Have the agent keep the state of all tunnels more up to date for some seconds."""

@@ -205,4 +205,6 @@ async def _send(connection: socket.socket, answer: Answer, common_headers: tuple
     # A new h11 connection can respond without having seen the request (RFC 9110, §15.5.9).
     head = h11.Connection(h11.SERVER).send(h11.Response(status_code=answer.status, headers=headers)) or b""
     async with asyncio.timeout(SEND_S):
-        await asyncio.get_running_loop().sock_sendall(connection, head + answer.body)
+        # A large body is not copied.
+        for part in (head + answer.body,) if len(answer.body) < _RECEIVE_BYTES else (head, answer.body):
+            await asyncio.get_running_loop().sock_sendall(connection, part)

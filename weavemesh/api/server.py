@@ -77,7 +77,7 @@ class AgentApi(Protocol):
     def mirror_api(self) -> MirrorApi:
         """Requests about traffic mirroring."""
 
-    async def status(self) -> StatusReport: ...
+    async def status(self, *, brief: bool = False) -> StatusReport: ...
 
     async def watch_tunnels(self) -> Changed:
         """Keep the state of all tunnels more up to date for some seconds."""
@@ -188,7 +188,7 @@ def _handlers(agent: AgentApi, request: Request) -> Handlers:
         return Answer(content, afterwards=partial(agent.stop, stop_request))
 
     return {
-        "/v1/status": ("GET", agent.status),
+        "/v1/status": ("GET", partial(agent.status, brief="brief" in parse_qs(query))),
         "/v1/tunnels/watch": ("POST", agent.watch_tunnels),
         "/v1/report": ("GET", agent.report),
         "/v1/check": ("POST", handler(agent.check, CheckRequest)),

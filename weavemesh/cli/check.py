@@ -14,7 +14,7 @@ _RESULTS = {True: "ok", False: "FAILED", None: "-"}
 def check(arguments: argparse.Namespace) -> int:
     """Let the agent send packets, and print the result. The exit status is 0 only if all packets arrive."""
     client = ApiClient(run_dir(arguments) / SOCKET_NAME)
-    settled_status(client)
+    settled_status(client, brief=True)
     report = client.check(CheckRequest(peers=tuple(arguments.peers)))
     if arguments.json:
         print_json(report)

@@ -30,5 +30,5 @@ def normalized(targets: list[str], client: ApiClient) -> tuple[str, ...]:
     """The targets in the form that the agent uses. The default port is that of the running agent."""
     for text in targets:
         parse_target(text, default_port=1)  # report a typing error even if no agent runs
-    port = client.status().agent.port
+    port = client.status(brief=True).agent.port
     return tuple(dict.fromkeys(parse_target(text, default_port=port) for text in targets))

@@ -49,7 +49,7 @@ def list_names(arguments: argparse.Namespace) -> int:
 
 def dns_args(arguments: argparse.Namespace) -> int:
     """Print the options with which a container looks up names at this host. Nothing if the host does not answer."""
-    dns = ApiClient(run_dir(arguments) / SOCKET_NAME).status().dns
+    dns = ApiClient(run_dir(arguments) / SOCKET_NAME).status(brief=True).dns
     options = [] if dns is None else [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}", f"--dns-option={NDOTS}"]
     if dns is None and not arguments.json:
         print_note("this host runs no DNS server, so there are no options for containers")

@@ -92,7 +92,7 @@ def _addresses(client: ApiClient, arguments: argparse.Namespace) -> Mapping[str,
     texts = [text for text in (arguments.pod, arguments.to) if text]
     if not texts:
         return {}
-    names, domain = client.names(*texts), domain_of(client.status())
+    names, domain = client.names(*texts), domain_of(client.status(brief=True))
     return {
         text: {address for one in names_called(names, text, domain=domain) for address in one.addresses}
         for text in texts

@@ -107,7 +107,7 @@ def ps(arguments: argparse.Namespace) -> int:
     named = _addresses(client, words)
     shown = [
         pod
-        for pod in client.status().pods
+        for pod in client.status(brief=True).pods
         if not words or pod.addresses[0] in named or any(_matches(pod, word) for word in words)
     ]
     if arguments.json:
@@ -158,7 +158,7 @@ def _addresses(client: ApiClient, words: Sequence[str]) -> set[str]:
     """The IPv4 addresses of those words that are names in the mesh."""
     if not words:
         return set()
-    names, domain = client.names(*words), domain_of(client.status())
+    names, domain = client.names(*words), domain_of(client.status(brief=True))
     return {one.addresses[0] for word in words for one in names_called(names, word, domain=domain)}
 
 

@@ -13,7 +13,8 @@ from weavemesh.status.report import StatusReport
 
 def status(arguments: argparse.Namespace) -> int:
     """Print the status. The exit status is 0 only if all is well, whichever part is shown."""
-    report = settled_status(ApiClient(run_dir(arguments) / SOCKET_NAME))
+    is_brief = arguments.part in ("targets", "pods") or (arguments.part is None and not arguments.json)
+    report = settled_status(ApiClient(run_dir(arguments) / SOCKET_NAME), brief=is_brief)
     if arguments.json:
         print_json(_values(report, arguments.part))
     else:

@@ -14,7 +14,7 @@ from weavemesh.ui.server import MapServer
 def ui(arguments: argparse.Namespace) -> int:
     """Print the address of the page, and serve it."""
     agent = ApiClient(run_dir(arguments) / SOCKET_NAME)
-    agent.status()  # an error is better seen here than in the browser
+    agent.status(brief=True)  # an error is better seen here than in the browser
     server = MapServer(agent)
     print(f"Open {server.address} in a browser on this host. Ctrl-C ends it.", flush=True)
     gc.enable()  # other commands end before there is garbage

@@ -182,7 +182,7 @@ def _start_service(arguments: argparse.Namespace, written: Options, service: Ser
         _interrupted(config)
         raise
     client = ApiClient(config.run_dir / SOCKET_NAME)
-    return _await_running(arguments, client, client.status().agent.pid, (), wait_s=0)
+    return _await_running(arguments, client, client.status(brief=True).agent.pid, (), wait_s=0)
 
 
 def _service_options(written: Options, service: Service) -> Options:
@@ -345,7 +345,7 @@ def _not_ready(arguments: argparse.Namespace, pid: int, waiting_for: str) -> int
 def _first_problem(arguments: argparse.Namespace) -> str | None:
     """The most important problem in the status. It often says more than the step that the agent waits for."""
     try:
-        problems = ApiClient(run_dir(arguments) / SOCKET_NAME).status().problems
+        problems = ApiClient(run_dir(arguments) / SOCKET_NAME).status(brief=True).problems
     except UserError:
         return None
     return problems[0].sentence.removeprefix(NOT_READY) if problems else None

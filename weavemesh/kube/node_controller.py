@@ -149,7 +149,7 @@ class NodeController:
         if self._nodes is not self._saved_nodes:
             self._save_nodes(self._nodes)
             self._saved_nodes = self._nodes
-        status = self._agent.status()
+        status = self._agent.status(brief=True)
         self._publish(status)
         is_waiting = self._remove_deleted(status, self._nodes, now)
         self._next_status_at = now if is_waiting else now + STATUS_INTERVAL_S

@@ -14,7 +14,7 @@ from msgspec import Struct
 from weavemesh.status.report import ConnectionState, PeerStatus, PolicyStatus, StatusReport, TunnelState
 
 PEERS_MAX: Final = 1000
-"""Peers with their own series, the first ones by name. `weavemesh_peers_untold` counts the others."""
+"""Peers with their own series: the first of the `foremost` ones. `weavemesh_peers_untold` counts the others."""
 LABEL_CHARACTERS_MAX: Final = 64
 """Texts of other peers are cut to this length."""
 
@@ -165,7 +165,7 @@ def _of_ring(report: StatusReport) -> Iterator[Family]:
     ours = [entry for entry in ipam.entries if entry.peer == report.agent.name]
     yield _gauge("weavemesh_ipam_ready", "Whether this host has the address ring: 1 or 0.", ipam.ready)
     yield _gauge("weavemesh_ipam_owners", "Peers that own addresses.", len(ipam.entries))
-    yield _gauge("weavemesh_ipam_ranges", "Blocks in the ring.", sum(len(entry.ranges) for entry in ipam.entries))
+    yield _gauge("weavemesh_ipam_ranges", "Blocks in the ring.", sum(entry.range_count for entry in ipam.entries))
     yield _by(
         "weavemesh_ipam_addresses",
         "Addresses of this host, by state.",
@@ -194,7 +194,7 @@ def _of_policy(policy: PolicyStatus) -> Iterator[Family]:
 
 
 def _of_peers(others: Sequence[PeerStatus]) -> Iterator[Family]:
-    shown = sorted(others, key=lambda peer: peer.name)[:PEERS_MAX]
+    shown = sorted((peer for peer in others if peer.foremost), key=lambda peer: (peer.rank, peer.name))[:PEERS_MAX]
 
     def each(name: str, help_: str, value: Callable[[PeerStatus], float | None], *, kind: Kind = "gauge") -> Family:
         values = ((peer, value(peer)) for peer in shown)

@@ -3,7 +3,7 @@
 `weavemesh.status.diagnose` then finds the problems.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from msgspec import Struct
@@ -23,12 +23,13 @@ from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.clones import Clones
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.peers.peer import ProbeName
-from weavemesh.peers.summary import Summary, summary_of
+from weavemesh.peers.summary import Summary
 from weavemesh.peers.table import link_host, with_nicknames
 from weavemesh.pods.model import PodLink
 from weavemesh.pods.titles import title_of
 from weavemesh.status import report as status_report
-from weavemesh.status.places import places
+from weavemesh.status.places import Places
+from weavemesh.status.ranking import Ranking
 
 TARGET_STATES: Mapping[TargetPhase, status_report.TargetState] = {
     TargetPhase.WAITING: "retrying",
@@ -47,6 +48,11 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     unix_now: float
     peers: tuple[PeerView, ...]
     """This host first."""
+    summaries: Mapping[str, Summary]
+    """Of those peers that have a valid one."""
+    ranking: Ranking
+    placed: Collection[str]
+    """The owners that have a place (`Lineages`)."""
     links: tuple[LinkView, ...]
     targets: tuple[TargetView, ...]
     tunnels: Mapping[PublicKey, ObservedPeer]
@@ -65,30 +71,36 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     """Nicknames by name, also of some removed peers."""
     clones: Clones
     secrets: AcceptedSecrets
+    is_brief: bool = False
+    """See `weavemesh.status.report`."""
+
+    def has_details(self, peer: str) -> bool:
+        """Whether the report has the details of this peer."""
+        return not self.is_brief or peer in self.ranking.foremost
 
 
-def peer_statuses(known: StatusInputs) -> tuple[status_report.PeerStatus, ...]:
+def peer_statuses(known: StatusInputs) -> Iterator[status_report.PeerStatus]:
     """All peers of the mesh, and this host. Removed peers are left out when others have their addresses."""
-    owned = {owner.owner: owner.ranges for owner in known.ring.owners}
-    located = places({view.name: summary for view in known.peers if (summary := summary_of(view))})
-    return tuple(
-        _peer_status(
-            known, view, tuple(str(block) for block in owned.get(Owner(view.name), ())), located.get(view.name)
-        )
-        for view in known.peers
-        if view.reachable or Owner(view.name) in owned or known.ring.ring_id is None
-    )
+    owned = {str(owner.owner): owner.ranges for owner in known.ring.owners}
+    proven = {name: known.summaries[name] for name in known.ranking.proven if name in known.summaries}
+    places = None if known.is_brief else Places(proven)
+    for view in known.peers:
+        if view.reachable or view.name in owned or known.ring.ring_id is None:
+            yield _peer_status(known, view, owned.get(view.name, ()), places)
 
 
 def _peer_status(
-    known: StatusInputs, view: PeerView, owned: tuple[str, ...], place: str | None
+    known: StatusInputs, view: PeerView, owned: tuple[IPv4Network, ...], places: Places | None
 ) -> status_report.PeerStatus:
-    summary = summary_of(view)
+    summary = known.summaries.get(view.name)
     ourselves = view.hops == 0
-    key = wireguard_key_of(view.name, summary.wireguard_proof) if summary else None
+    has_details = known.has_details(view.name)
+    needs_key = has_details or view.name in known.placed
+    key = wireguard_key_of(view.name, summary.wireguard_proof) if summary and needs_key else None
     tunnel = None if ourselves or key is None else known.tunnels.get(key)
     health = None if ourselves else known.health(view.name)
-    path = None if ourselves else known.path(view.name)
+    has_path = has_details and not ourselves
+    path = known.path(view.name) if has_path else None
     state = "none" if ourselves else _tunnel_state(known, tunnel, health)
     # The path finder keeps its last path until it has another one.
     is_lost = state == "silent" or (state != "live" and not view.reachable)
@@ -100,18 +112,19 @@ def _peer_status(
         nickname=summary.nickname if summary else "",
         ourselves=ourselves,
         version=summary.version if summary else None,
-        public_key=key.text() if key else None,
+        public_key=key.text() if key and has_details else None,
         reachable=view.reachable,
-        links=tuple(view.links),
+        links=() if known.is_brief else view.links,
+        link_count=len(view.links),
         via=None if used is None else used.via,
         path_since_s=None if used is None else _since(known.now, used.since),
         why_not_direct=None if path is None or not path.reason else path.reason,
         loss=health.loss if health else None,
-        mtu=None if ourselves else known.mtus.mtu(ProbeName(view.name), _ranges(known, view.name)),
-        mtu_proven=not ourselves and known.mtus.proven(ProbeName(view.name)) is not None,
+        mtu=known.mtus.mtu(ProbeName(view.name), owned) if has_path else None,
+        mtu_proven=has_path and known.mtus.proven(ProbeName(view.name)) is not None,
         datapath=summary.datapath if summary else None,
         endpoint=tunnel.endpoint.text() if tunnel and tunnel.endpoint else None,
-        endpoint_source=_endpoint_source(tunnel, view, summary),
+        endpoint_source=_endpoint_source(tunnel, view, summary) if has_details else None,
         tunnel=state,
         last_seen_s=None if ourselves or last_seen is None else max(0.0, known.now - last_seen),
         last_handshake_s=_since(known.unix_now, tunnel.last_handshake) if tunnel else None,
@@ -119,18 +132,28 @@ def _peer_status(
         control_rtt_ms=_milliseconds(view.linked.rtt_s) if view.linked else None,
         rx_bytes=tunnel.rx_bytes if tunnel else 0,
         tx_bytes=tunnel.tx_bytes if tunnel else 0,
-        owned=owned,
-        addresses=_overlay_addresses(known.own_address if ourselves else _overlay_ipv4(summary), known.ula),
+        owned=tuple(map(str, owned)) if has_details else (),
+        addresses=_overlay_addresses(known, view, summary),
         problem=known.clones.problem(view.name, known.now)
-        or (_ipv6_problem(summary, summary_of(known.peers[0])) if view.reachable else None),
-        secrets=tuple(secret.fingerprint() for secret in known.secrets.shared_with(view.name, view.proofs)),
+        or (_ipv6_problem(summary, known.summaries.get(known.peers[0].name)) if view.reachable else None),
+        secrets=_shared_secrets(known, view),
         dial_failure=view.dial_failure,
         ring_id=summary.ring.ring_id.hex() if summary and summary.ring else None,
         found_instead=view.found_instead,
         node=summary.node if summary else None,
-        place=place,
+        place=places.of(view.name, summary) if places and summary else None,
         uptime_s=_since(known.unix_now, summary.started_at) if summary else None,
+        proven=view.name in known.ranking.proven,
+        rank=known.ranking.of(view.name),
+        foremost=view.name in known.ranking.foremost,
     )
+
+
+def _shared_secrets(known: StatusInputs, view: PeerView) -> tuple[str, ...]:
+    accepted = known.secrets.fingerprints()
+    if view.is_member and len(accepted) == 1 and not known.has_details(view.name):
+        return accepted
+    return tuple(secret.fingerprint() for secret in known.secrets.shared_with(view.name, view.proofs))
 
 
 def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | None:
@@ -147,10 +170,6 @@ def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | No
     )
 
 
-def _ranges(known: StatusInputs, peer: str) -> tuple[IPv4Network, ...]:
-    return next((owner.ranges for owner in known.ring.owners if owner.owner == Owner(peer)), ())
-
-
 def _tunnel_state(
     known: StatusInputs, tunnel: ObservedPeer | None, health: TunnelHealth | None
 ) -> status_report.TunnelState:
@@ -164,25 +183,25 @@ def _tunnel_state(
 def _endpoint_source(tunnel: ObservedPeer | None, view: PeerView, summary: Summary | None) -> str | None:
     if tunnel is None or tunnel.endpoint is None or summary is None:
         return None
-    if tunnel.endpoint in summary.advertised_endpoints():
+    text = tunnel.endpoint.text()
+    if text in summary.advertised:
         return "advertised"
-    if tunnel.endpoint in summary.own_endpoints():
+    if text in summary.endpoints:
         return "its own address"
-    if tunnel.endpoint in summary.seen_endpoints():
+    if text in summary.seen_as:
         return "seen by other peers"
     if view.linked is not None and link_host(view) == tunnel.endpoint.address:
         return "seen on its link"
     return "learned from its packets"
 
 
-def _overlay_ipv4(summary: Summary | None) -> IPv4Address | None:
-    return None if summary is None or summary.overlay_ipv4 is None else IPv4Address(summary.overlay_ipv4)
-
-
-def _overlay_addresses(address: IPv4Address | None, ula: IPv6Network | None) -> tuple[str, ...]:
+def _overlay_addresses(known: StatusInputs, view: PeerView, summary: Summary | None) -> tuple[str, ...]:
+    address = known.own_address if view.hops == 0 else summary.overlay_ipv4 if summary else None
     if address is None:
         return ()
-    return (str(address), str(embedded_address(ula, address))) if ula else (str(address),)
+    if known.ula is None or not known.has_details(view.name):
+        return (str(address),)
+    return str(address), str(embedded_address(known.ula, IPv4Address(address)))
 
 
 def connection_statuses(known: StatusInputs) -> tuple[status_report.ConnectionStatus, ...]:
@@ -220,18 +239,18 @@ def connection_statuses(known: StatusInputs) -> tuple[status_report.ConnectionSt
 
 def own_endpoints(known: StatusInputs) -> tuple[str, ...]:
     """The addresses that this host reports as its own."""
-    summary = summary_of(known.peers[0])
+    summary = known.summaries.get(known.peers[0].name)
     return summary.endpoints if summary else ()
 
 
-def indirect_paths(known: StatusInputs) -> tuple[status_report.PathStatus, ...]:
+def indirect_paths(known: StatusInputs) -> Iterator[status_report.PathStatus]:
     """All paths in the mesh that are not direct, as reported by their first peer if that is still reachable."""
-    return tuple(
+    return (
         status_report.PathStatus(
             origin=view.name, peer=report.peer, relay=report.relay, reason=printable(report.reason)
         )
         for view in known.peers
-        if view.reachable
+        if view.reachable and not known.is_brief
         for report in view.reports
     )
 
@@ -240,12 +259,12 @@ def target_statuses(known: StatusInputs) -> tuple[status_report.TargetStatus, ..
     """The addresses to which this host keeps connecting.
 
     A target may be unreachable from here, for example in the private network of another cloud. It counts as reached if
-    its peer is in the mesh.
+    its peer is in the mesh. The peer must be proven, because an invented one can claim any address.
     """
     present = {
         endpoint: view.name
         for view in known.peers[1:]
-        if view.reachable and (summary := summary_of(view)) is not None
+        if view.reachable and view.name in known.ranking.proven and (summary := known.summaries.get(view.name))
         for endpoint in (*summary.endpoints, *summary.advertised)
     }
     return tuple(
@@ -282,7 +301,8 @@ def ipam_status(
                 percent=100 * owner.addresses / size,
                 active=len(allocations) if owner.owner == Owner(known.peers[0].name) else None,
                 reachable=owner.reachable,
-                ranges=tuple(str(block) for block in owner.ranges),
+                ranges=tuple(map(str, owner.ranges)) if known.has_details(owner.owner) else (),
+                range_count=len(owner.ranges),
                 free=owner.free,
             )
             for owner in ring.owners

@@ -4,6 +4,7 @@ All conclusions are drawn here, so that the text, `--json` and the exit status a
 it can know as `findings`.
 """
 
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from weavemesh.base.errors import Problem
@@ -35,6 +36,10 @@ _START_OTHERS = (
 
 NAMED_MAX = 8
 """The number of peers that a sentence names. The others are counted."""
+NAMES_CHARACTERS_MAX = 600
+"""A sentence names fewer peers if their nicknames are that long."""
+PROBLEMS_MAX = 8
+"""The number of problems with peers that are listed, and of problems with the ring. The others are counted."""
 CONNTRACK_SHARE_MAX = 0.9
 """A larger share of tracked connections is a problem: at 1, the kernel drops new connections."""
 TARGET_GRACE_S = 10.0
@@ -52,6 +57,7 @@ def diagnose(
     ipam: IpamStatus,
     pods: Sequence[PodStatus],
     findings: Sequence[Problem] = (),
+    excess: Sequence[Problem] = (),
     refusal: Problem | None = None,
     dns: DnsStatus | None = None,
     policy: PolicyStatus | None = None,
@@ -59,6 +65,7 @@ def diagnose(
 ) -> StatusReport:
     """Make the report: sort the parts, and list each problem once.
 
+    `excess` names hosts that send too much. It comes first, because it may be the cause of all other problems.
     `refusal` says why this host is excluded from the mesh. Other problems of the mesh are then not listed. Tunnels to
     other hosts are not checked while the tunnel device is down or receives no packets.
     """
@@ -71,8 +78,8 @@ def diagnose(
     problems = tuple(
         dict.fromkeys(
             (
-                *own_problems,
-                *ipam.findings,
+                *((*excess, *own_problems) if agent.ready else (*own_problems, *excess)),
+                *_ring_problems(ipam.findings, peers),
                 *_peer_problems(
                     members,
                     port=agent.port,
@@ -117,13 +124,30 @@ def removed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:
     return {gone.peer for gone in ipam.gone} - {peer.name for peer in peers if peer.reachable}
 
 
+def _ring_problems(findings: Sequence[Problem], peers: Sequence[PeerStatus]) -> Sequence[Problem]:
+    """The findings of the ring. If there are many, each has the rank of the last peer that it names."""
+    if len(findings) <= PROBLEMS_MAX:
+        return findings
+    ranks = {peer.name: peer.rank for peer in peers}
+
+    def rank(finding: Problem) -> int:
+        names = re.findall(r"\b[a-z2-7]{16}\b", finding.sentence)
+        return max((ranks.get(name, len(ranks)) for name in names), default=0)
+
+    rest = Problem(
+        sentence=f"only {PROBLEMS_MAX} of the {len(findings)} problems of the address ring are shown",
+        remedy="run `weavemesh status ipam` to see all",
+    )
+    return (*sorted(findings, key=rank)[:PROBLEMS_MAX], rest)
+
+
 def _other_rings(peers: Sequence[PeerStatus], *, ring_id: str | None) -> Iterator[Problem]:
     """Peers of another mesh, in case the address ring has not reported them."""
     if others := [
         peer for peer in peers if peer.ring_id not in (None, ring_id) and peer.tunnel != "live" and not peer.ourselves
     ]:
         yield Problem(
-            sentence=f"no tunnel to {_join_titles(others)}, whose address ring is that of another mesh",
+            sentence=f"no tunnel to {join_titles(others)}, whose address ring is that of another mesh",
             remedy="run `weavemesh status` there",
         )
 
@@ -189,29 +213,61 @@ def _agent_problems(
 def _peer_problems(
     peers: Sequence[PeerStatus], *, port: int, ring_id: str | None, has_tunnels: bool
 ) -> Iterator[Problem]:
-    unreachable: dict[str, list[PeerStatus]] = {}
-    without_tunnel: dict[str, list[PeerStatus]] = {}
+    """At most PROBLEMS_MAX problems, those of the first peers by rank, and one for all other peers."""
+    # In a crowd, a proven peer does not share its problem with peers that may be invented.
+    is_crowded = sum(not peer.proven for peer in peers) > NAMED_MAX
+    single: list[tuple[Problem, list[PeerStatus]]] = []
+    unreachable: dict[tuple[str, bool], list[PeerStatus]] = {}
+    without_tunnel: dict[tuple[str, bool], list[PeerStatus]] = {}
     for peer in peers:
-        if peer.problem is not None:
-            yield Problem(sentence=f"{_title(peer)}: {peer.problem.sentence}", remedy=peer.problem.remedy)
+        is_apart = is_crowded and peer.proven
+        if problem := _single_problem(peer):
+            single.append((problem, [peer]))
         elif peer.ourselves:
             continue
-        elif peer.version is not None and not peer.secrets:
-            yield Problem(
-                sentence=f"{_title(peer)} does not have this mesh's cluster secret, so it is not connected",
-                remedy=f"copy the secret file to that host, or run `weavemesh rmpeer {peer.name}` if it is gone",
-            )
         elif not peer.reachable:
-            unreachable.setdefault(_unreachable_remedy(peer, port=port), []).append(peer)
+            unreachable.setdefault((_unreachable_remedy(peer, port=port), is_apart), []).append(peer)
         elif peer.ring_id not in (None, ring_id):
             continue  # ipam.findings or `_other_rings` has this problem
         elif peer.tunnel != "live" and has_tunnels:
-            without_tunnel.setdefault(_tunnel_remedy(peer, port=port), []).append(peer)
-    for remedy, group in unreachable.items():
-        yield Problem(sentence=_unreachable_sentence(group, {peer.name: _title(peer) for peer in peers}), remedy=remedy)
-    for remedy, group in without_tunnel.items():
-        reason = f": {_tunnel_failure(group[0])}" if len(group) == 1 else ""
-        yield Problem(sentence=f"no live tunnel to {_join_titles(group)}{reason}", remedy=remedy)
+            without_tunnel.setdefault((_tunnel_remedy(peer, port=port), is_apart), []).append(peer)
+    by_name = {peer.name: peer for peer in peers}
+    found = [
+        *single,
+        *(
+            (Problem(sentence=_unreachable_sentence(group, by_name), remedy=remedy), group)
+            for (remedy, _), group in unreachable.items()
+        ),
+        *(
+            (Problem(sentence=_tunnel_sentence(group), remedy=remedy), group)
+            for (remedy, _), group in without_tunnel.items()
+        ),
+    ]
+    if is_crowded or len(found) > PROBLEMS_MAX:
+        found.sort(key=lambda pair: min(peer.rank for peer in pair[1]))
+    yield from (problem for problem, _ in found[:PROBLEMS_MAX])
+    if rest := [peer for _, group in found[PROBLEMS_MAX:] for peer in group]:
+        yield Problem(
+            sentence=f"there are more problems, with {join_titles(rest)}",
+            remedy="solve the others first, or see `weavemesh status peers --json`",
+        )
+
+
+def _single_problem(peer: PeerStatus) -> Problem | None:
+    """A problem that the peer does not share with others."""
+    if peer.problem is not None:
+        return Problem(sentence=f"{_title(peer)}: {peer.problem.sentence}", remedy=peer.problem.remedy)
+    if not peer.ourselves and peer.version is not None and not peer.secrets:
+        return Problem(
+            sentence=f"{_title(peer)} does not have this mesh's cluster secret, so it is not connected",
+            remedy=f"copy the secret file to that host, or run `weavemesh rmpeer {peer.name}` if it is gone",
+        )
+    return None
+
+
+def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
+    reason = f": {_tunnel_failure(peers[0])}" if len(peers) == 1 else ""
+    return f"no live tunnel to {join_titles(peers)}{reason}"
 
 
 def _unreachable_remedy(peer: PeerStatus, *, port: int) -> str:
@@ -231,14 +287,15 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
     return f"check that UDP port {port} is open between the hosts"
 
 
-def _unreachable_sentence(peers: Sequence[PeerStatus], names: Mapping[str, str]) -> str:
+def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, PeerStatus]) -> str:
     causes = {_split_remedy(peer.dial_failure)[0] for peer in peers}
     cause = causes.pop() if len(causes) == 1 else ""
     if len(peers) > 1:
-        return f"{_join_titles(peers)} are unreachable" + (f": {cause}" if cause else "")
+        return f"{join_titles(peers)} are unreachable" + (f": {cause}" if cause else "")
     [peer] = peers
     if peer.found_instead is not None:
-        cause = f"{names.get(peer.found_instead, peer.found_instead)} now has its address"
+        other = by_name.get(peer.found_instead)
+        cause = f"{_title(other) if other else peer.found_instead} now has its address"
     return f"{_title(peer)} is unreachable, {_last_seen(peer)}" + (f": {cause}" if cause else "")
 
 
@@ -252,9 +309,15 @@ def _title(peer: PeerStatus) -> str:
     return title(nickname=peer.nickname, name=peer.name)
 
 
-def _join_titles(peers: Sequence[PeerStatus]) -> str:
-    *names, last = [*map(_title, peers[:NAMED_MAX]), *((f"{len(peers) - NAMED_MAX} more",) * (len(peers) > NAMED_MAX))]
-    return f"{', '.join(names)} and {last}" if names else last
+def join_titles(peers: Sequence[PeerStatus], *, conjunction: str = " and ") -> str:
+    """The names of some peers for a sentence. Of many, the first by rank are named, and the others are counted."""
+    titles = [*map(_title, peers[: NAMED_MAX + 1])]
+    if len(titles) > NAMED_MAX or sum(map(len, titles)) > NAMES_CHARACTERS_MAX:
+        titles = [*map(_title, sorted(peers, key=lambda peer: peer.rank)[:NAMED_MAX])]
+        while sum(map(len, titles)) > NAMES_CHARACTERS_MAX and titles[1:]:
+            titles.pop()
+    *names, last = titles if len(titles) == len(peers) else [*titles, f"{len(peers) - len(titles)} more"]
+    return f"{', '.join(names)}{conjunction}{last}" if names else last
 
 
 def _last_seen(peer: PeerStatus) -> str:

@@ -97,9 +97,10 @@ def _missing(wanted: Mapping[IPNetwork, str]) -> list[IPNetwork]:
     indexes = {name: index for index, name in socket.if_nameindex()}
     try:
         with RouteSocket() as netlink:
-            held = {(route.destination, route.index) for route in netlink.routes() if route.table == MAIN_TABLE}
+            routes = netlink.own_routes_to(wanted)
     except OSError:
         return []
+    held = {(route.destination, route.index) for route in routes if route.table == MAIN_TABLE}
     # An interface that has been deleted meanwhile needs no route.
     return [network for network, name in wanted.items() if name in indexes and (network, indexes[name]) not in held]
 

@@ -1,37 +1,43 @@
 """Says where each peer is, so that people see which hosts are close to each other. Pure."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.peers.summary import Summary
 
 OWN_NAT = "each behind a NAT of its own"
 
 
-def places(summaries: Mapping[str, Summary]) -> dict[str, str]:
+class Places:
     """The place of each peer: its region and zone in a cloud, or else the NAT or the network that it shares.
 
     A host does not publish the prefix length of its network. So hosts whose addresses begin alike count as one place.
     """
-    nats = {name: _nat_address(summary) for name, summary in summaries.items()}
-    hosts_behind = Counter(nats.values())
-    found = {}
-    for name, summary in summaries.items():
-        nat = nats[name]
+
+    def __init__(self, proven: Mapping[str, Summary]) -> None:
+        """Only the `proven` peers count as the neighbours of others, because the rest may be invented."""
+        self._proven = proven
+        self._hosts_behind = Counter(map(_nat_address, proven.values()))
+
+    def of(self, name: str, summary: Summary) -> str | None:
+        """None if nothing is known."""
         if summary.place:
-            found[name] = summary.place
-        elif nat is not None:
-            found[name] = f"behind the NAT {nat}" if hosts_behind[nat] > 1 else OWN_NAT
-        elif own := summary.own_endpoints():
-            found[name] = f"addresses {_prefix(own[0].address)}"
-    return found
+            return summary.place
+        if (nat := _nat_address(summary)) is not None:
+            neighbours = self._hosts_behind[nat] - (name in self._proven)
+            return f"behind the NAT {nat}" if neighbours else OWN_NAT
+        return f"addresses {_prefix(Endpoint.parse(summary.endpoints[0]).address)}" if summary.endpoints else None
 
 
-def _nat_address(summary: Summary) -> IPAddress | None:
+def _nat_address(summary: Summary) -> str | None:
     """The address at which other peers see it, if that is none of its own."""
-    own = {endpoint.address for endpoint in summary.own_endpoints()}
-    return min((seen.address for seen in summary.seen_endpoints() if seen.address not in own), key=str, default=None)
+    return min(_addresses(summary.seen_as) - _addresses(summary.endpoints), default=None)
+
+
+def _addresses(endpoints: Iterable[str]) -> set[str]:
+    """Agents write each address in one way, so the texts can be compared."""
+    return {endpoint.rpartition(":")[0].strip("[]") for endpoint in endpoints}
 
 
 def _prefix(address: IPAddress) -> str:

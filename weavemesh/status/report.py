@@ -2,10 +2,16 @@
 
 Field names are part of the interface: add fields, but never rename them. All durations are seconds before the report
 was made, all sizes are in bytes, and all addresses are text.
+
+A brief report (`/v1/status?brief=1`) is for callers that need no details of every peer. It has the same problems and
+all peers. It lacks `router.indirect`, and `links` and `place` of peers. For peers that are not `foremost`, it also
+lacks the key, the path, the MTU, the blocks and the IPv6 address.
+
+The parts that exist thousands of times have `gc=False`. Otherwise each report starts a full garbage collection.
 """
 
 from collections.abc import Mapping
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -13,6 +19,9 @@ from weavemesh.base.errors import Problem
 
 ROUTED_ELSEWHERE = "on this host sends packets for"
 """Part of a problem's sentence. It means that packets do not reach the tunnel device."""
+
+UNPROVEN_FOREMOST_MAX: Final = 32
+"""Peers whose tunnel has never answered may be invented. So many of them are `foremost`."""
 
 TunnelState = Literal["live", "connecting", "silent", "none"]
 """live: it answers. connecting: it has not answered yet. silent: it has stopped answering. none: there is no tunnel."""
@@ -102,7 +111,7 @@ class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None
 
 
-class PathStatus(msgspec.Struct, frozen=True, kw_only=True):
+class PathStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A path between two peers that is not direct, as the peer at its start reports it."""
 
     origin: str
@@ -149,7 +158,7 @@ class RouterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The number of control links that have ended since the start."""
 
 
-class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
+class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A peer of the mesh, or this host itself."""
 
     name: str
@@ -209,9 +218,17 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Its region and zone in a cloud, or else what its address says about its network. None if nothing is known."""
     uptime_s: float | None = None
     """How long ago its agent has started, if the clocks of both hosts agree. None if it is unknown."""
+    link_count: int = 0
+    """The number of `links`."""
+    proven: bool = True
+    """Whether its tunnel has answered at some time. Otherwise it is new, cut off, or invented by another peer."""
+    rank: int = 0
+    """Its position where only some peers can be named. Proven peers come first; then peers from small groups."""
+    foremost: bool = True
+    """Whether it is proven, or among the first UNPROVEN_FOREMOST_MAX others by rank."""
 
 
-class IpamEntry(msgspec.Struct, frozen=True, kw_only=True):
+class IpamEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The addresses that one peer owns."""
 
     peer: str
@@ -225,6 +242,8 @@ class IpamEntry(msgspec.Struct, frozen=True, kw_only=True):
     ranges: tuple[str, ...]
     free: int | None = None
     """The number of free addresses, for other peers as last reported. None if unknown."""
+    range_count: int = 0
+    """The number of `ranges`."""
 
 
 class IpamGone(msgspec.Struct, frozen=True, kw_only=True):
@@ -349,3 +368,5 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """None if this host does not answer DNS questions."""
     policy: PolicyStatus | None = None
     mirrors: tuple[MirrorStatus, ...] = ()
+    connecting_s: float = 0.0
+    """For how long the reports have shown hosts that are still connecting, without a break."""

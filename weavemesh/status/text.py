@@ -9,10 +9,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from weavemesh.base.errors import Problem
 from weavemesh.base.formatting import duration, printable, round_trip, size
 from weavemesh.control.this_host import LEFT
-from weavemesh.status.diagnose import removed_peers, title
+from weavemesh.status.diagnose import NAMED_MAX, join_titles, removed_peers, title
 from weavemesh.status.report import (
     AgentStatus,
     ConnectionStatus,
+    DnsStatus,
     IpamEntry,
     IpamStatus,
     PeerStatus,
@@ -76,11 +77,7 @@ def _overview(report: StatusReport) -> Iterator[Line]:
         yield "Domain", report.dns.domain
         yield "Upstream", ", ".join(report.dns.upstream) or "none"
         yield "Entries", str(report.dns.entries)
-        for name, peers in report.dns.shared_names.items():
-            yield (
-                "SharedName",
-                f"{name} is the name of {' and '.join(peers)}; use NAME.{peers[0]}.{report.dns.domain}",
-            )
+        yield from _shared_names(report.dns, report.peers)
         dropped = f", {report.dns.dropped} dropped since the start" if report.dns.dropped else ""
         yield "Questions", f"{report.dns.answered} answered{dropped}"
         yield None
@@ -96,6 +93,16 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield "Uptime", duration(agent.uptime_s)
     yield "Memory", size(agent.memory_bytes)
     yield from _options(agent)
+
+
+def _shared_names(dns: DnsStatus, all_peers: Sequence[PeerStatus]) -> Iterator[Line]:
+    """The names that several hosts have, those of the first hosts by rank."""
+    ranks = {peer.name: peer.rank for peer in all_peers}
+    shared = sorted(dns.shared_names.items(), key=lambda pair: min(ranks.get(peer, len(ranks)) for peer in pair[1]))
+    for name, hosts in shared[:NAMED_MAX]:
+        yield "SharedName", f"{name} is the name of {' and '.join(hosts)}; use NAME.{hosts[0]}.{dns.domain}"
+    if shared[NAMED_MAX:]:
+        yield "SharedName", f"and {len(shared) - NAMED_MAX} more; `--json` has all"
 
 
 def _options(agent: AgentStatus) -> Iterator[Line]:
@@ -125,8 +132,8 @@ def _rotation(report: StatusReport) -> Iterator[Line]:
         return
     older = {secret for peer in members for secret in peer.secrets[1:]}
     for secret in sorted(secrets, key=lambda secret: (secret in older, secret)):
-        missing = [title(nickname=peer.nickname, name=peer.name) for peer in members if secret not in peer.secrets]
-        by = f"not accepted by {', '.join(missing)}" if missing else "accepted by all"
+        missing = [peer for peer in members if secret not in peer.secrets]
+        by = f"not accepted by {join_titles(missing, conjunction=', ')}" if missing else "accepted by all"
         which = "the old secret" if secret in older else "the new secret" if older else "the secret"
         yield "Rotation", f"{which} {secret} is {by}"
 
@@ -163,7 +170,7 @@ def _error_counts(router: RouterStatus) -> str:
 
 def _peer_count(peers: Sequence[PeerStatus], removed: Collection[str]) -> str:
     """Like Weave Net, counts each connection once for each of its two peers."""
-    links = sum(len(peer.links) for peer in peers if peer.reachable or peer.ourselves)
+    links = sum(peer.link_count or len(peer.links) for peer in peers if peer.reachable or peer.ourselves)
     absent = [
         "removed" if peer.name in removed else "unreachable" for peer in peers if not (peer.reachable or peer.ourselves)
     ]
@@ -332,12 +339,8 @@ def ipam(report: StatusReport) -> str:
         for gone in report.ipam.gone
     ]
     text = printable(head) + "\n" + body + "".join(f"{printable(line)}\n" for line in lines)
-    about_ring = [problem for problem in report.problems if _is_of_ring(problem, report.ipam)]
-    return text + _problems(about_ring)
-
-
-def _is_of_ring(problem: Problem, ipam: IpamStatus) -> bool:
-    return problem in ipam.findings or problem.sentence == LEFT
+    left = [problem for problem in report.problems if problem.sentence == LEFT]
+    return text + _problems(left or report.ipam.findings)
 
 
 def _ipam_row(entry: IpamEntry, *, is_removed: bool) -> list[str]:

@@ -298,7 +298,7 @@ class SampleAgent:
     added_names: list[NameRequest] = field(default_factory=list)
     pods: tuple[PodDetails, ...] = ()
 
-    async def status(self) -> StatusReport:
+    async def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
         return self.state
 
     async def watch_tunnels(self) -> Changed:

@@ -164,6 +164,16 @@ def test_host_alone_in_its_mesh_has_no_problems(tmp_path: Path) -> None:
     with_handlers(tmp_path, scenario)
 
 
+def test_host_that_sends_too_much_is_the_first_problem(tmp_path: Path) -> None:
+    async def scenario(handlers: Handlers) -> None:
+        handlers.peers.excess.note(("m" * 16,), "names")
+        report = await replace(handlers, services=(SimpleNamespace(failures=("another",)),)).status(brief=True)
+        assert report.problems[0].sentence.startswith(f"too many names come from {'m' * 16}")
+        assert report.problems[1:] == report.own_problems
+
+    with_handlers(tmp_path, scenario)
+
+
 def test_host_without_its_tunnel_device_is_not_ready(tmp_path: Path) -> None:
     async def lost() -> str:
         return "the tunnel device is missing"

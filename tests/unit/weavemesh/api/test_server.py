@@ -172,7 +172,7 @@ def test_stop_request_is_answered_before_the_agent_stops(tmp_path: Path) -> None
 
 def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
     class Broken(SampleAgent):
-        async def status(self) -> StatusReport:
+        async def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
             raise KeyError("bug")
 
     async def scenario(_: SampleAgent) -> None:

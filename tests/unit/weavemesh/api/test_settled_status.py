@@ -9,6 +9,7 @@ from tests.unit.weavemesh.sample import peers, sound_report
 from weavemesh.api import settled_status
 from weavemesh.api.client import ApiClient
 from weavemesh.api.messages import Changed
+from weavemesh.status.connecting import BREAK_S, TUNNEL_S, Connecting
 from weavemesh.status.report import StatusReport
 
 
@@ -33,7 +34,7 @@ class Client(ApiClient):
         super().__init__(Path("/nowhere"))
         self._reports = list(reports)
 
-    def status(self) -> StatusReport:
+    def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
         return self._reports.pop(0) if self._reports[1:] else self._reports[0]
 
     def watch_tunnels(self) -> Changed:
@@ -48,6 +49,9 @@ class Client(ApiClient):
         (failing(link_s=1), True),
         (failing(reachable=False, last_seen_s=0), True),
         (failing(), False),
+        (failing(uptime_s=0, foremost=False), False),
+        (failing(own_uptime_s=1, foremost=False), True),
+        (replace(failing(uptime_s=0), connecting_s=TUNNEL_S), False),
         (failing(reachable=False, own_uptime_s=5), False),
         (failing(own_uptime_s=1, tunnel="live"), False),
     ],
@@ -59,3 +63,9 @@ def test_only_new_tunnels_are_waited_for(first: StatusReport, *, waits: bool) ->
 def test_new_tunnel_that_never_answers_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(settled_status, "TUNNEL_S", 0.3)
     assert not settled_status.settled_status(Client(failing(uptime_s=0))).ok
+
+
+def test_time_of_connecting_goes_on_while_a_peer_claims_to_be_new() -> None:
+    connecting, new = Connecting(), failing(uptime_s=0)
+    reports = [(new, 0), (new, 4), (new, 60), (sound_report(), 61), (new, 62), (new, 63), (new, 64 + BREAK_S)]
+    assert [connecting.duration_s(report, now) for report, now in reports] == [0, 4, 60, 0, 0, 1, 0]

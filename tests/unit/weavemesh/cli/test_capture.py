@@ -22,7 +22,7 @@ class Client(ApiClient):
         super().__init__(Path("/nowhere"))
         self._node = node
 
-    def status(self) -> StatusReport:
+    def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
         report = sound_report()
         other = replace(THERE, node=self._node)
         return replace(report, peers=tuple(other if one.name == other.name else one for one in report.peers))

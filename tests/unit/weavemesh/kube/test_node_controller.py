@@ -58,7 +58,7 @@ class FakeAgent(ApiClient):
             raise AgentNotRunning(Path("/run/weavemesh/agent.sock"))
         return self.readiness
 
-    def status(self) -> StatusReport:
+    def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
         report = sound_report()
         peers = tuple(
             replace(peer, node=self.members.get(peer.name), reachable=peer.ourselves or peer.name in self.reachable)

@@ -117,3 +117,12 @@ def test_tracked_connections_have_metrics_if_the_kernel_tracks_them() -> None:
     found = named(msgspec.structs.replace(report, agent=agent))
     assert value(found["weavemesh_conntrack_entries"]) == 7
     assert value(found["weavemesh_conntrack_entries_limit"]) == 262_144
+
+
+def test_crowd_of_unproven_peers_has_no_series() -> None:
+    report = ailing_report()
+    like = msgspec.structs.replace(report.peers[1], proven=False, foremost=False)
+    crowd = [msgspec.structs.replace(like, name=f"{number:016}") for number in range(PEERS_MAX)]
+    found = named(msgspec.structs.replace(report, peers=(*crowd, *report.peers)))
+    assert found["weavemesh_peer_live"] == named(report)["weavemesh_peer_live"]
+    assert value(found["weavemesh_peers_untold"]) == PEERS_MAX

@@ -5,7 +5,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from gossip import PathReport, PeerView, Target, TargetPhase, TargetView
+from gossip import PathReport, PeerName, PeerView, Target, TargetPhase, TargetView
 from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
 from weavemesh.base.types import Endpoint
@@ -17,10 +17,13 @@ from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.clones import Clones
 from weavemesh.peers.ipv6 import ula_prefix
+from weavemesh.peers.lineages import Lineages
+from weavemesh.peers.summary import summary_of
 from weavemesh.pods.model import PodLink
 from weavemesh.status import collect
 from weavemesh.status.collect import StatusInputs
-from weavemesh.status.report import PeerStatus
+from weavemesh.status.ranking import Ranking
+from weavemesh.status.report import UNPROVEN_FOREMOST_MAX, PeerStatus
 
 RING_ID = bytes(16)
 NOW, UNIX_NOW = 1000.0, 1_700_000_000.0
@@ -44,12 +47,17 @@ def known(
     tunnel: ObservedPeer | None = None,
     health: TunnelHealth | None = None,
     path: PathView | None = None,
+    is_proven: bool = True,
 ) -> StatusInputs:
+    peers = (replace(view(summary().encode(), hops=0), name=OURS.name), peer)
     owned = (IPv4Network("10.40.0.0/13"),)
     return StatusInputs(
         now=NOW,
         unix_now=UNIX_NOW,
-        peers=(view(summary().encode(), hops=0), peer),
+        peers=peers,
+        summaries={one.name: said for one in peers if (said := summary_of(one))},
+        ranking=Ranking([one.name for one in peers], Lineages([peer.name] if is_proven else [])),
+        placed={THEIRS.name},
         links=(peer.linked,) if peer.linked else (),
         targets=(),
         tunnels={tunnel.public_key: tunnel} if tunnel else {},
@@ -145,6 +153,8 @@ def test_unreachable_target_counts_as_reached_if_its_peer_is_in_the_mesh() -> No
     for peer, state in ((present, "reached"), (replace(present, reachable=False), "retrying")):
         (target,) = collect.target_statuses(replace(known(peer), targets=(waiting,)))
         assert (target.state, target.peer) == (state, THEIRS.name if state == "reached" else None)
+    (target,) = collect.target_statuses(replace(known(present, is_proven=False), targets=(waiting,)))
+    assert target.state == "retrying", "an invented host can claim any address"
 
 
 def test_ring_has_owners_with_their_shares() -> None:
@@ -186,8 +196,8 @@ def test_findings_of_the_ring_use_nicknames() -> None:
 
 def test_removed_peer_is_listed_until_others_have_its_addresses() -> None:
     at = known(replace(view(summary().encode()), reachable=False))
-    assert len(collect.peer_statuses(at)) == 2
-    assert len(collect.peer_statuses(replace(at, ring=replace(at.ring, owners=())))) == 1
+    assert len([*collect.peer_statuses(at)]) == 2
+    assert len([*collect.peer_statuses(replace(at, ring=replace(at.ring, owners=())))]) == 1
 
 
 def test_indirect_paths_of_the_whole_mesh() -> None:
@@ -214,3 +224,27 @@ def test_waiting_requests_are_named_for_people() -> None:
     waiting = tuple(WaitingStatus(ident, None, 0.0, "no peer answers") for ident in idents)
     ipam = collect.ipam_status(replace(at, ring=replace(at.ring, pending=waiting)), waiting_for="", allocations={})
     assert {pending.ident: pending.title for pending in ipam.pending} == idents
+
+
+def test_brief_report_asks_for_no_more_paths_in_a_larger_crowd() -> None:
+    asked: list[str] = []
+    at = known(view(summary().encode()))
+    reports = (PathReport(OURS.name, None, "no answer"),)
+    crowd = [replace(at.peers[1], name=PeerName(f"{number:016}"), reports=reports) for number in range(500)]
+    peers = (*at.peers, *crowd)
+    ranking = Ranking([peer.name for peer in peers], Lineages([THEIRS.name]))
+    at = replace(at, peers=peers, ranking=ranking, path=asked.append, is_brief=True)
+    assert len([*collect.peer_statuses(at)]) == len(peers)
+    assert THEIRS.name in asked and len(asked) == 1 + UNPROVEN_FOREMOST_MAX
+    assert not [*collect.indirect_paths(at)]
+    assert len([*collect.indirect_paths(replace(at, is_brief=False))]) == len(crowd)
+
+
+def test_new_host_ranks_before_a_crowd_that_one_host_has_brought() -> None:
+    first, mallory, new = PeerName("first"), PeerName("mallory"), PeerName("new")
+    crowd = {PeerName(f"ghost{number}"): (first, mallory) for number in range(100)}
+    lineages = Lineages([mallory])
+    lineages.set_donors({first: (), **crowd, mallory: (first,), new: (first,)}, own=first)
+    ranking = Ranking([first, PeerName("stranger"), *crowd, mallory, new], lineages)
+    assert ranking.of(mallory) < ranking.of(new) < min(map(ranking.of, crowd)) < ranking.of("stranger")
+    assert new in ranking.foremost and len(ranking.foremost) == 2 + UNPROVEN_FOREMOST_MAX

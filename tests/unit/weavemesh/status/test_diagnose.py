@@ -3,14 +3,16 @@
 from collections.abc import Sequence
 
 import msgspec
+import pytest
 
 from tests.unit.weavemesh import sample
 from weavemesh.base.errors import Problem
 from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
 from weavemesh.status import explain, text
-from weavemesh.status.diagnose import diagnose, title
+from weavemesh.status.diagnose import PROBLEMS_MAX, diagnose, title
 from weavemesh.status.report import (
     AgentStatus,
+    DnsStatus,
     IpamGone,
     IpamPending,
     IpamStatus,
@@ -27,6 +29,7 @@ def report_of(
     peers: Sequence[PeerStatus] | None = None,
     ipam: IpamStatus | None = None,
     findings: Sequence[Problem] = (),
+    excess: Sequence[Problem] = (),
 ) -> StatusReport:
     return diagnose(
         generated_at=0.0,
@@ -38,6 +41,7 @@ def report_of(
         ipam=ipam or sample.ipam(),
         pods=sample.pods(),
         findings=findings,
+        excess=excess,
     )
 
 
@@ -264,3 +268,47 @@ def test_this_host_comes_first_and_then_peers_by_nickname() -> None:
 def test_peer_without_nickname_has_its_name_as_title() -> None:
     assert title(nickname="", name="abc") == "abc"
     assert title(nickname="n1", name="abc") == "abc(n1)"
+
+
+def crowd(**fields: object) -> list[PeerStatus]:
+    """A thousand hosts that have never answered. Their nicknames are long, and come first in the alphabet."""
+    like = msgspec.structs.replace(sample.silent_peer(), proven=False, **fields)
+    return [
+        msgspec.structs.replace(like, name=f"{number:016}", nickname=f"{number:0255}", rank=10 + number)
+        for number in range(1000)
+    ]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"problem": Problem(sentence="two machines use this peer's identity", remedy="")},
+        {"secrets": ()},
+        {"secrets": ("another",)},
+        {"reachable": False},
+        {"reachable": False, "found_instead": sample.B},
+    ],
+)
+def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields: dict[str, object]) -> None:
+    excess = Problem(sentence="too many hosts come from mallory", remedy="")
+    report = report_of(peers=[*crowd(**fields), *sample.peers()[:2], sample.silent_peer()], excess=[excess])
+    assert report.problems[0] == excess and excess not in report.own_problems
+    assert sentences(report)[1].startswith(f"no live tunnel to {sample.C}(n3): no answer from 192.0.2.3")
+    assert len(report.problems) <= 2 + PROBLEMS_MAX
+    assert len(text.overview(report)) < 8000
+
+
+def test_many_problems_of_the_ring_do_not_hide_that_of_an_honest_host() -> None:
+    findings = [Problem(sentence=f"{'z' * 16} disputes block {number}", remedy="") for number in range(63)]
+    findings.append(Problem(sentence=f"the clock of {sample.B}(n2) is wrong", remedy=""))
+    report = report_of(ipam=msgspec.structs.replace(sample.ipam(), findings=tuple(findings)))
+    assert report.problems[0] == findings[-1] and len(report.problems) == PROBLEMS_MAX + 1
+    assert all(finding.sentence in text.ipam(report) for finding in findings)
+
+
+def test_only_some_shared_names_are_shown() -> None:
+    shared = {f"name{number}": ("x" * 16, "y" * 16) for number in range(500)} | {"n2": (sample.B, "x" * 16)}
+    dns = DnsStatus(domain="weave.local", upstream=(), entries=0, answered=0, dropped=0, shared_names=shared)
+    shown = text.overview(msgspec.structs.replace(report_of(), dns=dns))
+    assert "n2 is the name of" in shown and "and 493 more" in shown

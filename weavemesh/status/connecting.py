@@ -15,23 +15,24 @@ LINK_S: Final = 3.0
 """From the start of an agent to its first control link."""
 BREAK_S: Final = 120.0
 """Two reports with more time between them are about different hosts that connect."""
+COUNTED_GAP_S: Final = 1.0
+"""No more of the time between two reports counts: a command that waits asks more often."""
 
 
 class Connecting:
     """Measures `StatusReport.connecting_s`. A peer can claim again and again that it has just started."""
 
     def __init__(self) -> None:
-        self._since = self._last = -inf
+        self._total_s, self._last = 0.0, -inf
 
     def duration_s(self, report: StatusReport, now: float) -> float:
         """Note a new report."""
         if not is_connecting(report):
             self._last = -inf
             return 0.0
-        if now - self._last > BREAK_S:
-            self._since = now
-        self._last = now
-        return now - self._since
+        gap_s, self._last = max(0.0, now - self._last), now
+        self._total_s = 0.0 if gap_s > BREAK_S else self._total_s + min(gap_s, COUNTED_GAP_S)
+        return self._total_s
 
 
 def is_connecting(report: StatusReport) -> bool:

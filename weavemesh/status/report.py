@@ -369,4 +369,4 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     policy: PolicyStatus | None = None
     mirrors: tuple[MirrorStatus, ...] = ()
     connecting_s: float = 0.0
-    """For how long the reports have shown hosts that are still connecting, without a break."""
+    """For how long commands have waited lately for hosts that are still connecting. 0 once they are connected."""

@@ -67,5 +67,5 @@ def test_new_tunnel_that_never_answers_is_reported(monkeypatch: pytest.MonkeyPat
 
 def test_time_of_connecting_goes_on_while_a_peer_claims_to_be_new() -> None:
     connecting, new = Connecting(), failing(uptime_s=0)
-    reports = [(new, 0), (new, 4), (new, 60), (sound_report(), 61), (new, 62), (new, 63), (new, 64 + BREAK_S)]
-    assert [connecting.duration_s(report, now) for report, now in reports] == [0, 4, 60, 0, 0, 1, 0]
+    reports = [(new, 0), (new, 0.5), (new, 60), (sound_report(), 61), (new, 62), (new, 63), (new, 64 + BREAK_S)]
+    assert [connecting.duration_s(report, now) for report, now in reports] == [0, 0.5, 1.5, 0, 0, 1, 0]

@@ -76,7 +76,7 @@ def network_of(address: str) -> str:
     port.
     """
     host = address.rpartition(":")[0].strip("[]")
-    return hex(int(IPv6Address(host)) >> 64) if ":" in host else host
+    return f"{IPv6Address(int(IPv6Address(host)) >> 64 << 64)}/64" if ":" in host else host
 
 
 class Link(Struct, eq=False, kw_only=True):

@@ -86,7 +86,7 @@ async def oversized_frames(address: str, count: int) -> None:
 async def flood(address: str, _: int) -> None:
     """Send all kinds of messages for a minute, as a member that the agents accept."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, PROJECT / "tests/toolkit/hostile_member.py", address, stdin=PIPE, stdout=DEVNULL
+        sys.executable, "-m", "tests.toolkit.hostile_member", address, cwd=PROJECT, stdin=PIPE, stdout=DEVNULL
     )
     await process.communicate(b"flood %d\n" % FLOOD_S)
 

@@ -262,6 +262,6 @@ def test_simulator_finds_a_global_limit(
     monkeypatch: pytest.MonkeyPatch, put_in: Callable[[pytest.MonkeyPatch], None], attack: Attack
 ) -> None:
     put_in(monkeypatch)
-    with pytest.raises(AssertionError, match="the record|the document|the unicast|addresses, please"):
+    with pytest.raises(AssertionError, match=r"the record|the document|the unicast|addresses, please"):
         for seed in range(5):
             run_attack(seed, attack)

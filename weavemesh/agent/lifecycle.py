@@ -97,7 +97,7 @@ class Lifecycle:
         """Join the mesh, get an address, set up the tunnels, and report that the agent is ready. Then probe tunnels."""
         if self._lost_ring is not None:
             await self._get_ring_back(self._lost_ring)
-        owners = self._pool.allocator.owners()
+        owners = [Owner(owner) for owner in self._peers.ranges]
         while (address := await self._get_address()) is not None:
             await self._wait_for_former_peers(owners)
             await asyncio.to_thread(startup.settle_ipv6_range, self._config, self._folder, self._mesh.core.peers())

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from logging import WARNING
 from typing import Final
 
-from gossip import NO_ADDRESSES, Lineage, PeerName, is_peer_name
+from gossip import NO_ADDRESSES, UNPROVEN, Lineage, PeerName, is_peer_name
 from weavemesh.base.logs import Event, log
 
 SHOWN_S: Final = 30.0
@@ -16,36 +16,51 @@ GUIDE: Final = "docs/guides/compromised-host.md"
 class Excess:
     """The largest user of each limit that was full lately."""
 
-    def __init__(self, nickname: Callable[[PeerName], str | None]) -> None:
-        self._nickname = nickname
+    def __init__(
+        self, nickname: Callable[[PeerName], str | None], *, review: Callable[[], None] = lambda: None
+    ) -> None:
+        """`review` is called before the problems are listed. It notes limits that are still full."""
+        self._nickname, self._review = nickname, review
         self._noted: dict[str, tuple[Lineage, float]] = {}
 
     def note(self, largest: Lineage, what: str) -> None:
         """A limit has refused something. `what` is what it limits, in the plural. `largest` is its largest user."""
-        now = asyncio.get_running_loop().time()
+        now, largest = asyncio.get_running_loop().time(), tuple(group for group in largest if group != UNPROVEN)
         if what not in self._noted or now >= self._noted[what][1] + SHOWN_S:
-            log(WARNING, Event.LIMIT_REACHED, limit=what, largest=self._who(largest))
+            log(WARNING, Event.LIMIT_REACHED, reason=self._sentence(largest, [what]))
         self._noted[what] = largest, now
 
     @property
     def failures(self) -> tuple[str, ...]:
-        """Current problems, as sentences with the remedy."""
-        now, limits = asyncio.get_running_loop().time(), dict[str, list[str]]()
-        for what, (largest, noted_at) in sorted(self._noted.items()):
+        """Current problems, as sentences with the remedy. A host within a group that is named is not named again."""
+        self._review()
+        now, limits = asyncio.get_running_loop().time(), dict[Lineage, list[str]]()
+        for what, (largest, noted_at) in sorted(self._noted.items(), key=lambda item: len(item[1][0])):
             if now < noted_at + SHOWN_S:
-                limits.setdefault(self._who(largest), []).append(what)
+                around = (group for group in limits if len(group) > 1 and largest[: len(group)] == group)
+                limits.setdefault(next(around, largest), []).append(what)
         return tuple(
-            f"too many {', '.join(whats)} come from {who}, so some of them are ignored; "
-            f"if a host is compromised, exclude it as {GUIDE} describes"
-            for who, whats in limits.items()
+            f"{self._sentence(largest, sorted(whats))}; if a host is compromised, exclude it: see {GUIDE}"
+            for largest, whats in reversed(limits.items())
         )
 
-    def _who(self, lineage: Lineage) -> str:
-        names = [self._title(PeerName(name)) for name in lineage if is_peer_name(name)]
+    def _sentence(self, largest: Lineage, whats: list[str]) -> str:
+        too_much = f"sends too much ({', '.join(whats)})"
+        if NO_ADDRESSES in largest:
+            return f"{self._without_addresses(largest[1:])} {too_much}, so some of that is ignored"
+        names = [self._title(PeerName(name)) for name in largest if is_peer_name(name)]
         if not names:
-            return "hosts without addresses" if NO_ADDRESSES in lineage else "all hosts together"
-        through = f" (its addresses came through {', '.join(names[1:-1])})" if names[1:-1] else ""
-        return f"{names[-1]}{through} or from hosts that got addresses from it"
+            return f"the mesh as a whole {too_much}, so some of that is ignored"
+        who = f"{names[-1]}, which came through {', '.join(names[1:-1])}," if names[1:-1] else names[-1]
+        return f"{who} {too_much}, alone or with hosts that got addresses from it, so some of that is ignored"
+
+    def _without_addresses(self, groups: Lineage) -> str:
+        """These count with the network of their link, or with the host that they are linked with."""
+        if not groups or not groups[0]:
+            return "a host without addresses"
+        if is_peer_name(groups[0]):
+            return f"a host without addresses that is linked with {self._title(PeerName(groups[0]))}"
+        return f"{self._title(PeerName(groups[1])) if groups[1:] else 'a host'} at {groups[0]}"
 
     def _title(self, peer: PeerName) -> str:
         nickname = self._nickname(peer)

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import UNPROVEN_MAX, Lineage, Mesh, PeerName, PeerView, Target
+from gossip import NO_ADDRESSES, UNPROVEN_MAX, Lineage, Mesh, PeerName, PeerView, Target
 from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.host_port import split_address
@@ -60,7 +60,7 @@ class PeerTable:
         self.clones = Clones()
         self.lineages = Lineages(answered)
         """With whom each peer counts in limits that all share."""
-        self.excess = Excess(self._nickname)
+        self.excess = Excess(self._nickname, review=self._review_places)
         """The parts note here who has lost at such a limit."""
         self._all_ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
@@ -99,9 +99,9 @@ class PeerTable:
         else:
             self._watchers_call.trigger()
 
-    def sends_too_much(self, peer: PeerName) -> None:
+    def sends_too_much(self, peer: PeerName, network: str) -> None:
         """A link with this peer brings more than is read."""
-        self.excess.note(self.lineages.placed.get(peer, (peer,)), "messages")
+        self.excess.note(self.lineages.placed.get(peer, (NO_ADDRESSES, network, peer)), "frames")
 
     def set_ranges(
         self, ranges: Mapping[PeerName, tuple[IPv4Network, ...]], donors: Mapping[PeerName, Lineage] | None = None
@@ -118,10 +118,16 @@ class PeerTable:
             self._keep_placed(self.lineages.of(peer))
         return is_new
 
+    def _review_places(self) -> None:
+        """Report that owners have no place, unless the hosts that have taken the places are gone."""
+        if len(self.lineages.placed) < len(self._all_ranges):
+            largest = self.lineages.largest()
+            if any(self.lineages.of(peer)[: len(largest)] == largest for peer in self._mesh.reachable()):
+                self.excess.note(largest, "hosts")
+
     def _keep_placed(self, cause: Lineage | None) -> None:
         placed = self.lineages.placed
-        if placed.keys() != self._all_ranges.keys():
-            self.excess.note(self.lineages.largest(), "hosts")
+        self._review_places()
         ranges = {owner: blocks for owner, blocks in self._all_ranges.items() if owner in placed}
         self._stale |= ranges.keys() ^ self._ranges.keys()
         self._ranges = ranges

@@ -241,7 +241,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         frames, self._frames_taken = self._frames_taken, 0
         pause_s = self._rate_limit.take(size=size, frames=frames, now=now)
         if self._rate_limit.is_excessive and self._peer is not None:
-            self._budget.on_excess(self._peer)
+            self._budget.on_excess(self._peer, network_of(self.remote_address))
         if pause_s > PAUSE_S_MAX:
             raise LinkFailed("it sends far too much", Failure.CLOSED)
         if pause_s > 0 and "rate limit" not in self._paused_by:

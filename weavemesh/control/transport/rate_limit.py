@@ -59,8 +59,8 @@ def _new_network(_: str) -> _Network:
 class LinkBudget:
     """What all links of one agent share."""
 
-    def __init__(self, on_excess: Callable[[PeerName], None] = lambda _: None) -> None:
-        """`on_excess` is called with a peer that keeps sending more than is read."""
+    def __init__(self, on_excess: Callable[[PeerName, str], None] = lambda *_: None) -> None:
+        """`on_excess` is called with a peer that keeps sending more than is read, and with its network."""
         self.on_excess = on_excess
         self.cost = FairBucket(burst=COST_BURST, per_second=COST_PER_S)
         self.network = lru_cache(maxsize=NETWORKS_MAX)(_new_network)

@@ -1,0 +1,88 @@
+"""A member fills limits that all hosts share. It loses first, and `status` names it."""
+
+import shutil
+
+import pytest
+
+from gossip import UNPROVEN_MAX
+from tests.toolkit.agent import file_of, resolve, share_secret, undisturbed, wait_until_well
+from tests.toolkit.inventor import NICKNAME, inventor
+from tests.toolkit.lab import PROJECT, Lab, Machine, resident_mib, wait_until
+from weavemesh.peers.excess import GUIDE
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils"),
+]
+
+SLOW_S = 300
+"""A thousand hosts take some seconds on an idle machine."""
+
+
+def name_arrives(origin: Machine, other: Machine, name: str) -> None:
+    pod = origin.add_pod(name)
+    wait_until(lambda: resolve(other, name) == [str(pod.ipv4)], what="the name of a new pod")
+
+
+def blamed(machine: Machine) -> str:
+    """The problems about hosts that send too much."""
+    problems = (f"{it['sentence']}; {it['remedy']}" for it in machine.status()["problems"])
+    return "\n".join(problem for problem in problems if "sends too much" in problem)
+
+
+def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio: tuple[Machine, Machine, Machine]) -> None:
+    one, two, three = trio
+    one.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    wait_until_well(one, two)
+    with inventor(three, "192.0.2.1") as member:
+        for _ in range(3):
+            member.say("announce 5120")
+        name_arrives(two, one, "first")
+        name_arrives(two, one, "second")
+
+
+def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab: Lab) -> None:
+    one, two, newcomer, hostile = lab.lan("one", "two", "newcomer", "hostile")
+    share_secret(one, two, newcomer, hostile)
+    one.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    mine, theirs = one.add_pod("mine"), two.add_pod("theirs")
+    pid = two.status()["agent"]["pid"]
+    before_mib = resident_mib(two, [pid])
+    with inventor(hostile, "192.0.2.1") as member:
+        member.say("hosts 1000")
+        member.say("names 110 web-{host}-{entry}")
+        wait_until(lambda: two.status()["dns"]["entries"] > 110_000, what="all names", seconds=SLOW_S)
+        assert len(two.status()["peers"]) == 1003
+        assert blamed(one) == blamed(two) == ""
+
+        member.say("names 1024 {random}")
+        member.say("hosts 500")
+        wait_until(lambda: "(hosts, names" in blamed(one) and blamed(two), what="the problem", seconds=SLOW_S)
+        assert f"{member.linked[0]}({NICKNAME}) sends too much" in blamed(one)
+        assert GUIDE in blamed(two) and (PROJECT / GUIDE).exists()
+        assert sum(peer["tunnel"] != "none" for peer in two.status()["peers"]) <= UNPROVEN_MAX + 1
+        assert resident_mib(two, [pid]) - before_mib < 60, "without the limits, it is more than 1,000 MiB"
+        name_arrives(one, two, "later")
+
+        newcomer.weavemesh("up", "192.0.2.2")
+        name_arrives(newcomer, one, "new")
+        name_arrives(one, newcomer, "for-new")
+    with undisturbed(mine, theirs):
+        two.weavemesh("stop")
+        two.weavemesh("up")
+    assert file_of(two, "/var/lib/weavemesh/mesh").stat().st_size < 3 * 2**20, "their names are not stored"
+    assert resolve(two, "mine") == [str(mine.ipv4)]
+
+
+def test_member_that_only_floods_is_named_with_its_address(trio: tuple[Machine, Machine, Machine]) -> None:
+    one, two, three = trio
+    one.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    with inventor(three, "192.0.2.1") as member:
+        member.begin("flood 300 strangers unicasts")
+        wait_until(lambda: f"({NICKNAME}) at 192.0.2.3 sends too much" in blamed(one), what="the problem")
+        name_arrives(two, one, "new")
+        assert "(one)" not in blamed(two)

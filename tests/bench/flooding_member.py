@@ -29,7 +29,7 @@ ATTACKS = {
     "new-hosts": ("hosts 1000", "flood 60 hosts"),
     "askers": ("askers 400", LONG_NAMES, "flood 60 names records unicasts"),
     "strangers": ("flood 60 strangers unicasts",),
-    "everything": ("hosts 4000", LONG_NAMES, "flood 60 names records hosts strangers unicasts"),
+    "everything": ("hosts 3500", LONG_NAMES, "flood 60 names records hosts strangers unicasts"),
 }
 NO_DIRECT_PATH = (
     "table inet wm_cut { chain in { type filter hook input priority 0; ip saddr 192.0.2.2 udp dport 6783 drop; }; }"

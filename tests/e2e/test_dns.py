@@ -309,7 +309,7 @@ def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair
 
     def is_named() -> bool:
         far.call(flood)
-        return "too many DNS questions come from" in one.weavemesh("status", check=False).stdout
+        return "sends too much (DNS questions" in one.weavemesh("status", check=False).stdout
 
     wait_until(is_named, what="the host in the status")
     assert dig(pod, "one.mesh.internal") == [address]

@@ -58,9 +58,9 @@ def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab: La
         assert len(two.status()["peers"]) == 1003
         assert blamed(one) == blamed(two) == ""
 
-        member.say("names 1024 {random}")
         member.say("hosts 500")
-        wait_until(lambda: "(hosts, names" in blamed(one) and blamed(two), what="the problem", seconds=SLOW_S)
+        member.say("names 1024 {random}")
+        wait_until(lambda: "hosts, names" in blamed(one) and blamed(two), what="the problem", seconds=SLOW_S)
         assert f"{member.linked[0]}({NICKNAME}) sends too much" in blamed(one)
         assert GUIDE in blamed(two) and (PROJECT / GUIDE).exists()
         assert sum(peer["tunnel"] != "none" for peer in two.status()["peers"]) <= UNPROVEN_MAX + 1

@@ -110,8 +110,9 @@ class Inventor:
 
     async def hosts(self, wanted: str) -> None:
         left = int(wanted)
-        while sum(block.size for block in self._me.own()) < 256 * (left + 1):
+        while (owned := sum(block.size for block in self._me.own())) < 256 * (left + 1):
             await self._ask([self._me])
+            assert sum(block.size for block in self._me.own()) > owned, "the agent gives no more addresses"
         new: list[Host] = []
         while left:
             giver = self._new_host(self._me)

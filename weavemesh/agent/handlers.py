@@ -204,7 +204,7 @@ class Handlers(Struct, frozen=True, kw_only=True):
             policy=await self.policy_api.status(),
             mirrors=self.mirror_api.status(),
             refusal=self._refusal(),
-            excess=collect.problems_of(self.peers.excess.failures),
+            excess=tuple(map(collect.problem_of, self.peers.excess.failures)),
             findings=(
                 *self._clone_problems(known.now),
                 *supervision.errors.problems(),

@@ -167,14 +167,14 @@ def weight(content: bytes) -> int:
         unpacked, _ = _inflate(content)
         outlines = _read(_outlines, unpacked)
     except DocumentInvalid:
-        return max(len(content), UNPACKED_BYTES_MAX // 16)
+        return max(3 * len(content) // 2, UNPACKED_BYTES_MAX // 16)
     total = 512 + len(content) // 3 + len(unpacked) // 16
     for group in outlines:
         members, details = _length(group.members), group.details()
         # A list of all names repeats the labels for each member.
         shared = len(group.namespace) + len(group.labels) + len(group.more_labels)
         total += 16 + 2 * details + members * (20 + details // 8 + shared // 256)
-    return max(len(content), total)
+    return max(3 * len(content) // 2, total)
 
 
 def decode(content: bytes) -> tuple[Entry, ...]:

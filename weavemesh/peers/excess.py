@@ -7,6 +7,7 @@ from typing import Final
 
 from gossip import NO_ADDRESSES, UNPROVEN, Lineage, PeerName, is_peer_name
 from weavemesh.base.logs import Event, log
+from weavemesh.peers.lineages import Lineages
 
 SHOWN_S: Final = 30.0
 """After the last time that a limit has refused something."""
@@ -17,15 +18,15 @@ class Excess:
     """The largest user of each limit that was full lately."""
 
     def __init__(
-        self, nickname: Callable[[PeerName], str | None], *, review: Callable[[], None] = lambda: None
+        self, lineages: Lineages, nickname: Callable[[PeerName], str | None], *, review: Callable[[], None]
     ) -> None:
         """`review` is called before the problems are listed. It notes limits that are still full."""
-        self._nickname, self._review = nickname, review
+        self._lineages, self._nickname, self._review = lineages, nickname, review
         self._noted: dict[str, tuple[Lineage, float]] = {}
 
     def note(self, largest: Lineage, what: str) -> None:
         """A limit has refused something. `what` is what it limits, in the plural. `largest` is its largest user."""
-        now, largest = asyncio.get_running_loop().time(), tuple(group for group in largest if group != UNPROVEN)
+        now, largest = asyncio.get_running_loop().time(), self._member(largest)
         if what not in self._noted or now >= self._noted[what][1] + SHOWN_S:
             log(WARNING, Event.LIMIT_REACHED, reason=self._sentence(largest, [what]))
         self._noted[what] = largest, now
@@ -43,6 +44,14 @@ class Excess:
             f"{self._sentence(largest, sorted(whats))}; if a host is compromised, exclude it: see {GUIDE}"
             for largest, whats in reversed(limits.items())
         )
+
+    def _member(self, largest: Lineage) -> Lineage:
+        """The lineage up to the first owner whose tunnel has never answered. Those behind it may be its inventions."""
+        lineage = tuple(group for group in largest if group != UNPROVEN)
+        for length, name in enumerate(lineage[1:], start=2):
+            if name in self._lineages.placed and name not in self._lineages.answered:
+                return lineage[:length]
+        return lineage
 
     def _sentence(self, largest: Lineage, whats: list[str]) -> str:
         too_much = f"sends too much ({', '.join(whats)})"

@@ -60,7 +60,7 @@ class PeerTable:
         self.clones = Clones()
         self.lineages = Lineages(answered)
         """With whom each peer counts in limits that all share."""
-        self.excess = Excess(self._nickname, review=self._review_places)
+        self.excess = Excess(self.lineages, self._nickname, review=self._review_places)
         """The parts note here who has lost at such a limit."""
         self._all_ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}

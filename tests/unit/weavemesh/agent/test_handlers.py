@@ -168,7 +168,7 @@ def test_host_that_sends_too_much_is_the_first_problem(tmp_path: Path) -> None:
     async def scenario(handlers: Handlers) -> None:
         handlers.peers.excess.note(("m" * 16,), "names")
         report = await replace(handlers, services=(SimpleNamespace(failures=("another",)),)).status(brief=True)
-        assert report.problems[0].sentence.startswith(f"too many names come from {'m' * 16}")
+        assert report.problems[0].sentence.startswith(f"{'m' * 16} sends too much (names)")
         assert report.problems[1:] == report.own_problems
 
     with_handlers(tmp_path, scenario)

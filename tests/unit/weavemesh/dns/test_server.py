@@ -32,6 +32,7 @@ from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.server import Budget, Server
 from weavemesh.dns.sockets import open_sockets
 from weavemesh.peers.excess import Excess
+from weavemesh.peers.lineages import Lineages
 
 SERVER = "127.0.0.1"
 UPSTREAM = "127.0.0.2"
@@ -102,7 +103,7 @@ def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, clien
         )
         names = FakeNames()
         names.add("db", "10.32.0.10")
-        excess = Excess(lambda _: None)
+        excess = Excess(Lineages(), lambda _: None, review=lambda: None)
         server = Server(
             sample_zone(names),
             forwarder,

@@ -291,7 +291,7 @@ def crowd(**fields: object) -> list[PeerStatus]:
     ],
 )
 def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields: dict[str, object]) -> None:
-    excess = Problem(sentence="too many hosts come from mallory", remedy="")
+    excess = Problem(sentence="mallory sends too much", remedy="")
     report = report_of(peers=[*crowd(**fields), *sample.peers()[:2], sample.silent_peer()], excess=[excess])
     assert report.problems[0] == excess and excess not in report.own_problems
     assert sentences(report)[1].startswith(f"no live tunnel to {sample.C}(n3): no answer from 192.0.2.3")

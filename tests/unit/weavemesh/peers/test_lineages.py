@@ -1,0 +1,72 @@
+"""Which owners get a place, and who is named when a limit is full."""
+
+import asyncio
+from base64 import b32encode
+
+from gossip import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, Lineage, PeerName
+from tests.toolkit import simloop
+from weavemesh.peers.excess import GUIDE, SHOWN_S, Excess
+from weavemesh.peers.lineages import Lineages
+from weavemesh.peers.pass_budget import BURST_S, PassBudget
+
+FIRST, ANNE, MALLORY = (PeerName(letter * 16) for letter in "fam")
+HONEST: dict[PeerName, Lineage] = {FIRST: (), ANNE: (FIRST,), MALLORY: (FIRST,)}
+
+
+def hosts(count: int, *donors: str) -> dict[PeerName, Lineage]:
+    return {
+        PeerName(b32encode(number.to_bytes(10, "big")).decode().lower()[::-1]): donors for number in range(1, count + 1)
+    }
+
+
+def lineages_of(donors: dict[PeerName, Lineage], *answered: PeerName) -> Lineages:
+    lineages = Lineages(answered)
+    lineages.set_donors(donors, own=FIRST)
+    return lineages
+
+
+def test_invented_hosts_give_their_places_to_a_later_honest_one() -> None:
+    ghosts = hosts(3000, FIRST, MALLORY)
+    lineages = lineages_of({FIRST: (), MALLORY: (FIRST,), **ghosts}, MALLORY)
+    lineages.set_donors(HONEST | ghosts, own=FIRST)
+    assert lineages.of(ANNE) == (UNPROVEN, FIRST, ANNE)
+    assert len(lineages.placed) == UNPROVEN_MAX + 2
+    assert lineages.largest() == (UNPROVEN, FIRST, MALLORY)
+    assert {lineages.of(ghost) for ghost in ghosts if ghost not in lineages.placed} == {(UNPROVEN, NO_ADDRESSES)}
+
+
+def test_all_hosts_of_a_larger_mesh_get_places_as_their_tunnels_answer() -> None:
+    donors = HONEST | hosts(2500, FIRST)
+    lineages = lineages_of(donors)
+    for _ in range(2):
+        for peer in [*lineages.placed]:
+            lineages.note_answer(peer)
+    assert lineages.placed.keys() == donors.keys()
+    assert lineages_of(donors, *lineages.answered).placed.keys() == donors.keys(), "and keep them after a restart"
+
+
+def test_owners_from_before_an_upgrade_need_no_place() -> None:
+    donors = HONEST | hosts(2000)
+    assert lineages_of(donors).placed.keys() == donors.keys()
+
+
+def test_member_is_named_once_and_only_for_a_while() -> None:
+    async def scenario() -> None:
+        (ghost,) = hosts(1)
+        excess = Excess(lineages_of(HONEST | {ghost: (FIRST, MALLORY)}), {MALLORY: "mallory"}.get, review=lambda: None)
+        excess.note((UNPROVEN, FIRST, MALLORY, ghost), "names")
+        excess.note((UNPROVEN, FIRST, MALLORY), "hosts")
+        (problem,) = excess.failures
+        assert problem.startswith(f"{MALLORY}(mallory) sends too much (hosts, names)") and GUIDE in problem
+        await asyncio.sleep(SHOWN_S)
+        assert not excess.failures
+
+    simloop.run(0, scenario())
+
+
+def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user() -> None:
+    passes, ghost = PassBudget(), (UNPROVEN, FIRST, MALLORY)
+    passes._time.spend(ghost, 0.0, count=1.1 * BURST_S)
+    assert passes.request(ghost, 0.0) and passes.due_at > 1
+    assert not passes.request(None, 0.0), "an unknown cause waits, too"
+    assert passes.request((FIRST, ANNE), 0.0) and passes.due_at == 0

@@ -5,7 +5,6 @@ load and the growth in memory are those of the worst agent; its wireguard-go is 
 are medians, and their reference is the same mesh before the attack. `usual` is an honest mesh of a thousand hosts.
 """
 
-import json
 import os
 import statistics
 import sys
@@ -21,15 +20,17 @@ from tests.toolkit.lab import Lab, Machine, wait_until
 
 ATTACK_S, LATER_S, IDLE_S = 60, 60, 20
 LONG_NAMES = "names 1024 {random}"
+ARRIVED = "pause 12"
+"""A flood would keep the member's own hosts out."""
 ATTACKS = {
     "usual": ("hosts 1000", "names 110 web-{host}-{entry}"),
-    "long-names": ("hosts 1000", LONG_NAMES, "flood 60 names"),
-    "one-name": ("hosts 100", "names 1024 db", "flood 60 names"),
-    "long-records": ("hosts 1000", "pad", "flood 60 records"),
-    "new-hosts": ("hosts 1000", "flood 60 hosts"),
+    "long-names": ("hosts 1000", ARRIVED, LONG_NAMES, "flood 60 names"),
+    "one-name": ("hosts 100", "pause 4", "names 1024 db", "flood 60 names"),
+    "long-records": ("hosts 1000", ARRIVED, "pad", "flood 60 records"),
+    "new-hosts": ("hosts 1000", ARRIVED, "flood 60 hosts"),
     "askers": ("askers 400", LONG_NAMES, "flood 60 names records unicasts"),
     "strangers": ("flood 60 strangers unicasts",),
-    "everything": ("hosts 3500", LONG_NAMES, "flood 60 names records hosts strangers unicasts"),
+    "everything": ("hosts 3500", ARRIVED, LONG_NAMES, "flood 60 names records hosts strangers unicasts"),
 }
 NO_DIRECT_PATH = (
     "table inet wm_cut { chain in { type filter hook input priority 0; ip saddr 192.0.2.2 udp dport 6783 drop; }; }"
@@ -99,9 +100,9 @@ class Honest:
         wait_until(lambda: path_of(self._two, self._three) == ("direct", "live"), what="the direct path")
 
 
-def excess(machine: Machine) -> int:
-    report = json.loads(machine.weavemesh("status", "--json", check=False).stdout)
-    return sum("sends too much" in problem["sentence"] for problem in report["problems"])
+def naming(machines: list[Machine]) -> int:
+    """On how many hosts `status` reports that a host sends too much."""
+    return sum("sends too much" in machine.weavemesh("status", check=False).stdout for machine in machines)
 
 
 def run(name: str) -> None:
@@ -127,14 +128,14 @@ def run(name: str) -> None:
             print(f"{name}: {usage.load():.1%} of a core, {usage.grown_mib():+.1f} MiB", end="")
             print(f" (wireguard-go {device.load():.1%}, {device.grown_mib():+.0f} MiB)")
             print("   ", ", ".join(f"{it} {1000 * during[it]:.0f} ms ({1000 * before[it]:.0f})" for it in before))
-            print(f"    status names it on {sum(bool(excess(machine)) for machine in machines)} of 3 hosts")
+            print(f"    status names it on {naming(machines)} of 3 hosts")
         time.sleep(LATER_S)
         later = Usage(agents)
         time.sleep(IDLE_S)
         print(
             f"    a minute later: {later.load():.1%} of a core ({idle_load:.1%}), {usage.grown_mib():+.1f} MiB,", end=""
         )
-        print(f" named on {sum(bool(excess(machine)) for machine in machines)} hosts", flush=True)
+        print(f" named on {naming(machines)} hosts", flush=True)
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ input; each is answered with `said`:
     names COUNT PATTERN [ADDRESS]     each host publishes so many names: for its own addresses, or for this one
     pad                               each host publishes the largest record that is valid
     announce COUNT                    announce the documents of so many hosts that do not exist
+    pause SECONDS                     only answer: the agent asks again for records that came before their addresses
     flood SECONDS KIND...             repeat as fast as the other end reads: names, records, hosts, strangers, unicasts
 
 A PATTERN can contain {host}, {entry} and {random}, which is 200 characters that are different each time. Each container
@@ -146,6 +147,9 @@ class Inventor:
     async def announce(self, wanted: str) -> None:
         entries = (wire.DigestEntry(PeerName(os.urandom(8).hex()), 1, 1, b"") for _ in range(int(wanted)))
         self._send(wire.DocumentDigest(tuple(entries), is_complete=False))
+
+    async def pause(self, seconds: str) -> None:
+        await asyncio.sleep(float(seconds))
 
     async def flood(self, seconds: str, *kinds: str) -> None:
         until, hosts = time.monotonic() + float(seconds), cycle(self._hosts)

@@ -204,7 +204,8 @@ class Inventor:
             await asyncio.sleep(0.1)
             assert self._agent is not None
             for block, ownership in decode_statement(self._agent.addresses, universe).blocks:
-                if (asker := by_name.get(ownership.owner)) and not asker.blocks.within(block):
+                asker = by_name.get(ownership.owner)
+                if asker and all(known <= ownership for _, known in asker.blocks.within(block)):
                     asker.blocks.put(block, ownership)
             if [*hosts[-1].blocks] != had:
                 return

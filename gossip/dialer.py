@@ -101,6 +101,7 @@ class Dialer:
             load=self._load,
             room=self._room(),
             slowdown_s=slowdown_s,
+            is_overloaded=self._shares.is_overloaded,
             now=now,
         ):
             self._outbox.dial(target)

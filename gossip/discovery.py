@@ -46,6 +46,9 @@ SLOWDOWN_FACTOR = 5.0
 EXPLORE_INTERVAL_S = 2.0
 """All peers of a partition share this work, so each one can be slow."""
 
+OVERLOADED_EXPLORE_INTERVAL_S = 30.0
+"""The same while there is no time for all records. Peers then only seem unreachable, and each link causes two more."""
+
 UNPROVEN_INTERVAL_S = 5.0
 """Between two dials of unproven peers that are unreachable. An attacker may have left a thousand of them."""
 
@@ -159,6 +162,7 @@ class Discovery:
         room: int,
         now: float,
         slowdown_s: float = 0.0,
+        is_overloaded: bool = False,
     ) -> list[Target]:
         """Return the addresses to dial now. They then count as being dialled. `slowdown_s`: how busy this host is."""
         if not self._is_enabled or now < self._next_check_at:
@@ -179,7 +183,7 @@ class Discovery:
         count = min(max(urgent, 1), room, DIALS_MAX - len(self._dialling))
         hinted = [] if is_exploring else self._start_hints(count)
         if is_exploring:
-            self._explore_at = now + EXPLORE_INTERVAL_S
+            self._explore_at = now + (OVERLOADED_EXPLORE_INTERVAL_S if is_overloaded else EXPLORE_INTERVAL_S)
         underway = dict.fromkeys(self._dialling.values())
         candidates = [
             peer

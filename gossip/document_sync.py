@@ -267,6 +267,7 @@ class DocumentSync:
                 continue
             weight = self._weigh(document.content)
             if self._shares.take(lineage, now, work_us=_work_us(weight)):
+                self._shares.count_document(lineage, now, work_us=_work_us(weight))
                 self._accept(document, weight, now, known_on=wanted.ranks)
             else:
                 self._shares.spend(lineage, now, work_us=SIGNED_US)

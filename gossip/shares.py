@@ -22,7 +22,17 @@ WORK_BURST_US = 3_500_000
 """At once: a new peer takes the records and documents of a thousand others."""
 
 WORK_US_PER_SECOND = 20_000
-"""After the burst. A mesh of a thousand peers, in which ten documents change each second, needs half of its limit."""
+"""After the burst."""
+
+PROVEN_GROWTH = 4
+"""For proven peers, the limit for work grows so many times as fast with their number, unless one member causes most of
+the work. If a thousand peers restart together, each of them causes 10 ms.
+"""
+
+DOCUMENTS_PART, DOCUMENT_FRAMES = 0.8, 14
+"""Documents may use this part of the limit, each with the frames that announce and bring it. Beyond that they wait, and
+no frame is lost because of them.
+"""
 
 FRAME_US, ENTRY_US, BYTE_US = 60, 3, 0.01
 """To handle a frame; for each rank or record in it or in its answer; for each byte of the answer."""
@@ -57,6 +67,12 @@ class Shares:
         self.scale = SCALE_MAX
         """The factor for all limits."""
         self._work = FairBucket(burst=WORK_BURST_US, per_second=WORK_US_PER_SECOND)
+        self._document_work = FairBucket(
+            burst=DOCUMENTS_PART * WORK_BURST_US, per_second=DOCUMENTS_PART * WORK_US_PER_SECOND
+        )
+        self._proven_scale = SCALE_MAX
+        self._heavy: Lineage = ()
+        """The member that has caused most of the work, with its group; empty if there is none."""
         self._is_refusing = False
         self._refusing_reviews = 0
         self._hurried: dict[PeerName, int] = {}
@@ -71,6 +87,7 @@ class Shares:
         before, self.owners = self.owners, owners
         proven = sum(lineage[0] != UNPROVEN for lineage in owners.values())
         self.scale = 1 + proven / UNPROVEN_MAX if owners else SCALE_MAX
+        self._proven_scale = 1 + PROVEN_GROWTH * proven / UNPROVEN_MAX
         gone = [peer for peer in before if peer not in owners]
         return gone + [peer for peer, lineage in owners.items() if before.get(peer) != lineage]
 
@@ -93,19 +110,36 @@ class Shares:
 
     def has_time(self, user: Lineage, now: float, *, work_us: float = 0) -> bool:
         """Return whether this user may cause so much work now."""
-        has_time = self._work.ready_at(user, now, count=work_us / self.scale) <= now
+        has_time = self._work.ready_at(user, now, count=self._tokens(user, work_us)) <= now
         self._is_refusing |= not has_time
         return has_time
 
     def spend(self, user: Lineage, now: float, *, work_us: float) -> None:
         """Count work that was done for this user."""
-        self._work.spend(user, now, count=work_us / self.scale)
+        self._work.spend(user, now, count=self._tokens(user, work_us))
 
     def take(self, user: Lineage, now: float, *, work_us: float) -> bool:
         """Count this work and return True, if this user may cause it now."""
         if has_time := self.has_time(user, now, work_us=work_us):
             self.spend(user, now, work_us=work_us)
         return has_time
+
+    def has_time_for_document(self, user: Lineage, now: float, *, work_us: float, count: int = 1) -> bool:
+        """Return whether so many documents of this user may be requested now. `work_us` is that for all of them."""
+        tokens = self._tokens(user, work_us + count * DOCUMENT_FRAMES * FRAME_US)
+        if self._document_work.ready_at(user, now, count=tokens) > now:
+            self._is_refusing |= self._is_heavy(user)
+            return False
+        return self.has_time(user, now, work_us=work_us)
+
+    def count_document(self, user: Lineage, now: float, *, work_us: float) -> None:
+        """A document was accepted. Its work is already counted in the limit for all work."""
+        self._document_work.spend(user, now, count=self._tokens(user, work_us + DOCUMENT_FRAMES * FRAME_US))
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether work is refused although no member causes most of it. Then many records here are out of date."""
+        return self._refusing_reviews > 0 and not self._heavy
 
     def note_hurried(self, peer: PeerName) -> None:
         """A peer publishes more often than a single peer may."""
@@ -120,15 +154,20 @@ class Shares:
     def review(self) -> list[Excess]:
         """Return who has sent too much since the last call. Call it every few seconds."""
         self._refusing_reviews = self._refusing_reviews + 1 if self._is_refusing else 0
-        if self._refusing_reviews >= EXCESS_REVIEWS:
-            largest = self._work.largest()
-            is_general = len(largest) <= 1 + (UNPROVEN in largest)
-            if not is_general or self._refusing_reviews >= GENERAL_EXCESS_REVIEWS:
-                self.note_excess(largest, "messages")
+        largest = self._work.largest()
+        self._heavy = largest if len(largest) > 1 + (UNPROVEN in largest) else ()
+        if self._refusing_reviews >= (EXCESS_REVIEWS if self._heavy else GENERAL_EXCESS_REVIEWS):
+            self.note_excess(largest, "messages")
         self._hurried = {peer: review for peer, review in self._hurried.items() if review == self._reviews}
         self._is_refusing, self._reviews = False, self._reviews + 1
         excess, self._excess = self._excess, {}
         return [Excess(largest, what) for what, largest in excess.items()]
+
+    def _is_heavy(self, user: Lineage) -> bool:
+        return bool(self._heavy) and user[: len(self._heavy)] == self._heavy
+
+    def _tokens(self, user: Lineage, work_us: float) -> float:
+        return work_us / (self.scale if UNPROVEN in user[:1] or self._is_heavy(user) else self._proven_scale)
 
 
 class Room:

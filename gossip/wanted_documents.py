@@ -159,10 +159,12 @@ class WantedDocuments:
             if source is None or self._ready_at(origin, now) > now:
                 continue
             queue = source, self._shares.is_unproven(origin)
-            needed_us = wanted.work_us + (work_us[queue] if self._shares.is_unproven(origin) else 0)
+            needed_us, count = wanted.work_us, 1
+            if self._shares.is_unproven(origin):
+                needed_us, count = needed_us + work_us[queue], count + counts[queue]
             if counts[queue] >= REQUESTS_MAX:
                 self._is_cut = True
-            elif self._shares.has_time(lineage, now, work_us=needed_us):
+            elif self._shares.has_time_for_document(lineage, now, work_us=needed_us, count=count):
                 counts[queue] += 1
                 work_us[queue] += int(wanted.work_us)
                 self._requested[origin], wanted.requested_from = now, source

@@ -4,6 +4,7 @@ from gossip.discovery import (
     DIALS_MAX,
     DISCOVERY_INTERVAL_S,
     EXPLORE_INTERVAL_S,
+    OVERLOADED_EXPLORE_INTERVAL_S,
     SAMPLE_MAX,
     Discovery,
     links_wanted,
@@ -21,6 +22,7 @@ class Scene:
         self.linked: list[str] = []
         self.reachable: list[str] = list(peers)
         self.silent: list[str] = []
+        self.is_overloaded = False
         self.loads: dict[str, int] = {}
         for peer in peers:
             self.discovery.add(PeerName(peer), 0.0)
@@ -37,6 +39,7 @@ class Scene:
                 room=room,
                 now=now,
                 slowdown_s=slowdown_s,
+                is_overloaded=self.is_overloaded,
             )
         )
 
@@ -149,6 +152,13 @@ def test_with_enough_links_only_unreachable_peers_are_dialled() -> None:
     assert len(first) == 1
     assert first[0] in "rst"
     assert scene.choose(10.5 + EXPLORE_INTERVAL_S) == []
+
+
+def test_overloaded_peer_rarely_dials_those_that_seem_unreachable() -> None:
+    scene = Scene(*"nopxyz")
+    scene.linked, scene.reachable, scene.is_overloaded = [*"nop"], [*"nop"], True
+    dialled = [second for second in range(60) if scene.choose(second)]
+    assert dialled == [EXPLORE_INTERVAL_S, EXPLORE_INTERVAL_S + OVERLOADED_EXPLORE_INTERVAL_S]
 
 
 def test_dials_are_limited() -> None:

@@ -7,7 +7,7 @@ relies on it is sent, to a pod or to another peer. A burst of messages causes on
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from logging import ERROR
 from math import inf
@@ -208,11 +208,10 @@ class AddressPool:
 
     async def _follow_allocator(self) -> None:
         while True:
-            await self._wait_for_news()
-            await self._write_and_perform()
+            await self._write_and_perform(is_urgent=await self._wait_for_news())
 
-    async def _wait_for_news(self) -> None:
-        """Wait until something has changed, and then until the next write is due or a caller waits for it."""
+    async def _wait_for_news(self) -> bool:
+        """Wait for a change, and then until the next write is due or a caller waits for it. Returns if one does."""
         loop = asyncio.get_running_loop()
         while not self._is_urgent.is_set() and (due_at := self._due_at()) > loop.time():
             self._has_news.clear()
@@ -222,17 +221,21 @@ class AddressPool:
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._next_write_at):
                 await self._is_urgent.wait()
+        is_urgent = self._is_urgent.is_set()
         self._has_news.clear()
         self._is_urgent.clear()
+        return is_urgent
 
     def _due_at(self) -> float:
         deadline = self.allocator.deadline()
         return min(self._passes.due_at, inf if deadline is None else deadline)
 
-    async def _write_and_perform(self) -> None:
+    async def _write_and_perform(self, *, is_urgent: bool) -> None:
+        """The time for a caller on this host is not counted. Otherwise many pods would delay the news of peers."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        with self._passes.running(began):
+        counted = self._passes.running(began)
+        with nullcontext() if is_urgent else counted:
             self._update_clock(began)
             self.allocator.tick(began)
             outputs, waiter_count = _once_each(self.allocator.outputs()), len(self._disk_waiters)
@@ -241,7 +244,8 @@ class AddressPool:
             await self._make_durable(snapshot)
         self._published = published
         for output in outputs:
-            with self._passes.counted(loop.time()), supervision.contained("the address pool"):
+            counted = self._passes.counted(loop.time())
+            with nullcontext() if is_urgent else counted, supervision.contained("the address pool"):
                 self._perform(output)
         for waiter in self._disk_waiters[:waiter_count]:
             if not waiter.done():

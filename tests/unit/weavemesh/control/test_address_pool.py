@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from itertools import count
 
 import pytest
 
@@ -50,6 +51,20 @@ def test_simultaneous_requests_share_a_write() -> None:
             before = len(disk.snapshots)
             await asyncio.gather(*(pool.allocate(f"net/{i}/eth0", deadline_s=5) for i in range(50)))
             assert len(disk.snapshots) - before <= 3
+
+    asyncio.run(scenario())
+
+
+def test_own_pods_do_not_use_up_the_time_for_news_of_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        async with running(open_pool(Disk())) as pool:
+            await pool.durable()
+            monkeypatch.setattr(time, "thread_time", count().__next__)  # each pass takes a second
+            for number in range(5):
+                await pool.allocate(f"net/{number}/eth0", deadline_s=5)
+                await pool.release(f"net/{number}/eth0")
+            pool.feed(PeersReachable((OTHER,)), (OTHER,))
+            assert pool._passes.due_at <= asyncio.get_running_loop().time()
 
     asyncio.run(scenario())
 

@@ -172,16 +172,6 @@ class Directory:
         """What DNS answers for a name in lower case, without the domain. The entries are only for `addresses`."""
         return self._lookup.resolve(name)
 
-    def named(self, name: str) -> tuple[Found, ...]:
-        """All entries of this name, in upper or lower case."""
-        candidates = (found for peer in self.hosts_for(name) for found in self.entries(peer))
-        return tuple(found for found in candidates if found[1].name.lower() == name.lower())
-
-    def titled(self, title: str) -> tuple[Found, ...]:
-        """All entries of this name, or of this "namespace/name"."""
-        namespace, _, name = title.rpartition("/")
-        return tuple(found for found in self.named(name) if namespace in ("", found[1].namespace))
-
     def at(self, address: IPAddress) -> Found | None:
         """What uses this address of the mesh. A name that a user has added comes last."""
         found = self._at(address)
@@ -244,19 +234,15 @@ class Directory:
 
         They stay while its tunnel is silent, because the first packet after that must find them.
         """
-        return tuple(entry for group in self.user_groups(peer) for entry in group.entries())
-
-    def user_groups(self, peer: PeerName) -> list[Group]:
-        """The same as `users` without an object for each: the groups of those with the same labels and ports."""
         index = self._lookup.host(peer)
         if index is None:
-            return []
+            return ()
         groups = (
             replace(group, members=tuple([member for member in group.members if index.owns(member[0])]))
             for group in self._groups(peer)
             if group.kind in KINDS and group.kind != "custom"
         )
-        return [group for group in groups if group.members]
+        return tuple(entry for group in groups for entry in group.entries())
 
     def pods(self) -> Mapping[str, Entry]:
         """The running pods and containers of this host by ident, even those whose labels are still unknown."""

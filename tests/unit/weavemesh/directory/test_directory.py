@@ -55,7 +55,7 @@ def test_entries_survive_a_restart_and_ended_containers_do_not(host: Host) -> No
     async def second(directory: Directory, _: AddressPool) -> None:
         await asyncio.sleep(service.NEWS_INTERVAL_S)
         assert names(directory) == ["host1", "shop/web"]
-        ((_peer, entry),) = directory.named("WEB")
+        (entry,) = directory.pods().values()
         assert (entry.kind, entry.namespace, entry.labels) == ("pod", "shop", {"app": "shop/web"})
         await asyncio.sleep(service.PUBLISH_INTERVAL_S)
         assert {one.name for one in document.decode(host.documents.published[-1])} == {"host1", "web"}
@@ -70,7 +70,7 @@ def test_host_is_believed_only_for_its_own_addresses(host: Host) -> None:
         host.say(OTHER, Entry(FAR, "web", "container"), Entry(FAR, "alias", "custom"), Entry(printer, "lp", "custom"))
         host.say(LIAR, Entry(FAR, "web", "container"), Entry(FAR, "trap", "custom"), Entry(printer, "x", "container"))
         assert names(directory) == ["alias", "lp", "web"]
-        assert directory.named("Web") == ((OTHER, Entry(FAR, "web", "container")),)
+        assert directory.at(FAR) == (OTHER, Entry(FAR, "web", "container"))
         assert directory.at(FAR) == directory.at(ULA[int(FAR)]) == (OTHER, Entry(FAR, "web", "container"))
         assert directory.at(printer) is None, "nobody owns it"
         host.say(OTHER)

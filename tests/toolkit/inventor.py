@@ -80,6 +80,7 @@ class Inventor:
         self._records: dict[PeerName, Record] = {}
         self._documents: dict[PeerName, Document] = {}
         self._names = (110, "pod-{host}-{entry}", "")
+        self._asked: dict[PeerName, None] = {}
         self._is_padded = False
         self._versions = count(1)
         self._agent: RecordBody | None = None
@@ -89,13 +90,13 @@ class Inventor:
         """Connect to the agent at this address, and perform the commands until standard input ends."""
         authority = MembershipAuthority.from_seed(self._secret.authority_seed())
         transport = StreamTransport(LeafIssuer(identity=self._me.identity, authority=authority))
-        self._link = await transport.dial(address, PORT)
+        dial = partial(transport.dial, address, PORT)
+        self._link = await dial()
         self._me.links.append(self._link.peer)
         commands = asyncio.StreamReader()
         await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(commands), sys.stdin)
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(self._link.read(self._hear)), group.create_task(self._keep_alive())]
-            self._send(wire.Hello(1, 1, 1, 1, wire.FEATURES))
+            tasks = [group.create_task(it) for it in (self._stay_linked(dial), self._keep_alive(), self._answer())]
             while self._agent is None or not self._agent.addresses:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
             await self._publish([self._me])
@@ -124,6 +125,7 @@ class Inventor:
                     self._transfer(block, giver, host)
             new += (giver, *group)
             left -= 1 + len(group)
+            await asyncio.sleep(0)
         self._hosts += new
         await self._publish([self._me, *sorted(new, key=lambda host: -host.children)])
 
@@ -153,7 +155,7 @@ class Inventor:
 
     async def flood(self, seconds: str, *kinds: str) -> None:
         until, hosts = time.monotonic() + float(seconds), cycle(self._hosts)
-        while time.monotonic() < until and self._link.ending is None:
+        while time.monotonic() < until:
             some = [*islice(hosts, 20)]
             floods: dict[str, Callable[[], Awaitable[None]]] = {
                 "names": partial(self._publish_names, some),
@@ -311,9 +313,24 @@ class Inventor:
                 asked = [self._records[origin] for origin in origins if origin in self._records]
                 for start in range(0, min(len(asked), 400), 50):
                     self._send(wire.Records(tuple(asked[start : start + 50])))
-            case wire.DocumentRequest(origins) if self._link.queued_bytes < QUEUED_BYTES_MAX:
-                for host in (host for host in self._hosts if host.name in origins and host.own()):
-                    self._send(wire.Documents((self._document(host),)))
+            case wire.DocumentRequest(origins):
+                self._asked |= dict.fromkeys(origins)
+
+    async def _stay_linked(self, dial: Callable[[], Awaitable[StreamConnection]]) -> None:
+        """An agent closes a link that brings far too much, or no heartbeat because all else waits before it."""
+        while True:
+            self._send(wire.Hello(1, 1, 1, next(self._versions), wire.FEATURES))
+            await self._link.read(self._hear)
+            self._link = await dial()
+
+    async def _answer(self) -> None:
+        """Write the requested documents one by one, because long ones take time."""
+        while True:
+            await asyncio.sleep(0.01)
+            asked, self._asked = self._asked, {}
+            for host in [host for host in self._hosts if host.name in asked and host.own()] if asked else ():
+                self._send(wire.Documents((self._document(host),)))
+                await self._drain()
 
     async def _keep_alive(self) -> None:
         for number in count(1):

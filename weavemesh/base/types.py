@@ -1,6 +1,7 @@
 """IP addresses, endpoints and WireGuard keys, each with a type of its own."""
 
 import hmac
+import re
 from base64 import b64decode, b64encode
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_address
@@ -103,6 +104,9 @@ class Endpoint(Struct, frozen=True):
         host, port = split_address(text)
         if port is None:
             raise ValueError(f"{text!r} has no port")
+        # Python accepts any text as the zone of an IPv6 address. It would reach terminals and wireguard-go.
+        if "%" in host and not re.fullmatch(r"[^%]+%[A-Za-z0-9_.-]{1,15}", host):
+            raise ValueError(f"{text!r} has a zone that is no name of an interface")
         return Endpoint(ip_address(host), port)
 
     def text(self) -> str:

@@ -14,6 +14,7 @@ from gossip import (
     CloseLink,
     Dial,
     DialFailed,
+    FairBucket,
     FrameReceived,
     LinkBlocked,
     LinkClosed,
@@ -23,6 +24,7 @@ from gossip import (
     SendFrame,
     Target,
 )
+from gossip.link import network_of
 from gossip.targets import TARGETS_MAX
 from weavemesh.base import supervision
 from weavemesh.base.host_port import CONTROL_PORT, split_address
@@ -34,6 +36,9 @@ DIAL_TIMEOUT_S = 5.0
 """Until TCP is connected. This is enough for a path with a round trip of 1 s."""
 FAILURES_MAX = TARGETS_MAX + 64
 """The latest ones are kept. Invented peers can name any number of addresses."""
+
+LOG_LINES_BURST, LOG_LINES_PER_S = 1200, 0.2
+"""Of links and failed dials. A member could open and close links, or name new addresses, all day."""
 
 _PART = "a control link"
 _INTERNAL_ERROR = "an internal error, see the log of the agent"
@@ -58,6 +63,7 @@ class ControlLinks:
         self.terminations = 0
         """Number of links that have ended."""
         self._closed_because: str | None = None
+        self._log_lines = FairBucket(burst=LOG_LINES_BURST, per_second=LOG_LINES_PER_S)
 
     async def run(self, listener: Listener) -> None:
         """Accept links until cancelled. Then close all links with a reason."""
@@ -117,7 +123,7 @@ class ControlLinks:
             connection = await self._transport.dial(host, port or CONTROL_PORT, timeout_s=DIAL_TIMEOUT_S)
         except (LinkFailed, ValueError) as error:
             if isinstance(error, LinkFailed):
-                if str(self.failures.get(target)) != str(error):
+                if str(self.failures.get(target)) != str(error) and self._may_log("dials", target):
                     log(INFO, Event.DIAL_FAILED, target=target, reason=error.reason)
                 self.failures.pop(target, None)
                 self.failures[target] = error
@@ -131,6 +137,9 @@ class ControlLinks:
             return
         self.failures.pop(target, None)
         await self._serve(connection, outbound=True, target=target)
+
+    def _may_log(self, *user: str) -> bool:
+        return self._log_lines.take(user, asyncio.get_running_loop().time())
 
     def _dial_failed(self, target: Target, reason: str) -> None:
         with supervision.contained(_PART):
@@ -150,14 +159,16 @@ class ControlLinks:
         self._open[link] = connection
         address = connection.remote_address
         peer = connection.peer
-        log(INFO, Event.LINK_OPENED, link=link, peer=peer, address=address, outbound=outbound)
+        if is_logged := self._may_log("links", network_of(address)):
+            log(INFO, Event.LINK_OPENED, link=link, peer=peer, address=address, outbound=outbound)
         try:
             with supervision.contained(_PART):
                 self._feed(LinkOpened(link, peer, address, outbound, target))
                 connection.watch_congestion(partial(self._congestion_changed, link))
                 await connection.read(partial(self._receive, link))
             reason = str(connection.ending or _INTERNAL_ERROR)
-            log(INFO, Event.LINK_CLOSED, link=link, peer=peer, reason=reason)
+            if is_logged:
+                log(INFO, Event.LINK_CLOSED, link=link, peer=peer, reason=reason)
             self._feed(LinkClosed(link, reason))
             connection.close(reason)
         finally:

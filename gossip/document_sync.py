@@ -35,7 +35,7 @@ from gossip.outbox import Outbox
 from gossip.own_record import OVERTAKEN_INTERVAL_S
 from gossip.record import RANK_NONE, Rank, Signer, Verify
 from gossip.record_store import FINGERPRINT_BYTES, rank_hash
-from gossip.record_sync import FORGED_MAX, FORWARD_DELAY_S, FRESH_S, RECORDS_FRAME_BYTES
+from gossip.record_sync import FORGED_MAX, FORWARD_DELAY_S, FRESH_S, PENDING_MAX, RECORDS_FRAME_BYTES
 from gossip.shares import BYTE_US, ENTRY_US, SIGNED_US, Room, Shares
 from gossip.token_bucket import TokenBucket
 from gossip.types import LinkId, PeerName
@@ -161,6 +161,7 @@ class DocumentSync:
     def review(self, absent_s: Callable[[PeerName], float]) -> None:
         """If room is short, give back that of peers that have gone. Call it every few seconds."""
         if not self.is_short_of_room:
+            self._absent.clear()
             return
         unproven = (origin for origin in (*self._known, *self._room.refused) if self._shares.is_unproven(origin))
         self._absent = {origin for origin in unproven if absent_s(origin) >= ABSENT_S}
@@ -338,10 +339,10 @@ class DocumentSync:
         encoded: dict[tuple[PeerName, ...], bytes] = {}
         for peer, origins in [*self._unannounced.items()]:
             link = self._links.current(peer)
-            if link is not None and link.is_blocked:
+            if link is not None and link.is_blocked and len(origins) <= PENDING_MAX:
                 continue
             del self._unannounced[peer]
-            if link is None or not origins:
+            if link is None or link.is_blocked or not origins:
                 continue
             key = tuple(origins)
             if key not in encoded:

@@ -20,10 +20,10 @@ from gossip.link_manager import LinkManager
 from gossip.outbox import Outbox
 from gossip.own_record import OwnRecord
 from gossip.record import Record, open_body
-from gossip.record_store import Merged, RecordStore
+from gossip.record_store import BODY_BYTE_US, Merged, RecordStore
 from gossip.record_sync import FORGED_MAX, RecordSync
 from gossip.router import Router
-from gossip.shares import FRAME_US, Shares
+from gossip.shares import FRAME_US, SIGNED_US, Shares
 from gossip.types import LinkId, PeerName
 from gossip.views import Counters
 
@@ -105,8 +105,7 @@ class FrameHandler:
         if origin == self._me:
             self._own_record.overtaken(record, now)
             return
-        if work_us := self._router.set_links(origin, known.links):
-            self._shares.spend(self._shares.of(origin), now, work_us=work_us)
+        self._router.set_links(origin, known.links)
         self._dialer.peer_known(origin, now)
         self._outbox.changed(origin)
         if merged is Merged.CHANGED:
@@ -153,6 +152,7 @@ class FrameHandler:
     def _records_received(self, link: Link, frame: wire.Records, now: float) -> None:
         for record in frame.records:
             if record.origin == self._me and record.epoch != self._own_record.epoch and link.failed_checks.take(now):
+                self._shares.spend(self._shares.of_link(link), now, work_us=SIGNED_US + BODY_BYTE_US * len(record.body))
                 self._deliver_old_record(record)
         for record, merged in self._record_sync.records_received(link, frame, now):
             if record.origin == self._me:

@@ -129,7 +129,7 @@ class LinkManager:
             # Return the record of its earlier run: its disk may have been restored from a backup.
             self._outbox.send(link.ident, Records((known.record,)))
         is_new = not self._router.is_reachable(link.peer) or self._store.rank(link.peer)[0] < hello.epoch
-        self._publish_neighbours(link, matters=is_new, now=now)
+        self._publish_neighbours(matters=is_new, now=now)
         if link.outbound and is_new:
             self._record_sync.state_hash(link, self._document_sync.fingerprint())
 
@@ -170,7 +170,7 @@ class LinkManager:
         if link.suspicion:
             self._failure_detector.gone()
         self._dialer.unlinked(link, reason, is_reachable=self._router.is_reachable(link.peer), now=now)
-        self._publish_neighbours(link, matters=not link.is_surplus, now=now)
+        self._publish_neighbours(matters=not link.is_surplus, now=now)
 
     def tick(self, now: float) -> None:
         """Send the pings that are due, suspect silent peers, and close dead and surplus links."""
@@ -269,7 +269,7 @@ class LinkManager:
         if event.target is not None:
             self._dialer.failed(event.target, reason, now)
 
-    def _publish_neighbours(self, changed: Link, *, matters: bool, now: float) -> None:
+    def _publish_neighbours(self, *, matters: bool, now: float) -> None:
         neighbours = self._links.neighbours()
         self._own_record.set_neighbours(neighbours, matters=matters, now=now)
-        self._shares.spend(self._shares.of_link(changed), now, work_us=self._router.set_links(self._me, neighbours))
+        self._router.set_links(self._me, neighbours)

@@ -337,6 +337,7 @@ class Mesh:
                 for peer in neighbours
             ),
             "each next hop is a neighbour": self._router.check(),
+            "forgotten peers have left nothing": all(peer in self._store for peer in self._router.remembered()),
             "we are not our own neighbour": self._me not in neighbours,
         }
         return [law for law, holds in laws.items() if not holds]

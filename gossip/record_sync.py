@@ -30,7 +30,7 @@ from gossip.link import LINKS_MAX, Link, LinkTable
 from gossip.outbox import Outbox
 from gossip.record import Record
 from gossip.record_store import Merged, RecordStore
-from gossip.shares import BYTE_US, ENTRY_US, Shares
+from gossip.shares import BYTE_US, ENTRY_US, IGNORED_US, Shares
 from gossip.types import LinkId, PeerName
 from gossip.views import Counters
 from gossip.wire import (
@@ -83,6 +83,9 @@ STATE_HASHES_SKIPPED_MAX = 2
 
 FORGED_MAX = 16
 """An honest neighbour never sends a forged record. After this many, its link is closed."""
+
+PENDING_MAX = 2048
+"""Records, and documents, that wait for a neighbour that does not read. Beyond it, a state hash repairs them later."""
 
 RECORD_OVERHEAD_BYTES = 64
 """Name, numbers and MessagePack lengths of a record, rounded up."""
@@ -181,6 +184,7 @@ class RecordSync:
     def records_received(self, link: Link, frame: Records, now: float) -> list[tuple[Record, Merged]]:
         """Merge records, send new ones on, and return these."""
         news: list[tuple[Record, Merged]] = []
+        ignored = 0
         self._spend(link, now, entries=len(frame.records))
         for record in frame.records:
             merged = self._store.merge(record, now, brought_by=link.peer)
@@ -194,8 +198,12 @@ class RecordSync:
             elif merged is Merged.UNREADABLE:
                 if not link.failed_checks.take(now):
                     break
-            elif merged is not Merged.IGNORED:
+            elif merged is Merged.IGNORED:
+                ignored += 1
+            else:
                 news.append((record, merged))
+        if ignored:
+            self._shares.spend(self._shares.of_link(link), now, work_us=IGNORED_US * ignored)
         if news:
             self._news_at = now
             self.push({record.origin: None for record, _ in news}, brought_by=link.peer, now=now)
@@ -304,6 +312,8 @@ class RecordSync:
         return self._push_at
 
     def _add_pending(self, link: Link, origins: dict[PeerName, None]) -> None:
+        if link.is_blocked and len(link.pending) > PENDING_MAX:
+            link.pending = {}
         link.pending.update(origins)
         self._pending_links[link.ident] = link
 

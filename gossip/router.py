@@ -2,6 +2,9 @@
 
 A unicast uses our link to its destination, or else the next hop of the shortest known route. Peers may have different
 routes for a moment; the hop limit ends loops. `topology.py` has the graph, `unicast.py` the signatures.
+
+One link can change the routes to a thousand peers, and either of its ends may have caused that. So this work counts for
+no peer. It has limits of its own, and what is beyond them is done later, for all changes together.
 """
 
 from __future__ import annotations
@@ -12,12 +15,14 @@ import msgspec
 
 from gossip.errors import LocalMisuse
 from gossip.events import Delivered, SendUnicast
+from gossip.fair_share import Lineage
 from gossip.link import Link, LinkTable
 from gossip.outbox import Outbox
 from gossip.record import Signer, Verify
 from gossip.record_store import RecordStore
 from gossip.record_sync import RecordSync
-from gossip.shares import CHANGED_PEER_US, SIGNED_US, Shares
+from gossip.shares import FORWARDED, SIGNED_US, Shares
+from gossip.token_bucket import TokenBucket
 from gossip.topology import Route, RoutingTable, Topology
 from gossip.types import PeerName
 from gossip.unicast import ReplayWindow, is_authentic_unicast, write_unicast
@@ -26,6 +31,18 @@ from gossip.wire import MESH_CHANNEL, PAYLOAD_BYTES_MAX, Unicast
 
 ROUTES_INTERVAL_S = 0.1
 """A search for routes that avoid suspect links costs O(mesh), so it runs at most this often."""
+
+STEPS_BURST, STEPS_PER_SECOND = 4_000_000, 150_000
+"""For all changes of routes: less than 1 % of a core. A search in a mesh of a thousand peers takes 20,000 steps."""
+
+STEPS_AT_ONCE_MAX = 50_000
+"""Once the changes of one input have taken so many steps, one search does the rest."""
+
+REPORTS_BURST, REPORTS_PER_SECOND = 10_000, 200
+"""Of peers that become reachable or unreachable again. Each takes the caller some 30 microseconds."""
+
+FEW_PEERS = 8
+"""A change of no more peers is always reported at once."""
 
 UNICAST_BYTE_US = 0.2
 """The work for each byte of a unicast. It is high, so that long ones cannot fill the links on their route."""
@@ -60,63 +77,88 @@ class Router:
         self._routes = RoutingTable(self._topology, self._me)
         self._avoided: tuple[PeerName, ...] = ()
         self._is_stale = False
-        """Whether the routes must be searched again. This is needed only while links are avoided; other changes are
-        applied at once.
+        """Whether the routes must be searched again. This is needed only while links are avoided, or if there are
+        too many changes; others are applied at once.
         """
         self._search_at = self._started_at = now
+        self._steps = TokenBucket(capacity=STEPS_BURST, per_second=STEPS_PER_SECOND)
+        self._has_steps = True
+        self._reached: list[PeerName] = []
         self._lost: dict[PeerName, None] = {}
+        self._reports = TokenBucket(capacity=REPORTS_BURST, per_second=REPORTS_PER_SECOND)
+        self._unreported: dict[PeerName, None] = {}
+        self._report_at = now
         self._reachable_until: dict[PeerName, float] = {}
         self._windows: dict[PeerName, ReplayWindow] = {}
         self._sequence = 0
 
-    def set_links(self, peer: PeerName, neighbours: tuple[PeerName, ...]) -> float:
-        """Set the neighbours that `peer` names. Return the work that this causes, in microseconds."""
+    def set_links(self, peer: PeerName, neighbours: tuple[PeerName, ...]) -> None:
+        """Set the neighbours that `peer` names."""
         edges = self._topology.set_links(peer, neighbours)
-        if self._avoided or self._is_stale:
+        if self._avoided or self._is_stale or not self._has_steps:
             self._is_stale |= bool(edges.lost or edges.gained)
-            return 0.0
-        reached = [it for neighbour in edges.gained for it in self._routes.gained(peer, neighbour)]
-        lost = [it for neighbour in edges.lost for it in self._routes.lost(peer, neighbour)]
-        for other in reached:
-            self._outbox.changed(other)
-        self._lost.update(dict.fromkeys(lost))
-        return CHANGED_PEER_US * (len(reached) + len(lost))
+            return
+        for number, neighbour in enumerate((*edges.gained, *edges.lost)):
+            if self._routes.steps > STEPS_AT_ONCE_MAX:
+                self._search_all()
+                self._has_steps = False
+                return
+            if number < len(edges.gained):
+                self._reached += self._routes.gained(peer, neighbour)
+            else:
+                self._lost.update(dict.fromkeys(self._routes.lost(peer, neighbour)))
 
     def avoid(self, neighbours: tuple[PeerName, ...]) -> None:
         """Use the links to these neighbours only for peers that cannot be reached otherwise."""
         if neighbours != self._avoided:
             self._avoided = neighbours
             self._is_stale = True
-            self._search_at = -inf
+            self._search_at = -inf if self._has_steps else self._search_at
 
     def forget(self, peer: PeerName) -> None:
         """Forget everything about `peer`."""
         self.set_links(peer, ())
         self._reachable_until.pop(peer, None)
         self._windows.pop(peer, None)
+        self._unreported.pop(peer, None)
 
     def search(self, now: float) -> tuple[PeerName, ...]:
         """Search the routes again if necessary. Return the peers that have become unreachable since the last call."""
         if self._is_stale and now >= self._search_at:
             self._is_stale = False
             self._search_at = now + ROUTES_INTERVAL_S
-            known = set(self._routes.reached())
-            self._lost.update(dict.fromkeys(self._routes.search(self._avoided)))
-            for peer in self._routes.reached():
-                if peer not in known:
-                    self._outbox.changed(peer)
-        if not self._lost:
-            return ()
+            self._search_all()
+        self._steps.spend(now, count=self._routes.steps)
+        self._routes.steps = 0
+        ready_at = self._steps.ready_at(now, count=0)
+        self._has_steps, self._search_at = ready_at <= now, max(self._search_at, ready_at)
         lost = tuple(peer for peer in self._lost if peer not in self._routes)
-        self._lost = {}
-        for peer in lost:
-            self._reachable_until[peer] = now
-            self._outbox.changed(peer)
+        self._report([*self._reached, *lost], now)
+        self._reachable_until.update((peer, now) for peer in lost if peer in self._store)
+        self._reached, self._lost = [], {}
         return lost
+
+    def _search_all(self) -> None:
+        known = set(self._routes.reached())
+        self._lost.update(dict.fromkeys(self._routes.search(self._avoided)))
+        self._reached += (peer for peer in self._routes.reached() if peer not in known)
+
+    def _report(self, changed: list[PeerName], now: float) -> None:
+        """Report peers that have become reachable or unreachable. Those that were lost before may have to wait."""
+        if len(changed) > FEW_PEERS:
+            self._unreported.update((peer, None) for peer in changed if peer in self._reachable_until)
+            changed = [peer for peer in changed if peer not in self._reachable_until]
+        if self._unreported and now >= self._report_at:
+            self._reports.spend(now, count=len(self._unreported))
+            self._report_at = self._reports.ready_at(now, count=0)
+            changed, self._unreported = [*changed, *self._unreported], {}
+        for peer in changed:
+            self._outbox.changed(peer)
 
     def deadline(self) -> float | None:
         """Return when `search` is due; None if nothing has changed."""
-        return self._search_at if self._is_stale else None
+        soonest = min(self._search_at if self._is_stale else inf, self._report_at if self._unreported else inf)
+        return None if soonest == inf else soonest
 
     def is_me(self, peer: PeerName) -> bool:
         return peer == self._me
@@ -185,7 +227,7 @@ class Router:
 
     def _admits(self, link: Link, unicast: Unicast, now: float, *, is_known: bool) -> bool:
         """Whether a unicast is authentic and new, and its source has time. A false one counts for its link."""
-        source, work_us = self._shares.of(unicast.source), SIGNED_US + UNICAST_BYTE_US * len(unicast.payload)
+        source, work_us = self._payer(unicast), SIGNED_US + UNICAST_BYTE_US * len(unicast.payload)
         if not self._shares.has_time(source, now, work_us=work_us):
             self._counters.hurried += 1
             return False
@@ -196,6 +238,20 @@ class Router:
         self._counters.replayed += is_authentic and not is_new
         self._shares.spend(source if is_new else self._shares.of_link(link), now, work_us=work_us)
         return is_new
+
+    def _payer(self, unicast: Unicast) -> Lineage:
+        """Return for whom a unicast counts. One for a third peer may be an answer that its destination has asked for.
+
+        So that of a proven source counts for both ends together, apart from all else that they send.
+        """
+        source = self._shares.of(unicast.source)
+        if unicast.destination == self._me or self._shares.is_unproven(unicast.source):
+            return source
+        return (FORWARDED, *source, *self._shares.of(unicast.destination))
+
+    def remembered(self) -> tuple[PeerName, ...]:
+        """Return the peers about which something is stored here."""
+        return (*self._reachable_until, *self._windows)
 
     def check(self) -> bool:
         """Return whether each next hop is a neighbour. This may be false only until the next search."""

@@ -43,8 +43,11 @@ SIGNED_US = 400
 NEW_PEER_US = 500
 """To set up all that the caller needs for a new owner of addresses."""
 
-CHANGED_PEER_US = 30
-"""For each peer that becomes reachable or unreachable."""
+IGNORED_US = 10
+"""To find out that a record is not wanted. It counts for the link that has brought it."""
+
+FORWARDED = "forwarded"
+"""The outermost group of unicasts of proven peers that are only passed on. No peer is reported for them."""
 
 SCALE_MAX = 4.0
 """Until the owners are known, the limits are those of the largest mesh."""
@@ -155,9 +158,9 @@ class Shares:
         """Return who has sent too much since the last call. Call it every few seconds."""
         self._refusing_reviews = self._refusing_reviews + 1 if self._is_refusing else 0
         largest = self._work.largest()
-        self._heavy = largest if len(largest) > 1 + (UNPROVEN in largest) else ()
+        self._heavy = largest if len(largest) > 1 + (UNPROVEN in largest or FORWARDED in largest) else ()
         if self._refusing_reviews >= (EXCESS_REVIEWS if self._heavy else GENERAL_EXCESS_REVIEWS):
-            self.note_excess(largest, "messages")
+            self.note_excess(() if FORWARDED in largest else largest, "messages")
         self._hurried = {peer: review for peer, review in self._hurried.items() if review == self._reviews}
         self._is_refusing, self._reviews = False, self._reviews + 1
         excess, self._excess = self._excess, {}

@@ -8,12 +8,16 @@ its neighbours do not name it any more. The routes are a tree of shortest paths.
 from __future__ import annotations
 
 from collections import deque
+from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from gossip.types import PeerName
+
+STEPS_PER_PEER = 10
+"""A search takes one step for each link of a peer that it looks at, and this many for the peer itself."""
 
 
 class Route(Struct, frozen=True):
@@ -91,6 +95,10 @@ class RoutingTable:
         self._hops: dict[PeerName, int] = {start: 0}
         self._before: dict[PeerName, PeerName] = {}
         """The previous peer on the route to each peer."""
+        self._next_hops: dict[PeerName, PeerName] = {}
+        """Those that were looked up since the last change. A route may be as long as the mesh is large."""
+        self.steps = 0
+        """The work of all changes so far. A step takes about 50 ns."""
 
     def __len__(self) -> int:
         return len(self._hops)
@@ -107,9 +115,11 @@ class RoutingTable:
         hops = self._hops.get(peer)
         if not hops:
             return None if hops is None else Route(0, None)
-        first = peer
-        while (before := self._before[first]) != self._start:
-            first = before
+        way = [peer]
+        while way[-1] not in self._next_hops and (before := self._before[way[-1]]) != self._start:
+            way.append(before)
+        first = self._next_hops.get(way[-1], way[-1])
+        self._next_hops.update(dict.fromkeys(way, first))
         return Route(hops, first)
 
     def search(self, avoided: tuple[PeerName, ...] = ()) -> list[PeerName]:
@@ -118,7 +128,7 @@ class RoutingTable:
         Links from this peer to `avoided` are used only for peers that cannot be reached otherwise.
         """
         was_reached = self._hops
-        self._hops, self._before = {self._start: 0}, {}
+        self._hops, self._before, self._next_hops = {self._start: 0}, {}, {}
         neighbours = self._topology.neighbours(self._start)
         for first in ([peer for peer in neighbours if peer not in avoided], avoided):
             queue: deque[PeerName] = deque()
@@ -135,6 +145,7 @@ class RoutingTable:
         to_one, to_other = self._hops.get(one, known + 1), self._hops.get(other, known + 1)
         if abs(to_one - to_other) <= 1:
             return []
+        self._next_hops = {}
         nearer, farther = (one, other) if to_one < to_other else (other, one)
         self._hops[farther], self._before[farther] = self._hops[nearer] + 1, nearer
         self._extend(deque([farther]))
@@ -145,6 +156,7 @@ class RoutingTable:
         """Remove a link, after all new ones were added. Return the peers that become unreachable."""
         for upper, lower in ((one, other), (other, one)):
             if self._before.get(lower) == upper:
+                self._next_hops = {}
                 orphans = self._orphans(lower)
                 self._adopt(orphans)
                 return [peer for peer in orphans if peer not in self._hops]
@@ -160,7 +172,7 @@ class RoutingTable:
         while queue:
             peer = queue.popleft()
             near = hops[peer] - 1
-            neighbours = self._topology.neighbours(peer)
+            neighbours = self._visit(peer)
             for neighbour in neighbours:
                 if hops.get(neighbour) == near and neighbour not in orphans:
                     before[peer] = neighbour
@@ -175,21 +187,28 @@ class RoutingTable:
         hops, before = self._hops, self._before
         for peer in orphans:
             del hops[peer], before[peer]
-        adopted: deque[PeerName] = deque()
-        for peer in orphans:
-            reached = [neighbour for neighbour in self._topology.neighbours(peer) if neighbour in hops]
-            if reached:
-                nearest = min(reached, key=hops.__getitem__)
-                hops[peer], before[peer] = hops[nearest] + 1, nearest
-                adopted.append(peer)
-        self._extend(adopted)
+        offers = [(hops[other] + 1, peer, other) for peer in orphans for other in self._visit(peer) if other in hops]
+        heapify(offers)  # the shortest first, so each peer gets a route only once
+        while offers:
+            length, peer, other = heappop(offers)
+            self.steps += STEPS_PER_PEER
+            if peer not in hops:
+                hops[peer], before[peer] = length, other
+                for neighbour in self._visit(peer):
+                    if neighbour not in hops:
+                        heappush(offers, (length + 1, neighbour, peer))
+
+    def _visit(self, peer: PeerName) -> dict[PeerName, None]:
+        neighbours = self._topology.neighbours(peer)
+        self.steps += STEPS_PER_PEER + len(neighbours)
+        return neighbours
 
     def _extend(self, queue: deque[PeerName]) -> None:
         hops, before = self._hops, self._before
         while queue:
             peer = queue.popleft()
             beyond = hops[peer] + 1
-            for neighbour in self._topology.neighbours(peer):
+            for neighbour in self._visit(peer):
                 known = hops.get(neighbour)
                 if known is None or known > beyond:
                     hops[neighbour], before[neighbour] = beyond, peer

@@ -120,8 +120,8 @@ class Membership:
         """Another peer still has a statement that this host made before its restart."""
         self._recalled = event
         if self._informed is self._pool.allocator:
-            own_name = Owner(self._mesh.peers()[0].name)
-            self._pool.feed(ipam_crdt.StatementReceived(own_name, event.addresses, event.is_member))
+            own_name = Owner(self._mesh.names()[0])
+            self._pool.feed(ipam_crdt.StatementReceived(own_name, event.addresses, event.is_member), None)
 
     def receive(self, message: Delivered) -> None:
         """Handle a message of RING_CHANNEL or NEWCOMER_CHANNEL."""

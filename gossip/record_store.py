@@ -25,6 +25,7 @@ from enum import Enum
 from msgspec import Struct
 
 from gossip.errors import RemoteViolation
+from gossip.fair_share import Lineage
 from gossip.link import LINKS_MAX
 from gossip.record import RANK_NONE, IsMember, Rank, Record, RecordBody, open_body
 from gossip.record_archive import RecordArchive
@@ -252,14 +253,15 @@ class RecordStore:
         if known is None and (len(self._known) >= RECORDS_MAX or rank <= self._room.refused_rank(record.origin)):
             self._counters.refused += 1
             return Merged.IGNORED
-        if heard_at is not None and not self._is_within_rate(record, known, heard_at, brought_by):
+        payer = () if heard_at is None else self._payer(record, known, heard_at, brought_by)
+        if payer is None:
             self._counters.hurried += 1
             return Merged.IGNORED
         if not self.is_authentic(record):
             self._counters.forged += 1
             return Merged.FORGED
         if heard_at is not None:
-            self._shares.spend(self._shares.of(record.origin), heard_at, work_us=self._work_us(record, known))
+            self._shares.spend(payer, heard_at, work_us=self._work_us(record, known))
         if known is not None and record.public_key != known.record.public_key:
             # The name is the hash of both keys. Keep the first one.
             self._counters.collided += 1
@@ -388,12 +390,12 @@ class RecordStore:
             known.is_shared = not known.is_shared
             self._fingerprint ^= known.mark
 
-    def _is_within_rate(self, record: Record, known: Known | None, now: float, brought_by: PeerName | None) -> bool:
-        """Whether the origin keeps to its limit, and there is time for it."""
+    def _payer(self, record: Record, known: Known | None, now: float, brought_by: PeerName | None) -> Lineage | None:
+        """Return for whom a record counts; None if its origin is beyond its limit, or there is no time for it."""
         if known is not None and known.bucket.ready_at(now) > now:
             if record.origin == brought_by or not self.is_non_owner(record.origin):
                 self._shares.note_hurried(record.origin)
-            return False
+            return None
         lineage = self._shares.of(record.origin)
         if self.is_non_owner(record.origin):
             try:
@@ -401,12 +403,13 @@ class RecordStore:
             except RemoteViolation:
                 body = RecordBody(b"", ())  # it is counted as unreadable once its signature is checked
             if len(record.body) - len(body.addresses) + LINK_BYTES * len(body.links) > NON_OWNER_BODY_BYTES_MAX:
-                return False
+                return None
             if (host := self._host_of(record.origin, body.links)) is not None:
-                lineage = (*lineage[:2], host)
+                # A neighbour counts with its link, because the owner that names it may be this peer.
+                lineage = lineage if record.origin == brought_by else (*lineage[:2], host)
             elif record.origin != brought_by and not self._admits_non_owner(record, body, now):
-                return False
-        return self._shares.has_time(lineage, now, work_us=self._work_us(record, known))
+                return None
+        return lineage if self._shares.has_time(lineage, now, work_us=self._work_us(record, known)) else None
 
     def _admits_non_owner(self, record: Record, body: RecordBody, now: float) -> bool:
         """Non-owners that are neither neighbours nor guests share one limit."""

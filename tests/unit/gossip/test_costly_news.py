@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from gossip import (
+    NO_ADDRESSES,
     UNPROVEN,
     Excess,
     FrameReceived,
@@ -224,3 +225,16 @@ def test_records_in_our_own_name_count_for_their_link() -> None:
         observer.say(old, link)
         observer.feed(LinkClosed(link, "reset"))
     assert 64 <= sum(isinstance(output, Recalled) for output in observer.outputs) < 10_000
+
+
+def test_new_guests_count_with_the_peer_that_names_them() -> None:
+    observer = Observer()
+
+    def invent_guests(second: int) -> None:
+        guests = [FakeSigner(f"guest {second} {number}") for number in range(60)]
+        observer.publish(MALLORY, ANNE, *guests)
+        body = RecordBody(bytes(3000), (MALLORY.name,))
+        observer.say(wire.Records(tuple(seal(guest, 1, 1, body) for guest in guests)))
+
+    observer.run(45, invent_guests)
+    assert Excess((UNPROVEN, NO_ADDRESSES, MALLORY.name), "messages") in observer.outputs

@@ -199,19 +199,21 @@ class RecordStore:
         if not self.have_non_owners_changed:
             return ()
         self.have_non_owners_changed = False
-        counts, last = self._non_owner_counts, self._last_non_owner
-        members = [origin for origin in counts if self._known[origin].is_member]
+        counts, known = self._non_owner_counts, self._known
         self._last_non_owner, room = None, NON_OWNERS_MAX
         if sum(counts.values()) >= NON_OWNERS_MAX:
-            for place in sorted(self._known[origin].place for origin in members):
-                room -= counts[place[1]]
-                if room <= 0:
+            for place in sorted([known[origin].place for origin in counts if known[origin].is_member]):
+                if (room := room - counts[place[1]]) <= 0:
                     self._last_non_owner = place
                     break
-        for origin in counts if self._last_non_owner != last else ():
-            self._classify(origin, self._known[origin])
-        others = (it for it in counts if not (self._known[it].is_shared and self._known[it].is_member))
-        return [it for it in others if not is_near(it) and self._host_of(it, self._known[it].links) is None]
+        last, others = self._last_non_owner, list[PeerName]()
+        for origin in counts:
+            it = known[origin]
+            if it.is_shared != (last is None or it.place <= last):
+                self._classify(origin, it)
+            if not (it.is_shared and it.is_member) and not is_near(origin) and self._host_of(origin, it.links) is None:
+                others.append(origin)
+        return others
 
     def forget(self, origin: PeerName) -> None:
         """Remove the record of `origin`."""

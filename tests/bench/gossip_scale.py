@@ -3,7 +3,7 @@
 The peers run the real core (`gossip.Mesh`) in the simulator of tests/simulation, with 50 ms from each to each. All are
 told to join the same three. It measures how fast a change reaches all peers, the number of links, traffic and processor
 time of an idle peer, failures without notice, and two halves that reconnect after ten minutes. Then each peer publishes
-a document of ten pods, and ten of them change every second.
+a document of ten pods, and ten of them change every second. All count as having their addresses from the first peer.
 
 Signatures are not checked and there is no TLS; checking a real signature takes about 0.1 ms. The processor time
 includes the simulator, and a thousand peers share the processor's caches. So at the end, a few cores process the inputs
@@ -23,7 +23,7 @@ from statistics import mean, median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from gossip import DocumentChanged, Input, Mesh, Output, PeerChanged, PeerName, record_store
+from gossip import DocumentChanged, Input, Mesh, NameOwners, Output, PeerChanged, PeerName, record_store
 from gossip.record import open_body
 from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
 
@@ -51,6 +51,15 @@ class Watched(GossipSimulator):
     watched_peer: PeerName | None = None
     since = 0.0
     received: dict[int, float]
+
+    @functools.cached_property
+    def owners(self) -> NameOwners:
+        first, *others = (host.name for host in self.hosts)
+        return NameOwners(frozenset((first, *others)), {first: (first,)} | {name: (first, name) for name in others})
+
+    def join(self, host: GossipHost) -> None:
+        super().join(host)
+        self.feed(host, self.owners)
 
     def watch(self, peer: PeerName) -> None:
         self.watched_peer, self.since, self.received = peer, self.now, {}
@@ -231,7 +240,6 @@ def measure_partition(sim: Watched) -> None:
 def measure_documents(sim: Watched) -> None:
     rng = random.Random(6)
     delays: list[float] = []
-    sim.name_owners(*sim.hosts)
     with Stopwatch(sim, "first documents"):
         for host in sim.hosts:
             sim.publish_document(host, rng.randbytes(DOCUMENT_BYTES))
@@ -281,6 +289,8 @@ def main() -> None:
         measure_partition(sim)
         measure_links(sim)
         measure_documents(sim)
+        refused = max(host.core.counters().hurried + host.core.counters().refused for host in sim.hosts)
+        print(f"  refused by the limits of one peer, at most  {refused}")
         measure_core(sim)
 
 

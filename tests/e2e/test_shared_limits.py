@@ -63,7 +63,11 @@ def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab: La
         wait_until(lambda: "hosts, names" in blamed(one) and blamed(two), what="the problem", seconds=SLOW_S)
         assert f"{member.linked[0]}({NICKNAME}) sends too much" in blamed(one)
         assert GUIDE in blamed(two) and (PROJECT / GUIDE).exists()
-        assert sum(peer["tunnel"] != "none" for peer in two.status()["peers"]) <= UNPROVEN_MAX + 1
+        wait_until(
+            lambda: sum(peer["tunnel"] != "none" for peer in two.status()["peers"]) <= UNPROVEN_MAX + 1,
+            what="the tunnels of hosts without a place to be removed",
+            seconds=SLOW_S,
+        )
         assert resident_mib(two, [pid]) - before_mib < 60, "without the limits, it is more than 1,000 MiB"
         name_arrives(one, two, "later")
 

@@ -223,6 +223,11 @@ class PeerTable:
                 self._entries[name] = after
             if (before and before.planned) != (after and after.planned):
                 self._planned = None
+        if self._stale and len(self._entries) >= self.lineages.scale() * UNPROVEN_MAX:
+            # Room is short, so peers that have no block or no place any more lose their entries.
+            for name in [name for name in self._entries if not self.owned(name)]:
+                del self._entries[name]
+                self._planned = None
         self._stale = set()
 
     def _make_entry(self, name: PeerName, before: _Entry | None) -> _Entry | None:
@@ -240,8 +245,8 @@ class PeerTable:
             summary = before.summary
         if summary is None:
             return None
-        if not self.owned(name) and (before is None or len(self._entries) >= self.lineages.scale() * UNPROVEN_MAX - 1):
-            # It waits for its first block, perhaps with a hundred others. Or it has none left, and room is short.
+        if not self.owned(name) and before is None:
+            # It waits for its first block, perhaps with a hundred others.
             return None
         made_of = (summary, view.proofs, view.linked and view.linked.address, self._chosen.get(name), self._depends_on)
         if before is not None and before.made_of == made_of:  # usually, only its links have changed

@@ -4,11 +4,14 @@ import asyncio
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
+import pytest
+
 import gossip
 from gossip import PeerName
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from weavemesh.base.types import Endpoint
+from weavemesh.peers import table as table_module
 from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.table import PeerTable
 
@@ -64,6 +67,25 @@ def test_entry_of_a_peer_follows_its_changes(tmp_path: Path) -> None:
             ours.identity.renew_wireguard_key(tmp_path)
             (rekeyed,) = table.known()
             assert rekeyed.preshared_key != planned.preshared_key
+
+    asyncio.run(scenario())
+
+
+def test_peer_without_blocks_loses_its_entry_when_room_becomes_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(table_module, "UNPROVEN_MAX", 2)
+
+    async def scenario() -> None:
+        network = MemoryNetwork()
+        ours, former, later = (LinkedPeer(network, f"192.0.2.{number}") for number in (1, 2, 3))
+        async with running(ours, former, later):
+            for peer in (former, later):
+                peer.driver.feed(said(peer, address="10.40.0.1"))
+            ours.connect("192.0.2.2", "192.0.2.3")
+            await ours.until(lambda: sum(bool(view.hops and view.summary) for view in ours.mesh.peers()) == 2)
+            table = PeerTable(ours.mesh, ours.identity, SECRETS)
+            for owner, known in ((former, former), (ours, former), (later, later)):
+                table.set_ranges({owner.identity.name: EVERYTHING})
+                assert [peer.name for peer in table.known()] == [known.identity.name]
 
     asyncio.run(scenario())
 

@@ -43,7 +43,7 @@ from weavemesh.peers.table import dial_addresses
 
 PORT: Final = 6783
 BATCH: Final = 50
-SUMMARY_BYTES: Final = 3500
+SUMMARY_BYTES: Final = 2500
 
 
 class HostileMember:

@@ -29,9 +29,11 @@ RUN cd /image && mkdir -p dev proc root run sys tmp var/lib && chmod 1777 tmp \
     && find usr/sbin -name '*tables*' ! -name 'ip*tables-[ln]*' ! -name 'xtables-*-multi' -delete \
     && rm -f lib/*-linux-gnu/libmvec* \
     && cd /image/usr/lib/python3.11 && rm -r lib-dynload/_codecs_* lib-dynload/_test* pydoc_data test turtle.py \
+        doctest.py imaplib.py mailbox.py pickletools.py \
     && cd /image/usr/local/lib/python3.11/dist-packages \
     && rm -r aiohappyeyeballs* aiohttp* aiosignal* attr* frozenlist* multidict* propcache* pycparser* tzdata* yarl* \
-        kubernetes/aio kubernetes/client/api/[!_]*.py kubernetes/client/models/[!_]*.py pydantic/v1 \
+        kubernetes/aio kubernetes/client/api/[!_]*.py kubernetes/client/models/[!_]*.py pydantic/v1 websocket/tests \
+    && find kubernetes \( -name '*_test.py' -o -name 'test_*.py' \) -delete \
     && python3 -m compileall -q --invalidation-mode unchecked-hash -s /image -p / /image/usr
 
 FROM scratch

@@ -73,6 +73,9 @@ USUAL_BYTES = 4 * 1024
 LINK_BYTES, REPORT_BYTES = 100, 300
 """The memory for each link and each report of a record, decoded."""
 
+LONG_SUMMARY_BYTES, LONG_SUMMARY_FACTOR = 1024, 5
+"""A longer summary is a list of many short texts, which take several times their length when they are decoded."""
+
 BODY_BYTE_US, DISPLACEMENT_US = 0.6, 500
 """The work for each byte of a record, and to find the non-owner that a new one displaces."""
 
@@ -430,6 +433,7 @@ def _count(record: Record) -> int:
 def _weight(record: Record, body: RecordBody) -> int:
     """Return the memory for a record: as bytes, decoded, and with its summary decoded by the caller."""
     decoded = 2 * len(body.summary) + len(body.addresses) + LINK_BYTES * len(body.links)
+    decoded += LONG_SUMMARY_FACTOR * max(0, len(body.summary) - LONG_SUMMARY_BYTES)
     return len(record.body) + decoded + REPORT_BYTES * len(body.reports)
 
 

@@ -7,7 +7,7 @@ It prints `linked` for each new link, and a line for each link that ends. It alw
 input:
 
     news COUNT     send so many messages for a channel that no agent has
-    peers COUNT    announce so many invented peers, each with a record of some KiB
+    peers COUNT    announce so many invented peers, each with a record of 1 KiB
     keys COUNT     announce an invented peer for each of so many real ones, with the WireGuard key of the real one
     steal          get addresses from the others, then claim all addresses and that all other peers are gone
     flood SECONDS  send all kinds of messages as fast as the other end reads
@@ -43,7 +43,7 @@ from weavemesh.peers.table import dial_addresses
 
 PORT: Final = 6783
 BATCH: Final = 50
-SUMMARY_BYTES: Final = 2500
+SUMMARY_BYTES: Final = 1000
 
 
 class HostileMember:

@@ -242,15 +242,16 @@ class Inventor:
 
     def _record(self, host: Host) -> Record:
         ring, own, padding = self._ring()[0], host.own(), int(self._is_padded and host is not self._me)
-        endpoints = tuple(f"198.51.100.{number + 1}:{PORT}" for number in range(ENDPOINTS_MAX if padding else 1))
+        port = 1024 + next(self._versions) % 60_000
+        endpoints = tuple(f"198.51.100.{number + 1}:{port if padding else PORT}" for number in range(3 * ENDPOINTS_MAX))
         summary = Summary(
             nickname=host.identity.nickname,
             version="0.1.0",
             wireguard_proof=host.identity.wireguard_proof,
             port=PORT,
-            advertised=endpoints * padding,
-            endpoints=endpoints,
-            seen_as=endpoints * padding,
+            advertised=endpoints[1::3] * padding,
+            endpoints=endpoints[::3] if padding else endpoints[:1],
+            seen_as=endpoints[2::3] * padding,
             overlay_ipv4=str(IPv4Address(own[0].start + 1)) if own else None,
             datapath="kernel",
             mtu=1420,

@@ -42,7 +42,8 @@ class Clones:
             self._runs[peer] = replace(known, last=summary)
         else:
             is_back = known.former is not None and summary.started_at == known.former.started_at
-            self._runs[peer] = _Runs(summary, known.last, now if is_back else known.copied_at)
+            former = replace(known.last, advertised=(), endpoints=known.last.endpoints[:1], seen_as=())
+            self._runs[peer] = _Runs(summary, former, now if is_back else known.copied_at)
 
     def forget(self, peer: PeerName) -> None:
         """The mesh has forgotten this peer."""

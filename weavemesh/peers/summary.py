@@ -106,8 +106,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
             summary.seen_endpoints()
             if summary.overlay_ipv4 is not None:
                 ipaddress.IPv4Address(summary.overlay_ipv4)
-            if summary.ipv6_range:
-                ipaddress.IPv6Network(summary.ipv6_range)
+            if summary.ipv6_range and ipaddress.IPv6Network(summary.ipv6_range).network_address.scope_id:
+                raise ValueError("the IPv6 range has a zone")
         except ValueError as error:
             raise SummaryInvalid(str(error)) from error
         return summary

@@ -267,6 +267,8 @@ class PeerTable:
 
 DIAL_ADDRESSES_MAX = 4
 """Addresses of one peer that are dialled. The most likely ones come first; the others may be those of bridges."""
+ENDPOINTS_USED_MAX = 12
+"""Of one peer: more than are checked. Each one takes memory, and a summary can have a hundred."""
 
 _PEER_NAME = re.compile(r"\b[a-z2-7]{16}\b(?!\()")
 """A peer's name in a sentence, unless its nickname follows."""
@@ -294,7 +296,7 @@ def planned_peer(
 
 def path_peer(view: PeerView, summary: Summary) -> PathPeer:
     """The peer as the search for paths needs it."""
-    endpoints, own = _endpoints(view, summary), summary.own_endpoints()
+    endpoints, own = _endpoints(view, summary), summary.own_endpoints()[:ENDPOINTS_USED_MAX]
     return PathPeer(endpoints, summary.relaying(), reachable=view.reachable, own=own)
 
 
@@ -328,8 +330,8 @@ def _endpoints(view: PeerView, summary: Summary) -> tuple[Endpoint, ...]:
     our link to it comes next, and its own addresses last.
     """
     linked = (Endpoint(link_host(view), summary.port),) if view.linked is not None else ()
-    said = (*summary.advertised_endpoints(), *summary.seen_endpoints())
-    return tuple(dict.fromkeys((*said, *linked, *summary.own_endpoints())))
+    said = (*summary.advertised_endpoints(), *summary.seen_endpoints())[: ENDPOINTS_USED_MAX - 2]
+    return tuple(dict.fromkeys((*said, *linked, *summary.own_endpoints())))[:ENDPOINTS_USED_MAX]
 
 
 def link_host(view: PeerView) -> IPv4Address | IPv6Address:

@@ -279,7 +279,7 @@ def test_large_answers_are_split() -> None:
     scene = Scene()
     signers = [FakeSigner(f"large {number}") for number in range(200)]
     for signer in signers:
-        scene.store.merge(seal(signer, 1, 1, RecordBody(bytes(8_000), (), addresses=bytes(20_000))), None)
+        scene.store.merge(seal(signer, 1, 1, RecordBody(bytes(1_000), (), addresses=bytes(20_000))), None)
     told: dict[PeerName, None] = {}
     for answer in range(6):
         known = tuple(entry for entry in scene.store.digest() if entry.origin in told)

@@ -3,6 +3,8 @@
 import doctest
 from ipaddress import IPv4Address, IPv6Address
 
+from msgspec.structs import replace
+
 from gossip import PeerName, PeerView, Target
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
 from weavemesh.base.types import Endpoint, PublicKey
@@ -81,3 +83,15 @@ def test_endpoints_are_read_back() -> None:
     said = Summary.decode(summary(advertised=("[2001:db8::5]:7000",), endpoints=("10.0.0.5:6783",)).encode())
     assert said.advertised_endpoints() == (Endpoint(IPv6Address("2001:db8::5"), 7000),)
     assert said.own_endpoints() == (Endpoint(IPv4Address("10.0.0.5"), 6783),)
+
+
+def test_only_some_of_very_many_endpoints_are_used_and_the_link_is_among_them() -> None:
+    many = tuple(f"203.0.113.{number}:7000" for number in range(96))
+    said = replace(summary(), advertised=many[:32], seen_as=many[32:64], endpoints=many[64:])
+    used = endpoints_of(view(said.encode(), link_address="198.51.100.7:40112"))
+    assert len(used) == table.ENDPOINTS_USED_MAX and "198.51.100.7:6783" in used
+
+
+def test_ipv6_range_cannot_carry_text() -> None:
+    assert summary_of(view(replace(summary(), ipv6_range="fd00::/96").encode())) is not None
+    assert summary_of(view(replace(summary(), ipv6_range="fd00::%run this/96").encode())) is None

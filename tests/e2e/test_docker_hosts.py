@@ -86,6 +86,7 @@ def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair:
             docker.stop_daemon()
         host.weavemesh("stop")
         host.weavemesh("up")
+        assert resolve(host, "web") == [address]
         # After a slow restart, the other host counts the names only when the tunnel has answered again.
         wait_until(lambda: resolve(far, "web") == [address], what="its name, without dockerd")
         with dockerd(host, "--live-restore") as docker:

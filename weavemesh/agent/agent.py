@@ -351,6 +351,7 @@ class Agent:
                 self._rotation.run,
                 self._paths.run,
                 self._answered.run,
+                self._directory.run,
                 self._pods.run,
                 self._dns.run,
                 self._denials.run,

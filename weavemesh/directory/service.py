@@ -367,6 +367,13 @@ class Directory:
                 self._put(ident, entry)
         await self._durable_change()
 
+    async def run(self) -> None:
+        """Save the entries of this host soon after each change, until cancelled."""
+        try:
+            await self._file.run()
+        finally:
+            await self._file.save_now()
+
     async def durable(self) -> None:
         """Return when all entries of this host are on disk. NotDurable."""
         await self._file.save_now()

@@ -144,7 +144,7 @@ class Plugin:
             )
 
     async def set_names(self, containers: Sequence[ListedContainer]) -> None:
-        """Store and publish the names and labels of these running containers. Raises WiringFailed."""
+        """Store and publish the names and labels of these running containers. WiringFailed, NotDurable."""
         by_addresses = {
             (endpoint.get("IPAddress"), str(endpoint.get("MacAddress")).lower()): container
             for container in containers
@@ -164,6 +164,7 @@ class Plugin:
                     await self._wiring.set_label(link.ident, container.name)
             if self._addresses.address_of(link.ident) is not None:
                 self._addresses.publish(link.ident, container.name, usable_labels(container.labels or {}))
+        await self._addresses.durable()
 
     async def collect(self) -> None:
         """Release the addresses whose container interface has been in no container for some time.

@@ -5,7 +5,7 @@ UNPROVEN_MAX usual peers, and grow with each peer that has shown that it exists.
 (`fair_share.py`). What was refused comes again later, because state hashes repair it.
 
 This package reads no clock. So work is counted in estimated microseconds, which include what the caller does with a
-record or a document. `tests/bench/hostile_peers.py` shows the real time.
+record or a document. `tests/bench/flooding_member.py` shows the real time.
 """
 
 from __future__ import annotations

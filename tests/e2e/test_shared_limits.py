@@ -1,5 +1,6 @@
 """A member fills limits that all hosts share. It loses first, and `status` names it."""
 
+import re
 import shutil
 
 import pytest
@@ -31,6 +32,12 @@ def blamed(machine: Machine) -> str:
     return "\n".join(problem for problem in problems if "sends too much" in problem)
 
 
+def full_limits(machine: Machine) -> set[str]:
+    """What the member sends too much of. Whether rates are among these depends on the speed of the machine."""
+    found = re.search(rf"\({NICKNAME}\) sends too much \((.*?)\)", blamed(machine))
+    return set(found[1].split(", ")) if found else set()
+
+
 def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio: tuple[Machine, Machine, Machine]) -> None:
     one, two, three = trio
     one.weavemesh("up")
@@ -60,7 +67,7 @@ def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab: La
 
         member.say("hosts 500")
         member.say("names 1024 {random}")
-        wait_until(lambda: "hosts, names" in blamed(one) and blamed(two), what="the problem", seconds=SLOW_S)
+        wait_until(lambda: {"hosts", "names"} <= full_limits(one) and blamed(two), what="the problem", seconds=SLOW_S)
         assert f"{member.linked[0]}({NICKNAME}) sends too much" in blamed(one)
         assert GUIDE in blamed(two) and (PROJECT / GUIDE).exists()
         wait_until(

@@ -83,7 +83,9 @@ def test_outside_address_does_not_answer_for_a_container_or_host(mesh: Mesh, nam
     mesh.member.say(f"names 1 {name} {OUTSIDE}")
     wait_until(lambda: added() == [name] * HOSTS, what="their names")
     address = addresses_of(mesh.two)[0] if name == "two" else str(mesh.db.ipv4)
-    assert (resolve(mesh.one, "db"), resolve(mesh.one, "two")) == ([str(mesh.db.ipv4)], addresses_of(mesh.two)[:1])
+    # The answer for a name that many hosts had is kept for a second.
+    wait_until(lambda: resolve(mesh.one, "db") == [str(mesh.db.ipv4)], what="the end of their earlier names")
+    assert resolve(mesh.one, "two") == addresses_of(mesh.two)[:1]
     assert OUTSIDE not in resolve(mesh.one, name.rstrip("."))
     assert mesh.one.weavemesh("ipam", "lookup", name).stdout == f"{address}\n"
     assert OUTSIDE not in mesh.one.weavemesh("ps", "--all").stdout

@@ -106,6 +106,8 @@ def _peer_status(
     is_lost = state == "silent" or (state != "live" and not view.reachable)
     used = None if is_lost else path
     answers = [view.last_heard, health.last_answer if health else None]
+    # Our own record names the ring a moment after we have it.
+    ring_id = known.ring.ring_id if ourselves else summary.ring.ring_id if summary and summary.ring else None
     last_seen = max((time for time in answers if time is not None), default=None)
     return status_report.PeerStatus(
         name=view.name,
@@ -138,7 +140,7 @@ def _peer_status(
         or (_ipv6_problem(summary, known.summaries.get(known.peers[0].name)) if view.reachable else None),
         secrets=_shared_secrets(known, view),
         dial_failure=view.dial_failure,
-        ring_id=summary.ring.ring_id.hex() if summary and summary.ring else None,
+        ring_id=ring_id.hex() if ring_id else None,
         found_instead=view.found_instead,
         node=summary.node if summary else None,
         place=places.of(view.name, summary) if places and summary else None,

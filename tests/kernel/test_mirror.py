@@ -10,8 +10,8 @@ import pytest
 from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
 from weavemesh.linux import nftables

@@ -7,7 +7,7 @@ import pytest
 
 from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.linux import iptables, other_firewalls
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]

@@ -13,8 +13,7 @@ from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.agent.pod_services import PodServices
-from weavemesh.base.types import IPNetwork
-from weavemesh.control.this_host import EXPOSED_IDENT
+from weavemesh.base.types import EXPOSED_IDENT, IPNetwork
 from weavemesh.linux import host
 from weavemesh.linux.rtnetlink import in_thread
 

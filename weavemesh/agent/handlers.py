@@ -38,8 +38,9 @@ from weavemesh.api.messages import (
 )
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base import supervision
-from weavemesh.base.errors import Problem, UserError
-from weavemesh.base.types import IPNetwork, PublicKey
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork, PublicKey
 from weavemesh.check.service import PacketCheck
 from weavemesh.cni.pod_options import decode_ip
 from weavemesh.config import options_file
@@ -50,7 +51,6 @@ from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_service import MeshService
-from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory.model import Entry
@@ -390,7 +390,9 @@ class Handlers(Struct, frozen=True, kw_only=True):
         unmet = await self.unmet_needs(self.config.state_dir, self.pod_services.addresses.mesh(), routes)
         if self.pool.problem is not None:
             unmet = {**unmet, DISK: Problem(sentence=self.pool.problem.sentence, remedy=self.pool.problem.remedy)}
-        return [problem for subject, problem in unmet.items() if not any(subject in finding for finding in findings)]
+        return [
+            problem for subject, problem in unmet.items() if not any(subject in str(finding) for finding in findings)
+        ]
 
     def _agent(self, unix_now: float, *, waits_for: str | None, device_is_up: bool) -> AgentStatus:
         conntrack_count, conntrack_max = Settings().conntrack() or (None, None)

@@ -16,17 +16,19 @@ from ipam_crdt import Allocator, Owner
 from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing
 from weavemesh.api.readiness import ReadinessLog
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.base.state_folder import StateFolder
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.control.address_pool import AddressPool, AllocationRefused
+from weavemesh.control.codes import LEFT
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_merge import MeshMerge
 from weavemesh.control.mesh_service import MeshService
-from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity
 from weavemesh.peers import clones
@@ -267,7 +269,7 @@ class Lifecycle:
             self._pool.feed(ipam_crdt.Leave())
             self._leave(clones.problem_of_copy(clone))
         elif self._pool.allocator.has_left:
-            self._leave(Problem(sentence=LEFT, remedy=LEFT_REMEDY))
+            self._leave(LEFT)
 
     def _leave(self, refusal: Problem) -> None:
         """Other hosts have our addresses now. The plan is empty from now on."""

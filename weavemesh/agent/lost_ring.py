@@ -26,9 +26,9 @@ from weavemesh.agent.answered_peers import read_answered
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import EPOCH_FILE, StateFolder
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import saved
 from weavemesh.directory import service as directory

@@ -14,9 +14,10 @@ from weavemesh.api.messages import (
     MirrorRequest,
     UnmirrorRequest,
 )
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.control.this_host import HOST_IDENT
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.directory.service import Directory
 from weavemesh.mirror.devices import VXLAN_PORT, vni
 from weavemesh.mirror.service import Mirror, MirrorService

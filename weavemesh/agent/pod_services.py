@@ -15,14 +15,13 @@ from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.cni import deferred_deletes
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.plugin import Plugin
 from weavemesh.cni.result import Dns
 from weavemesh.cni.server import CniServer
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.directory.service import Directory
 from weavemesh.dns.client_options import NDOTS
 from weavemesh.docker.plugin import Plugin as DockerPlugin

@@ -25,9 +25,10 @@ from weavemesh.api.messages import (
 )
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
+from weavemesh.control.codes import LEFT
 from weavemesh.control.membership import Membership
-from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT, LEFT, LEFT_REMEDY
 from weavemesh.directory.names import Named, called, host_names, relative
 from weavemesh.directory.service import Directory, Found
 from weavemesh.peers.ipv6 import embedded_address
@@ -231,7 +232,7 @@ class RingHandlers(Struct, frozen=True, kw_only=True):
         if not self.pool.allocator.ready:
             raise UserError("there is no address ring yet", remedy="`weavemesh status` shows what this host waits for")
         if self.pool.allocator.has_left:
-            raise UserError(LEFT, remedy=LEFT_REMEDY)
+            raise UserError.of(LEFT)
 
     def _reachable(self) -> set[Owner]:
         return {Owner(view.name) for view in self.mesh.peers() if view.reachable and view.hops != 0}

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, NamedTuple, TypeVar, cast
 from urllib.parse import urlencode
 
 import msgspec
+from msgspec.structs import replace
 
 from weavemesh.api.agent_process import is_alive
 from weavemesh.api.build import HEADER, RESTART_REMEDY, build
@@ -98,8 +99,8 @@ class AgentStarting(AgentNotRunning):
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
-        self.sentence = "the weavemesh agent is starting and does not answer yet"
-        self.remedy = "`weavemesh up` waits until it is ready"
+        sentence = "the weavemesh agent is starting and does not answer yet"
+        self.problem = replace(self.problem, sentence=sentence, remedy="`weavemesh up` waits until it is ready")
 
 
 class _Response(NamedTuple):

@@ -5,7 +5,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.directory.model import Labels, NamedPort, PodDetails
 from weavemesh.directory.names import Named, called
 from weavemesh.flows.model import Flows

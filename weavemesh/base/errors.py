@@ -7,33 +7,55 @@ their own errors for peers that misbehave.
 import os
 import sys
 
-import msgspec
+from msgspec.structs import replace
 
-
-class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that is wrong, and what to do about it. Both without a full stop."""
-
-    sentence: str
-    remedy: str
-    """Empty if the sentence already says what to do."""
+from weavemesh.base import codes
+from weavemesh.base.problem import Code, Problem
 
 
 class UserError(Exception):
     """An error with its remedy. The command line prints it as `weavemesh: <sentence>; <remedy>`."""
 
-    def __init__(self, sentence: str, *, remedy: str, exit_status: int = 1, is_permanent: bool = False) -> None:
+    def __init__(
+        self,
+        sentence: str,
+        *,
+        remedy: str,
+        code: Code | None = None,
+        subject: str = "",
+        exit_status: int = 1,
+        is_permanent: bool = False,
+    ) -> None:
+        """An error that can stay, and so appear in the status, has a `code` of its own."""
         super().__init__(sentence, remedy)
-        self.sentence = sentence
-        """What is wrong, without a full stop."""
-        self.remedy = remedy
-        """What to do about it, without a full stop."""
+        code = code or (codes.WRONG_USAGE if exit_status == 2 else codes.REFUSED)
+        self.problem = code(sentence, remedy=remedy, subject=subject)
         self.exit_status = exit_status
         """1 for a failure, 2 for wrong usage."""
         self.is_permanent = is_permanent
         """Only a person can end it, so systemd need not start the agent again."""
 
+    @staticmethod
+    def of(problem: Problem) -> "UserError":
+        """The error that has this problem."""
+        error = UserError(problem.sentence, remedy=problem.remedy)
+        error.problem = problem
+        return error
+
+    def extend_remedy(self, more: str) -> None:
+        """Add what only a caller knows."""
+        self.problem = replace(self.problem, remedy=self.remedy + more)
+
+    @property
+    def sentence(self) -> str:
+        return self.problem.sentence
+
+    @property
+    def remedy(self) -> str:
+        return self.problem.remedy
+
     def __str__(self) -> str:
-        return f"{self.sentence}; {self.remedy}"
+        return str(self.problem)
 
 
 def permission_remedy() -> str:
@@ -48,6 +70,7 @@ def missing_package(package: str, *, needed_by: str) -> UserError:
     return UserError(
         f"{needed_by} needs the Python package {package}, which is not installed",
         remedy=f"run `{sys.executable} -m pip install {package}`",
+        code=codes.MISSING_PACKAGE,
         is_permanent=True,
     )
 
@@ -62,5 +85,7 @@ class NewerState(UserError):
         super().__init__(
             f"{path} was written by a newer weavemesh ({reason})",
             remedy="install that release again, or upgrade to a later one" + (f"; or {otherwise}" if otherwise else ""),
+            code=codes.NEWER_STATE,
+            subject=str(path),
             is_permanent=True,
         )

@@ -27,6 +27,8 @@ class Event(StrEnum):
     AGENT_READY = "agent-ready"
     AGENT_FAILED = "agent-failed"
     AGENT_LEFT = "agent-left"
+    PROBLEM = "problem"
+    PROBLEM_ENDED = "problem-ended"
     INTERNAL_ERROR = "internal-error"
     STATE_WRITTEN = "state-written"
     STATE_WRITE_FAILED = "state-write-failed"

@@ -171,7 +171,9 @@ def is_state_name(name: str) -> bool:
 def _newer(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:
     newer = NewerState(path, error)
     if has_copy:
-        newer.remedy += f"; if none has run here, the file is damaged: remove it, and {copy_of(path)} takes its place"
+        newer.extend_remedy(
+            f"; if none has run here, the file is damaged: remove it, and {copy_of(path)} takes its place"
+        )
     return newer
 
 

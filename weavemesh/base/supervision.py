@@ -13,8 +13,10 @@ from logging import ERROR
 from math import inf
 from typing import Any, Final
 
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base import codes
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 
 RESTART_S: Final = 0.1
 """The pause before a loop is started again. It doubles while the loop keeps failing."""
@@ -116,9 +118,10 @@ def _first(error: BaseException) -> BaseException:
 def _problem(part: str, error: BaseException) -> Problem:
     """The text of an unknown exception stays in the log, because other hosts can ask for our problems."""
     if isinstance(error, UserError):
-        return Problem(sentence=error.sentence, remedy=error.remedy)
+        return error.problem
     cause = error.strerror if isinstance(error, OSError) and error.strerror else type(error).__name__
-    return Problem(
-        sentence=f"the agent had an internal error in {part} ({cause}), and continues",
+    return codes.INTERNAL_ERROR(
+        f"the agent had an internal error in {part} ({cause}), and continues",
+        subject=part,
         remedy=f"report it with the lines `event={Event.INTERNAL_ERROR}` of the agent's log",
     )

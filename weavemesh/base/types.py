@@ -11,6 +11,11 @@ from msgspec import Struct
 
 from weavemesh.base.host_port import split_address
 
+HOST_IDENT = "weavemesh:host"
+"""The ident of the host's own address. Idents of pods have no colon before their first slash."""
+EXPOSED_IDENT = "weavemesh:exposed"
+"""The ident of the address that `weavemesh expose` adds."""
+
 IPAddress = IPv4Address | IPv6Address
 
 IPNetwork = IPv4Network | IPv6Network

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.api.messages import CheckLine, CheckReport
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.pods.model import GATEWAY_IPV4
 from weavemesh.status.diagnose import title
 from weavemesh.status.report import PeerStatus, StatusReport

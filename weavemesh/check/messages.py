@@ -8,7 +8,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 
 PROBLEMS_MAX: Final = 4

@@ -13,7 +13,8 @@ from typing import Final
 from gossip import Delivered, FairBucket, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.debounce import interval_after
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.check.messages import PodReply, PodRequest, decode, encode, reply_to
 from weavemesh.check.pod import CheckPod, Perform, attached
 from weavemesh.check.probe_packets import ProbeResponder

@@ -10,7 +10,8 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.api.messages import CheckLine, CheckReport, CheckRequest
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.check.diagnose import HERE, SMALL_BYTES, OutsideResult, PeerResult, ProbeResult, diagnose
 from weavemesh.check.names import check_names

@@ -271,7 +271,9 @@ def _be_service(arguments: argparse.Namespace, written: Options) -> int:
         return _foreground(replace(config, options_file=environment_options(options_file.variables())))
     except UserError as error:
         if isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EROFS:
-            error.remedy += " (for a folder of your own, create it and add `ReadWritePaths=` with `systemctl edit`)"
+            error.extend_remedy(
+                " (for a folder of your own, create it and add `ReadWritePaths=` with `systemctl edit`)"
+            )
             error.is_permanent = True
         if error.is_permanent:
             error.exit_status = _NO_RESTART_STATUS

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from weavemesh.base import user_text
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.config.options import Options, environment_options, variable
 
 PATH: Final = Path("/etc/weavemesh/options")

@@ -21,8 +21,8 @@ from math import inf
 
 from gossip import Mesh, TargetPhase
 from ipam_crdt import Allocator, Owner
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.peers.summary import RingMembership, summary_of
 
 IDLE_S = 5.0

@@ -23,11 +23,10 @@ from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.mesh_service import MeshService
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.directory import document, saved
 from weavemesh.directory.document import Group
 from weavemesh.directory.host_names import HostNames

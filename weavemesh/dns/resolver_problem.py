@@ -9,7 +9,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.linux.resolv_conf import PATH, ResolvConf, has_route
 
 REMEMBERED_S: Final = 600.0

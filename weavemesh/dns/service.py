@@ -8,8 +8,9 @@ from logging import WARNING
 from typing import TYPE_CHECKING, Final
 
 from gossip import Lineage
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.names import is_dns_name
 from weavemesh.directory.service import Directory

@@ -14,8 +14,8 @@ from logging import INFO, WARNING
 from pathlib import Path
 from typing import Final
 
-from weavemesh.base.errors import Problem
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 
 _RUNS: Final = Path("/run/systemd/resolve")
 _SOCKET: Final = _RUNS / "io.systemd.Resolve"

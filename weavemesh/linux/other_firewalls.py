@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from pyroute2.netlink import NETLINK_NETFILTER, nlmsg_atoms
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import firewalld, iptables, nftables
 from weavemesh.linux.failures import describe_failure

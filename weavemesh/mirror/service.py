@@ -22,8 +22,8 @@ from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import StateFolder
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.directory.service import Directory
 from weavemesh.linux import nftables
 from weavemesh.linux.nft_table_guard import NftTableGuard

@@ -10,8 +10,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import CloneView, PeerName
-from weavemesh.base.errors import Problem
 from weavemesh.base.formatting import duration
+from weavemesh.base.problem import Problem
 from weavemesh.peers.summary import Summary, summary_in
 
 SHOWN_S = 120.0

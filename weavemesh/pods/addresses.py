@@ -10,9 +10,9 @@ from ipaddress import IPv4Address, IPv6Address
 from msgspec.structs import replace
 
 from ipam_crdt import Claim
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool, AllocationRefused
-from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
+from weavemesh.control.codes import LEFT
 from weavemesh.directory.model import Entry, container_entry
 from weavemesh.directory.service import Directory
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
@@ -125,7 +125,7 @@ class PodAddresses:
         """See AddressSource."""
         allocator = self._pool.allocator
         if allocator.has_left:
-            return f"{LEFT}: {LEFT_REMEDY}"
+            return f"{LEFT.sentence}: {LEFT.remedy}"
         if self._pool.problem is not None:
             return str(self._pool.problem)
         if self.host() is None:

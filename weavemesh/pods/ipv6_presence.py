@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.control.this_host import HOST_IDENT
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
 from weavemesh.linux import rtnetlink

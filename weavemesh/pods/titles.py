@@ -2,8 +2,8 @@
 
 from ipaddress import IPv4Address
 
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
 from weavemesh.pods.model import DOCKER_IDENT, short_container_id

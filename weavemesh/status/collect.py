@@ -11,8 +11,8 @@ from msgspec import Struct
 from gossip import LinkView, PeerView, TargetPhase, TargetView
 from ipam_crdt import IpamStatus as RingStatus
 from ipam_crdt import Owner
-from weavemesh.base.errors import Problem
 from weavemesh.base.formatting import printable
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import PublicKey
 from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
@@ -358,7 +358,7 @@ def pod_statuses(
 
 def problems_of(sentences: Sequence[str]) -> tuple[Problem, ...]:
     """Problems that the agent's parts report as sentences. The sentences contain their remedies."""
-    return tuple(Problem(sentence=sentence, remedy="") for sentence in sentences)
+    return tuple(one if isinstance(one, Problem) else Problem(sentence=one, remedy="") for one in sentences)
 
 
 def problem_of(sentence: str) -> Problem:

@@ -7,9 +7,10 @@ it can know as `findings`.
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from weavemesh.base.errors import Problem
 from weavemesh.base.formatting import duration
-from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import HOST_IDENT
+from weavemesh.control.codes import LEFT
 from weavemesh.status.report import (
     ROUTED_ELSEWHERE,
     AgentStatus,
@@ -90,7 +91,7 @@ def diagnose(
                 *_ipam_problems(ipam, attached={pod.ident for pod in pods}, is_reported=not agent.ready),
             )
             if refusal is None and not ipam.has_left
-            else (refusal or Problem(sentence=LEFT, remedy=LEFT_REMEDY), *findings)
+            else (refusal or LEFT, *findings)
         )
     )
     problems = problems or tuple(_other_rings(members, ring_id=ipam.ring_id))

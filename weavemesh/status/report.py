@@ -15,7 +15,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 
 ROUTED_ELSEWHERE = "on this host sends packets for"
 """Part of a problem's sentence. It means that packets do not reach the tunnel device."""

@@ -6,9 +6,9 @@ encryption, units, and a remedy for each problem.
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from weavemesh.base.errors import Problem
 from weavemesh.base.formatting import duration, printable, round_trip, size
-from weavemesh.control.this_host import LEFT
+from weavemesh.base.problem import Problem
+from weavemesh.control.codes import LEFT
 from weavemesh.status.diagnose import NAMED_MAX, join_titles, removed_peers, title
 from weavemesh.status.report import (
     AgentStatus,
@@ -339,7 +339,7 @@ def ipam(report: StatusReport) -> str:
         for gone in report.ipam.gone
     ]
     text = printable(head) + "\n" + body + "".join(f"{printable(line)}\n" for line in lines)
-    left = [problem for problem in report.problems if problem.sentence == LEFT]
+    left = [problem for problem in report.problems if problem.code == LEFT.code]
     return text + _problems(left or report.ipam.findings)
 
 

@@ -28,7 +28,8 @@ from weavemesh.api.messages import (
     UnmirrorRequest,
 )
 from weavemesh.api.readiness import ReadinessLog
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.directory.model import PodDetails
 from weavemesh.status.diagnose import diagnose
 from weavemesh.status.report import (

@@ -26,7 +26,8 @@ from weavemesh.agent.handlers import Handlers
 from weavemesh.api.messages import Changed, ConnectRequest, ExposeRequest, ForgetRequest, HideRequest, StopRequest
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.autosave import Autosave
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, PublicKey
 from weavemesh.check.service import PacketCheck
 from weavemesh.config.agent_config import check

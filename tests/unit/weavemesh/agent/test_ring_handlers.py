@@ -22,8 +22,8 @@ from weavemesh.api.messages import (
     YieldRequest,
 )
 from weavemesh.base.errors import UserError
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.control import address_pool as pool_module
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.directory.model import Entry
 
 ALONE = Electorate.addressed(0)

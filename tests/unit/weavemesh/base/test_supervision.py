@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from weavemesh.base import supervision
-from weavemesh.base.errors import Problem, UserError
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import LineFormatter
+from weavemesh.base.problem import Problem
 from weavemesh.base.supervision import InternalErrors, contained, supervise
 
 

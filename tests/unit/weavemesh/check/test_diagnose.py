@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.weavemesh import sample
 from weavemesh.api.messages import CheckReport
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.check.diagnose import SMALL_BYTES, OutsideResult, PeerResult, ProbeResult, diagnose
 from weavemesh.check.messages import MESSAGE_BYTES_MAX, PodRequest, decode, encode, reply_to

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from gossip import PeerName
-from weavemesh.base.errors import Problem
+from weavemesh.base.problem import Problem
 from weavemesh.check.messages import PodRequest, encode
 from weavemesh.check.pod_exchange import REQUESTS_BURST, PodExchange
 from weavemesh.cni.frame import Answer, Call

@@ -12,10 +12,10 @@ from ipam_crdt import Electorate, Owner, StatementReceived
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.ring_pair import RingPeer, running, together, until
 from tests.unit.weavemesh.sample_views import view
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_merge import membership_of
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.peers.lineages import Lineages
 
 PAIR = Electorate.addressed(1)

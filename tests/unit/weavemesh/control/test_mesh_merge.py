@@ -10,9 +10,9 @@ import pytest
 from ipam_crdt import Allocate, Allocator, Electorate, Owner, Release
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.ring_pair import RingPeer, open_allocator, running
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import AllocationRefused
 from weavemesh.control.mesh_merge import MeshMerge, better_ring, membership_of
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.peers.summary import RingMembership
 
 RANGE = "10.32.0.0/12"

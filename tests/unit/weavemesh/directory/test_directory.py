@@ -10,9 +10,9 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, ULA, Host
 from weavemesh.base.errors import UserError
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.directory import document, presence, service
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry
 from weavemesh.directory.service import Directory

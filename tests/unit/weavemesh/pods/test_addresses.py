@@ -7,7 +7,7 @@ import pytest
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
-from weavemesh.control.this_host import HOST_IDENT
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.pods.addresses import InvalidAddress, PodAddresses
 
 ULA = IPv6Network("fd00::/96")

@@ -8,11 +8,10 @@ from msgspec.structs import replace
 from gossip import PathReport, PeerName, PeerView, Target, TargetPhase, TargetView
 from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
-from weavemesh.base.types import Endpoint
+from weavemesh.base.types import HOST_IDENT, Endpoint
 from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.tunnel_prober import SILENT_AFTER_S, TunnelHealth
-from weavemesh.control.this_host import HOST_IDENT
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.clones import Clones

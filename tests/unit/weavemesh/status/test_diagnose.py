@@ -6,8 +6,9 @@ import msgspec
 import pytest
 
 from tests.unit.weavemesh import sample
-from weavemesh.base.errors import Problem
-from weavemesh.control.this_host import HOST_IDENT, LEFT, LEFT_REMEDY
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import HOST_IDENT
+from weavemesh.control.codes import LEFT
 from weavemesh.status import explain, text
 from weavemesh.status.diagnose import PROBLEMS_MAX, diagnose, title
 from weavemesh.status.report import (
@@ -248,8 +249,8 @@ def test_host_that_has_left_reports_only_that_and_findings() -> None:
         ipam=left, router=sample.failing_router(), peers=(sample.peers()[0], sample.lost_peer()), findings=(finding,)
     )
     assert not report.ok
-    assert report.problems == (Problem(sentence=LEFT, remedy=LEFT_REMEDY), finding)
-    assert "weavemesh reset" in LEFT_REMEDY
+    assert report.problems == (LEFT, finding)
+    assert "weavemesh reset" in LEFT.remedy
 
 
 def test_findings_come_first_and_only_once() -> None:

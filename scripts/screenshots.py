@@ -6,20 +6,21 @@ import threading
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import cast
 
 from msgspec.structs import replace
 
 from tests.toolkit.browser import browser
 from tests.unit.weavemesh import sample
+from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample_flow_api import FLOW
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import ConnectionRequest, Holder, Judgement, LookupRequest, NameStatus
 from weavemesh.directory.model import Entry
-from weavemesh.flows.model import Flows
+from weavemesh.directory.requests import NameStatus
+from weavemesh.flows.requests import Flows
+from weavemesh.ipam.requests import Holder, LookupRequest
 from weavemesh.policy.judge import End, judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.read import read
+from weavemesh.policy.requests import ConnectionRequest, Judgement
 from weavemesh.status.diagnose import diagnose
 from weavemesh.status.report import PathStatus, PeerStatus, StatusReport
 from weavemesh.ui.server import MapServer
@@ -44,7 +45,7 @@ POLICY = {
 FLOW_AT = 1_700_011_490.0
 
 
-class MadeUpAgent:
+class MadeUpAgent(DirectClient):
     """Answers the questions of the map for a mesh of this size."""
 
     def __init__(self, size: int) -> None:
@@ -52,7 +53,7 @@ class MadeUpAgent:
         self._peers = tuple(self._peer(number, size) for number in range(size))
         self._names = tuple(name for number in range(size) for name in self._containers(number))
 
-    def status(self) -> StatusReport:
+    def status(self, _: object) -> StatusReport:
         names = [peer.name for peer in self._peers]
         far = [name for number, name in enumerate(names) if number % 4 == 3][:12]
         paths = tuple(
@@ -72,12 +73,12 @@ class MadeUpAgent:
             pods=(),
         )
 
-    def watch_tunnels(self) -> None: ...
+    def tunnels_watch(self, _: object) -> None: ...
 
-    def names(self) -> tuple[NameStatus, ...]:
+    def names(self, _: object) -> tuple[NameStatus, ...]:
         return self._names
 
-    def flows(self) -> Flows:
+    def flows(self, _: object) -> Flows:
         web, cart, database, runner, *_ = self._names
         flow = replace(
             FLOW, at=FLOW_AT, source=web.addresses[0], source_name="shop/web-0", destination=cart.addresses[0],
@@ -99,14 +100,14 @@ class MadeUpAgent:
         )  # fmt: skip
         return Flows(flows=(flow, outside, denied))
 
-    def lookup(self, request: LookupRequest) -> Holder:
+    def ring_lookup(self, request: LookupRequest) -> Holder:
         name = next(one for one in self._names if request.subject in one.addresses)
         title = f"{name.namespace}/{name.name}"
         return Holder(
             address=name.addresses[0], ipv6=None, ident=None, peer=name.peer, nickname="", name=title, sentence=""
         )
 
-    def judge(self, request: ConnectionRequest) -> Judgement:
+    def policies_judge(self, request: ConnectionRequest) -> Judgement:
         client, server = (
             next(one for one in self._names if end in one.addresses) for end in (request.client, request.server)
         )
@@ -157,7 +158,7 @@ def _end(name: NameStatus) -> End:
 
 def served(size: int) -> str:
     """Serve the map of a mesh of this size until this process ends. Returns its address."""
-    server = MapServer(cast("ApiClient", MadeUpAgent(size)))
+    server = MapServer(MadeUpAgent(size))
     threading.Thread(target=lambda: asyncio.run(server.serve()), daemon=True).start()
     return server.address
 

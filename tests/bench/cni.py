@@ -24,8 +24,9 @@ from tabulate import tabulate
 
 from tests.bench.throughput import ratio
 from tests.toolkit.lab import BIN, CNI_CONFIG, CNI_PLUGIN, PROJECT, Lab, Machine, running, wait_until
+from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.requests import READY
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 PODS, BURSTS, AT_ONCE = 100, 3, 64
@@ -101,7 +102,7 @@ class ResponseTimer:
     def _measure(self) -> None:
         while not self._ended.wait(REQUEST_INTERVAL_S):
             began = time.perf_counter()
-            self._client.ready(known=0, wait_s=0)
+            self._client.ask(READY)
             self.worst_ms = max(self.worst_ms, (time.perf_counter() - began) * 1000)
 
 

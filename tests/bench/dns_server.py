@@ -19,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.toolkit.agent import SECRET_FILE, file_of
 from tests.toolkit.lab import Lab, Machine, resident_mib
 from weavemesh.api.client import ApiClient
+from weavemesh.api.requests import READY
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 SERVER = ("169.254.1.1", 53)
@@ -54,7 +55,7 @@ def delays(machine: Machine, until: Callable[[], bool]) -> list[float]:
     found = []
     while not until():
         begin = time.monotonic()
-        client.ready(known=0, wait_s=0)
+        client.ask(READY)
         found.append((time.monotonic() - begin) * 1000)
         time.sleep(0.02)
     return found

@@ -35,6 +35,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.status.report import StatusReport
+from weavemesh.status.requests import STATUS
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -88,7 +89,7 @@ class AgentHost:
 
     def status(self) -> StatusReport | None:
         try:
-            return self.client.status()
+            return self.client.ask(STATUS)
         except (UserError, OSError):
             return None
 

@@ -10,9 +10,10 @@ import pytest
 from tests.toolkit.agent import file_of, logged_internal_errors, wait_until_well
 from tests.toolkit.inventor import NICKNAME, inventor
 from tests.toolkit.lab import Machine, running, wait_until
+from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.policy.denials import KEPT_MAX
+from weavemesh.policy.requests import DENIALS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -98,10 +99,10 @@ def test_denied_packets_of_one_member_do_not_hide_those_of_others(trio: Trio) ->
     api = ApiClient(file_of(one, "/run/weavemesh") / SOCKET_NAME)
 
     def logged() -> int:
-        return api.denials(known=0, wait_s=0).known
+        return api.ask(DENIALS).known
 
     def ports() -> set[int | None]:
-        return {it.port for it in api.denials(known=0, wait_s=0).denials if it.client.address == address}
+        return {it.port for it in api.ask(DENIALS).denials if it.client.address == address}
 
     with running(scanner.start(sys.executable, "-c", FLOOD, db)):
         wait_until(lambda: "noisy-in" in one.nft("list", "ruleset"), what="a limit of its own for the scanner")

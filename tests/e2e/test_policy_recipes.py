@@ -9,8 +9,10 @@ from tests.toolkit.agent import file_of
 from tests.toolkit.lab import Lab, Pod
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, Recipe, recipes
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import ClusterPoliciesRequest, PodsRequest
+from weavemesh.base.request import Poll
 from weavemesh.directory.model import PodDetails
+from weavemesh.directory.requests import SET_PODS, PodsRequest
+from weavemesh.policy.requests import DENIALS, SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -33,7 +35,7 @@ class World:
         self.containers = {name: self.host.add_container(name, labels) for name, (_, labels) in PODS.items()}
         self.pods = {name: self._add(name, namespace) for name, (namespace, _) in PODS.items()}
         details = [PodDetails(namespace, name, dict(labels), ()) for name, (namespace, labels) in PODS.items()]
-        self.api.set_pods(PodsRequest(pods=tuple(details)))
+        self.api.ask(SET_PODS, PodsRequest(pods=tuple(details)))
 
     def _add(self, name: str, namespace: str) -> tuple[Pod, list[str]]:
         pod = self.host.add_netns(f"pod-{name}")
@@ -45,7 +47,7 @@ class World:
         """Only this recipe is in force then."""
         objects = [recipe.document] if recipe.is_for_kubernetes else []
         raw = tuple(msgspec.Raw(msgspec.json.encode(one)) for one in objects)
-        self.api.set_cluster_policies(ClusterPoliciesRequest(objects=raw, namespaces={}))
+        self.api.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=raw, namespaces={}))
         for policy in json.loads(self.host.weavemesh("policy", "list", "--json").stdout):
             if policy["source"] == "local":
                 self.host.weavemesh("policy", "delete", policy["name"])
@@ -70,7 +72,7 @@ def is_reached(pod: Pod, address: str, protocol: str, port: str, seconds: float)
 def test_a_recipe_allows_and_denies_real_packets(world: World, recipe: Recipe) -> None:
     world.apply(recipe)
     ends = world.pods if recipe.is_for_kubernetes else world.containers
-    known = world.api.denials(known=0, wait_s=0).known
+    known = world.api.ask(DENIALS).known
     expected = set()
     for connection in (*ALLOWED[recipe.heading], *DENIED[recipe.heading]):
         client, _, server, what = connection.split()
@@ -85,7 +87,7 @@ def test_a_recipe_allows_and_denies_real_packets(world: World, recipe: Recipe) -
 
     denied: set[tuple[str, str, str, int | None]] = set()
     while denied < expected:
-        recent = world.api.denials(known=known, wait_s=30)
+        recent = world.api.ask(DENIALS, Poll(known=known, wait_s=30))
         denied |= {(one.client.address, one.server.address, one.protocol, one.port) for one in recent.denials}
         known = recent.known
     assert denied == expected

@@ -13,8 +13,9 @@ from tests.toolkit.agent import file_of
 from tests.toolkit.lab import Machine, Pod, wait_until
 from tests.toolkit.policy_recipes import recipes
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import ClusterPoliciesRequest, PodsRequest
 from weavemesh.directory.model import PodDetails
+from weavemesh.directory.requests import SET_PODS, PodsRequest
+from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -123,8 +124,8 @@ def test_finding_the_policy_that_denies(guide: Guide, hosts: Hosts) -> None:
     recipe = next(recipe for recipe in recipes() if recipe.heading == "A database" and recipe.is_for_kubernetes)
     policy = msgspec.Raw(msgspec.json.encode(recipe.document))
     api = ApiClient(file_of(host2, "/run/weavemesh/agent.sock"))
-    api.set_pods(PodsRequest(pods=pods))
-    api.set_cluster_policies(ClusterPoliciesRequest(objects=(policy,), namespaces={"lab": {}, "shop": {}}))
+    api.ask(SET_PODS, PodsRequest(pods=pods))
+    api.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=(policy,), namespaces={"lab": {}, "shop": {}}))
     assert not tool.reaches(str(db.ipv4), 5432, seconds=2)
     with guide.running("policy watch", varying=[r" \N{MULTIPLICATION SIGN}\d+"]) as terminal:
         terminal.wait_for("\n")

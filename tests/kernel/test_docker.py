@@ -12,7 +12,7 @@ from tests.toolkit.lab import Machine
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
-from weavemesh.api.http_server import Request
+from weavemesh.api.http_server import HttpRequest
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.docker import plugin
 from weavemesh.docker.messages import GATEWAY_OPTION, MAC_OPTION
@@ -35,7 +35,7 @@ def play(machine: Machine, scenario: Callable[[Ask, Plugin], Awaitable[None]]) -
             docker = Plugin(addresses=addresses, wiring=wiring, lock=KeyedLock(), mtu=1420)
 
             async def ask(method: str, **content: object) -> Any:
-                answer = await docker.answer(Request("POST", f"/{method}", "", json.dumps(content).encode()))
+                answer = await docker.answer(HttpRequest("POST", f"/{method}", "", json.dumps(content).encode()))
                 return json.loads(answer.body)
 
             await scenario(ask, docker)

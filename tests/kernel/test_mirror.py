@@ -15,8 +15,8 @@ from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
 from weavemesh.linux import nftables
-from weavemesh.mirror import service
-from weavemesh.mirror.service import Mirror, MirrorService
+from weavemesh.mirror import mirrors as service
+from weavemesh.mirror.mirrors import Mirror, Mirrors
 from weavemesh.pods.model import host_ifname
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
@@ -50,7 +50,7 @@ RULES = f"""table netdev weavemesh-mirror {{
 """
 
 
-def with_mirrors(machine: Machine, host: Host, play: Callable[[MirrorService], Awaitable[None]]) -> None:
+def with_mirrors(machine: Machine, host: Host, play: Callable[[Mirrors], Awaitable[None]]) -> None:
     """Run the mirrors of a host with the container `web`. Another host, OTHER, has the collector."""
 
     async def scenario(directory: Directory, pool: AddressPool) -> None:
@@ -58,7 +58,7 @@ def with_mirrors(machine: Machine, host: Host, play: Callable[[MirrorService], A
         directory.put("web", WEB)
         host.say(OTHER, COLLECTOR)
         async with asyncio.TaskGroup() as group:
-            mirrors = MirrorService(directory, pool, host.state, own_name=host.table.own_name)
+            mirrors = Mirrors(directory, pool, host.state, own_name=host.table.own_name)
             running = group.create_task(mirrors.run())
             await play(mirrors)
             running.cancel()
@@ -73,14 +73,14 @@ def test_rules_and_interfaces_follow_the_mirrors(
 ) -> None:
     monkeypatch.setattr(service, "CHECK_INTERVAL_S", 0.1)
 
-    async def add(mirrors: MirrorService) -> None:
+    async def add(mirrors: Mirrors) -> None:
         await mirrors.add(MIRROR)
         assert machine.nft("list ruleset") == RULES
         machine.ip("link", "delete", "wmm0a200046-in")
         machine.nft("flush ruleset")
         await until(lambda: machine.nft("list ruleset").count('dup to "wmm0a200046-in"') == 2)
 
-    async def find_again_and_remove(mirrors: MirrorService) -> None:
+    async def find_again_and_remove(mirrors: Mirrors) -> None:
         assert mirrors.mirrors == (MIRROR,)
         await mirrors.remove("web")
         assert machine.nft("list ruleset") == ""
@@ -99,7 +99,7 @@ def test_a_mirror_ends_when_its_collector_was_gone_for_long(
     monkeypatch.setattr(service, "CHECK_INTERVAL_S", 0.1)
     host = Host(tmp_path)
 
-    async def play(mirrors: MirrorService) -> None:
+    async def play(mirrors: Mirrors) -> None:
         await mirrors.add(MIRROR)
         host.say(LIAR, Entry(IPv4Address("10.32.0.130"), "suricata", "container"))
         host.say(OTHER)
@@ -121,7 +121,7 @@ def test_an_old_kernel_copies_only_what_the_pod_sends(
 
     monkeypatch.setattr(nftables, "has_egress", has_none)
 
-    async def play(mirrors: MirrorService) -> None:
+    async def play(mirrors: Mirrors) -> None:
         await mirrors.add(MIRROR)
         assert mirrors.has_egress is False
         assert "hook egress" not in machine.nft("list ruleset")

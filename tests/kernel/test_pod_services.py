@@ -3,45 +3,32 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import IPv6Network
-from pathlib import Path
 
 import pytest
 
 from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
-from tests.unit.weavemesh.sample_directory import SampleDirectory
-from tests.unit.weavemesh.sample_policy import SamplePolicies
+from tests.unit.weavemesh.sample_pods import pod_service
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
-from weavemesh.agent.pod_services import PodServices
 from weavemesh.base.types import EXPOSED_IDENT, IPNetwork
+from weavemesh.config.options import Options
 from weavemesh.linux import host
 from weavemesh.linux.rtnetlink import in_thread
+from weavemesh.pods.service import PodService
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
 ULA = IPv6Network("fd57::/96")
 
 
-def play(
-    machine: Machine, folder: Path, scenario: Callable[[PodServices], Awaitable[None]], *, masquerade: bool = True
-) -> None:
+def play(machine: Machine, scenario: Callable[[PodService], Awaitable[None]], *, masquerade: bool = True) -> None:
     async def main() -> None:
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
 
             async def bridges(networks: Sequence[IPNetwork]) -> tuple[str, ...]:
                 return await in_thread(lambda netlink: host.bridges(netlink, "wm0", networks))
 
-            pods = PodServices(
-                pool,
-                SampleDirectory(),
-                SamplePolicies(),
-                mtu=1420,
-                interface="wm0",
-                bridges=bridges,
-                control_port=6783,
-                masquerade=masquerade,
-            )
-            pods.listen(folder)
+            pods = pod_service(pool, bridges=bridges, options=Options(masquerade=masquerade))
             async with asyncio.timeout(60), asyncio.TaskGroup() as group:
                 serving = group.create_task(pods.run())
                 await scenario(pods)
@@ -55,8 +42,8 @@ def table(machine: Machine) -> str:
     return machine.nft("list", "ruleset")
 
 
-def test_the_table_follows_the_mesh_and_the_exposed_address(machine: Machine, tmp_path: Path) -> None:
-    async def scenario(pods: PodServices) -> None:
+def test_the_table_follows_the_mesh_and_the_exposed_address(machine: Machine) -> None:
+    async def scenario(pods: PodService) -> None:
         await until(lambda: "masquerade" in table(machine))
         assert "fd57::a20:0/120" in table(machine)
         address = await pods.expose(())
@@ -67,31 +54,31 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine: Machine, tm
         assert await pods.hide() is None
         machine.nft("flush", "ruleset")
         await until(lambda: "masquerade" in table(machine))
-        assert pods.failures == ()
+        assert not await pods.problems()
 
-    play(machine, tmp_path, scenario)
+    play(machine, scenario)
 
 
-def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine: Machine, tmp_path: Path) -> None:
-    async def scenario(pods: PodServices) -> None:
+def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine: Machine) -> None:
+    async def scenario(pods: PodService) -> None:
         await until(lambda: "tunnel_only" in table(machine))
         machine.ip("link", "add", "cni0", "type", "bridge")
         machine.ip("address", "add", "10.32.0.1/24", "dev", "cni0")
         await until(lambda: '"cni0"' in table(machine))
         machine.ip("link", "del", "cni0")
         await until(lambda: "cni0" not in table(machine))
-        assert pods.failures == ()
+        assert not await pods.problems()
 
-    play(machine, tmp_path, scenario)
+    play(machine, scenario)
 
 
-def test_without_masquerading_only_the_segment_size_is_changed(machine: Machine, tmp_path: Path) -> None:
+def test_without_masquerading_only_the_segment_size_is_changed(machine: Machine) -> None:
     machine.nft("add", "table", "inet", "weavemesh-pods", "{ chain postrouting { }; }")
 
-    async def scenario(pods: PodServices) -> None:
+    async def scenario(pods: PodService) -> None:
         await until(lambda: "maxseg size set rt mtu" in table(machine))
         assert "nat hook" not in table(machine)
         await pods.expose(())
         assert "snat" not in table(machine)
 
-    play(machine, tmp_path, scenario, masquerade=False)
+    play(machine, scenario, masquerade=False)

@@ -24,8 +24,8 @@ from tests.toolkit.policy_packets import CONNECTIONS, GATEWAY, PolicyLab
 from tests.toolkit.policy_product import entries_of, judged, policies_of
 from tests.toolkit.simulator import each_seed
 from weavemesh.peers.ipv6 import embedded_network
+from weavemesh.policy.enforcer import table_guard
 from weavemesh.policy.rules import PolicyRules
-from weavemesh.policy.service import table_guard
 
 pytestmark = pytest.mark.root
 

@@ -22,10 +22,10 @@ from tests.toolkit.policy_exchange import MESH, PodHost, exchange_under_load, fr
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.linux import conntrack, nftables
 from weavemesh.policy.compiler import MARK_MASK
+from weavemesh.policy.enforcer import table_guard
 from weavemesh.policy.model import Policies
 from weavemesh.policy.read import read
 from weavemesh.policy.rules import NAME, PolicyRules
-from weavemesh.policy.service import table_guard
 
 pytestmark = pytest.mark.root
 

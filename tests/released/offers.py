@@ -8,22 +8,22 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stderr, redirect_stdout
 from io import StringIO
-from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, get_args, get_type_hints
-from urllib.parse import parse_qs
 
 import msgspec
 
 from scripts.reference import full_report
 from tests.toolkit.lab import PROJECT
 from weavemesh.agent.foreground import REPORT_ENV
-from weavemesh.api.client import ApiClient
+from weavemesh.base.declarations import declared
+from weavemesh.base.request import Nothing, Request
 from weavemesh.cli.main import main
 from weavemesh.cli.parser import parser
 from weavemesh.config.options import Options, variable
 from weavemesh.config.weavenet import translate
 from weavemesh.metrics.families import families
+from weavemesh.status.requests import ALL_FIELDS, STATUS
 
 Table = dict[str, dict[str, str]]
 
@@ -121,27 +121,28 @@ def api() -> Table:
     for operation, (query, request, answer) in requests().items():
         table[operation] = dict.fromkeys((f"request?{name}" for name in query), "nothing | number")
         if request is not None:
-            table[operation] |= fields(request, "request")
+            table[operation] |= {"request": "nothing | object"} if request is Nothing else fields(request, "request")
         table[operation] |= fields(answer, "answer")
     return table
 
 
 def requests() -> dict[str, tuple[list[str], Any, Any]]:
     """For each method and path, the names of the query, and the types of the request and of the answer."""
-    found = {}
-
-    class Recorder(ApiClient):
-        def _ask(self, method: str, target: str, request: Any, answer: Any, **_: object) -> Any:
-            path, query = target.partition("?")[::2]
-            kind = type(request) if isinstance(request, msgspec.Struct) else request
-            found[f"{method} {path}"] = (list(parse_qs(query)), kind, answer)
-            return ()
-
-    for name, method in dict(vars(ApiClient)).items():
-        if not name.startswith("_") and name not in ApiClient.__annotations__:
-            hints = {key: hint for key, hint in get_type_hints(method).items() if key not in ("return", "called")}
-            getattr(Recorder(Path()), name)(**{key: hint if key == "request" else 0 for key, hint in hints.items()})
-    return found
+    declarations = declared(Request, module="requests")
+    # Other services add their fields to the status.
+    added = [
+        request.answer
+        for request in declarations
+        if request.path == STATUS.path and request not in (STATUS, ALL_FIELDS)
+    ]
+    more = [(field.name, field.type, field.default) for part in added for field in msgspec.structs.fields(part)]
+    whole = msgspec.defstruct("Status", more, bases=(STATUS.answer,), kw_only=True, frozen=True)
+    return {
+        f"{request.method} {request.path}": (list(request.content.__struct_fields__), None, request.answer)
+        if request.method == "GET"
+        else ([], request.content, request.answer)
+        for request in (*declarations, msgspec.structs.replace(STATUS, answer=whole))
+    }
 
 
 def metrics() -> Table:

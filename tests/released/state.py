@@ -17,7 +17,7 @@ from weavemesh.config.options import saved_options
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import service as names
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
-from weavemesh.mirror import service as mirrors
+from weavemesh.mirror import mirrors
 from weavemesh.policy import sources as policies
 
 STATE = "/var/lib/weavemesh"

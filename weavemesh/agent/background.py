@@ -20,10 +20,12 @@ from msgspec import Struct
 
 import weavemesh
 from weavemesh.agent.foreground import NOTIFY_ENV, REPORT_ENV, StartReport
+from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import STARTING_S, AgentNotRunning, ApiClient
-from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, PRIVATE_MODE, make_folder, unwritable
+from weavemesh.base.request import Poll
 
 LOG_NAME = "agent.log"
 """In the run folder: the output of an agent in the background."""
@@ -127,7 +129,7 @@ class StartingAgent:
 
     def _check_progress(self, on_progress: Callable[[str], None] | None) -> Refused | None:
         try:
-            readiness = self._api.ready(known=self._known, wait_s=0.0)
+            readiness = self._api.ask(READY, Poll(known=self._known, wait_s=0.0))
         except UserError as error:
             if not isinstance(error, AgentNotRunning):
                 self._last_step = str(error)

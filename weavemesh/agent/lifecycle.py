@@ -6,8 +6,7 @@ short time: the agent is also ready without them. A host does all of this again 
 """
 
 import asyncio
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
 
@@ -15,27 +14,23 @@ import ipam_crdt
 from ipam_crdt import Allocator, Owner
 from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing
-from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.problem import Problem
-from weavemesh.base.state_folder import StateFolder
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem, plain
+from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.config.agent_config import AgentConfig
-from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
+from weavemesh.connectivity.probe_service import TunnelNews
+from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
-from weavemesh.control.address_pool import AddressPool, AllocationRefused
+from weavemesh.control.address_pool import AllocationRefused
 from weavemesh.control.codes import LEFT
-from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_merge import MeshMerge
-from weavemesh.control.mesh_service import MeshService
-from weavemesh.credentials.accepted_secrets import AcceptedSecrets
-from weavemesh.credentials.identity import Identity
+from weavemesh.host import Host
 from weavemesh.peers import clones
 from weavemesh.peers.summary import RingMembership
-from weavemesh.peers.table import PeerTable, with_nicknames
-from weavemesh.tunnel.apply import Kernel
-from weavemesh.tunnel.reconciler import Reconciler
+from weavemesh.peers.table import with_nicknames
+from weavemesh.tunnel.service import TunnelService
 
 HOST_ADDRESS_TRY_S = 2.0
 """For one attempt to get the host's own address. After each one, the agent reports why it takes longer."""
@@ -50,50 +45,30 @@ FIRST_TUNNELS_S = 2.0
 ADDRESS_CHECK_S = 0.3
 
 
-class Lifecycle:
+class Lifecycle(Service):
     """Decides when this host may have tunnels (`PeerTable.own_address`) and when it has left (`PeerTable.has_left`)."""
 
-    def __init__(
-        self,
-        config: AgentConfig,
-        identity: Identity,
-        secrets: AcceptedSecrets,
-        folder: StateFolder,
-        *,
-        mesh: MeshService,
-        peers: PeerTable,
-        pool: AddressPool,
-        membership: Membership,
-        probes: TunnelProbes,
-        reconciler: Reconciler,
-        kernel: Kernel,
-        started_at: float,
-        epoch: int,
-        lost_ring: LostRing | None = None,
-        on_ready: Callable[[str], None],
-    ) -> None:
-        """`started_at` and `epoch` identify this run of the agent. `on_ready` gets the sentence for the user."""
-        self._config, self._identity, self._secrets, self._folder = config, identity, secrets, folder
-        self._mesh, self._peers, self._pool = mesh, peers, pool
-        self._membership, self._probes, self._reconciler = membership, probes, reconciler
-        self._kernel = kernel
-        self._started_at, self._epoch = started_at, epoch
-        self._lost_ring = lost_ring
-        self._on_ready = on_ready
+    def __init__(self, host: Host, *, epoch: int, lost_ring: LostRing | None, on_ready: Callable[[str], None]) -> None:
+        """`epoch` identifies this run of the agent. `on_ready` gets the sentence for the user."""
+        self._config, self._identity, self._folder = host.config, host.identity, host.folder
+        self._mesh, self._peers, self._pool, self._membership = host.mesh, host.peers, host.pool, host.membership
+        self._secrets, self.readiness = host.mesh.secrets, host.readiness
+        self._probes, tunnels = host.service(ConnectivityService).probes, host.service(TunnelService)
+        self._reconciler, self._kernel = tunnels.reconciler, tunnels.kernel
+        self._epoch, self._lost_ring, self._on_ready = epoch, lost_ring, on_ready
         self._merge = MeshMerge(
-            mesh.core,
-            pool,
-            Owner(identity.name),
+            host.mesh.core,
+            host.pool,
+            Owner(host.identity.name),
             publish=self._publish_ring,
             enter=self._enter_ring,
             go_back=self._return_to_ring,
         )
-        self._news = asyncio.Event()
-        self.readiness = ReadinessLog()
+        self._news = Notifier[()]("news of a peer or a tunnel")
         self.has_started = False
         """The agent was ready once. From then on, no error ends it."""
-        peers.watch(self._on_change)
-        probes.listen(self._on_tunnel_news)
+        host.peers.watch(self._on_change)
+        self._probes.listen(self._on_tunnel_news)
 
     async def run(self) -> None:
         """Join the mesh, get an address, set up the tunnels, and report that the agent is ready. Then probe tunnels."""
@@ -112,13 +87,13 @@ class Lifecycle:
                 await self._wait_for_lost_address(address)  # then start again
                 probing.cancel()
 
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """What the loss of the ring has cost, as sentences with the remedy."""
-        return () if self._lost_ring is None else self._lost_ring.failures(self._pool)
+    async def problems(self) -> Iterable[Problem]:
+        return () if self._lost_ring is None else plain(self._lost_ring.failures(self._pool))
 
     async def waits_for(self) -> str | None:
         """What a ready host still waits for, as a sentence: another mesh, or its tunnel device."""
+        if not self.readiness.ready or self.readiness.refusal is not None:
+            return None
         if (waits_for := self._merge.waits_for()) is not None:
             return waits_for
         missing = f"the tunnel device {self._config.interface} is missing; the agent creates it again"
@@ -172,17 +147,17 @@ class Lifecycle:
         An earlier run of the agent has set up their tunnels. A plan without these peers would remove them.
         """
         mesh = self._mesh.core
-        await self._wait_until(
+        await self._news.wait_until(
             lambda: {Owner(peer.name) for peer in mesh.peers() if peer.summary}.issuperset(owners),
-            deadline_s=FORMER_PEERS_S,
+            timeout_s=FORMER_PEERS_S,
         )
 
     async def _become_ready(self, address: IPv4Address) -> None:
         self._watch_tunnels()
         if self._config.targets or len(self._mesh.core.peers()) > 1:
-            await self._wait_until(self._has_contact, deadline_s=FIRST_CONTACT_S)
+            await self._news.wait_until(self._has_contact, timeout_s=FIRST_CONTACT_S)
         self.readiness.step("waiting for the tunnels to answer")
-        await self._wait_until(self._has_tunnels, deadline_s=FIRST_TUNNELS_S)
+        await self._news.wait_until(self._has_tunnels, timeout_s=FIRST_TUNNELS_S)
         if self._peers.has_left:
             return
         others = len(self._pool.allocator.owners()) - 1
@@ -202,13 +177,6 @@ class Lifecycle:
             (health := self._probes.health(link.peer)) is None or health.last_answer is not None
             for link in self._mesh.core.links()
         )
-
-    async def _wait_until(self, condition: Callable[[], bool], *, deadline_s: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(deadline_s):
-                while not condition():
-                    self._news.clear()
-                    await self._news.wait()
 
     async def _probe(self, address: IPv4Address) -> None:
         try:
@@ -258,11 +226,11 @@ class Lifecycle:
         if not self._peers.has_left:
             self._leave_if_needed()
         self._watch_tunnels()
-        self._news.set()
+        self._news.notify()
 
     def _leave_if_needed(self) -> None:
         clone = self._mesh.core.clone()
-        if clone is not None and clones.is_copy(clone, started_at=self._started_at, epoch=self._epoch):
+        if clone is not None and clones.is_copy(clone, started_at=self._mesh.own.started_at, epoch=self._epoch):
             # We are the copy. We leave without a message to the others, because the original has the same name.
             self._mesh.links.close_all("this host is a copy of another machine")
             self._pool.replace_allocator(self._new_allocator(None))
@@ -274,8 +242,8 @@ class Lifecycle:
     def _leave(self, refusal: Problem) -> None:
         """Other hosts have our addresses now. The plan is empty from now on."""
         self._peers.has_left = True
-        log(WARNING, Event.AGENT_LEFT, reason=f"{refusal.sentence}; {refusal.remedy}")
-        self.readiness.refuse(refusal.sentence, refusal.remedy)
+        log(WARNING, Event.AGENT_LEFT, code=refusal.code, reason=refusal)
+        self.readiness.refuse(refusal)
 
     def _watch_tunnels(self) -> None:
         if self._peers.own_address is not None:
@@ -283,4 +251,4 @@ class Lifecycle:
 
     def _on_tunnel_news(self, news: TunnelNews) -> None:
         if not isinstance(news, TunnelAlive) or news.is_first:
-            self._news.set()
+            self._news.notify()

@@ -5,15 +5,18 @@ ring, see `weavemesh.agent.lost_ring`.
 """
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from weavemesh.base.state_folder import StateFolder
+from weavemesh.base.problem import Problem, plain
+from weavemesh.base.service import Service
 from weavemesh.directory import document
+from weavemesh.host import Host
 from weavemesh.linux import nftables
 from weavemesh.policy import rules
 from weavemesh.policy import sources as policy_sources
-from weavemesh.policy.sources import PolicySources
+from weavemesh.policy.service import PolicyService
 
 CLOSING_POLICY: Final = "policies-were-lost"
 """Takes the place of lost policies until a person deletes it. Policies only add to what it allows, which is nothing."""
@@ -29,19 +32,24 @@ _LOSSES: Final = {
 """By file: what it contained, and how to get that again."""
 
 
-class LostFiles:
+class LostFiles(Service):
     """The losses of this host's state folder."""
 
-    def __init__(self, folder: StateFolder, sources: PolicySources, *, had_policies: bool) -> None:
-        """`had_policies`: the cache of the mesh shows that policies were applied on this host."""
-        self._folder, self._sources, self._had_policies = folder, sources, had_policies
-        self._lost = {name: folder.lost(name) for name in _LOSSES}
+    def __init__(self, host: Host) -> None:
+        self._folder, self._sources = host.folder, host.service(PolicyService).enforcer.sources
+        self._had_policies = _has_published_policies(host.mesh.core.document(host.identity.name))
 
-    async def close_if_policies_are_lost(self) -> None:
-        """Call it before the rules of the kernel are changed. UserError.
+    async def open(self) -> None:
+        """All services have read their files by now, and none has changed the rules of the kernel."""
+        self._lost = {name: self._folder.lost(name) for name in _LOSSES}
+        await self._close_if_policies_are_lost()
+        self._folder.complete_copies()
 
-        A node of Kubernetes keeps its rules until the API server has answered.
-        """
+    async def problems(self) -> Iterable[Problem]:
+        return plain(self.failures)
+
+    async def _close_if_policies_are_lost(self) -> None:
+        """A node of Kubernetes keeps its rules until the API server has answered. UserError."""
         if self._sources.is_node or (self._folder.path / policy_sources.FILE).exists():
             return
         if self._had_policies or self._folder.lost(policy_sources.FILE) or await asyncio.to_thread(_has_policy_rules):
@@ -66,7 +74,7 @@ class LostFiles:
         return tuple(found)
 
 
-def has_published_policies(content: bytes | None) -> bool:
+def _has_published_policies(content: bytes | None) -> bool:
     """Whether this document of a host contains policies."""
     with suppress(document.DocumentInvalid):
         return bool(content and document.decode_policies(content))

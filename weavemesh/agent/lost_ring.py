@@ -22,12 +22,12 @@ from ipam_crdt import Allocator, Electorate, Owner, RemoteViolation
 from ipam_crdt.block import Block
 from ipam_crdt.wire import Statement, decode_statement
 from weavemesh.agent import startup
-from weavemesh.agent.answered_peers import read_answered
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.state_folder import EPOCH_FILE, StateFolder
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.connectivity.answered_peers import read_answered
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import saved

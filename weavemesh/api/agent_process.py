@@ -18,7 +18,7 @@ import msgspec
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, PRIVATE_MODE, make_folder, unwritable
 
-LOCK_NAME = "agent.pid"
+LOCK_NAME, SOCKET_NAME = "agent.pid", "agent.sock"
 """In the run folder."""
 
 TERM_TIMEOUT_S = 10.0

@@ -13,8 +13,10 @@ from enum import Enum, auto
 import msgspec
 from msgspec.structs import replace
 
-from weavemesh.api.messages import WAIT_S_MAX, Failure, FailureAnswer
-from weavemesh.base import supervision
+from weavemesh.api.requests import FailureAnswer
+from weavemesh.base import codes, supervision
+from weavemesh.base.problem import Problem
+from weavemesh.base.request import WAIT_S_MAX
 
 HEAD_BYTES_MAX = 16 * 1024
 """For the request line and the headers. curl and Prometheus send about 300 bytes."""
@@ -33,7 +35,7 @@ SILENT_MIN = CONNECTIONS_MAX // 4
 _RECEIVE_BYTES = 65536
 
 
-class Request(msgspec.Struct, frozen=True):
+class HttpRequest(msgspec.Struct, frozen=True):
     """An HTTP request."""
 
     method: str
@@ -50,7 +52,7 @@ class Answer(msgspec.Struct, frozen=True):
     body: bytes
     status: int = 200
     content_type: str = "application/json"
-    afterwards: Callable[[], Awaitable[None]] | None = None
+    afterwards: Callable[[], None] | None = None
     """Called after the response was sent."""
     headers: tuple[tuple[str, str], ...] = ()
     """In addition to the usual ones."""
@@ -61,8 +63,12 @@ class Refused(Exception):
 
     def __init__(self, status: int, sentence: str, remedy: str) -> None:
         super().__init__(sentence)
-        body = msgspec.json.encode(FailureAnswer(error=Failure(sentence=sentence, remedy=remedy)))
-        self.answer = Answer(body, status)
+        self.answer = failure(status, codes.REFUSED(sentence, remedy=remedy))
+
+
+def failure(status: int, problem: Problem) -> Answer:
+    """An error response."""
+    return Answer(msgspec.json.encode(FailureAnswer(error=problem)), status)
 
 
 class _Phase(Enum):
@@ -76,7 +82,7 @@ class HttpServer:
 
     def __init__(
         self,
-        answer: Callable[[Request], Awaitable[Answer]],
+        answer: Callable[[HttpRequest], Awaitable[Answer]],
         *,
         body_bytes_max: int,
         headers: tuple[tuple[str, str], ...] = (),
@@ -121,7 +127,7 @@ class HttpServer:
                 self._enter(connection, _Phase.SENDING)
                 await _send(connection, answer, self._headers)
                 if answer.afterwards is not None:
-                    await answer.afterwards()
+                    answer.afterwards()
         finally:
             self._clients.pop(connection, None)
 
@@ -137,7 +143,7 @@ class HttpServer:
         except TimeoutError:
             return Refused(504, "the request took too long", "try again, or look into the agent's log").answer
 
-    async def _answer_safely(self, request: Request) -> Answer:
+    async def _answer_safely(self, request: HttpRequest) -> Answer:
         try:
             return await self._answer(request)
         except Refused:
@@ -152,13 +158,13 @@ class HttpServer:
             raise ConnectionResetError
         self._clients[connection] = phase
 
-    async def _receive(self, connection: socket.socket) -> Request:
+    async def _receive(self, connection: socket.socket) -> HttpRequest:
         """Read one request. Refused if it is not HTTP or too large; OSError if the client closes the connection."""
         import h11  # not at the top, so that the agent starts faster
 
         loop = asyncio.get_running_loop()
         parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
-        head: Request | None = None
+        head: HttpRequest | None = None
         body = bytearray()
         while True:
             try:
@@ -176,7 +182,7 @@ class HttpServer:
                     # Not urlsplit, which raises ValueError for some targets.
                     path, _, query = event.target.decode().partition("?")
                     host = dict(event.headers).get(b"host", b"").decode("latin-1")
-                    head = Request(event.method.decode(), path, query, b"", host)
+                    head = HttpRequest(event.method.decode(), path, query, b"", host)
                 case h11.Data():
                     body += event.data
                     if len(body) > self._body_bytes_max:

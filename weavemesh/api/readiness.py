@@ -3,10 +3,10 @@
 The agent calls `step` and `finish`. `weavemesh up` reads the progress with GET /v1/ready.
 """
 
-import asyncio
-from contextlib import suppress
-
-from weavemesh.api.messages import WAIT_S_MAX, Failure, Readiness
+from weavemesh.api.requests import Readiness
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
+from weavemesh.base.request import WAIT_S_MAX
 
 STEPS_MAX = 64
 """Older steps are dropped, because an agent may wait for days."""
@@ -19,8 +19,8 @@ class ReadinessLog:
         self._steps: list[str] = []
         self._count = 0
         self._ready = False
-        self._refusal: Failure | None = None
-        self._changed = asyncio.Event()
+        self._refusal: Problem | None = None
+        self._changed = Notifier[()]("the progress of the start")
 
     @property
     def ready(self) -> bool:
@@ -33,7 +33,7 @@ class ReadinessLog:
         return self._steps[-1] if self._steps else None
 
     @property
-    def refusal(self) -> Failure | None:
+    def refusal(self) -> Problem | None:
         """Why the agent will never be ready, or is no longer ready."""
         return self._refusal
 
@@ -43,31 +43,30 @@ class ReadinessLog:
             return
         self._steps = [*self._steps, sentence][-STEPS_MAX:]
         self._count += 1
-        self._wake()
+        self._changed.notify()
 
     def finish(self, sentence: str) -> None:
         """Report that the agent is ready."""
         self._ready = True
         self.step(sentence)
-        self._wake()
+        self._changed.notify()
 
     def start_again(self, sentence: str) -> None:
         """Report that the agent is not ready for the moment, and what it waits for."""
         self._ready = False
         self.step(sentence)
 
-    def refuse(self, sentence: str, remedy: str) -> None:
+    def refuse(self, refusal: Problem) -> None:
         """Report that the agent will never be ready, or is no longer ready."""
-        self._refusal = Failure(sentence=sentence, remedy=remedy)
-        self.step(f"{sentence}; {remedy}")
-        self._wake()
+        self._refusal = refusal
+        self.step(str(refusal))
+        self._changed.notify()
 
     async def wait(self, *, known: int, wait_s: float) -> Readiness:
         """The sentences after the first `known` ones. Waits up to `wait_s` for one, unless the start has ended."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(min(max(wait_s, 0.0), WAIT_S_MAX)):
-                while self._count <= known and not self._ready and self._refusal is None:
-                    await self._changed.wait()
+        await self._changed.wait_until(
+            lambda: self._count > known or self._ready or self._refusal, timeout_s=min(wait_s, WAIT_S_MAX)
+        )
         new = min(max(self._count - known, 0), len(self._steps))
         return Readiness(
             ready=self._ready,
@@ -75,7 +74,3 @@ class ReadinessLog:
             known=self._count,
             refusal=self._refusal,
         )
-
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()

@@ -88,3 +88,8 @@ def program_error(output: str, *, status: int) -> str:
     return printable(reason[:_PROGRAM_ERROR_CHARACTERS_MAX]) or (
         f"signal {-status}" if status < 0 else f"exit status {status}"
     )
+
+
+def title(*, nickname: str | None, name: str) -> str:
+    """The name of a peer for people: `name(nickname)`, as in Weave Net."""
+    return f"{name}({nickname})" if nickname else name

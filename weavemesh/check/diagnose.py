@@ -9,10 +9,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.api.messages import CheckLine, CheckReport
+from weavemesh.base.formatting import title
 from weavemesh.base.problem import Problem
+from weavemesh.check.requests import CheckLine, CheckReport
 from weavemesh.pods.model import GATEWAY_IPV4
-from weavemesh.status.diagnose import title
 from weavemesh.status.report import PeerStatus, StatusReport
 
 SMALL_BYTES: Final = 100

@@ -1,7 +1,7 @@
 """Runs `weavemesh check`: sends packets from a pod and from this host to a pod on each peer, and to the outside."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, ip_address
 from typing import Final
@@ -9,31 +9,31 @@ from typing import Final
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.api.messages import CheckLine, CheckReport, CheckRequest
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
+from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.check.diagnose import HERE, SMALL_BYTES, OutsideResult, PeerResult, ProbeResult, diagnose
 from weavemesh.check.names import check_names
 from weavemesh.check.outside import check_outside
-from weavemesh.check.pod import CheckPod, Perform, attached
+from weavemesh.check.pod import CheckPod, attached
 from weavemesh.check.pod_exchange import PodExchange
 from weavemesh.check.probe_packets import ProbeSender
+from weavemesh.check.requests import CHECK, CheckLine, CheckReport, CheckRequest
+from weavemesh.cni.service import CniService
 from weavemesh.connectivity.fairness import shares
-from weavemesh.control.address_pool import AddressPool
-from weavemesh.control.mesh_service import MeshService
+from weavemesh.directory.search import entries_called
+from weavemesh.host import Host
 from weavemesh.peers.ipv6 import embedded_address
-from weavemesh.peers.table import PeerTable
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import find_peer
 from weavemesh.status.report import PeerStatus, StatusReport
+from weavemesh.status.service import StatusService
 
 AT_ONCE_MAX: Final = 32
 """The number of peers tested concurrently."""
 DEADLINE_S: Final = 30.0
 """The limit for a large mesh with many failures. Usually a check takes a few seconds."""
-
-Status = Callable[[], Awaitable[StatusReport]]
 
 
 class _Senders(Struct, frozen=True):
@@ -43,46 +43,44 @@ class _Senders(Struct, frozen=True):
     host: dict[int, ProbeSender]
 
 
-class PacketCheck:
-    """Runs one check at a time. Provides pods to other agents while `serve` runs."""
+class CheckService(Service):
+    """Runs one check at a time, and provides pods to the checks of other agents."""
 
-    def __init__(
-        self,
-        *,
-        perform: Perform,
-        mesh: MeshService,
-        peers: PeerTable,
-        pool: AddressPool,
-        masquerades: bool,
-    ) -> None:
-        """`perform` executes a call of the CNI plugin."""
-        self._perform, self._pool, self._masquerades = perform, pool, masquerades
-        self._lineage_of = peers.lineages.of
-        self._exchange = PodExchange(perform=perform, mesh=mesh, peers=peers)
+    def __init__(self, host: Host) -> None:
+        self._perform, self._status = host.service(CniService).plugin.perform, host.service(StatusService).report
+        self._pool, self._directory, self._masquerades = host.pool, host.directory, host.config.masquerade
+        self._lineage_of = host.peers.lineages.of
+        self._exchange = PodExchange(perform=self._perform, mesh=host.mesh, peers=host.peers)
         self._running = asyncio.Lock()
         self._tasks: asyncio.TaskGroup | None = None
         """Tasks that finish after their check has ended."""
 
-    async def serve(self, status: Status) -> None:
-        """Provide pods for the checks of other agents, until cancelled."""
-
+    async def run(self) -> None:
         async def problems() -> Sequence[Problem]:
-            return (await status()).own_problems
+            return (await self._status(brief=True)).own_problems
 
         async with asyncio.TaskGroup() as self._tasks:
             await self._exchange.serve(problems, self._tasks)
 
-    async def run(self, request: CheckRequest, status: Status) -> CheckReport:
+    def answers(self) -> Answers:
+        return {CHECK: self._check}
+
+    async def _host_of(self, text: str) -> str:
+        """The peer on which something has this name. Otherwise the text."""
+        hosts = {peer for peer, _ in await entries_called(self._directory, text)}
+        return hosts.pop() if len(hosts) == 1 else text
+
+    async def _check(self, request: CheckRequest) -> CheckReport:
         """Run a check. Raises UserError for an unknown peer."""
-        report = await status()
-        named = [find_peer(report, text) for text in request.peers]
+        report = await self._status()
+        named = [find_peer(report, await self._host_of(text)) for text in request.peers]
         if not report.agent.ready:
             raise UserError("this host is not ready, so its pods have no network yet", remedy="run `weavemesh status`")
         ourselves = next(peer for peer in report.peers if peer.ourselves)
         removed = removed_peers(report.peers, report.ipam)
         members = [peer for peer in report.peers if peer.name not in removed]
         others = [peer for peer in named or members if not peer.ourselves]
-        assert self._tasks is not None, "`serve` runs before any check"
+        assert self._tasks is not None, "`run` begins before any check"
         async with self._running:
             try:
                 async with attached(self._perform, "asks", self._tasks) as pod, _open_senders(pod) as senders:
@@ -90,9 +88,9 @@ class PacketCheck:
                         self._send_all(report, (ourselves, *others), pod, senders), check_names(report, pod.netns_fd)
                     )
             except UserError as error:
-                return _no_pod_report(error, await status())
+                return _no_pod_report(error, await self._status())
         result = diagnose(local, peer_results, outside, report, names)
-        return result if result.ok else diagnose(local, peer_results, outside, await status(), names)
+        return result if result.ok else diagnose(local, peer_results, outside, await self._status(), names)
 
     async def _send_all(
         self, report: StatusReport, peers: Sequence[PeerStatus], pod: CheckPod, senders: _Senders

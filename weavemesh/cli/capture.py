@@ -8,14 +8,16 @@ import sys
 from typing import Final, NoReturn
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, NameStatus, names_called
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import run_dir
+from weavemesh.cli.output import agent_of
 from weavemesh.cli.reader import end_program_with_reader
+from weavemesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.pods.model import short_container_id
+from weavemesh.pods.requests import PodStatus
 from weavemesh.status.explain import domain_of
-from weavemesh.status.report import PodStatus, StatusReport
+from weavemesh.status.report import StatusReport
+from weavemesh.status.requests import STATUS
 
 PODS_MAX: Final = 3
 """As many are named if several have the same name."""
@@ -33,7 +35,7 @@ def capture(arguments: argparse.Namespace) -> NoReturn:
         )
     if shutil.which("tcpdump") is None:
         raise UserError("the program tcpdump is missing on this host", remedy="install the package tcpdump")
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     pod = pod_of_this_host(client, arguments.name, ("capture", arguments.name, *arguments.filter))
     end_program_with_reader()
     os.execvp(
@@ -47,8 +49,8 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
 
     UserError if there is none. If it runs on another host, the remedy says how to run `weavemesh COMMAND` there.
     """
-    report = client.status()
-    named = names_called(client.names(text), text, domain=domain_of(report))
+    report = client.ask(STATUS)
+    named = names_called(ask_names(client, text), text, domain=domain_of(report))
     addresses = {one.addresses[0] for one in named if one.peer == report.agent.name}
     found = [pod for pod in report.pods if text in _names(pod)] or [
         pod for pod in report.pods if pod.addresses[0] in addresses

@@ -2,20 +2,19 @@
 
 import argparse
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, CheckLine, CheckReport, CheckRequest
-from weavemesh.api.settled_status import settled_status
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import print_json, run_dir
+from weavemesh.check.requests import CHECK, CheckLine, CheckReport, CheckRequest
+from weavemesh.cli.output import agent_of, print_json
+from weavemesh.status.settled_status import settled_status
 
 _RESULTS = {True: "ok", False: "FAILED", None: "-"}
 
 
 def check(arguments: argparse.Namespace) -> int:
     """Let the agent send packets, and print the result. The exit status is 0 only if all packets arrive."""
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     settled_status(client, brief=True)
-    report = client.check(CheckRequest(peers=tuple(arguments.peers)))
+    report = client.ask(CHECK, CheckRequest(peers=tuple(arguments.peers)))
     if arguments.json:
         print_json(report)
     else:

@@ -4,21 +4,22 @@ import argparse
 
 from tabulate import tabulate
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, NameRequest
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
+from weavemesh.cli.output import agent_of, print_json, print_note, print_sentences
+from weavemesh.directory.requests import ask_names
 from weavemesh.dns.client_options import NDOTS
+from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
 from weavemesh.pods.model import GATEWAY_IPV4
+from weavemesh.status.requests import BRIEF, STATUS
 
 
 def add(arguments: argparse.Namespace) -> int:
     """Add a name for each address."""
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     sentences = [
         sentence
         for address in arguments.addresses
-        for sentence in client.add_name(NameRequest(name=arguments.name, address=address)).sentences
+        for sentence in client.ask(ADD_NAME, NameRequest(name=arguments.name, address=address)).sentences
     ]
     print_sentences(sentences, as_json=arguments.json)
     return 0
@@ -27,14 +28,14 @@ def add(arguments: argparse.Namespace) -> int:
 def remove(arguments: argparse.Namespace) -> int:
     """Remove a name from one address or from all."""
     request = NameRequest(name=arguments.name, address=arguments.address)
-    changed = ApiClient(run_dir(arguments) / SOCKET_NAME).remove_name(request)
+    changed = agent_of(arguments).ask(REMOVE_NAME, request)
     print_sentences(changed.sentences, as_json=arguments.json)
     return 0
 
 
 def list_names(arguments: argparse.Namespace) -> int:
     """List the names that were added, on all hosts."""
-    names = ApiClient(run_dir(arguments) / SOCKET_NAME).added_names()
+    names = ask_names(agent_of(arguments), added=True)
     if arguments.json:
         print_json(names)
     elif names:
@@ -49,7 +50,7 @@ def list_names(arguments: argparse.Namespace) -> int:
 
 def dns_args(arguments: argparse.Namespace) -> int:
     """Print the options with which a container looks up names at this host. Nothing if the host does not answer."""
-    dns = ApiClient(run_dir(arguments) / SOCKET_NAME).status(brief=True).dns
+    dns = agent_of(arguments).ask(STATUS, BRIEF).dns
     options = [] if dns is None else [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}", f"--dns-option={NDOTS}"]
     if dns is None and not arguments.json:
         print_note("this host runs no DNS server, so there are no options for containers")

@@ -15,15 +15,14 @@ from pathlib import Path
 from weavemesh.agent import systemd_service
 from weavemesh.agent.systemd_service import Service
 from weavemesh.api.agent_process import RunningAgent
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
 from weavemesh.base.state_folder import LOCK_FILE, StateFolder, is_state_name
-from weavemesh.cli.output import print_sentences, run_dir, state_dir
+from weavemesh.cli.output import agent_of, print_sentences, run_dir, state_dir
 from weavemesh.config.folders import forget_state_dir
 from weavemesh.config.kept import last_options
 from weavemesh.config.options import OPTIONS_FILE, environment_options
+from weavemesh.ipam.requests import LEAVE
 
 SEALED_HEAD = b"weavemesh-state "
 """First bytes of the files that `weavemesh.base.state_folder` writes."""
@@ -64,7 +63,7 @@ def down(arguments: argparse.Namespace) -> int:
 def _leave(arguments: argparse.Namespace) -> int:
     """Give the addresses to other peers, then do the same as `reset`. UserError, with nothing removed."""
     _refuse_foreign_files(state_dir(arguments))
-    left = ApiClient(run_dir(arguments) / SOCKET_NAME).leave()
+    left = agent_of(arguments).ask(LEAVE)
     print_sentences([*left.sentences, *remove_from_host(arguments)], as_json=arguments.json)
     return 0
 
@@ -145,7 +144,7 @@ def _down(arguments: argparse.Namespace, *, keep_pods: bool = False) -> list[str
 
 def _remove_network(arguments: argparse.Namespace, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
     from weavemesh.agent.cleanup import remove_everything, restore_settings
-    from weavemesh.docker import service as docker
+    from weavemesh.docker import driver as docker
 
     removed = asyncio.run(docker.remove_networks(also_of_users=all_docker_networks))
     removed += asyncio.run(remove_everything(_interface(arguments), keep_pods=keep_pods))

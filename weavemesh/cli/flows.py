@@ -10,14 +10,16 @@ from typing import Final, NoReturn
 import msgspec
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, names_called
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, protocol_and_port, size
+from weavemesh.base.request import Poll
 from weavemesh.cli.capture import pod_of_this_host
-from weavemesh.cli.output import NEWS_S, print_json, print_note, run_dir
+from weavemesh.cli.output import NEWS_S, agent_of, print_json, print_note
 from weavemesh.cli.reader import ending_with_reader
-from weavemesh.flows.model import Flow
+from weavemesh.directory.requests import ask_names, names_called
+from weavemesh.flows.requests import FLOW_NEWS, FLOWS, Flow
 from weavemesh.status.explain import domain_of
+from weavemesh.status.requests import BRIEF, STATUS
 
 HEADERS: Final = ("TIME", "STATE", "SOURCE", "DESTINATION", "PORT", "PACKETS", "BYTES", "VERDICT")
 WIDTHS: Final = (8, 10, 24, 24, 8, 7, 8, 0)
@@ -30,11 +32,11 @@ NAMES_INTERVAL_S: Final = 2.0
 
 def flows(arguments: argparse.Namespace) -> int:
     """Print the connections that the kernel holds now, or with `--follow` what happens from now on."""
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     if arguments.follow:
         with ending_with_reader():
             _follow(client, arguments)
-    answer = client.flows()
+    answer = client.ask(FLOWS)
     addresses = _addresses(client, arguments)
     found = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
     if arguments.json:
@@ -61,7 +63,7 @@ def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
     notes: set[str] = set()
     missed, next_line_at, next_names_at = 0, 0.0, 0.0
     addresses: Mapping[str, set[str]] = {}
-    answer = client.flow_news(known=0, wait_s=0)
+    answer = client.ask(FLOW_NEWS)
     if not arguments.json:
         print(*lines([HEADERS], widths), flush=True)
     _note_other_names(client, arguments)
@@ -84,7 +86,7 @@ def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
         if missed and time.monotonic() >= next_line_at:
             print_note(f"{missed} events are missing here: there are more than the agent reads")
             missed, next_line_at = 0, time.monotonic() + MISSED_INTERVAL_S
-        answer = client.flow_news(known=answer.known, wait_s=NEWS_S)
+        answer = client.ask(FLOW_NEWS, Poll(known=answer.known, wait_s=NEWS_S))
 
 
 def _addresses(client: ApiClient, arguments: argparse.Namespace) -> Mapping[str, set[str]]:
@@ -92,7 +94,7 @@ def _addresses(client: ApiClient, arguments: argparse.Namespace) -> Mapping[str,
     texts = [text for text in (arguments.pod, arguments.to) if text]
     if not texts:
         return {}
-    names, domain = client.names(*texts), domain_of(client.status(brief=True))
+    names, domain = ask_names(client, *texts), domain_of(client.ask(STATUS, BRIEF))
     return {
         text: {address for one in names_called(names, text, domain=domain) for address in one.addresses}
         for text in texts

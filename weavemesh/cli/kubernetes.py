@@ -12,11 +12,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.cli import cni
-from weavemesh.cli.output import print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.output import agent_of, print_note, print_sentences, run_dir, state_dir
 from weavemesh.config.options import environment_options
 
 POD_POLL_S = 2.0
@@ -78,13 +77,13 @@ def wireguard(arguments: argparse.Namespace) -> int:
 
 def alive(arguments: argparse.Namespace) -> int:
     """Liveness probe: the exit status is 0 if the agent answers."""
-    ApiClient(run_dir(arguments) / SOCKET_NAME).ready(known=0, wait_s=0.0)
+    agent_of(arguments).ask(READY)
     return 0
 
 
 def ready(arguments: argparse.Namespace) -> int:
     """Startup probe: the exit status is 0 if the agent is in the mesh. Otherwise it prints what the agent waits for."""
-    readiness = ApiClient(run_dir(arguments) / SOCKET_NAME).ready(known=0, wait_s=0.0)
+    readiness = agent_of(arguments).ask(READY)
     if readiness.refusal is not None:
         raise UserError(readiness.refusal.sentence, remedy=readiness.refusal.remedy)
     print_sentences(readiness.steps[-1:], as_json=False)

@@ -8,7 +8,6 @@ import io
 import os
 import sys
 from collections.abc import Callable, Sequence
-from functools import cache
 from typing import cast
 
 from weavemesh.base.errors import UserError, permission_remedy
@@ -29,11 +28,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     _prepare()
     try:
         arguments = _parse(sys.argv[1:] if argv is None else argv)
-        command = _command(arguments.run)
-        # Not all commands need the client, which takes long to load.
-        if client := sys.modules.get("weavemesh.api.client"):
-            client.ApiClient.on_other_build = cache(lambda sentence: print(f"weavemesh: {sentence}", file=sys.stderr))
-        status = command(arguments)
+        status = _command(arguments.run)(arguments)
         sys.stdout.flush()
     except UserError as error:
         print(f"weavemesh: {error}", file=sys.stderr)

@@ -4,10 +4,13 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from functools import cache
 from pathlib import Path
 
 import msgspec
 
+from weavemesh.api.agent_process import SOCKET_NAME
+from weavemesh.api.client import STARTING_S, ApiClient
 from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR
 
@@ -20,6 +23,16 @@ def run_dir(arguments: argparse.Namespace) -> Path:
     return _folder(
         arguments.run_dir, "WEAVEMESH_RUN_DIR", options_file.variables().get("WEAVEMESH_RUN_DIR") or DEFAULT_RUN_DIR
     )
+
+
+def agent_of(arguments: argparse.Namespace, *, timeout_s: float = STARTING_S) -> ApiClient:
+    """The client for the agent of the run folder. `timeout_s` is how long it waits for one that is starting."""
+    return ApiClient(run_dir(arguments) / SOCKET_NAME, timeout_s=timeout_s, on_other_build=_note_once)
+
+
+@cache
+def _note_once(sentence: str) -> None:
+    print_note(f"weavemesh: {sentence}")
 
 
 def state_dir(arguments: argparse.Namespace) -> Path:

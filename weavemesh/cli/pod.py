@@ -20,18 +20,20 @@ from pathlib import Path
 from tabulate import tabulate
 
 from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.api.messages import SOCKET_NAME, ExposeRequest, names_called
+from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, program_error
-from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
+from weavemesh.cli.output import agent_of, print_json, print_note, print_sentences, run_dir
 from weavemesh.cni.frame import Answer, FrameError, decode_answer, encode_request
 from weavemesh.cni.manual_attachment import NETWORK, NETWORK_WITH_DEFAULT_ROUTE, NETWORKS, Attachment
 from weavemesh.directory.model import usable_labels
+from weavemesh.directory.requests import ask_names, names_called
 from weavemesh.docker import engine_api
 from weavemesh.docker.engine_api import Container
 from weavemesh.pods.model import short_container_id
+from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest, PodStatus
 from weavemesh.status.explain import domain_of
-from weavemesh.status.report import PodStatus
+from weavemesh.status.requests import BRIEF, STATUS
 
 CNI_SOCKET = "cni.sock"
 REQUEST_TIMEOUT_S = 60.0
@@ -52,14 +54,14 @@ _RECEIVE_BYTES = 65536
 
 def expose(arguments: argparse.Namespace) -> int:
     """Give this host an address in the mesh, and print it. If it already has one, print that."""
-    answer = ApiClient(run_dir(arguments) / SOCKET_NAME).expose(ExposeRequest(address=arguments.address))
+    answer = agent_of(arguments).ask(EXPOSE, ExposeRequest(address=arguments.address))
     print_json(answer) if arguments.json else print("\n".join(answer.addresses))
     return 0
 
 
 def hide(arguments: argparse.Namespace) -> int:
     """Remove the address that `expose` added."""
-    changed = ApiClient(run_dir(arguments) / SOCKET_NAME).hide()
+    changed = agent_of(arguments).ask(HIDE)
     print_sentences(changed.sentences or ("this host was not exposed",), as_json=arguments.json)
     return 0
 
@@ -76,7 +78,7 @@ def attach(arguments: argparse.Namespace) -> int:
         labels |= dict(arguments.label)
         call = attachment.call("ADD", netns=path, label=label, labels=labels, address=arguments.address)
         with suppress(UserError):  # only the API tells of an older agent, which would ignore what it does not know
-            ApiClient(run_dir(arguments) / SOCKET_NAME, timeout_s=0).ready(known=0, wait_s=0)
+            agent_of(arguments, timeout_s=0).ask(READY)
         answer = _request(arguments, call, netns)
     result = json.loads(answer.stdout)
     addresses = [entry["address"].partition("/")[0] for entry in result["ips"]]
@@ -102,12 +104,12 @@ def ps(arguments: argparse.Namespace) -> int:
     """List the pods and containers of this host; with words, only those that contain one of the words."""
     if arguments.all:
         return _ps_all(arguments)
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     words = arguments.words
     named = _addresses(client, words)
     shown = [
         pod
-        for pod in client.status(brief=True).pods
+        for pod in client.ask(STATUS, BRIEF).pods
         if not words or pod.addresses[0] in named or any(_matches(pod, word) for word in words)
     ]
     if arguments.json:
@@ -123,8 +125,8 @@ def ps(arguments: argparse.Namespace) -> int:
 
 def _ps_all(arguments: argparse.Namespace) -> int:
     """List what runs in the whole mesh."""
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
-    names, words = client.names(), arguments.words
+    client = agent_of(arguments)
+    names, words = ask_names(client), arguments.words
     named = _addresses(client, words)
     rows = [
         (
@@ -158,7 +160,7 @@ def _addresses(client: ApiClient, words: Sequence[str]) -> set[str]:
     """The IPv4 addresses of those words that are names in the mesh."""
     if not words:
         return set()
-    names, domain = client.names(*words), domain_of(client.status(brief=True))
+    names, domain = ask_names(client, *words), domain_of(client.ask(STATUS, BRIEF))
     return {one.addresses[0] for word in words for one in names_called(names, word, domain=domain)}
 
 

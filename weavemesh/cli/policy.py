@@ -7,12 +7,11 @@ from pathlib import Path
 
 from tabulate import tabulate
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME, ApplyRequest, DeleteRequest
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.cli.output import print_json, print_note, print_sentences, run_dir
+from weavemesh.cli.output import agent_of, print_json, print_note, print_sentences
+from weavemesh.policy.requests import APPLY, DELETE, POLICIES, ApplyRequest, DeleteRequest
 
 _SUFFIXES = (".json", ".yaml", ".yml")
 _FILE_BYTES_MAX = 64 << 20
@@ -40,7 +39,7 @@ def apply(arguments: argparse.Namespace) -> int:
             if has_folder
             else "see `weavemesh policy apply --help`",
         )
-    applied = ApiClient(run_dir(arguments) / SOCKET_NAME).apply_policies(ApplyRequest(documents=tuple(found.documents)))
+    applied = agent_of(arguments).ask(APPLY, ApplyRequest(documents=tuple(found.documents)))
     if arguments.json:
         print_json(applied)
     else:
@@ -51,14 +50,14 @@ def apply(arguments: argparse.Namespace) -> int:
 def delete(arguments: argparse.Namespace) -> int:
     """Delete policies that were applied on this host."""
     request = DeleteRequest(names=tuple(arguments.names))
-    changed = ApiClient(run_dir(arguments) / SOCKET_NAME).delete_policies(request)
+    changed = agent_of(arguments).ask(DELETE, request)
     print_sentences(changed.sentences, as_json=arguments.json)
     return 0
 
 
 def list_policies(arguments: argparse.Namespace) -> int:
     """List the policies that count on this host."""
-    policies = ApiClient(run_dir(arguments) / SOCKET_NAME).policies()
+    policies = agent_of(arguments).ask(POLICIES)
     if arguments.json:
         print_json(policies)
     elif policies:

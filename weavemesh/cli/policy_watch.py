@@ -6,12 +6,11 @@ from typing import Final, NoReturn
 
 import msgspec
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.formatting import printable, protocol_and_port
-from weavemesh.cli.output import NEWS_S, print_note, run_dir
+from weavemesh.base.request import Poll
+from weavemesh.cli.output import NEWS_S, agent_of, print_note
 from weavemesh.cli.reader import ending_with_reader
-from weavemesh.policy.answers import Denial, DeniedEnd
+from weavemesh.policy.requests import DENIALS, Denial, DeniedEnd
 
 PAUSE_S: Final = 1.0
 """Packets of the same connection within this time are one line."""
@@ -20,11 +19,11 @@ PAUSE_S: Final = 1.0
 @ending_with_reader()
 def watch(arguments: argparse.Namespace) -> NoReturn:
     """Print the last denied connections, and then new ones until interrupted."""
-    client, known = ApiClient(run_dir(arguments) / SOCKET_NAME), 0
-    if not arguments.json and not client.denials(known=0, wait_s=0).denials:
+    client, known = agent_of(arguments), 0
+    if not arguments.json and not client.ask(DENIALS).denials:
         print_note("no connection was denied on this host lately; waiting for the next one")
     while True:
-        recent = client.denials(known=known, wait_s=NEWS_S)
+        recent = client.ask(DENIALS, Poll(known=known, wait_s=NEWS_S))
         for denial in recent.denials:
             print(msgspec.json.encode(denial).decode() if arguments.json else line(denial), flush=True)
         known = recent.known

@@ -16,12 +16,13 @@ from pathlib import Path
 import msgspec
 
 from weavemesh import __version__
+from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.cli.output import json_text, run_dir, state_dir
 from weavemesh.config.options import OPTIONS_FILE, environment_options, saved_options
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
+from weavemesh.status.requests import REPORT
 
 LOG_NAMES = ("agent.log", "agent.log.1")
 LOG_LINES_MAX = 300
@@ -39,7 +40,7 @@ def report(arguments: argparse.Namespace) -> int:
     run, state = run_dir(arguments), state_dir(arguments)
     status, agent, failure = 0, None, None
     try:
-        agent = ApiClient(run / SOCKET_NAME).report()
+        agent = ApiClient(run / SOCKET_NAME).ask(REPORT)
     except UserError as error:
         status = error.exit_status if isinstance(error, AgentNotRunning) else 1
         failure = str(error)

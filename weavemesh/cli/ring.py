@@ -4,10 +4,17 @@ import argparse
 from ipaddress import IPv4Address, IPv4Network
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import (
-    SOCKET_NAME,
+from weavemesh.base.errors import UserError
+from weavemesh.base.request import Changed
+from weavemesh.cli.output import agent_of, print_json, print_sentences
+from weavemesh.ipam.requests import (
+    ALLOCATE,
+    CLAIM,
+    LOOKUP,
+    RELEASE,
+    REMOVE,
+    YIELD,
     AllocateRequest,
-    Changed,
     ClaimRequest,
     Holder,
     LookupRequest,
@@ -15,8 +22,6 @@ from weavemesh.api.messages import (
     RemoveRequest,
     YieldRequest,
 )
-from weavemesh.base.errors import UserError
-from weavemesh.cli.output import print_json, print_sentences, run_dir
 
 
 def rmpeer(arguments: argparse.Namespace) -> int:
@@ -25,8 +30,8 @@ def rmpeer(arguments: argparse.Namespace) -> int:
         raise UserError(
             "`weavemesh rmpeer` takes a name or --without-secret", remedy="see `weavemesh rmpeer --help`", exit_status=2
         )
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
-    changed = client.remove(RemoveRequest(peer=arguments.peer))
+    client = agent_of(arguments)
+    changed = client.ask(REMOVE, RemoveRequest(peer=arguments.peer))
     print_sentences(changed.sentences, as_json=arguments.json)
     return 0
 
@@ -34,7 +39,7 @@ def rmpeer(arguments: argparse.Namespace) -> int:
 def ipam(arguments: argparse.Namespace) -> int:
     """Run one of the actions. It prints an address alone on a line, for scripts."""
     _check(arguments)
-    answer = _answer(ApiClient(run_dir(arguments) / SOCKET_NAME), arguments)
+    answer = _answer(agent_of(arguments), arguments)
     if isinstance(answer, Changed):
         print_sentences(answer.sentences, as_json=arguments.json)
     elif arguments.json:
@@ -50,15 +55,15 @@ def _answer(client: ApiClient, arguments: argparse.Namespace) -> Holder | Change
     subject: str = arguments.subject
     match arguments.action:
         case "lookup":
-            return client.lookup(LookupRequest(subject=subject))
+            return client.ask(LOOKUP, LookupRequest(subject=subject))
         case "allocate":
-            return client.allocate(AllocateRequest(ident=subject))
+            return client.ask(ALLOCATE, AllocateRequest(ident=subject))
         case "claim":
-            return client.claim(ClaimRequest(ident=subject, address=arguments.other))
+            return client.ask(CLAIM, ClaimRequest(ident=subject, address=arguments.other))
         case "release":
-            return client.release(ReleaseRequest(ident=subject))
+            return client.ask(RELEASE, ReleaseRequest(ident=subject))
         case _:
-            return client.yield_range(YieldRequest(range=subject, peer=arguments.other))
+            return client.ask(YIELD, YieldRequest(range=subject, peer=arguments.other))
 
 
 def _check(arguments: argparse.Namespace) -> None:

@@ -2,13 +2,12 @@
 
 import argparse
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.cli.output import print_sentences, run_dir
+from weavemesh.cli.output import agent_of, print_sentences
+from weavemesh.control.requests import ROTATE_KEY
 
 
 def rotate_key(arguments: argparse.Namespace) -> int:
     """Let the agent make a new key and publish it."""
-    changed = ApiClient(run_dir(arguments) / SOCKET_NAME).rotate_key()
+    changed = agent_of(arguments).ask(ROTATE_KEY)
     print_sentences(changed.sentences, as_json=arguments.json)
     return 0

@@ -7,11 +7,11 @@ import argparse
 import os
 from pathlib import Path
 
-from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.api.messages import SOCKET_NAME
+from weavemesh.api.client import AgentNotRunning
 from weavemesh.base.errors import UserError
-from weavemesh.cli.output import print_json, print_sentences, run_dir, state_dir
+from weavemesh.cli.output import agent_of, print_json, print_sentences, state_dir
 from weavemesh.config.kept import last_options
+from weavemesh.control.requests import RELOAD_SECRETS
 from weavemesh.credentials import accepted_secrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
 
@@ -57,7 +57,7 @@ def _rotate(arguments: argparse.Namespace) -> int:
         )
     sentences = [accepted_secrets.end_rotation(path) if arguments.forget else accepted_secrets.begin_rotation(path)[0]]
     try:
-        sentences += ApiClient(run_dir(arguments) / SOCKET_NAME).reload_secrets().sentences
+        sentences += agent_of(arguments).ask(RELOAD_SECRETS).sentences
     except AgentNotRunning:
         sentences.append("no agent runs here; the next one will use this")
     print_sentences(sentences, as_json=arguments.json)

@@ -3,18 +3,21 @@
 import argparse
 import sys
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.api.settled_status import settled_status
-from weavemesh.cli.output import print_json, run_dir
+from weavemesh.cli.output import agent_of, print_json
 from weavemesh.status import text
 from weavemesh.status.report import StatusReport
+from weavemesh.status.requests import ALL_FIELDS
+from weavemesh.status.settled_status import settled_status
 
 
 def status(arguments: argparse.Namespace) -> int:
     """Print the status. The exit status is 0 only if all is well, whichever part is shown."""
-    is_brief = arguments.part in ("targets", "pods") or (arguments.part is None and not arguments.json)
-    report = settled_status(ApiClient(run_dir(arguments) / SOCKET_NAME), brief=is_brief)
+    client = agent_of(arguments)
+    report = settled_status(client, brief=arguments.part in (None, "targets", "pods"))
+    if arguments.json and arguments.part is None:
+        fields = client.ask(ALL_FIELDS)
+        print_json(fields)
+        return 0 if fields["ok"] else 1
     if arguments.json:
         print_json(_values(report, arguments.part))
     else:
@@ -22,7 +25,7 @@ def status(arguments: argparse.Namespace) -> int:
     return 0 if report.ok else 1
 
 
-def _values(report: StatusReport, part: str | None) -> object:
+def _values(report: StatusReport, part: str) -> object:
     match part:
         case "peers":
             return report.peers
@@ -32,10 +35,8 @@ def _values(report: StatusReport, part: str | None) -> object:
             return report.router.targets
         case "ipam":
             return report.ipam
-        case "pods":
-            return report.pods
         case _:
-            return report
+            return report.pods
 
 
 def _text(report: StatusReport, part: str | None) -> str:

@@ -4,17 +4,16 @@ import argparse
 import asyncio
 import gc
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.cli.output import run_dir
+from weavemesh.cli.output import agent_of
 from weavemesh.cli.reader import STDERR, ending_with_reader
+from weavemesh.status.requests import BRIEF, STATUS
 from weavemesh.ui.server import MapServer
 
 
 def ui(arguments: argparse.Namespace) -> int:
     """Print the address of the page, and serve it."""
-    agent = ApiClient(run_dir(arguments) / SOCKET_NAME)
-    agent.status(brief=True)  # an error is better seen here than in the browser
+    agent = agent_of(arguments)
+    agent.ask(STATUS, BRIEF)  # an error is better seen here than in the browser
     server = MapServer(agent)
     print(f"Open {server.address} in a browser on this host. Ctrl-C ends it.", flush=True)
     gc.enable()  # other commands end before there is garbage

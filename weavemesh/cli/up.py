@@ -22,17 +22,20 @@ from weavemesh.agent import systemd_service
 from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import STARTING_S, ApiClient
-from weavemesh.api.messages import SOCKET_NAME, ConnectRequest
+from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
+from weavemesh.base.request import Poll
 from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.cli.connect import normalized
-from weavemesh.cli.output import print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.output import agent_of, print_note, print_sentences, run_dir, state_dir
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing
 from weavemesh.config.kept import KEPT, kept_options, last_options
 from weavemesh.config.options import Options, discard_start, environment_options, flag_of, merge, parsed_options
+from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.status.diagnose import NOT_READY
+from weavemesh.status.requests import BRIEF, STATUS
 
 _CAP_NET_ADMIN = 12
 """The bit of this capability in CapEff; see capabilities(7)."""
@@ -181,8 +184,8 @@ def _start_service(arguments: argparse.Namespace, written: Options, service: Ser
         service.stop()
         _interrupted(config)
         raise
-    client = ApiClient(config.run_dir / SOCKET_NAME)
-    return _await_running(arguments, client, client.status(brief=True).agent.pid, (), wait_s=0)
+    client = agent_of(arguments)
+    return _await_running(arguments, client, client.ask(STATUS, BRIEF).agent.pid, (), wait_s=0)
 
 
 def _service_options(written: Options, service: Service) -> Options:
@@ -219,12 +222,12 @@ def _with_request(own: Options, requested: Options) -> Options:
 
 def _await_service(arguments: argparse.Namespace, service: Service) -> None:
     """Return when the agent is ready or will never be, or when the time is over. UserError if it does not answer."""
-    client, began = ApiClient(run_dir(arguments) / SOCKET_NAME, timeout_s=0), time.monotonic()
+    client, began = agent_of(arguments, timeout_s=0), time.monotonic()
     known, on_progress = 0, _progress()
     while (failure := service.failure()) is None:
         waited_s = time.monotonic() - began
         with suppress(UserError):
-            readiness = client.ready(known=known, wait_s=0.0)
+            readiness = client.ask(READY, Poll(known=known, wait_s=0.0))
             if readiness.ready or readiness.refusal is not None or waited_s >= arguments.wait:
                 return
             known = readiness.known
@@ -303,10 +306,10 @@ def _compare_with_running(arguments: argparse.Namespace, written: Options, pid: 
 
 def _connect_running(arguments: argparse.Namespace, given: Options, pid: int) -> int:
     """Connect the running agent to more hosts, and wait until it is ready."""
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     if given.targets:
         targets = normalized(list(given.targets), client)
-        changed = client.connect(ConnectRequest(targets=targets))
+        changed = client.ask(CONNECT, ConnectRequest(targets=targets))
         sentences = changed.sentences or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
     else:
         sentences = (f"the agent already runs (process {pid})",)
@@ -319,7 +322,7 @@ def _await_running(
     until, known, last = time.monotonic() + wait_s, 0, "it is starting"
     while True:
         left = max(0.0, until - time.monotonic())
-        readiness = client.ready(known=known, wait_s=min(left, _POLL_S))
+        readiness = client.ask(READY, Poll(known=known, wait_s=min(left, _POLL_S)))
         known = readiness.known
         last = readiness.steps[-1] if readiness.steps else last
         if readiness.refusal is not None:
@@ -347,7 +350,7 @@ def _not_ready(arguments: argparse.Namespace, pid: int, waiting_for: str) -> int
 def _first_problem(arguments: argparse.Namespace) -> str | None:
     """The most important problem in the status. It often says more than the step that the agent waits for."""
     try:
-        problems = ApiClient(run_dir(arguments) / SOCKET_NAME).status(brief=True).problems
+        problems = agent_of(arguments).ask(STATUS, BRIEF).problems
     except UserError:
         return None
     return problems[0].sentence.removeprefix(NOT_READY) if problems else None

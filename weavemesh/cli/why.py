@@ -3,17 +3,15 @@
 import argparse
 import os
 
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.api.settled_status import settled_status
-from weavemesh.api.why import explain
-from weavemesh.cli.output import print_json, run_dir
+from weavemesh.cli.output import agent_of, print_json
 from weavemesh.status.explain import netcheck
+from weavemesh.status.settled_status import settled_status
+from weavemesh.status.why import explain
 
 
 def explain_path(arguments: argparse.Namespace) -> int:
     """Print why packets between two peers take their path, and whether policies allow them."""
-    client = ApiClient(run_dir(arguments) / SOCKET_NAME)
+    client = agent_of(arguments)
     if arguments.other and "KUBERNETES_SERVICE_HOST" in os.environ and "WEAVEMESH_NODE_NAME" in os.environ:
         from weavemesh.kube.why import explain_on_node
 
@@ -23,7 +21,7 @@ def explain_path(arguments: argparse.Namespace) -> int:
 
 def check_network(arguments: argparse.Namespace) -> int:
     """Print at which addresses other peers see this host."""
-    return _print(arguments, netcheck(settled_status(ApiClient(run_dir(arguments) / SOCKET_NAME))))
+    return _print(arguments, netcheck(settled_status(agent_of(arguments))))
 
 
 def _print(arguments: argparse.Namespace, sentences: list[str]) -> int:

@@ -19,6 +19,9 @@ from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem, plain
+from weavemesh.base.request import Changed, Nothing
+from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import events
 from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
@@ -40,6 +43,7 @@ from weavemesh.connectivity.relay import (
 )
 from weavemesh.connectivity.relay_nftables import RELAY_PORTS, TABLE, KernelRelay
 from weavemesh.connectivity.relay_userspace import UserspaceRelay
+from weavemesh.connectivity.requests import WATCH_TUNNELS
 from weavemesh.connectivity.signaling import decode_signal, encode_signal
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.connectivity.tunnel_usage import TunnelUsage
@@ -91,7 +95,7 @@ def relay_ports(*, enabled: bool) -> tuple[int, int] | None:
     return (RELAY_PORTS[0], RELAY_PORTS[-1]) if enabled and nftables.is_available() else None
 
 
-class ConnectivityService:
+class ConnectivityService(Service):
     """Keeps a path to each peer. Sends nothing before `run`."""
 
     def __init__(
@@ -110,7 +114,7 @@ class ConnectivityService:
         """`epoch` grows with each start of the agent. `interface` is the tunnel device. `relay_autosave` saves the
         state of the relay.
         """
-        self._mesh, self._peers, self._probes = mesh, peers, probes
+        self._mesh, self._peers, self.probes = mesh, peers, probes
         self._name, self._port = peers.own_name, port
         self._lineage_of = peers.lineages.of
         self._tunnel, self._interface = tunnel, interface
@@ -182,6 +186,16 @@ class ConnectivityService:
     def failures(self) -> tuple[str, ...]:
         """What does not work, as sentences."""
         return () if self._failure is None else (self._failure,)
+
+    async def problems(self) -> Iterable[Problem]:
+        return plain(self.failures)
+
+    def answers(self) -> Answers:
+        return {WATCH_TUNNELS: self._watch_tunnels}
+
+    async def _watch_tunnels(self, _: Nothing) -> Changed:
+        self.probes.probe_often()
+        return Changed()
 
     # -- outputs --------------------------------------------------------------------------------------
 
@@ -327,7 +341,7 @@ class ConnectivityService:
                 if update.send_keepalive:
                     via = self.paths.via(peer)
                     log(INFO, Event.PATH_CHANGED, peer=peer, via=via, endpoint=update.endpoint.text())
-                    self._probes.path_changed(ProbeName(peer))
+                    self.probes.path_changed(ProbeName(peer))
 
     def _update(self, peer: PeerName, endpoint: Endpoint, send_keepalive: bool) -> EndpointUpdate:  # noqa: FBT001 - unpacked from a tuple
         # Only the controlling end, which has the smaller name, renews the WireGuard session.
@@ -356,7 +370,7 @@ class ConnectivityService:
                 used = self._usage.look(
                     {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}, self._probe_traffic, now
                 )
-                self._probes.use(frozenset(ProbeName(name) for name in used))
+                self.probes.use(frozenset(ProbeName(name) for name in used))
                 self._runner.feed(
                     events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})
                 )
@@ -390,7 +404,7 @@ class ConnectivityService:
             return 0
 
     def _probe_traffic(self, peer: PeerName) -> int:
-        return self._probes.probe_traffic_bytes(ProbeName(peer))
+        return self.probes.probe_traffic_bytes(ProbeName(peer))
 
     async def _watch_addresses(self) -> None:
         watch = HostWatch.open(self._interface, "addresses")

@@ -23,6 +23,7 @@ from weavemesh.base import supervision
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.service import Service
 from weavemesh.peers.ipv6 import ipv6_prefix
 from weavemesh.peers.pass_budget import PassBudget
 
@@ -54,7 +55,7 @@ class Published(Struct, frozen=True):
     state: bytes
 
 
-class AddressPool:
+class AddressPool(Service):
     """Runs one allocator. For gossip, it is also the `gossip.Gossiper` of the address ring."""
 
     def __init__(

@@ -14,6 +14,7 @@ from gossip import Delivered, Gossiper, Mesh, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
+from weavemesh.base.service import Service
 from weavemesh.control.links import ControlLinks, LinkInput
 from weavemesh.control.transport.interface import Listener, Transport
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
@@ -31,7 +32,7 @@ class NoState:
         return b""
 
 
-class MeshService:
+class MeshService(Service):
     """The gossip core of this peer, and all that connects it with other peers."""
 
     def __init__(
@@ -48,7 +49,7 @@ class MeshService:
         self.core = core
         """Only for queries."""
         self._peers = peers
-        self._own, self._secrets = own, secrets
+        self.own, self.secrets = own, secrets
         self._runner: CoreRunner[gossip.Input, gossip.Output] = CoreRunner(core, self._perform)
         self._transport = transport
         self._listener: Listener | None = None
@@ -58,11 +59,11 @@ class MeshService:
         self._on_recalled: Callable[[gossip.Recalled], None] = lambda _: None
         self._on_document: Callable[[PeerName], None] = lambda _: None
 
-    async def open(self, port: int) -> None:
+    async def open(self) -> None:
         """Listen for other peers. UserError if the port is taken."""
-        self._listener = await self._transport.listen(port)
+        self._listener = await self._transport.listen(self.own.port)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Stop listening."""
         if self._listener is not None:
             self._listener.close()
@@ -81,9 +82,9 @@ class MeshService:
 
     def publish(self, **changes: object) -> None:
         """Publish this peer's record: the fields of `Summary` that have changed, and its membership proofs."""
-        self._own = replace(self._own, **changes)
-        proofs = self._secrets.proofs(self._peers.own_name)
-        self._runner.feed(gossip.PublishSummary(self._own.encode(), proofs))
+        self.own = replace(self.own, **changes)
+        proofs = self.secrets.proofs(self._peers.own_name)
+        self._runner.feed(gossip.PublishSummary(self.own.encode(), proofs))
         self._peers.notify(())
 
     def publish_key(self, wireguard_proof: bytes) -> None:

@@ -22,6 +22,8 @@ from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem, plain
+from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.connectivity.probe_service import TunnelProbes
@@ -56,7 +58,7 @@ Found = tuple[PeerName, Entry]
 """An entry, with the host that has published it."""
 
 
-class Directory:
+class Directory(Service):
     """The entries of all hosts. The queries return only those that count."""
 
     def __init__(
@@ -75,7 +77,7 @@ class Directory:
 
         `domain` is that of the mesh in DNS. UserError if the file cannot be used.
         """
-        self._mesh, self._peers, self._pool, self._domain = mesh, peers, pool, domain
+        self._mesh, self._peers, self._pool, self.domain = mesh, peers, pool, domain
         self._nickname = nickname[:NAME_CHARACTERS_MAX]
         self.is_node = is_node
         self._own = {
@@ -160,7 +162,7 @@ class Directory:
         except ValueError:
             address = None
         found = [] if address is None else [self.owner(address), *self.hosts_with_custom_names()]
-        name = relative(text, self._domain)
+        name = relative(text, self.domain)
         for each in {text, text.partition("/")[2], name, name.partition("/")[2]} - {""}:
             found += (*self._index.candidates(key_of(each)), *self._index.candidates(key_of(each, is_outside=True)))
         labels = name.split(".")
@@ -365,6 +367,9 @@ class Directory:
             if ident not in self._hidden:
                 self._put(ident, entry)
         await self._durable_change()
+
+    async def problems(self) -> Iterable[Problem]:
+        return plain(self.failures)
 
     async def run(self) -> None:
         """Save the entries of this host soon after each change, until cancelled."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import WARNING
@@ -10,23 +11,25 @@ from typing import TYPE_CHECKING, Final
 from gossip import Lineage
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.problem import Problem
+from weavemesh.base.problem import Problem, plain
+from weavemesh.base.request import Changed
+from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
+from weavemesh.directory.model import Entry
 from weavemesh.directory.names import is_dns_name
-from weavemesh.directory.service import Directory
 from weavemesh.dns import redirect
 from weavemesh.dns.other_hosts import OtherHosts
+from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, DnsStatus, NameRequest
 from weavemesh.dns.resolver_problem import problem_of
 from weavemesh.dns.sockets import PORT, open_first_free
 from weavemesh.dns.systemd_resolved import Resolved
+from weavemesh.host import Host
 from weavemesh.linux import nftables
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.linux.nftables import NftablesError
-from weavemesh.peers.table import PeerTable
 from weavemesh.pods import exposed_address
-from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
-from weavemesh.status.report import DnsStatus
+from weavemesh.pods.service import PodService
 
 if TYPE_CHECKING:
     from weavemesh.dns.forwarder import Forwarder
@@ -40,21 +43,12 @@ TEST_PAUSE_S: Final = 1.0
 _NAME_CHARACTERS_MAX: Final = 253
 
 
-class DnsService:
-    """Answers while `run` runs."""
+class DnsService(Service):
+    """Answers questions while it runs, and keeps the names that users add."""
 
-    def __init__(
-        self,
-        directory: Directory,
-        *,
-        domain: str | None,
-        peers: PeerTable,
-        addresses: PodAddresses,
-        interface: str,
-    ) -> None:
-        """`domain` is None if this host does not answer. `interface` is the tunnel device."""
-        self._directory, self._pods, self._peers = directory, addresses, peers
-        self.domain, self._interface = domain, interface
+    def __init__(self, host: Host) -> None:
+        self._directory, self._pods, self._peers = host.directory, host.service(PodService).addresses, host.peers
+        self.domain, self._interface = host.config.dns_domain, host.config.interface
         self._server: Server | None = None
         self._failures: dict[IPv4Address, str] = {}
         self._table = NftTableGuard(redirect.NAME)
@@ -63,30 +57,46 @@ class DnsService:
         self._served: dict[IPv4Address, tuple[int, asyncio.Task[None]]] = {}
         """The port of the sockets at each address, and the task that answers there."""
         self._forwarder: Forwarder | None = None
-        self._resolved = Resolved(interface)
+        self._resolved = Resolved(self._interface)
         self._device: tuple[IPv4Address | None, int] | None = None
         """The address and the device at the last change of the peers. Most changes leave them as they are."""
         self._changed = asyncio.Event()
-        peers.watch(self._on_peers_changed)
+        host.peers.watch(self._on_peers_changed)
 
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """Problems as sentences with remedies."""
-        return (*self._failures.values(), *self._table.failures)
+    async def problems(self) -> Iterable[Problem]:
+        failures = plain((*self._failures.values(), *self._table.failures))
+        return (*filter(None, (self._resolver_problem(), self._resolved.problem)), *failures)
 
-    def problems(self) -> list[Problem]:
-        """Why containers find no names outside the mesh, or programs of this host none in it."""
-        return [problem for problem in (self._resolver_problem(), self._resolved.problem) if problem is not None]
+    def answers(self) -> Answers:
+        return {ADD_NAME: self.add_name, REMOVE_NAME: self.remove_name}
+
+    async def add_name(self, request: NameRequest) -> Changed:
+        """Add a name for an address. On disk when it returns."""
+        name, address = self.relative(request.name), _ipv4(request.address)
+        if address is None:
+            raise UserError("the address is missing", remedy="see `weavemesh dns add --help`", exit_status=2)
+        entry = Entry(address, name, "custom")
+        await self._directory.add(entry)
+        if conflict := self._directory.conflict(entry):
+            return Changed(
+                sentences=(f"{name} is stored for {address}, but does not answer now: {conflict}; choose another name",)
+            )
+        return Changed(sentences=(f"{name} is now a name of {address}",))
+
+    async def remove_name(self, request: NameRequest) -> Changed:
+        """Remove a name that was added on this host. On disk when it returns."""
+        name = self.relative(request.name)
+        await self._directory.remove(name, _ipv4(request.address))
+        return Changed(sentences=(f"{name} is removed",))
 
     def _resolver_problem(self) -> Problem | None:
         # In Kubernetes, pods ask the DNS server of the cluster.
         return None if self._forwarder is None or self._directory.is_node else problem_of(self._forwarder.state())
 
-    def status(self) -> DnsStatus | None:
-        """None if this host does not answer."""
+    async def status(self) -> Mapping[str, object]:
         if self.domain is None or self._server is None:
-            return None
-        return DnsStatus(
+            return {"dns": None}
+        status = DnsStatus(
             domain=self.domain,
             upstream=self._server.upstream,
             entries=self._directory.count(),
@@ -95,6 +105,7 @@ class DnsService:
             shared_names=self._directory.host_names.shared(),
             problem=self._resolver_problem(),
         )
+        return {"dns": status}
 
     def relative(self, name: str) -> str:
         """A name that a user has written, without the domain. UserError if it cannot be in the domain."""
@@ -216,3 +227,11 @@ async def _try_table(addresses: set[IPv4Address], tunnel: str) -> bool:
         log(WARNING, Event.KERNEL_FAILED, reason=f"no other name server can share port {PORT} with the agent: {error}")
         return False
     return True
+
+
+def _ipv4(text: str | None) -> IPv4Address | None:
+    """UserError if it is not an IPv4 address."""
+    try:
+        return None if text is None else IPv4Address(text)
+    except ValueError as error:
+        raise UserError(f"{text!r} is not an IPv4 address", remedy="write it like 10.32.0.7", exit_status=2) from error

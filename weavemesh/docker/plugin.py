@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from weavemesh.api.http_server import Answer, Request
+from weavemesh.api.http_server import Answer, HttpRequest
 from weavemesh.base import supervision
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
@@ -58,7 +58,7 @@ from weavemesh.pods.model import (
 )
 from weavemesh.pods.titles import title_of
 from weavemesh.pods.wiring import PodWiring
-from weavemesh.policy.service import NotEnforced
+from weavemesh.policy.enforcer import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
 RESTART_S = 5.0
@@ -126,7 +126,7 @@ class Plugin:
     def _is_attached(self, ident: str) -> bool:
         return self._addresses.address_of(ident) is not None
 
-    async def answer(self, request: Request) -> Answer:
+    async def answer(self, request: HttpRequest) -> Answer:
         """Answer a call of dockerd. Methods that the plugin does not need succeed."""
         method = self._methods.get(request.path)
         if method is None:
@@ -325,7 +325,7 @@ class Plugin:
         return {"InterfaceName": {"SrcName": _end_of(ident), "DstPrefix": "eth"}, "StaticRoutes": routes}
 
 
-async def fixed_answer(request: Request) -> Answer:
+async def fixed_answer(request: HttpRequest) -> Answer:
     """The fixed answer to calls that need no work."""
     return Answer(msgspec.json.encode(FIXED_ANSWERS.get(request.path, {})))
 

@@ -19,13 +19,16 @@ from gossip import FairShare, Lineage
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import PROTOCOLS, WITH_PORTS
+from weavemesh.base.request import Nothing, Poll
+from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.directory.service import Directory
-from weavemesh.flows.model import Flow, Flows, State
+from weavemesh.flows.requests import FLOW_NEWS, FLOWS, Flow, Flows, State
+from weavemesh.host import Host
 from weavemesh.linux.conntrack import Connection, ConnectionEvents, Traffic, connections
 from weavemesh.linux.sysctl import Settings
-from weavemesh.policy.answers import Denial
-from weavemesh.policy.denials import Denials
+from weavemesh.policy.requests import Denial
+from weavemesh.policy.service import PolicyService
 
 INTERVAL_S: Final = 0.1
 BUDGET_S: Final = 0.015
@@ -58,11 +61,11 @@ class _Names(dict[bytes, tuple[IPAddress, str | None]]):
         return end
 
 
-class FlowService:
+class FlowService(Service):
     """Answers what the pods of this host are doing."""
 
-    def __init__(self, directory: Directory, denials: Denials) -> None:
-        self._directory, self._denials = directory, denials
+    def __init__(self, host: Host) -> None:
+        self._directory, self._denials = host.directory, host.service(PolicyService).denied
         self._events: ConnectionEvents | None = None
         """None while nobody watches."""
         self._is_watched = asyncio.Event()
@@ -77,7 +80,10 @@ class FlowService:
         """As many denied packets are in `_recent`, or were seen before somebody watched."""
         self._has_news = asyncio.Event()
 
-    async def flows(self) -> Flows:
+    def answers(self) -> Answers:
+        return {FLOWS: self.flows, FLOW_NEWS: self.news}
+
+    async def flows(self, _: Nothing) -> Flows:
         """The connections that the kernel holds now, and the last ones that policies deny. UserError."""
         pods = self._pods()
         try:
@@ -103,16 +109,16 @@ class FlowService:
                 await asyncio.sleep(0)
         return Flows(flows=(*flows, *denied.values()), missed=len(totals) - len(shown), notes=_notes())
 
-    async def news(self, *, known: int, wait_s: float) -> Flows:
+    async def news(self, poll: Poll) -> Flows:
         """New and ended connections, and denied packets, after the first `known` ones. Waits up to `wait_s` for one.
 
         UserError.
         """
         self._watch()
-        if not 0 < known <= self._count:  # a new client, or the agent was restarted
-            known = self._count
+        # Otherwise it is a new client, or the agent was restarted.
+        known = poll.known if 0 < poll.known <= self._count else self._count
         with suppress(TimeoutError):
-            async with asyncio.timeout(min(wait_s, WAIT_S_MAX)):
+            async with asyncio.timeout(min(poll.wait_s, WAIT_S_MAX)):
                 while self._count <= known:
                     await self._has_news.wait()
         flows = tuple(flow for number, flow in self._recent if number > known)

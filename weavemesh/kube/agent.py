@@ -17,8 +17,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.agent.foreground import RunAgent, run_in_foreground
+from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig, check

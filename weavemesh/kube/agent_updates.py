@@ -12,10 +12,10 @@ import msgspec
 from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import ClusterFailuresRequest, ClusterPoliciesRequest, PodsRequest
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.directory.model import PodDetails
+from weavemesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.kube.cluster_api import (
     CLUSTER_NETWORK_POLICIES,
     NAMESPACES,
@@ -27,6 +27,12 @@ from weavemesh.kube.cluster_api import (
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
+from weavemesh.policy.requests import (
+    SET_CLUSTER_FAILURES,
+    SET_CLUSTER_POLICIES,
+    ClusterFailuresRequest,
+    ClusterPoliciesRequest,
+)
 
 GATHER_S: Final = 0.02
 """Changes within this time are one request: `kubectl apply` often creates many objects."""
@@ -99,17 +105,17 @@ class AgentUpdates:
         if self._pods.objects is not None:
             pods = PodsRequest(pods=tuple(without_controller_labels(pod, policies) for pod in self._pods.objects))
             if pods != self._sent_pods:
-                self._agent.set_pods(pods)
+                self._agent.ask(SET_PODS, pods)
                 self._sent_pods = pods
         if policies is not None and self._namespaces.objects is not None:
             request = ClusterPoliciesRequest(
                 objects=tuple(map(msgspec.Raw, policies)), namespaces=dict(self._namespaces.objects)
             )
             if request != self._sent_policies:
-                self._agent.set_cluster_policies(request)
+                self._agent.ask(SET_CLUSTER_POLICIES, request)
                 self._sent_policies = request
         if (failures := self._failures()) != self._sent_failures:
-            self._agent.set_cluster_failures(failures)
+            self._agent.ask(SET_CLUSTER_FAILURES, failures)
             self._sent_failures = failures
 
     def _failures(self) -> ClusterFailuresRequest:

@@ -13,10 +13,12 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.api.messages import ConnectRequest, RemoveRequest, StopRequest
+from weavemesh.api.requests import READY, STOP, StopRequest
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog, log
+from weavemesh.control.requests import CONNECT, ConnectRequest
+from weavemesh.ipam.requests import REMOVE, RemoveRequest
 from weavemesh.kube.agent_updates import AgentUpdates
 from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError
 from weavemesh.kube.decisions import Member, nodes_to_dial, peers_still_running, peers_to_remove, targets_of
@@ -24,6 +26,7 @@ from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.node import ADDRESS, PEER, RING, Node, read_node
 from weavemesh.status.report import StatusReport
+from weavemesh.status.requests import BRIEF, STATUS
 
 START_POLL_S: Final = 0.2
 """Time between two steps until the agent is ready. Pods start at most this much later."""
@@ -128,7 +131,7 @@ class NodeController:
     def _step(self, now: float) -> float:
         """Do everything that is necessary now. Returns the time until the next step, in seconds."""
         self._connect()
-        readiness = self._agent.ready(known=0, wait_s=0.0)
+        readiness = self._agent.ask(READY)
         if readiness.refusal is not None:
             self._restart("left")
         elif not self._is_ready and not readiness.ready:
@@ -149,7 +152,7 @@ class NodeController:
         if self._nodes is not self._saved_nodes:
             self._save_nodes(self._nodes)
             self._saved_nodes = self._nodes
-        status = self._agent.status(brief=True)
+        status = self._agent.ask(STATUS, BRIEF)
         self._publish(status)
         is_waiting = self._remove_deleted(status, self._nodes, now)
         self._next_status_at = now if is_waiting else now + STATUS_INTERVAL_S
@@ -162,19 +165,19 @@ class NodeController:
         nodes = nodes_to_dial(self._own.node, self._nodes, founder=self._own.founder)
         targets = tuple(dict.fromkeys((*self._own.targets, *targets_of(nodes))))
         if targets != self._targets:
-            self._agent.connect(ConnectRequest(targets=targets, replace=True))
+            self._agent.ask(CONNECT, ConnectRequest(targets=targets, replace=True))
             self._targets = targets
         # If this host cannot reach a node, the node may still connect to this host. The agent then needs its name.
         peers = tuple(peer for node in nodes if (peer := node.annotation(PEER)))
         if peers != self._peers:
-            self._agent.connect(ConnectRequest(peers=peers))
+            self._agent.ask(CONNECT, ConnectRequest(peers=peers))
             self._peers = peers
 
     def _restart(self, reason: RestartReason) -> None:
         """Stop the agent, so that `weavemesh.kube.agent` returns the reason."""
         self.restart_reason = reason
         try:
-            self._agent.stop(StopRequest(reason=reason))
+            self._agent.ask(STOP, StopRequest(reason=reason))
         except UserError:
             self.restart_reason = None  # the next step tries it again
             raise
@@ -210,7 +213,7 @@ class NodeController:
         self._deleted_since = {peer: self._deleted_since.get(peer, now) for peer in deleted}
         removed = frozenset(peer for peer, since in self._deleted_since.items() if now - since >= DELETED_S)
         for peer in removed:
-            changed = self._agent.remove(RemoveRequest(peer=peer))
+            changed = self._agent.ask(REMOVE, RemoveRequest(peer=peer))
             if peer not in self._removed:
                 log(INFO, Event.NODE_GONE, peer=peer, outcome="; ".join(changed.sentences))
         self._removed = removed

@@ -5,11 +5,13 @@ from ipaddress import ip_address, ip_network
 from typing import Final
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.why import explain
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port
+from weavemesh.directory.requests import ask_names
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Forbidden
 from weavemesh.kube.services import Backend, Port, backends_of, find_service
+from weavemesh.status.requests import STATUS
+from weavemesh.status.why import explain
 
 BACKENDS_MAX: Final = 10
 """As many pods of a Service are explained. Each takes several lines."""
@@ -18,10 +20,10 @@ BACKENDS_MAX: Final = 10
 def explain_on_node(
     agent: ApiClient, one: str, other: str, port: Port | None, *, connect: Callable[[], Cluster] = Cluster.of_this_pod
 ) -> list[str]:
-    """Like `weavemesh.api.why.explain`. Names and addresses of the mesh come before those of Services. UserError."""
+    """Like `weavemesh.status.why.explain`. Names and addresses of the mesh come before those of Services. UserError."""
     namespaces = {
         text: entry.namespace
-        for entry in agent.names(one, other)
+        for entry in ask_names(agent, one, other)
         for text in (entry.name, f"{entry.namespace}/{entry.name}", entry.peer, *entry.addresses)
     }
     if other in namespaces:
@@ -50,7 +52,7 @@ def explain_on_node(
 
 def _explain_backend(agent: ApiClient, one: str, backend: Backend) -> list[str]:
     if backend.port is None:
-        ipam, address = agent.status().ipam, ip_address(backend.address)
+        ipam, address = agent.ask(STATUS).ipam, ip_address(backend.address)
         if not any(address in ip_network(network) for network in (ipam.range, ipam.ipv6_range) if network):
             return [f"{address} is outside the mesh, so packets to it use no tunnel"]
     return explain(agent, one, backend.address, backend.port)

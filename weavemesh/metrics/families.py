@@ -11,7 +11,8 @@ from typing import Final, Literal, get_args
 
 from msgspec import Struct
 
-from weavemesh.status.report import ConnectionState, PeerStatus, PolicyStatus, StatusReport, TunnelState
+from weavemesh.policy.requests import PolicyStatus
+from weavemesh.status.report import ConnectionState, PeerStatus, StatusReport, TunnelState
 
 PEERS_MAX: Final = 1000
 """Peers with their own series: the first of the `foremost` ones. `weavemesh_peers_untold` counts the others."""

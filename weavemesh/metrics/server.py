@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Self
 
-from weavemesh.api.http_server import Answer, HttpServer, Refused, Request
+from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused
 from weavemesh.base.errors import UserError, missing_package
 from weavemesh.base.types import Endpoint
 from weavemesh.base.unix_socket import accept_connection
@@ -70,7 +70,7 @@ class MetricsServer:
         server = HttpServer(partial(self._answer, status), body_bytes_max=0)
         await server.serve(partial(accept_connection, self._listener))
 
-    async def _answer(self, status: Callable[[], Awaitable[StatusReport]], request: Request) -> Answer:
+    async def _answer(self, status: Callable[[], Awaitable[StatusReport]], request: HttpRequest) -> Answer:
         if request.path != PATH:
             raise Refused(404, f"there is no {request.path} here", f"ask for {PATH}")
         if request.method != "GET":

@@ -18,11 +18,11 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.nflog import LoggedPacket, PacketLog
-from weavemesh.policy.answers import Denial, DeniedEnd, RecentDenials
 from weavemesh.policy.compiler import LOG_GROUP
+from weavemesh.policy.enforcer import Enforcer
 from weavemesh.policy.judge import End, judge
 from weavemesh.policy.model import Direction
-from weavemesh.policy.service import PolicyService
+from weavemesh.policy.requests import Denial, DeniedEnd, RecentDenials
 
 KEPT_MAX: Final = 500
 """Connections. Older ones are forgotten."""
@@ -60,7 +60,7 @@ class _Denied(Struct, frozen=True):
 class Denials:
     """The connections that were denied last on this host."""
 
-    def __init__(self, policy: PolicyService) -> None:
+    def __init__(self, policy: Enforcer) -> None:
         self.policy = policy
         self._denied: dict[_Key, _Denied] = {}
         """In the order of the last packet."""

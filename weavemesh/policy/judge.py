@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.model import Entry
-from weavemesh.policy.answers import Decision
 from weavemesh.policy.model import (
     Direction,
     Network,
@@ -25,6 +24,7 @@ from weavemesh.policy.model import (
     Tier,
     has_known_namespace,
 )
+from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
 _NAMES_MAX: Final = 3

@@ -3,7 +3,7 @@
 `weavemesh.status.diagnose` then finds the problems.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from msgspec import Struct
@@ -26,6 +26,7 @@ from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.summary import Summary
 from weavemesh.peers.table import link_host, with_nicknames
 from weavemesh.pods.model import PodLink
+from weavemesh.pods.requests import PodStatus
 from weavemesh.pods.titles import title_of
 from weavemesh.status import report as status_report
 from weavemesh.status.places import Places
@@ -336,7 +337,7 @@ def pod_statuses(
     *,
     ula: IPv6Network | None,
     without_ipv6: Collection[str] = (),
-) -> tuple[status_report.PodStatus, ...]:
+) -> tuple[PodStatus, ...]:
     """The pods of this host: all idents that have an address in the agent's state or use one.
 
     `names` has the names of those without an interface: stopped containers, and those of other CNI plugins.
@@ -344,7 +345,7 @@ def pod_statuses(
     used = {ident: link.ipv4 for ident, link in links.items() if link.ipv4}
     names = {**names, **{ident: link.label for ident, link in links.items()}}
     return tuple(
-        status_report.PodStatus(
+        PodStatus(
             ident=ident,
             pod=names.get(ident) or None,
             addresses=(str(address), str(embedded_address(ula, address)))
@@ -354,11 +355,6 @@ def pod_statuses(
         )
         for ident, address in {**used, **allocations}.items()
     )
-
-
-def problems_of(sentences: Sequence[str]) -> tuple[Problem, ...]:
-    """Problems that the agent's parts report as sentences. The sentences contain their remedies."""
-    return tuple(one if isinstance(one, Problem) else Problem(sentence=one, remedy="") for one in sentences)
 
 
 def problem_of(sentence: str) -> Problem:

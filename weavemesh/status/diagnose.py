@@ -7,20 +7,19 @@ it can know as `findings`.
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from weavemesh.base.formatting import duration
+from weavemesh.base.formatting import duration, title
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.codes import LEFT
+from weavemesh.dns.requests import DnsStatus
+from weavemesh.pods.requests import PodStatus
+from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status.report import (
     ROUTED_ELSEWHERE,
     AgentStatus,
-    DnsStatus,
     EncryptionStatus,
     IpamStatus,
-    MirrorStatus,
     PeerStatus,
-    PodStatus,
-    PolicyStatus,
     RouterStatus,
     StatusReport,
 )
@@ -62,7 +61,7 @@ def diagnose(
     refusal: Problem | None = None,
     dns: DnsStatus | None = None,
     policy: PolicyStatus | None = None,
-    mirrors: Sequence[MirrorStatus] = (),
+    lines: Sequence[tuple[str, str]] = (),
 ) -> StatusReport:
     """Make the report: sort the parts, and list each problem once.
 
@@ -111,13 +110,8 @@ def diagnose(
         own_problems=own_problems,
         dns=dns,
         policy=policy,
-        mirrors=tuple(mirrors),
+        lines=tuple(lines),
     )
-
-
-def title(*, nickname: str | None, name: str) -> str:
-    """The name of a peer for people: `name(nickname)`, as in Weave Net."""
-    return f"{name}({nickname})" if nickname else name
 
 
 def removed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, ip_address, ip_network
 
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import duration, printable, round_trip
+from weavemesh.base.formatting import duration, printable, round_trip, title
 from weavemesh.directory.names import host_names, relative
-from weavemesh.status.diagnose import removed_peers, title
+from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.report import PeerStatus, StatusReport
 
 

@@ -16,6 +16,9 @@ from typing import Final, Literal
 import msgspec
 
 from weavemesh.base.problem import Problem
+from weavemesh.dns.requests import DnsStatus
+from weavemesh.pods.requests import PodStatus
+from weavemesh.policy.requests import PolicyStatus
 
 ROUTED_ELSEWHERE = "on this host sends packets for"
 """Part of a problem's sentence. It means that packets do not reach the tunnel device."""
@@ -286,70 +289,8 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this host has left the mesh."""
 
 
-class PodStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The attachment of a pod to the mesh."""
-
-    ident: str
-    pod: str | None
-    """"namespace/name" of the pod, if the runtime sends it."""
-    addresses: tuple[str, ...]
-    host_interface: str
-    """The name of the host's interface. It is "none" if the address was allocated by hand or the interface is gone."""
-
-
-class DnsStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The DNS server of this host."""
-
-    domain: str
-    upstream: tuple[str, ...]
-    """The resolvers of the host, which get the questions that are not about the mesh."""
-    entries: int
-    """The number of names in the mesh."""
-    answered: int
-    """The number of questions since the start."""
-    dropped: int
-    """The number of questions that were not answered, because there were too many."""
-    shared_names: Mapping[str, tuple[str, ...]] = {}
-    """The names that several hosts have, with the names of their peers. Nobody is found at NAME.HOST there."""
-    problem: Problem | None = None
-    """Why containers find no names outside the mesh."""
-
-
-class PolicyStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The network policies that count on this host."""
-
-    policies: int
-    pods: int
-    """The number of this host's pods that a policy selects."""
-    enforced: bool
-    """False if denied packets are only logged."""
-    denied_ingress: int = 0
-    """Packets that were denied to pods of this host. Counted from 0 again if all rules are replaced."""
-    denied_egress: int = 0
-    """Likewise, from pods of this host."""
-    hosts: Mapping[str, str] = {}
-    """The other hosts whose policies count here: their names as the operator wrote them, and the names of the peers."""
-
-
-class MirrorStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The packets of a pod of this host are copied to a collector."""
-
-    pod: str
-    collector: str
-    host: str
-    """The name of the peer on which the collector runs."""
-    address: str | None
-    """The address of the collector. None while it is gone."""
-    vni: int | None
-    """The VXLAN network identifier of the copies. None while the collector is gone."""
-    port: str
-    """Only packets from or to this port are copied, as "tcp/80". Empty for all packets."""
-    directions: str
-    """`both`, or `from` if the kernel can copy only packets that the pod sends."""
-
-
 class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole report. The exit status of `weavemesh status` depends on `ok`."""
+    """The report. Its JSON also has the fields of other services. `ok` decides the exit status."""
 
     generated_at: float
     """Unix time."""
@@ -367,6 +308,7 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     dns: DnsStatus | None = None
     """None if this host does not answer DNS questions."""
     policy: PolicyStatus | None = None
-    mirrors: tuple[MirrorStatus, ...] = ()
+    lines: tuple[tuple[str, str], ...] = ()
+    """What other services say in `weavemesh status`: each a label and a text."""
     connecting_s: float = 0.0
     """For how long commands have waited lately for hosts that are still connecting. 0 once they are connected."""

@@ -6,18 +6,18 @@ encryption, units, and a remedy for each problem.
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from weavemesh.base.formatting import duration, printable, round_trip, size
+from weavemesh.base.formatting import duration, printable, round_trip, size, title
 from weavemesh.base.problem import Problem
 from weavemesh.control.codes import LEFT
-from weavemesh.status.diagnose import NAMED_MAX, join_titles, removed_peers, title
+from weavemesh.dns.requests import DnsStatus
+from weavemesh.policy.requests import PolicyStatus
+from weavemesh.status.diagnose import NAMED_MAX, join_titles, removed_peers
 from weavemesh.status.report import (
     AgentStatus,
     ConnectionStatus,
-    DnsStatus,
     IpamEntry,
     IpamStatus,
     PeerStatus,
-    PolicyStatus,
     RouterStatus,
     StatusReport,
 )
@@ -85,8 +85,7 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield "Pods", str(len(report.pods))
     if report.policy is not None:
         yield "Policies", _policies(report.policy)
-    for mirror in report.mirrors:
-        yield "Mirror", f"{mirror.pod} is copied to {mirror.collector}"
+    yield from report.lines
     yield None
     yield "Service", "agent"
     yield "PID", str(agent.pid)

@@ -16,12 +16,15 @@ from urllib.parse import parse_qs
 import msgspec
 
 from weavemesh.api.client import ApiClient
-from weavemesh.api.http_server import Answer, HttpServer, Refused, Request
-from weavemesh.api.why import explain
+from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused
 from weavemesh.base.errors import UserError
 from weavemesh.base.unix_socket import accept_connection
-from weavemesh.flows.model import Flows
+from weavemesh.connectivity.requests import WATCH_TUNNELS
+from weavemesh.directory.requests import ask_names
+from weavemesh.flows.requests import FLOWS, Flows
 from weavemesh.status.explain import netcheck
+from weavemesh.status.requests import STATUS
+from weavemesh.status.why import explain
 from weavemesh.ui.view import view
 
 PORT: Final = 6786
@@ -66,7 +69,7 @@ class MapServer:
         with self._listener:
             await HttpServer(self._answer, body_bytes_max=0).serve(partial(accept_connection, self._listener))
 
-    async def _answer(self, request: Request) -> Answer:
+    async def _answer(self, request: HttpRequest) -> Answer:
         if request.host.rpartition(":")[0] not in HOST_NAMES and request.host not in HOST_NAMES:
             raise Refused(421, "this server has another name", "use the address that `weavemesh ui` has printed")
         token, _, path = request.path[1:].partition("/")
@@ -86,18 +89,18 @@ class MapServer:
     def _ask(self, path: str, query: str) -> object:
         """Ask the agent. UserError."""
         if path == "view":
-            self._agent.watch_tunnels()
-            return view(self._agent.status(), self._agent.names(), self._flows())
+            self._agent.ask(WATCH_TUNNELS)
+            return view(self._agent.ask(STATUS), ask_names(self._agent), self._flows())
         if path == "why":
             return explain(self._agent, *_ends(query))
         if path == "netcheck":
-            return netcheck(self._agent.status())
+            return netcheck(self._agent.ask(STATUS))
         raise Refused(404, f"there is no {path} here", "open the page itself")
 
     def _flows(self) -> Flows:
         """If the kernel does not tell them, everything else is shown."""
         try:
-            return self._agent.flows()
+            return self._agent.ask(FLOWS)
         except UserError as error:
             return Flows(flows=(), notes=(str(error),))
 

@@ -6,8 +6,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from weavemesh.api.messages import NameStatus
-from weavemesh.flows.model import Flow, Flows
+from weavemesh.directory.requests import NameStatus
+from weavemesh.flows.requests import Flow, Flows
 from weavemesh.status.report import PeerStatus, StatusReport
 
 FLOWS_MAX: Final = 100

@@ -11,11 +11,11 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.agent.foreground import run_in_foreground
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.api.server import ApiServer
 from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.config.agent_config import AgentConfig, check
 from weavemesh.config.options import Options
 
@@ -33,20 +33,14 @@ async def run_sample(config: AgentConfig, *, on_ready: Callable[[str], None]) ->
     agent.readiness.step("waiting for the first peer")
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, agent.stopped.set if behaviour != "hangs" else lambda: None)
-    server = ApiServer.open(config.run_dir / SOCKET_NAME)
-    try:
-        async with asyncio.TaskGroup() as group:
-            serving = group.create_task(server.serve(agent))
-            if behaviour == "removed":
-                agent.ring.can_leave = False
-                agent.readiness.refuse("this peer was removed", "begin as a new peer")
-            elif behaviour != "waits":
-                agent.readiness.finish("ready: n1 has 10.32.0.1")
-                on_ready("ready: n1 has 10.32.0.1")
-            await agent.stopped.wait()
-            serving.cancel()
-    finally:
-        server.close()
+    async with serving(config.run_dir, agent):
+        if behaviour == "removed":
+            agent.ring.can_leave = False
+            agent.readiness.refuse(Problem(sentence="this peer was removed", remedy="begin as a new peer"))
+        elif behaviour != "waits":
+            agent.readiness.finish("ready: n1 has 10.32.0.1")
+            on_ready("ready: n1 has 10.32.0.1")
+        await agent.stopped.wait()
 
 
 def main() -> None:

@@ -6,23 +6,27 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, IPv4Network
 from random import Random
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import gossip
 from gossip import Lineage, PeerName
 from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.memory_links import MemoryNetwork
+from tests.unit.weavemesh.local_api import host_with
 from tests.unit.weavemesh.mesh_pair import PORT, LinkedPeer
 from tests.unit.weavemesh.mesh_pair import running as linked
 from tests.unit.weavemesh.sample_directory import SampleDirectory
-from weavemesh.agent.ring_handlers import RingHandlers
 from weavemesh.base.errors import UserError
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.control.links import ControlLinks, LinkInput
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import NoState
 from weavemesh.credentials.identity import Identity
+from weavemesh.ipam.service import IpamService
 from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.summary import RingMembership, Summary
+from weavemesh.pods.service import PodService
 
 UNIVERSE = IPv4Network("10.32.0.0/24")
 
@@ -67,13 +71,15 @@ class RingPeer(LinkedPeer):
         self.links = ControlLinks(self.transport, self._hear_link)
         self.attached: dict[str, str] = {}
         self.directory = SampleDirectory()
-        self.handlers = RingHandlers(
-            mesh=self.mesh,
-            pool=self.pool,
-            membership=self.membership,
-            own_name=self.identity.name,
-            attached=self._attached,
-            directory=self.directory,
+        self.handlers = IpamService(
+            host_with(
+                {PodService: SimpleNamespace(stopped=self.attached, links=AsyncMock(return_value={}))},
+                mesh=SimpleNamespace(core=self.mesh),
+                pool=self.pool,
+                membership=self.membership,
+                identity=self.identity,
+                directory=self.directory,
+            )
         )
 
     def start(self) -> None:
@@ -137,9 +143,6 @@ class RingPeer(LinkedPeer):
         if self.disk_error is not None:
             raise self.disk_error
         self.snapshot = snapshot
-
-    async def _attached(self) -> dict[str, str]:
-        return self.attached
 
 
 def open_allocator(

@@ -1,7 +1,6 @@
 """A mesh of three peers as `weavemesh status` sees it, and an agent that answers the local API with it."""
 
 import asyncio
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -9,28 +8,23 @@ import msgspec
 from tests.unit.weavemesh.sample_flow_api import SampleFlowApi
 from tests.unit.weavemesh.sample_policy_api import SamplePolicyApi
 from tests.unit.weavemesh.sample_ring import SampleRing
-from weavemesh.api.messages import (
-    Changed,
-    CheckLine,
-    CheckReport,
-    CheckRequest,
-    ConnectRequest,
-    Exposed,
-    ExposeRequest,
-    ForgetRequest,
-    HideRequest,
-    MirrorRequest,
-    NameRequest,
-    NameStatus,
-    PodsRequest,
-    Readiness,
-    StopRequest,
-    UnmirrorRequest,
-)
+from weavemesh.api.http_server import Answer
 from weavemesh.api.readiness import ReadinessLog
+from weavemesh.api.requests import READY, STOP, Readiness
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
-from weavemesh.directory.model import PodDetails
+from weavemesh.base.request import Changed
+from weavemesh.base.service import Service
+from weavemesh.check.requests import CHECK, CheckLine, CheckReport, CheckRequest
+from weavemesh.connectivity.requests import WATCH_TUNNELS
+from weavemesh.control.requests import CONNECT, FORGET, RELOAD_SECRETS, ROTATE_KEY, ConnectRequest, ForgetRequest
+from weavemesh.directory.requests import NAMES, NameStatus
+from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
+from weavemesh.flows.requests import FLOW_NEWS, FLOWS
+from weavemesh.mirror import requests as mirror
+from weavemesh.mirror.requests import MirrorRequest, UnmirrorRequest
+from weavemesh.pods.requests import EXPOSE, HIDE, Exposed, ExposeRequest, PodStatus
+from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status.diagnose import diagnose
 from weavemesh.status.report import (
     AgentStatus,
@@ -40,12 +34,11 @@ from weavemesh.status.report import (
     IpamPending,
     IpamStatus,
     PeerStatus,
-    PodStatus,
-    PolicyStatus,
     RouterStatus,
     StatusReport,
     TargetStatus,
 )
+from weavemesh.status.requests import REPORT, STATUS
 
 A, B, C, D = "a" * 16, "b" * 16, "c" * 16, "d" * 16
 
@@ -268,7 +261,7 @@ def ailing_report() -> StatusReport:
 
 
 class SampleMirrorApi:
-    """Implements `weavemesh.api.messages.MirrorApi`; remembers what it was asked."""
+    """Remembers what it was asked."""
 
     def __init__(self) -> None:
         self.asked: list[MirrorRequest | UnmirrorRequest] = []
@@ -283,8 +276,8 @@ class SampleMirrorApi:
 
 
 @dataclass
-class SampleAgent:
-    """Implements `weavemesh.api.server.AgentApi`; remembers what it was asked."""
+class SampleAgent(Service):
+    """Answers all requests of the local API, and remembers what it was asked."""
 
     state: StatusReport = field(default_factory=sound_report)
     readiness: ReadinessLog = field(default_factory=ReadinessLog)
@@ -297,15 +290,14 @@ class SampleAgent:
     exposed: str | None = None
     named: tuple[NameStatus, ...] = ()
     added_names: list[NameRequest] = field(default_factory=list)
-    pods: tuple[PodDetails, ...] = ()
 
-    async def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
+    async def status(self, _) -> StatusReport:
         return self.state
 
-    async def watch_tunnels(self) -> Changed:
+    async def watch_tunnels(self, _) -> Changed:
         return Changed()
 
-    async def report(self) -> dict[str, object]:
+    async def report(self, _) -> dict[str, object]:
         return {"status": msgspec.to_builtins(self.state)}
 
     async def check(self, request: CheckRequest) -> CheckReport:
@@ -331,22 +323,17 @@ class SampleAgent:
         self.added_names = [one for one in self.added_names if one.name != request.name]
         return Changed(sentences=(f"{request.name} is removed",))
 
-    async def names(self, called: Sequence[str] = (), *, added: bool = False) -> bytes:  # noqa: ARG002
-        return msgspec.json.encode(self.named)
+    async def names(self, _):
+        return self.named
 
-    async def set_pods(self, request: PodsRequest) -> Changed:
-        self.pods = request.pods
-        return Changed()
-
-    async def hide(self, request: HideRequest) -> Changed:
-        assert request == HideRequest()
+    async def hide(self, _) -> Changed:
         address, self.exposed = self.exposed, None
         return Changed(sentences=() if address is None else (f"this host no longer has {address}",))
 
-    async def ready(self, *, known: int, wait_s: float) -> Readiness:
-        return await self.readiness.wait(known=known, wait_s=wait_s)
+    async def ready(self, poll) -> Readiness:
+        return await self.readiness.wait(known=poll.known, wait_s=poll.wait_s)
 
-    async def reload_secrets(self) -> Changed:
+    async def reload_secrets(self, _) -> Changed:
         return Changed(sentences=("the agent shows the secret k3jd9sl2",))
 
     async def connect(self, request: ConnectRequest) -> Changed:
@@ -361,9 +348,33 @@ class SampleAgent:
         self.targets -= set(request.targets)
         return Changed(sentences=tuple(f"{target} is forgotten" for target in known))
 
-    async def rotate(self) -> Changed:
+    async def rotate(self, _) -> Changed:
         return Changed(sentences=("the key is another one",))
 
-    async def stop(self, request: StopRequest) -> None:
-        assert request.reason is not None
-        self.stopped.set()
+    async def stop(self, _):
+        return Answer(msgspec.json.encode(Changed()), afterwards=self.stopped.set)
+
+    def answers(self):
+        return {
+            STATUS: self.status,
+            REPORT: self.report,
+            WATCH_TUNNELS: self.watch_tunnels,
+            CHECK: self.check,
+            EXPOSE: self.expose,
+            HIDE: self.hide,
+            ADD_NAME: self.add_name,
+            REMOVE_NAME: self.remove_name,
+            NAMES: self.names,
+            READY: self.ready,
+            STOP: self.stop,
+            RELOAD_SECRETS: self.reload_secrets,
+            CONNECT: self.connect,
+            FORGET: self.forget,
+            ROTATE_KEY: self.rotate,
+            FLOWS: self.flow_api.flows,
+            FLOW_NEWS: self.flow_api.news,
+            mirror.START: self.mirror_api.start,
+            mirror.STOP: self.mirror_api.stop,
+            **self.ring.answers(),
+            **self.policy_api.answers(),
+        }

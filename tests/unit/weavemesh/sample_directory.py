@@ -17,7 +17,7 @@ class SampleDirectory(Directory):
     def __init__(self) -> None:
         self.held: dict[str, Entry] = {}
         self.own_changed = asyncio.Event()
-        self.is_node = False
+        self.is_node, self.domain = False, None
         self.details: tuple[PodDetails, ...] = ()
 
     def count(self) -> int:

@@ -1,7 +1,7 @@
 """Answers requests about connections like an agent, from lists."""
 
 from weavemesh.base.errors import UserError
-from weavemesh.flows.model import Flow, Flows
+from weavemesh.flows.requests import Flow, Flows
 
 FLOW = Flow(
     at=1_772_460_131.0,
@@ -19,18 +19,18 @@ FLOW = Flow(
 
 
 class SampleFlowApi:
-    """Implements `weavemesh.api.messages.FlowApi`."""
+    """Gives the answers that a test has prepared."""
 
     def __init__(self) -> None:
         self.held = Flows(flows=(FLOW,))
         self.news_answers: list[Flows] = []
         """One for each request for news. Then there is an error."""
 
-    async def flows(self) -> Flows:
+    async def flows(self, _) -> Flows:
         return self.held
 
-    async def news(self, *, known: int, wait_s: float) -> Flows:
-        assert known == 0 or wait_s > 0, "only the first request does not wait"
+    async def news(self, poll) -> Flows:
+        assert poll.known == 0 or poll.wait_s > 0, "only the first request does not wait"
         if not self.news_answers:
             raise UserError("the agent stops", remedy="start it again")
         return self.news_answers.pop(0)

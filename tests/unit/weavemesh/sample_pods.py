@@ -1,22 +1,23 @@
-"""The services for pods on a host without bridges, without running them."""
+"""The service for pods of a host whose other parts are stand-ins."""
 
+from types import SimpleNamespace
+
+from tests.unit.weavemesh.local_api import host_with
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
-from weavemesh.agent.pod_services import PodServices
-from weavemesh.control.address_pool import AddressPool
+from weavemesh.pods.service import PodService
+from weavemesh.policy.service import PolicyService
+from weavemesh.tunnel.service import TunnelService
 
 
-def pod_services(pool: AddressPool) -> PodServices:
-    async def no_bridges(_: object) -> tuple[str, ...]:
-        return ()
+async def no_bridges(_):
+    return ()
 
-    return PodServices(
-        pool,
-        SampleDirectory(),
-        SamplePolicies(),
-        mtu=1420,
-        interface="wm0",
-        bridges=no_bridges,
-        control_port=6783,
-        masquerade=True,
-    )
+
+def pod_service(pool, *, bridges=no_bridges, options=None):
+    services = {
+        PolicyService: SimpleNamespace(enforcer=SamplePolicies()),
+        TunnelService: SimpleNamespace(kernel=SimpleNamespace(bridges=bridges)),
+    }
+    mesh = SimpleNamespace(own=SimpleNamespace(mtu=1420))
+    return PodService(host_with(services, options=options, pool=pool, directory=SampleDirectory(), mesh=mesh))

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable, Mapping
 
 from gossip import Lineage
 from weavemesh.base.types import IPAddress
+from weavemesh.policy.enforcer import Enforcer
 from weavemesh.policy.model import Direction, Policies, Policy
-from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import LOCAL, PolicySources
 
 
@@ -17,7 +17,7 @@ class SampleSources(PolicySources):
         self.hosts = {}
 
 
-class SamplePolicies(PolicyService):
+class SamplePolicies(Enforcer):
     """Each pod starts at once."""
 
     def __init__(self, *policies: Policy, is_node: bool = False) -> None:

@@ -2,22 +2,24 @@
 
 from typing import Any
 
-from weavemesh.api.messages import (
+from weavemesh.base.request import Changed
+from weavemesh.policy.requests import (
     Applied,
     ApplyRequest,
-    Changed,
     ClusterFailuresRequest,
     ClusterPoliciesRequest,
     ConnectionRequest,
+    Decision,
     DeleteRequest,
     Judgement,
     PolicySummary,
+    RecentDenials,
 )
-from weavemesh.policy.answers import Decision, RecentDenials
+from weavemesh.policy.service import PolicyService
 
 
 class SamplePolicyApi:
-    """Implements `weavemesh.api.messages.PolicyApi`; remembers what it was asked."""
+    """Remembers what it was asked."""
 
     def __init__(self) -> None:
         self.documents: tuple[dict[str, Any], ...] = ()
@@ -36,12 +38,13 @@ class SamplePolicyApi:
     async def delete(self, request: DeleteRequest) -> Changed:
         return Changed(sentences=tuple(f"policy/{name} deleted" for name in request.names))
 
-    async def policies(self) -> tuple[PolicySummary, ...]:
+    async def policies(self, _) -> tuple[PolicySummary, ...]:
         return (PolicySummary(name="database", source="local", selects="app=db", pods=2),)
 
-    async def denials(self, *, known: int, wait_s: float) -> RecentDenials:
-        assert wait_s == 0
-        return RecentDenials(denials=(), known=known)
+    answers = PolicyService.answers
+
+    async def denials(self, poll):
+        return RecentDenials(denials=(), known=poll.known)
 
     async def judge(self, request: ConnectionRequest) -> Judgement:
         """Egress is allowed. Who decides about ingress is unknown."""

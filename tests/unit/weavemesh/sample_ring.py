@@ -1,19 +1,19 @@
-"""A simple address ring for the local API. It implements `weavemesh.api.messages.RingApi`."""
+"""A simple address ring for the local API."""
 
 from dataclasses import dataclass, field
 
-from weavemesh.api.messages import (
+from weavemesh.base.errors import UserError
+from weavemesh.base.request import Changed
+from weavemesh.ipam.requests import (
     AllocateRequest,
-    Changed,
     ClaimRequest,
     Holder,
-    LeaveRequest,
     LookupRequest,
     ReleaseRequest,
     RemoveRequest,
     YieldRequest,
 )
-from weavemesh.base.errors import UserError
+from weavemesh.ipam.service import IpamService
 
 
 @dataclass
@@ -24,14 +24,15 @@ class SampleRing:
     removed: list[str | None] = field(default_factory=list)
     can_leave: bool = True
 
+    answers = IpamService.answers
+
     async def remove(self, request: RemoveRequest) -> Changed:
         if request.peer == "busy":
             raise UserError("busy is up", remedy="stop it first")
         self.removed.append(request.peer)
         return Changed(sentences=(f"{request.peer} is removed",))
 
-    async def leave(self, request: LeaveRequest) -> Changed:
-        assert request == LeaveRequest()
+    async def leave(self, _) -> Changed:
         if not self.can_leave:
             raise UserError("nobody can be reached", remedy="try `weavemesh down`")
         return Changed(sentences=("this peer has left the mesh",))

@@ -1,74 +1,59 @@
 """The client of the local API."""
 
-import asyncio
 import os
 import socket
 import threading
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
-from tests.unit.weavemesh.sample import SampleAgent, sound_report
+from tests.unit.weavemesh.local_api import asked, while_serving
+from tests.unit.weavemesh.sample import sound_report
 from weavemesh.api import client
-from weavemesh.api.agent_process import AgentLock
+from weavemesh.api.agent_process import SOCKET_NAME, AgentLock
 from weavemesh.api.client import NOT_RUNNING_STATUS, AgentNotRunning, AgentStarting, ApiClient
-from weavemesh.api.messages import (
-    SOCKET_NAME,
-    Changed,
-    ClusterPoliciesRequest,
-    ConnectRequest,
-    ForgetRequest,
-    Readiness,
-    StopRequest,
-)
-from weavemesh.api.server import ApiServer
+from weavemesh.api.requests import READY
+from weavemesh.base import codes
 from weavemesh.base.errors import UserError
-from weavemesh.policy.answers import RecentDenials
-
-
-def asked(tmp_path: Path, question: Callable[[ApiClient], object]) -> object:
-    """The answer that a client gets from a running server."""
-    path = tmp_path / SOCKET_NAME
-
-    async def run() -> object:
-        listening = ApiServer.open(path)
-        agent = SampleAgent()
-        agent.readiness.finish("ready")
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(agent))
-                answer = await asyncio.to_thread(question, ApiClient(path))
-                serving.cancel()
-        finally:
-            listening.close()
-        return answer
-
-    return asyncio.run(run())
+from weavemesh.base.request import Changed, Nothing, Poll, Request
+from weavemesh.config.agent_config import TARGETS_MAX
+from weavemesh.control.requests import CONNECT, ConnectRequest
+from weavemesh.directory.requests import NAMES, NamesQuery
+from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
+from weavemesh.status.requests import BRIEF, REPORT, STATUS
 
 
 @pytest.mark.parametrize(
-    ("question", "answer"),
+    ("request_", "content"),
     [
-        (lambda agent: agent.status(), sound_report()),
-        (lambda agent: agent.report()["status"]["ok"], True),
-        (lambda agent: agent.ready(known=0, wait_s=1.0), Readiness(ready=True, steps=("ready",), known=1)),
-        (lambda agent: agent.connect(ConnectRequest(targets=("a:1",))), Changed(sentences=("connecting to a:1",))),
-        (lambda agent: agent.denials(known=0, wait_s=0), RecentDenials(denials=(), known=0)),
-        (lambda agent: agent.forget(ForgetRequest(targets=("a:1",))), Changed()),
-        (lambda agent: agent.stop(StopRequest()).sentences[0], "the agent stops; the tunnels stay"),
+        (STATUS, BRIEF),
+        (READY, Poll(known=3, wait_s=0.25)),
+        (NAMES, NamesQuery(called=("shop/db", "a b&c"), added=True)),
+        (CONNECT, ConnectRequest(targets=(f"{'.'.join(['x' * 62] * 4)}:65535",) * TARGETS_MAX)),
+        (REPORT, Nothing()),
     ],
 )
-def test_every_question_is_answered(tmp_path: Path, question: Callable[[ApiClient], object], answer: object) -> None:
-    assert asked(tmp_path, question) == answer
+def test_content_of_a_request_arrives(tmp_path, request_, content):
+    async def refuse(received):
+        raise UserError(repr(received), remedy="none", code=codes.INTERNAL_ERROR, subject="this")
+
+    def ask():
+        with pytest.raises(UserError) as caught:
+            ApiClient(tmp_path / SOCKET_NAME).ask(request_, content)
+        return caught.value.problem
+
+    problem = while_serving(tmp_path, SimpleNamespace(answers=lambda: {request_: refuse}), ask)
+    assert problem == codes.INTERNAL_ERROR(repr(content), remedy="none", subject="this")
 
 
 def test_all_policies_of_a_large_cluster_fit_into_a_request(tmp_path: Path) -> None:
     policies = tuple(msgspec.Raw(b'"%s"' % (b"x" * 8192)) for _ in range(1000))
     request = ClusterPoliciesRequest(objects=policies, namespaces={"shop": {"team": "a"}})
-    assert asked(tmp_path, lambda agent: agent.set_cluster_policies(request)) == Changed(
+    assert asked(tmp_path, lambda agent: agent.ask(SET_CLUSTER_POLICIES, request)) == Changed(
         sentences=("1000 policies, 1 namespace",)
     )
 
@@ -77,28 +62,19 @@ def test_client_waits_for_a_starting_agent(tmp_path: Path) -> None:
     lock = AgentLock.take(tmp_path)
     try:
         with pytest.raises(AgentStarting, match="is starting"):
-            ApiClient(tmp_path / SOCKET_NAME, timeout_s=0).status()
+            ApiClient(tmp_path / SOCKET_NAME, timeout_s=0).ask(STATUS)
         with ThreadPoolExecutor() as pool:
-            early = pool.submit(ApiClient(tmp_path / SOCKET_NAME, timeout_s=60).status)
+            early = pool.submit(ApiClient(tmp_path / SOCKET_NAME, timeout_s=60).ask, STATUS)
             assert asked(tmp_path, lambda _: early.result()) == sound_report()
     finally:
         lock.release()
-
-
-def test_client_raises_the_agents_error(tmp_path: Path) -> None:
-    def question(agent: ApiClient) -> str:
-        with pytest.raises(UserError) as caught:
-            agent.connect(ConnectRequest(targets=("refused:6783",)))
-        return str(caught.value)
-
-    assert asked(tmp_path, question) == "refused:6783 is refused; name another"
 
 
 def test_missing_agent_has_its_own_exit_status(tmp_path: Path) -> None:
     path = tmp_path / SOCKET_NAME
     for _ in range(2):
         with pytest.raises(AgentNotRunning) as caught:
-            ApiClient(path).status()
+            ApiClient(path).ask(STATUS)
         assert caught.value.exit_status == NOT_RUNNING_STATUS
         with socket.socket(socket.AF_UNIX) as dead:  # the second time, there is a socket without a listener
             dead.bind(os.fspath(path)) if not path.exists() else None
@@ -137,16 +113,15 @@ def test_invalid_answer_is_reported(tmp_path: Path, answer: bytes, sentence: str
     path = tmp_path / SOCKET_NAME
     thread = answering(path, answer)
     with pytest.raises(UserError, match=sentence):
-        ApiClient(path).status()
+        ApiClient(path).ask(STATUS)
     thread.join()
 
 
-def test_hanging_agent_is_reported_with_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client, "TIMEOUT_S", 0.05)
+def test_hanging_agent_is_reported_with_a_remedy(tmp_path: Path) -> None:
     path = tmp_path / SOCKET_NAME
     thread = answering(path, None)
     with pytest.raises(UserError, match="does not answer") as caught:
-        ApiClient(path).ready(known=0, wait_s=0.0)
+        ApiClient(path).ask(replace(READY, timeout_s=0.05))
     assert "weavemesh stop" in caught.value.remedy
     thread.join()
 
@@ -154,16 +129,16 @@ def test_hanging_agent_is_reported_with_a_remedy(tmp_path: Path, monkeypatch: py
 def test_a_path_that_the_agent_lacks_asks_for_a_restart(tmp_path: Path) -> None:
     def question(agent: ApiClient) -> None:
         with pytest.raises(UserError, match="agent is older than this command, and cannot do this; restart it"):
-            agent._ask("GET", "/v1/of-a-newer-release", None, Changed)
+            agent.ask(Request("GET", "/v1/of-a-newer-release", Nothing, Changed))
 
     asked(tmp_path, question)
 
 
-def test_only_an_agent_of_another_build_is_noted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    notes: list[str] = []
-    monkeypatch.setattr(ApiClient, "on_other_build", notes.append)
-    asked(tmp_path, ApiClient.status)
+def test_only_an_agent_of_another_build_is_noted(tmp_path, monkeypatch):
+    notes = []
+    noting = ApiClient(tmp_path / SOCKET_NAME, on_other_build=notes.append)
+    asked(tmp_path, lambda _: noting.ask(STATUS))
     assert not notes
     monkeypatch.setattr(client, "build", lambda: "other")
-    assert asked(tmp_path, ApiClient.status) == sound_report()
+    assert asked(tmp_path, lambda _: noting.ask(STATUS)) == sound_report()
     assert "another build than this command; restart it" in notes[0]

@@ -2,8 +2,9 @@
 
 import asyncio
 
-from weavemesh.api.messages import Failure, Readiness
 from weavemesh.api.readiness import STEPS_MAX, ReadinessLog
+from weavemesh.api.requests import Readiness
+from weavemesh.base.problem import Problem
 
 
 def test_all_steps_are_returned_at_once() -> None:
@@ -68,11 +69,11 @@ def test_refusal_ends_waiting_at_once() -> None:
         log.finish("ready")
         async with asyncio.TaskGroup() as group:
             waiting = group.create_task(log.wait(known=1, wait_s=10.0))
-            log.refuse("this peer was removed", "begin anew")
+            log.refuse(Problem(sentence="this peer was removed", remedy="begin anew"))
         return waiting.result(), await log.wait(known=2, wait_s=10.0)
 
     told, again = asyncio.run(scenario())
-    assert told.refusal == again.refusal == Failure(sentence="this peer was removed", remedy="begin anew")
+    assert told.refusal == again.refusal == Problem(sentence="this peer was removed", remedy="begin anew")
     assert told.steps[-1] == "this peer was removed; begin anew"
 
 

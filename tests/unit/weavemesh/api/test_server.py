@@ -12,12 +12,13 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api import http_server, server
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.api.server import ApiServer
+from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.base.supervision import InternalErrors
+from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.status.report import StatusReport
 
 
@@ -26,14 +27,8 @@ def served(path: Path, scenario: Callable[[SampleAgent], Awaitable[None]], agent
 
     async def run() -> None:
         asked = agent or SampleAgent()
-        listening = ApiServer.open(path)
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(asked))
-                await scenario(asked)
-                serving.cancel()
-        finally:
-            listening.close()
+        async with serving(path.parent, asked):
+            await scenario(asked)
 
     asyncio.run(run())
 
@@ -67,7 +62,7 @@ def error_of(answer: object) -> dict[str, str]:
 
 def test_only_the_owner_can_use_the_api_socket(tmp_path: Path) -> None:
     path = tmp_path / SOCKET_NAME
-    listening = ApiServer.open(path)
+    listening = LocalSocket.open(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert [entry.name for entry in tmp_path.iterdir()] == [SOCKET_NAME]
     listening.close()
@@ -79,17 +74,17 @@ def test_only_the_api_socket_of_an_ended_agent_is_replaced(tmp_path: Path) -> No
     path = tmp_path / SOCKET_NAME
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(os.fspath(path))
-    listening = ApiServer.open(path)
+    listening = LocalSocket.open(path)
     with pytest.raises(UserError, match="already listens"):
-        ApiServer.open(path)
+        LocalSocket.open(path)
     listening.close()
 
 
 def test_closing_keeps_the_api_socket_of_another_agent(tmp_path: Path) -> None:
     path = tmp_path / SOCKET_NAME
-    first = ApiServer.open(path)
+    first = LocalSocket.open(path)
     path.rename(tmp_path / "old")
-    second = ApiServer.open(path)
+    second = LocalSocket.open(path)
     first.close()
     assert path.exists()
     second.close()
@@ -97,10 +92,10 @@ def test_closing_keeps_the_api_socket_of_another_agent(tmp_path: Path) -> None:
 
 def test_unusable_api_socket_path_is_refused(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="too long") as caught:
-        ApiServer.open(tmp_path / ("x" * 108) / SOCKET_NAME)
+        LocalSocket.open(tmp_path / ("x" * 108) / SOCKET_NAME)
     assert "--run-dir" in caught.value.remedy
     with pytest.raises(UserError, match="cannot listen"):
-        ApiServer.open(tmp_path / "missing" / SOCKET_NAME)
+        LocalSocket.open(tmp_path / "missing" / SOCKET_NAME)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +111,7 @@ def test_unusable_api_socket_path_is_refused(tmp_path: Path) -> None:
         (request("GET", "/v1/stop"), 405),
         (request("GET", "/v1/ready?wait_s=long"), 400),
         (request("GET", "/v1/ready?known=1e9"), 400),
-        (request("POST", "/v1/connect"), 400),
+        (request("POST", "/v1/forget"), 400),
         (request("POST", "/v1/connect", b"\xff"), 400),
         (request("POST", "/v1/connect", b'{"targets": "a:1"}'), 400),
         (request("POST", "/v1/connect", b'{"targets": ["refused:6783"]}'), 409),
@@ -164,7 +159,7 @@ def test_stop_request_is_answered_before_the_agent_stops(tmp_path: Path) -> None
     async def scenario(agent: SampleAgent) -> None:
         status, body = await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/stop", b'{"reason": "update"}'))
         assert status == 200
-        assert body == {"sentences": ["the agent stops; the tunnels stay"]}
+        assert body == {"sentences": []}
         await asyncio.wait_for(agent.stopped.wait(), 5.0)
 
     served(tmp_path / SOCKET_NAME, scenario)
@@ -172,7 +167,7 @@ def test_stop_request_is_answered_before_the_agent_stops(tmp_path: Path) -> None
 
 def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
     class Broken(SampleAgent):
-        async def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
+        async def status(self, _) -> StatusReport:
             raise KeyError("bug")
 
     async def scenario(_: SampleAgent) -> None:

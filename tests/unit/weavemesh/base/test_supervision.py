@@ -7,7 +7,6 @@ import pytest
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import LineFormatter
-from weavemesh.base.problem import Problem
 from weavemesh.base.supervision import InternalErrors, contained, supervise
 
 
@@ -27,7 +26,7 @@ def test_failed_loop_starts_again_and_the_others_continue(internal_errors: Inter
 
     asyncio.run(supervise(failing, steady))
     assert starts == ["failing", "steady", "failing", "failing"]
-    assert internal_errors.problems() == (Problem(sentence="the port is taken", remedy="free it"),)
+    assert internal_errors.problems() == (UserError("the port is taken", remedy="free it").problem,)
 
 
 def test_only_a_user_error_ends_a_start(internal_errors: InternalErrors) -> None:

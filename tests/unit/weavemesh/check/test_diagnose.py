@@ -5,11 +5,11 @@ from collections.abc import Callable
 import pytest
 
 from tests.unit.weavemesh import sample
-from weavemesh.api.messages import CheckReport
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.check.diagnose import SMALL_BYTES, OutsideResult, PeerResult, ProbeResult, diagnose
 from weavemesh.check.messages import MESSAGE_BYTES_MAX, PodRequest, decode, encode, reply_to
+from weavemesh.check.requests import CheckReport
 
 OURS, OTHER, *_ = sample.peers()
 LARGE = 1420

@@ -1,28 +1,25 @@
 """Which pod `weavemesh capture` and `weavemesh mirror` mean. tests/e2e/test_captures.py captures packets."""
 
-from pathlib import Path
-
 import pytest
 from msgspec.structs import replace
 
+from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import peers, sound_report
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import NameStatus
 from weavemesh.base.errors import UserError
 from weavemesh.cli.capture import pod_of_this_host
+from weavemesh.directory.requests import NameStatus
 from weavemesh.status.report import StatusReport
 
 THERE = peers()[1]
 
 
-class Client(ApiClient):
+class Client(DirectClient):
     """Knows some pods of this host, and `shop/db` on another one."""
 
     def __init__(self, *, node: str | None = None) -> None:
-        super().__init__(Path("/nowhere"))
         self._node = node
 
-    def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
+    def status(self, _) -> StatusReport:
         report = sound_report()
         other = replace(THERE, node=self._node)
         return replace(report, peers=tuple(other if one.name == other.name else one for one in report.peers))

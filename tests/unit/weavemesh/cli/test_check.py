@@ -6,9 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.api.server import ApiServer
 from weavemesh.cli.main import main
 
 
@@ -16,15 +15,8 @@ def checked(folder: Path, *words: str) -> int:
     """The exit status of `weavemesh check`. The simulated agent loses packets to n3."""
 
     async def run() -> int:
-        listening = ApiServer.open(folder / SOCKET_NAME)
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(SampleAgent()))
-                status = await asyncio.to_thread(main, ["check", *words, "--run-dir", str(folder)])
-                serving.cancel()
-        finally:
-            listening.close()
-        return status
+        async with serving(folder, SampleAgent()):
+            return await asyncio.to_thread(main, ["check", *words, "--run-dir", str(folder)])
 
     return asyncio.run(run())
 
@@ -36,7 +28,7 @@ def test_lost_packets_are_shown_with_the_remedy(tmp_path: Path, capsys: pytest.C
     shown = capsys.readouterr().out
     assert "FAILED  a pod on n3" in shown and "Problem: n3 drops them\n Remedy: mend n3" in shown
     assert checked(tmp_path, "n3", "--json") == 1
-    assert json.loads(capsys.readouterr().out)["problems"] == [{"sentence": "n3 drops them", "remedy": "mend n3"}]
+    assert [problem["remedy"] for problem in json.loads(capsys.readouterr().out)["problems"]] == ["mend n3"]
 
 
 def test_without_an_agent_the_command_fails(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,18 +1,17 @@
 """A list without entries says so. Programs that read its standard output still find nothing there."""
 
 import asyncio
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
-from weavemesh.api.messages import SOCKET_NAME, PolicySummary
-from weavemesh.api.server import ApiServer
 from weavemesh.cli.main import main
+from weavemesh.policy.requests import PolicySummary
 
 
-async def no_policies() -> tuple[PolicySummary, ...]:
+async def no_policies(_) -> tuple[PolicySummary, ...]:
     return ()
 
 
@@ -33,13 +32,8 @@ def test_empty_list_says_so(
     monkeypatch.setattr(agent.policy_api, "policies", no_policies)
 
     async def run(*options: str) -> int:
-        server = ApiServer.open(tmp_path / SOCKET_NAME)
-        with closing(server):
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(server.serve(agent))
-                status = await asyncio.to_thread(main, [*command.split(), *options, "--run-dir", str(tmp_path)])
-                serving.cancel()
-        return status
+        async with serving(tmp_path, agent):
+            return await asyncio.to_thread(main, [*command.split(), *options, "--run-dir", str(tmp_path)])
 
     assert asyncio.run(run()) == 0
     printed = capsys.readouterr()

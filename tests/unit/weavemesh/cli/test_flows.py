@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
 from tests.unit.weavemesh.sample_flow_api import FLOW
-from weavemesh.api.messages import SOCKET_NAME, NameStatus
-from weavemesh.api.server import ApiServer
 from weavemesh.cli.flows import row
 from weavemesh.cli.main import main
-from weavemesh.flows.model import Flow, Flows
+from weavemesh.directory.requests import NameStatus
+from weavemesh.flows.requests import Flow, Flows
 
 DENIED = replace(
     FLOW, state=None, source="10.32.0.9", source_name="shop/tool", connections=None, packets=3, bytes_=None,
@@ -42,15 +42,8 @@ def run(folder: Path, *words: str, held: Flows | None = None, news: tuple[Flows,
         agent.named = (WEB,)
         agent.flow_api.held = held or Flows(flows=(FLOW, DENIED, UNANSWERED))
         agent.flow_api.news_answers += news
-        listening = ApiServer.open(folder / SOCKET_NAME)
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(agent))
-                status = await asyncio.to_thread(main, ["flows", *words, "--run-dir", str(folder)])
-                serving.cancel()
-        finally:
-            listening.close()
-        return status
+        async with serving(folder, agent):
+            return await asyncio.to_thread(main, ["flows", *words, "--run-dir", str(folder)])
 
     return asyncio.run(serve())
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent, peers
-from weavemesh.api.messages import SOCKET_NAME, NameStatus
-from weavemesh.api.server import ApiServer
 from weavemesh.cli.main import main
+from weavemesh.directory.requests import NameStatus
 
 THERE = peers()[1]
 DB = NameStatus(
@@ -23,15 +23,8 @@ def run(folder: Path, *words: str) -> int:
     async def serve() -> int:
         agent = SampleAgent()
         agent.named = (replace(DB, peer=THERE.name),)
-        listening = ApiServer.open(folder / SOCKET_NAME)
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(agent))
-                status = await asyncio.to_thread(main, ["mirror", *words, "--run-dir", str(folder)])
-                serving.cancel()
-        finally:
-            listening.close()
-        return status
+        async with serving(folder, agent):
+            return await asyncio.to_thread(main, ["mirror", *words, "--run-dir", str(folder)])
 
     return asyncio.run(serve())
 

@@ -10,11 +10,11 @@ import pytest
 import yaml
 
 from tests.toolkit.saved_text import WAYS
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
-from weavemesh.api.messages import SOCKET_NAME, ConnectionRequest
-from weavemesh.api.server import ApiServer
 from weavemesh.cli.main import main
 from weavemesh.policy.read import read
+from weavemesh.policy.requests import ConnectionRequest
 
 TWO = """\
 policies: {a: {for: any, in: none}}
@@ -34,15 +34,8 @@ def run(folder: Path, agent: SampleAgent, *words: str) -> int:
     """The exit status of a command."""
 
     async def scenario() -> int:
-        listening = ApiServer.open(folder / SOCKET_NAME)
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(agent))
-                status = await asyncio.to_thread(main, [*words, "--run-dir", str(folder)])
-                serving.cancel()
-        finally:
-            listening.close()
-        return status
+        async with serving(folder, agent):
+            return await asyncio.to_thread(main, [*words, "--run-dir", str(folder)])
 
     return asyncio.run(scenario())
 

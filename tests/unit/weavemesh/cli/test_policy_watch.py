@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from weavemesh.cli.policy_watch import line
-from weavemesh.policy.answers import Denial, DeniedEnd
+from weavemesh.policy.requests import Denial, DeniedEnd
 
 DENIAL = Denial(
     last_at=1_772_460_131.0,

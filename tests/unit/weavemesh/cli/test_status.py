@@ -7,9 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent, ailing_report, sound_report
-from weavemesh.api.messages import SOCKET_NAME
-from weavemesh.api.server import ApiServer
 from weavemesh.cli.main import main
 from weavemesh.status import text
 from weavemesh.status.report import StatusReport
@@ -19,15 +18,8 @@ def shown(folder: Path, report: StatusReport, *words: str) -> int:
     """The exit status of `weavemesh status` when the agent answers with this report."""
 
     async def run() -> int:
-        listening = ApiServer.open(folder / SOCKET_NAME)
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(SampleAgent(state=report)))
-                status = await asyncio.to_thread(main, ["status", *words, "--run-dir", str(folder)])
-                serving.cancel()
-        finally:
-            listening.close()
-        return status
+        async with serving(folder, SampleAgent(state=report)):
+            return await asyncio.to_thread(main, ["status", *words, "--run-dir", str(folder)])
 
     return asyncio.run(run())
 

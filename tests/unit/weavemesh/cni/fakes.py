@@ -26,7 +26,7 @@ from weavemesh.pods.model import (
     WiringFailed,
     host_ifname,
 )
-from weavemesh.policy.service import NotEnforced
+from weavemesh.policy.enforcer import NotEnforced
 
 MTU = 1380
 HOST = PodAddress(IPv4Address("10.47.0.1"), IPv6Address("fd57::a2f:1"))

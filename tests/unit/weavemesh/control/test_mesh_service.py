@@ -25,7 +25,7 @@ def test_published_document_reaches_those_who_watch() -> None:
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
             tasks = []
             for service in (one, two):
-                await service.open(PORT)
+                await service.open()
                 tasks.append(group.create_task(service.run()))
                 service.feed(gossip.NameOwners(frozenset(peer.identity.name for peer in peers)))
             two.feed(gossip.ConnectTargets((gossip.Target(f"one:{PORT}"),), replace=False))

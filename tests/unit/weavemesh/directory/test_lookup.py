@@ -11,10 +11,9 @@ import pytest
 
 from gossip import PeerName
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
-from weavemesh.agent import name_list
 from weavemesh.connectivity.tunnel_prober import TunnelDead
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.directory import document, lookup, presence, service
+from weavemesh.directory import document, lookup, name_list, presence, service
 from weavemesh.directory.index import HostIndex, NameIndex, key_of
 from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory

@@ -6,19 +6,29 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, ip_address
+from types import SimpleNamespace
 
 import pytest
 
+from tests.unit.weavemesh.local_api import host_with
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
+from weavemesh.base.request import Nothing, Poll
 from weavemesh.directory.model import Entry
 from weavemesh.flows import service
 from weavemesh.flows.service import FlowService
 from weavemesh.linux.conntrack import Connection
 from weavemesh.linux.netlink import raw_messages
 from weavemesh.policy.denials import Denials
+from weavemesh.policy.service import PolicyService
 
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop")
+
+
+def flow_service(directory):
+    return FlowService(
+        host_with({PolicyService: SimpleNamespace(denied=Denials(SamplePolicies()))}, directory=directory)
+    )
 
 
 def event(source: str, destination: str, port: int) -> Connection:
@@ -68,7 +78,7 @@ def run(
         Events.closed = asyncio.Event()
         directory = SampleDirectory()
         directory.put("web", WEB)
-        flows = FlowService(directory, Denials(SamplePolicies()))
+        flows = flow_service(directory)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(flows.run())
             await scenario(flows)
@@ -80,10 +90,10 @@ def run(
 
 def test_only_connections_of_own_pods_are_news(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(flows: FlowService) -> None:
-        first = await flows.news(known=0, wait_s=0)
+        first = await flows.news(Poll(known=0, wait_s=0))
         assert first.flows == ()
         Events.waiting += event("192.0.2.1", "192.0.2.2", 22), event("10.32.0.2", "198.51.100.7", 443)
-        (flow,) = (await flows.news(known=first.known, wait_s=60)).flows
+        (flow,) = (await flows.news(Poll(known=first.known, wait_s=60))).flows
         assert (flow.source, flow.source_name, flow.destination, flow.destination_name) == (
             "10.32.0.2",
             "shop/web",
@@ -107,23 +117,23 @@ def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch: pytes
     monkeypatch.setattr(service, "connections", lambda _: [*scans, event("10.33.0.7", "10.32.0.2", 80)])
 
     async def scenario(flows: FlowService) -> None:
-        answer = await flows.flows()
+        answer = await flows.flows(Nothing())
         assert answer.flows[-1].source == "10.33.0.7"
         assert service.OPEN_MAX - service.SHARED_AT_ONCE <= len(answer.flows) <= service.OPEN_MAX
         assert answer.missed == len(scans) + 1 - len(answer.flows)
 
     directory = SampleDirectory()
     directory.put("web", WEB)
-    asyncio.run(scenario(FlowService(directory, Denials(SamplePolicies()))))
+    asyncio.run(scenario(flow_service(directory)))
 
 
 def test_what_the_kernel_drops_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(flows: FlowService) -> None:
-        first = await flows.news(known=0, wait_s=0)
+        first = await flows.news(Poll(known=0, wait_s=0))
         Events.dropped = 1000
-        answer = await flows.news(known=first.known, wait_s=60)
+        answer = await flows.news(Poll(known=first.known, wait_s=60))
         assert (answer.flows, answer.missed) == ((), 1000)
-        assert (await flows.news(known=answer.known, wait_s=0)).missed == 0
+        assert (await flows.news(Poll(known=answer.known, wait_s=0))).missed == 0
 
     run(monkeypatch, scenario)
 
@@ -132,9 +142,9 @@ def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch: pytest.Monkey
     monkeypatch.setattr(service, "KEPT_MAX", 10)
 
     async def scenario(flows: FlowService) -> None:
-        first = await flows.news(known=0, wait_s=0)
+        first = await flows.news(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 25)
-        answer = await flows.news(known=first.known, wait_s=60)
+        answer = await flows.news(Poll(known=first.known, wait_s=60))
         assert (len(answer.flows), answer.missed) == (10, 15)
 
     run(monkeypatch, scenario)
@@ -145,9 +155,9 @@ def test_no_interval_takes_more_than_its_budget(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(time, "thread_time", lambda: next(clock))
 
     async def scenario(flows: FlowService) -> None:
-        first = await flows.news(known=0, wait_s=0)
+        first = await flows.news(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 10)
-        assert len((await flows.news(known=first.known, wait_s=60)).flows) == 4
+        assert len((await flows.news(Poll(known=first.known, wait_s=60))).flows) == 4
 
     run(monkeypatch, scenario, budget_s=5)
 
@@ -157,19 +167,21 @@ def test_nothing_is_read_when_nobody_watches(monkeypatch: pytest.MonkeyPatch) ->
 
     async def scenario(flows: FlowService) -> None:
         assert Events.opened == 0
-        first = await flows.news(known=0, wait_s=0)
+        first = await flows.news(Poll(known=0, wait_s=0))
         assert Events.opened == 1
         await Events.closed.wait()
-        assert (await flows.news(known=first.known, wait_s=0)).missed > 0, "the client must know that there is a gap"
+        assert (await flows.news(Poll(known=first.known, wait_s=0))).missed > 0, (
+            "the client must know that there is a gap"
+        )
 
     run(monkeypatch, scenario)
 
 
 def test_a_client_follows_an_agent_that_was_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(flows: FlowService) -> None:
-        answer = await flows.news(known=1000, wait_s=0)
+        answer = await flows.news(Poll(known=1000, wait_s=0))
         assert (answer.flows, answer.missed) == ((), 0)
         Events.waiting.append(event("10.32.0.2", "198.51.100.7", 443))
-        assert len((await flows.news(known=answer.known, wait_s=60)).flows) == 1
+        assert len((await flows.news(Poll(known=answer.known, wait_s=60))).flows) == 1
 
     run(monkeypatch, scenario)

@@ -10,14 +10,16 @@ import pytest
 
 from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
-from weavemesh.api.client import ApiClient
-from weavemesh.api.messages import Changed, ClusterFailuresRequest, ClusterPoliciesRequest, PodsRequest
+from tests.unit.weavemesh.local_api import DirectClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.request import Changed
 from weavemesh.directory.model import NamedPort, PodDetails
+from weavemesh.directory.requests import PodsRequest
 from weavemesh.kube import agent_updates, informer
 from weavemesh.kube.agent_updates import AgentUpdates
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on
 from weavemesh.kube.pod import read_pod
+from weavemesh.policy.requests import ClusterFailuresRequest, ClusterPoliciesRequest
 
 PODS = pods_on("n1")
 SPEC = {
@@ -30,27 +32,27 @@ SPEC = {
 WEB = PodDetails("shop", "web-1", {"app": "web"}, (NamedPort("http", "TCP", 80),), "u1")
 
 
-class Agent(ApiClient):
+class Agent(DirectClient):
     """An agent that answers from its second request on."""
 
     def __init__(self) -> None:
-        self.pods: list[tuple[PodDetails, ...]] = []
+        self.pod_lists: list[tuple[PodDetails, ...]] = []
         self.cluster_policies: list[ClusterPoliciesRequest] = []
         self.is_starting = True
         self.failures: tuple[str, ...] = ()
 
-    def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+    def policies_failures(self, request: ClusterFailuresRequest) -> Changed:
         self.failures = request.sentences
         return Changed()
 
-    def set_pods(self, request: PodsRequest) -> Changed:
+    def pods(self, request: PodsRequest) -> Changed:
         if self.is_starting:
             self.is_starting = False
             raise UserError("the agent is starting", remedy="wait")
-        self.pods.append(request.pods)
+        self.pod_lists.append(request.pods)
         return Changed()
 
-    def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
+    def policies_kubernetes(self, request: ClusterPoliciesRequest) -> Changed:
         self.cluster_policies.append(request)
         return Changed()
 
@@ -88,12 +90,12 @@ def put_policy(cluster: FakeCluster, name: str, selected: str) -> None:
 def test_pods_are_sent_if_something_has_changed_that_matters(cluster: FakeCluster) -> None:
     put_pod(cluster, labels={"app": "web"}, phase="Pending")
     agent = begin(cluster)
-    block_until(lambda: agent.pods == [(WEB,)])
+    block_until(lambda: agent.pod_lists == [(WEB,)])
     put_pod(cluster, labels={"app": "web"}, phase="Running")
     put_pod(cluster, labels={"app": "web"}, phase="Succeeded")
-    block_until(lambda: agent.pods == [(WEB,), (msgspec.structs.replace(WEB, is_finished=True),)])
+    block_until(lambda: agent.pod_lists == [(WEB,), (msgspec.structs.replace(WEB, is_finished=True),)])
     cluster.delete_other(PODS, "web-1")
-    block_until(lambda: agent.pods[2:] == [()])
+    block_until(lambda: agent.pod_lists[2:] == [()])
 
 
 def test_a_static_pod_has_the_uid_that_the_kubelet_tells_the_runtime() -> None:
@@ -112,9 +114,9 @@ def test_labels_of_controllers_are_sent_only_if_a_policy_mentions_them(cluster: 
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies)
     put_pod(cluster, labels={"app": "web", "pod-template-hash": "77", "job-name": "j"})
-    block_until(lambda: agent.pods and agent.pods[-1] == (WEB,))
+    block_until(lambda: agent.pod_lists and agent.pod_lists[-1] == (WEB,))
     put_policy(cluster, "two", "pod-template-hash")
-    block_until(lambda: agent.pods[-1][0].labels == {"app": "web", "pod-template-hash": "77"})
+    block_until(lambda: agent.pod_lists[-1][0].labels == {"app": "web", "pod-template-hash": "77"})
 
 
 def test_policies_are_sent_as_users_write_them(cluster: FakeCluster) -> None:
@@ -149,7 +151,7 @@ def test_policies_are_sent_only_when_all_kinds_are_known(cluster: FakeCluster) -
     cluster.refused.add(NAMESPACES)
     put_pod(cluster, labels={"app": "web"})
     agent = begin(cluster)
-    block_until(lambda: agent.pods)
+    block_until(lambda: agent.pod_lists)
     time.sleep(0.05)
     assert not agent.cluster_policies
     cluster.refused.clear()
@@ -177,8 +179,8 @@ def test_all_labels_and_the_ports_of_sidecars_are_sent(cluster: FakeCluster) -> 
     cluster.put_other(PODS, metadata={"name": "db", "namespace": "shop", "labels": labels}, spec=spec)
     cluster.put_other(NAMESPACES, metadata={"name": "shop", "labels": labels})
     agent = begin(cluster)
-    block_until(lambda: agent.pods and agent.cluster_policies)
-    (pod,) = agent.pods[-1]
+    block_until(lambda: agent.pod_lists and agent.cluster_policies)
+    (pod,) = agent.pod_lists[-1]
     assert pod.labels == labels == agent.cluster_policies[-1].namespaces["shop"]
     assert [port.name for port in pod.ports[99:]] == ["p99", "admin"]
 

@@ -10,34 +10,31 @@ from msgspec.structs import replace
 
 from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
+from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import A, B, sound_report
-from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.api.messages import (
-    Changed,
-    ClusterFailuresRequest,
-    ClusterPoliciesRequest,
-    ConnectRequest,
-    Failure,
-    PodsRequest,
-    Readiness,
-    RemoveRequest,
-    StopRequest,
-)
+from weavemesh.api.client import AgentNotRunning
+from weavemesh.api.requests import Readiness, StopRequest
 from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
+from weavemesh.base.request import Changed
 from weavemesh.base.supervision import InternalErrors
+from weavemesh.control.requests import ConnectRequest
+from weavemesh.directory.requests import PodsRequest
+from weavemesh.ipam.requests import RemoveRequest
 from weavemesh.kube import informer, node_controller
 from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import ADDRESS, PEER, RING, Node
 from weavemesh.kube.node_controller import NodeController, OwnNode
+from weavemesh.policy.requests import ClusterFailuresRequest, ClusterPoliciesRequest
 from weavemesh.status.report import StatusReport
 
 OWN = OwnNode(node="n1", cluster="cluster1", founder="n1", targets=("outside:7000",))
 
 
 @dataclass
-class FakeAgent(ApiClient):
+class FakeAgent(DirectClient):
     """A simulated agent with its local API."""
 
     is_running: bool = True
@@ -52,13 +49,12 @@ class FakeAgent(ApiClient):
     refuses_stop: bool = False
     refuses_removal: bool = False
 
-    def ready(self, *, known: int, wait_s: float) -> Readiness:
-        assert (known, wait_s) == (0, 0.0)
+    def ready(self, _):
         if not self.is_running:
             raise AgentNotRunning(Path("/run/weavemesh/agent.sock"))
         return self.readiness
 
-    def status(self, *, brief: bool = False) -> StatusReport:  # noqa: ARG002
+    def status(self, _) -> StatusReport:
         report = sound_report()
         peers = tuple(
             replace(peer, node=self.members.get(peer.name), reachable=peer.ourselves or peer.name in self.reachable)
@@ -74,18 +70,18 @@ class FakeAgent(ApiClient):
         self.peers = self.peers if request.peers is None else request.peers
         return Changed()
 
-    def set_pods(self, request: PodsRequest) -> Changed:
+    def pods(self, request: PodsRequest) -> Changed:
         assert request.pods == ()
         return Changed()
 
-    def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+    def policies_failures(self, request: ClusterFailuresRequest) -> Changed:
         return Changed(sentences=request.sentences)
 
-    def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
+    def policies_kubernetes(self, request: ClusterPoliciesRequest) -> Changed:
         self.cluster_policies.append(request)
         return Changed()
 
-    def remove(self, request: RemoveRequest) -> Changed:
+    def ring_remove(self, request: RemoveRequest) -> Changed:
         if self.refuses_removal:
             raise UserError("the disk is full", remedy="make room")
         self.removed.append(request.peer)
@@ -251,7 +247,7 @@ def test_a_node_that_is_created_again_at_once_is_not_removed(
 def test_an_agent_that_has_left_the_mesh_restarts(begin: Callable[..., Setup], *, ready: bool) -> None:
     setup = begin(node("n1", "10.0.0.1"))
     setup.agent.readiness = Readiness(
-        ready=ready, steps=(), known=0, refusal=Failure(sentence="it is a copy", remedy="begin anew")
+        ready=ready, steps=(), known=0, refusal=Problem(sentence="it is a copy", remedy="begin anew")
     )
     setup.agent.refuses_stop = True
     setup.node_controller.start()

@@ -14,10 +14,10 @@ from weavemesh.base.types import IPAddress
 from weavemesh.directory.model import Entry
 from weavemesh.linux.nflog import LoggedPacket, PacketLog
 from weavemesh.policy import denials
-from weavemesh.policy.answers import DeniedEnd
 from weavemesh.policy.denials import Denials
 from weavemesh.policy.judge import End
 from weavemesh.policy.model import Pods, Policy, PortRange, Rule
+from weavemesh.policy.requests import DeniedEnd
 from weavemesh.policy.selector import Selector
 
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop", {"app": "web"})

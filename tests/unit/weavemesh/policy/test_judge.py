@@ -7,10 +7,10 @@ import pytest
 import yaml
 
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.policy.answers import Decision
 from weavemesh.policy.judge import End, judge
 from weavemesh.policy.model import Direction, Policies
 from weavemesh.policy.read import read
+from weavemesh.policy.requests import Decision
 
 NAMESPACES = {"shop": {"team": "a"}, "ops": {"team": "b"}}
 

@@ -6,14 +6,15 @@ import msgspec
 import pytest
 
 from tests.unit.weavemesh import sample
+from weavemesh.base.formatting import title
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.codes import LEFT
+from weavemesh.dns.requests import DnsStatus
 from weavemesh.status import explain, text
-from weavemesh.status.diagnose import PROBLEMS_MAX, diagnose, title
+from weavemesh.status.diagnose import PROBLEMS_MAX, diagnose
 from weavemesh.status.report import (
     AgentStatus,
-    DnsStatus,
     IpamGone,
     IpamPending,
     IpamStatus,

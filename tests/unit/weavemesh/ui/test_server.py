@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.unit.weavemesh.api.served import asked
+from tests.unit.weavemesh.local_api import asked
 from weavemesh.api.client import ApiClient
 from weavemesh.ui import server
 from weavemesh.ui.server import MapServer

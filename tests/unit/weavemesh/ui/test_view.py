@@ -4,8 +4,8 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.sample_flow_api import FLOW
-from weavemesh.api.messages import NameStatus
-from weavemesh.flows.model import Flows
+from weavemesh.directory.requests import NameStatus
+from weavemesh.flows.requests import Flows
 from weavemesh.status.report import PathStatus, PeerStatus, StatusReport
 from weavemesh.ui.view import FLOWS_MAX, Container, Host, Indirect, View, view
 

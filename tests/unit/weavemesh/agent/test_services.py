@@ -1,0 +1,272 @@
+"""The services of an agent together: their order, and their answers on a host that is alone in its mesh."""
+
+import asyncio
+from functools import partial
+from ipaddress import IPv4Network
+from random import Random
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+import gossip
+from ipam_crdt import Allocator, Electorate, Owner
+from tests.toolkit.memory_links import MemoryNetwork
+from tests.unit.weavemesh.local_api import host_with, serving
+from tests.unit.weavemesh.mesh_pair import LinkedPeer, said
+from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
+from tests.unit.weavemesh.sample_directory import SampleDirectory
+from tests.unit.weavemesh.sample_pods import pod_service
+from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
+from weavemesh.agent.agent import run_services
+from weavemesh.agent.lifecycle import Lifecycle
+from weavemesh.agent.process import AgentProcess
+from weavemesh.api.agent_process import SOCKET_NAME
+from weavemesh.api.client import ApiClient
+from weavemesh.api.readiness import ReadinessLog
+from weavemesh.api.requests import READY, STOP
+from weavemesh.base.autosave import Autosave
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
+from weavemesh.base.request import Changed, Nothing
+from weavemesh.base.service import Service
+from weavemesh.base.types import PublicKey
+from weavemesh.config.agent_config import check
+from weavemesh.config.options import Options, save_options, saved_options
+from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
+from weavemesh.connectivity.path_mtu import PathMtus
+from weavemesh.connectivity.probe_service import TunnelProbes
+from weavemesh.connectivity.relay import Relay
+from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.tunnel_prober import Prober
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.control.keys import KeyService
+from weavemesh.control.membership import Membership
+from weavemesh.control.mesh_service import MeshService
+from weavemesh.control.requests import CONNECT, FORGET, ROTATE_KEY, ConnectRequest, ForgetRequest
+from weavemesh.control.targets import Targets
+from weavemesh.credentials.accepted_secrets import AcceptedSecrets
+from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.peers.summary import Summary
+from weavemesh.peers.table import PeerTable
+from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
+from weavemesh.pods.service import PodService
+from weavemesh.status import host_requirements, text
+from weavemesh.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
+from weavemesh.status.service import StatusService
+from weavemesh.tunnel.service import TunnelService
+
+
+class Troubled(Service):
+    """A capability that the agent knows nothing of."""
+
+    def __init__(self):
+        self.wrong = []
+
+    async def problems(self):
+        return self.wrong
+
+    async def status(self):
+        return {"groups": ["239.1.1.1"]}
+
+    def status_lines(self):
+        return [("Groups", "1")]
+
+
+@pytest.fixture
+def play(tmp_path, monkeypatch):
+    """Runs a scenario with the host, and a function that sends a request to its services."""
+    monkeypatch.setattr(host_requirements, "unmet", AsyncMock(return_value={}))
+
+    async def run(scenario):
+        peer = LinkedPeer(MemoryNetwork(), "one")
+        peer.driver.feed(gossip.PublishSummary(b"invalid"))
+        secrets = AcceptedSecrets(ClusterSecret("a secret of the test"))
+        peers = PeerTable(peer.mesh, peer.identity, secrets)
+        summary = Summary.decode(said(peer, address=None).summary)
+        mesh = MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=secrets, save=lambda _: None)
+        allocator = Allocator(
+            owner=Owner(peer.identity.name),
+            universe=IPv4Network("10.32.0.0/12"),
+            electorate=Electorate.addressed(0),
+            snapshot=None,
+            rng=Random(1),
+            now=0.0,
+            unix_offset=0.0,
+        )
+        pool = AddressPool(allocator, save=lambda _: None, feed=mesh.feed, ranges_changed=peers.set_ranges)
+        paths = ConnectivityService(
+            mesh,
+            peers,
+            TunnelProbes(Prober(rng=Random(1)), PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1))),
+            port=6783,
+            epoch=1,
+            relay=Relay(enabled=True, last_nonces={}),
+            relay_autosave=Autosave(bytes, lambda _: None),
+            tunnel=DeviceEndpointUpdater(Userspace("wmnone"), AsyncMock(return_value=())),
+            interface="wmnone",
+        )
+        save_options(tmp_path, Options())
+        lifecycle = SimpleNamespace(waits_for=AsyncMock(return_value=None))
+        host = host_with(
+            {
+                ConnectivityService: paths,
+                PodService: (pods := pod_service(pool)),
+                TunnelService: SimpleNamespace(kernel=RecordingTunnel()),
+                Lifecycle: lifecycle,
+                Troubled: (troubled := Troubled()),
+            },
+            config=check(Options(), state_dir=tmp_path, run_dir=tmp_path, environment={}),
+            identity=peer.identity,
+            readiness=ReadinessLog(),
+            mesh=mesh,
+            peers=peers,
+            pool=pool,
+            directory=SampleDirectory(),
+        )
+        host.readiness.finish("ready")
+        membership = Membership(peer.mesh, pool, peers.lineages, targets=(), feed=mesh.feed, clock=lambda: 0.0)
+        host.services += [
+            KeyService(mesh, membership, Mock(rotate=AsyncMock(return_value=NEW_KEY)), host.readiness),
+            Targets(host.config, mesh, peers, pool, membership, AsyncMock(return_value=())),
+            troubled,
+            StatusService(host),
+            AgentProcess(host),
+        ]
+        async with serving(tmp_path, *host.services):
+            await scenario(host, partial(asyncio.to_thread, ApiClient(tmp_path / SOCKET_NAME).ask))
+        await pods.close()
+
+    return lambda scenario: asyncio.run(run(scenario))
+
+
+NEW_KEY = PublicKey(bytes([9] * 32))
+FULL = Problem(code="full", subject="table", sentence="the table is full", remedy="make room")
+
+
+def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse():
+    events, stopped = [], asyncio.Event()
+
+    class Step(Service):
+        def __init__(self, name):
+            self.name, self.runs = name, asyncio.Event()
+
+        async def run(self):
+            await asyncio.sleep(0.01 * (2 - self.name))
+            events.append(f"{self.name} runs")
+            self.runs.set()
+            if self.name == 2:
+                stopped.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0.01 * self.name)
+                events.append(f"{self.name} ends")
+
+        async def ready(self):
+            await self.runs.wait()
+
+    asyncio.run(run_services([*map(Step, range(3))], until=stopped, is_starting=lambda: False))
+    assert events == ["0 runs", "1 runs", "2 runs", "2 ends", "1 ends", "0 ends"]
+
+
+def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog):
+    async def scenario(host, ask):
+        report = await ask(STATUS)
+        assert report.ok, report.problems
+        assert [entry.percent for entry in report.ipam.entries] == [100.0]
+        assert report.agent.memory_bytes > 1_000_000
+        assert "Groups: 1\n" in text.overview(report)
+        assert (await ask(ALL_FIELDS))["groups"] == ["239.1.1.1"]
+        for wrong in ([FULL], [FULL], []):
+            host.service(Troubled).wrong = wrong
+            assert list((await ask(STATUS)).problems) == wrong
+
+    with caplog.at_level("INFO", "weavemesh"):
+        play(scenario)
+    logged = [(record.msg, record.fields["code"]) for record in caplog.records if "code" in record.fields]
+    assert logged == [("problem", "full"), ("problem-ended", "full")]
+
+
+def test_key_is_only_replaced_when_the_agent_is_ready(play):
+    async def scenario(host, ask):
+        assert NEW_KEY.text() in (await ask(ROTATE_KEY)).sentences[0]
+        host.readiness.start_again("joining the mesh")
+        with pytest.raises(UserError, match="is not ready"):
+            await ask(ROTATE_KEY)
+
+    play(scenario)
+
+
+def test_host_that_sends_too_much_is_the_first_problem(play):
+    async def scenario(host, ask):
+        host.peers.excess.note(("m" * 16,), "names")
+        host.service(Troubled).wrong = [FULL]
+        report = await ask(STATUS, BRIEF)
+        assert "m" * 16 in report.problems[0].sentence
+        assert report.problems[1:] == report.own_problems == (FULL,)
+
+    play(scenario)
+
+
+def test_host_without_its_tunnel_device_is_not_ready(play):
+    async def scenario(host, ask):
+        assert (await ask(READY)).ready
+        host.service(Lifecycle).waits_for.return_value = "the tunnel device is missing"
+        readiness = await ask(READY)
+        assert (readiness.ready, readiness.steps) == (False, ("the tunnel device is missing",))
+        (problem,) = (await ask(STATUS)).problems
+        assert "the tunnel device is missing" in problem.sentence
+
+    play(scenario)
+
+
+def test_changed_targets_are_saved_and_reported(play, tmp_path):
+    async def scenario(_, ask):
+        changed = await ask(CONNECT, ConnectRequest(targets=("host2", "host3:7000")))
+        assert changed.sentences == ("connecting to host2:6783", "connecting to host3:7000")
+        assert (await ask(CONNECT, ConnectRequest(targets=("host2",)))).sentences == ()
+        replaced = await ask(CONNECT, ConnectRequest(targets=("host4",), replace=True))
+        assert replaced.sentences == ("connecting to host4:6783", "host2:6783 is forgotten", "host3:7000 is forgotten")
+        assert saved_options(tmp_path).targets == ("host4:6783",)
+        assert (await ask(FORGET, ForgetRequest(targets=("host4",)))).sentences == ("host4:6783 is forgotten",)
+        assert (await ask(FORGET, ForgetRequest(targets=("host9",)))).sentences == ()
+        assert not saved_options(tmp_path).targets
+
+    play(scenario)
+
+
+def test_stop_request_stops_the_agent(play):
+    async def scenario(host, ask):
+        await ask(STOP)
+        await host.services[-1].stopped.wait()
+
+    play(scenario)
+
+
+def test_report_has_counters(play):
+    async def scenario(_, ask):
+        report = await ask(REPORT)
+        assert report["status"]["ok"] is True
+        assert report["violations"] == {"gossip": [], "ipam": []}
+        assert report["gossip"]["forged"] == 0
+        assert report["config"]["port"] == "6783"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("address", "sentence"),
+    [("10.32.0.256", "10.32.0.7"), ("192.0.2.1", "not in 10.32.0.0/24"), ("10.32.0.0", "is reserved")],
+)
+def test_unusable_exposed_address_is_refused_with_a_remedy(address, sentence):
+    async def scenario():
+        async with running(open_pool(Disk())) as pool:
+            pods = pod_service(pool)
+            with pytest.raises(UserError, match=sentence):
+                await pods.answers()[EXPOSE](ExposeRequest(address=address))
+            assert await pods.answers()[HIDE](Nothing()) == Changed()
+            await pods.close()
+
+    asyncio.run(scenario())

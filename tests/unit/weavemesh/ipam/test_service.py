@@ -1,0 +1,245 @@
+"""Requests about the address ring are answered, or refused with a sentence and a remedy before anything changes."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from ipaddress import IPv4Address
+
+import pytest
+
+from ipam_crdt import Electorate, Owner
+from ipam_crdt.block import Block
+from ipam_crdt.wire import decode_statement
+from tests.toolkit.memory_links import MemoryNetwork
+from tests.unit.weavemesh.ring_pair import UNIVERSE, RingPeer, running, together
+from tests.unit.weavemesh.sample_directory import HERE
+from weavemesh.base.errors import UserError
+from weavemesh.base.request import Nothing
+from weavemesh.base.types import HOST_IDENT
+from weavemesh.control import address_pool as pool_module
+from weavemesh.directory.model import Entry
+from weavemesh.ipam.requests import (
+    AllocateRequest,
+    ClaimRequest,
+    LookupRequest,
+    ReleaseRequest,
+    RemoveRequest,
+    YieldRequest,
+)
+
+ALONE = Electorate.addressed(0)
+
+
+Scenario = Callable[[RingPeer, RingPeer], Awaitable[None]]
+
+
+def with_two(scenario: Scenario, *, nicknames: tuple[str, str] = ("", "")) -> None:
+    """Run the scenario with two peers of one mesh."""
+
+    async def run() -> None:
+        network = MemoryNetwork()
+        one = RingPeer(network, "h1", electorate=ALONE, nickname=nicknames[0])
+        two = RingPeer(network, "h2", "h1", electorate=None, nickname=nicknames[1])
+        async with running(one, two):
+            await together(one, two)
+            await scenario(one, two)
+
+    asyncio.run(run())
+
+
+def successors_of(peer: RingPeer, *, at: RingPeer) -> tuple[str, ...]:
+    """The successors of a peer, according to another one."""
+    view = at.mesh.peer(peer.identity.name)
+    return decode_statement(view.addresses, Block.of(UNIVERSE)).successors if view and view.addresses else ()
+
+
+async def refused(asking: Awaitable[object]) -> UserError:
+    with pytest.raises(UserError) as caught:
+        await asking
+    assert caught.value.remedy
+    return caught.value
+
+
+def test_only_known_hosts_that_are_not_running_can_be_removed() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        for word in ("h1", one.identity.name):
+            assert "down --leave" in (await refused(one.handlers.remove(RemoveRequest(peer=word)))).remedy
+        unknown = await refused(one.handlers.remove(RemoveRequest(peer="h9")))
+        assert unknown.sentence == "there is no host 'h9' in this mesh"
+        assert unknown.remedy == f"the other hosts are {two.identity.name}(h2)"
+        reachable = await refused(one.handlers.remove(RemoveRequest(peer="h2")))
+        assert "is running" in reachable.sentence and "secret rotate" in reachable.remedy
+        assert not one.pool.allocator.status().gone
+
+    with_two(scenario)
+
+
+def test_ambiguous_nickname_is_refused_with_both_names() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        error = await refused(one.handlers.remove(RemoveRequest(peer="twin")))
+        assert one.identity.name in error.sentence and two.identity.name in error.sentence
+
+    with_two(scenario, nicknames=("twin", "twin"))
+
+
+def test_removal_says_when_the_addresses_are_free_and_can_be_repeated() -> None:
+    async def run() -> None:
+        network = MemoryNetwork()
+        one = RingPeer(network, "h1", electorate=ALONE)
+        two = RingPeer(network, "h2", "h1", electorate=None)
+        async with running(one):
+            async with running(two):
+                await together(one, two)
+                await one.until(lambda: successors_of(two, at=one) == (one.identity.name,))
+            await one.until(lambda: len(one.reachable()) == 1)
+            name = f"{two.identity.name}(h2)"
+            for word in ("h2", two.identity.name):
+                changed = await one.handlers.remove(RemoveRequest(peer=word))
+                assert changed.sentences[0].startswith(f"{name} is removed; other hosts can use its 16 addresses in ")
+                assert changed.sentences[0].endswith(("2 d", "1 d 23 h"))
+            assert list(one.pool.allocator.status().gone) == [Owner(two.identity.name)]
+            again = RingPeer(network, "h2", "h1", electorate=None, identity=two.identity, snapshot=two.snapshot)
+            async with running(again):
+                await together(one, again)
+                await one.until(lambda: not one.pool.allocator.status().gone)
+                assert again.pool.allocator.allocations() == two.pool.allocator.allocations()
+
+    asyncio.run(run())
+
+
+def test_nickname_means_the_peer_that_owns_addresses() -> None:
+    async def run() -> None:
+        network = MemoryNetwork()
+        one = RingPeer(network, "h1", electorate=ALONE)
+        idle = RingPeer(network, "h2", "h1", electorate=None, nickname="web")
+        web = RingPeer(network, "h3", "h1", electorate=None, nickname="web")
+        async with running(one, idle, web):
+            await asyncio.gather(one.address(), web.address())
+            await one.until(lambda: len(one.reachable()) == 3)
+            error = await refused(one.handlers.remove(RemoveRequest(peer="web")))
+            assert web.identity.name in error.sentence and "is running" in error.sentence
+
+    asyncio.run(run())
+
+
+def test_leaving_ends_when_another_host_has_the_addresses() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        for leaving, staying in ((two, one),):
+            assert (await leaving.handlers.leave(Nothing())).sentences
+            assert (await leaving.handlers.leave(Nothing())).sentences, "again, nothing changes"
+            assert staying.pool.allocator.owners() == (Owner(staying.identity.name),)
+            assert "has left" in (await refused(leaving.handlers.allocate(AllocateRequest(ident="late")))).sentence
+            assert "has left" in (await refused(leaving.handlers.remove(RemoveRequest(peer="h1")))).sentence
+
+    with_two(scenario)
+
+
+def test_host_that_created_the_mesh_can_leave_it() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        assert (await one.handlers.leave(Nothing())).sentences
+        assert two.pool.allocator.owners() == (Owner(two.identity.name),)
+
+    with_two(scenario)
+
+
+def test_host_that_is_alone_cannot_leave() -> None:
+    async def run() -> None:
+        one = RingPeer(MemoryNetwork(), "h1", electorate=ALONE)
+        async with running(one):
+            await one.address()
+            error = await refused(one.handlers.leave(Nothing()))
+            assert "`weavemesh down`" in error.remedy and "rmpeer" in error.remedy
+            assert not one.pool.allocator.has_left
+        none_yet = RingPeer(MemoryNetwork(), "h1", electorate=None)
+        async with running(none_yet):
+            assert "not in a mesh yet" in (await refused(none_yet.handlers.leave(Nothing()))).sentence
+            no_ring = await refused(none_yet.handlers.remove(RemoveRequest(peer="h2")))
+            assert "no address ring yet" in no_ring.sentence
+
+    asyncio.run(run())
+
+
+def test_range_can_be_left_to_another_host() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        network = one.pool.allocator.universe
+        error = await refused(one.handlers.yield_range(YieldRequest(range=str(network))))
+        assert error.sentence.startswith("no other host claims addresses in") and "NAME" in error.remedy
+        changed = await one.handlers.yield_range(YieldRequest(range=str(network), peer="h2"))
+        assert changed.sentences == (f"{two.identity.name}(h2) now owns the addresses of this host in {network}",)
+        await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
+
+    with_two(scenario)
+
+
+def test_addresses_are_allocated_found_and_released() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        held = await one.handlers.allocate(AllocateRequest(ident="printer"))
+        assert (held.ident, held.peer, held.nickname) == ("printer", one.identity.name, "h1")
+        assert held.ipv6 is not None
+        assert held == await one.handlers.lookup(LookupRequest(subject="printer"))
+        assert held == await one.handlers.lookup(LookupRequest(subject=held.address))
+        elsewhere = await two.handlers.lookup(LookupRequest(subject=held.address))
+        assert (elsewhere.ident, elsewhere.peer) == (None, one.identity.name)
+        assert elsewhere.sentence == f"{held.address} is in a block of {one.identity.name}(h1)"
+        nobody = await one.handlers.lookup(LookupRequest(subject="192.0.2.1"))
+        assert (nobody.peer, nobody.sentence) == (None, "192.0.2.1 does not belong to a known host")
+        freed = await one.handlers.release(ReleaseRequest(ident="printer"))
+        assert freed.sentences == (f"{held.address} is free again",)
+        assert (await one.handlers.release(ReleaseRequest(ident="printer"))).sentences == ("printer has no address",)
+        free = await one.handlers.lookup(LookupRequest(subject=held.address))
+        assert free.sentence == f"{held.address} is in a block of this host and free"
+        claimed = await two.handlers.claim(ClaimRequest(ident="scanner", address=held.address))
+        assert (claimed.address, claimed.peer) == (held.address, two.identity.name)
+
+    with_two(scenario)
+
+
+def test_lookup_takes_and_shows_names() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        held = await one.handlers.allocate(AllocateRequest(ident="net/web/eth0"))
+        address = IPv4Address(held.address)
+        for number, name in enumerate(("web", "db", "db")):
+            two.directory.put(str(number), Entry(address + number, name, "pod", "shop"))
+        for text in ("web", "shop/web", held.address):
+            found = await two.handlers.lookup(LookupRequest(subject=text))
+            assert (found.address, found.name) == (held.address, "shop/web")
+            assert found.sentence == f"{held.address} belongs to shop/web on {HERE}"
+        several = await refused(two.handlers.lookup(LookupRequest(subject="db")))
+        assert several.sentence.startswith(f"2 addresses are called 'db': {address + 1} on {HERE}")
+        assert "is called 'x/web'" in (await refused(two.handlers.lookup(LookupRequest(subject="x/web")))).sentence
+
+    with_two(scenario)
+
+
+def test_invalid_requests_and_addresses_in_use_are_refused() -> None:
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        held = await one.handlers.allocate(AllocateRequest(ident="printer"))
+        one.attached["printer"] = "printer"
+        taken = await refused(two.handlers.claim(ClaimRequest(ident="thief", address=held.address)))
+        assert f"is in use at {one.identity.name}(h1)" in taken.sentence
+        outside = await refused(two.handlers.claim(ClaimRequest(ident="far", address="192.0.2.1")))
+        assert outside.sentence == "192.0.2.1 is not in 10.32.0.0/24"
+        assert (await refused(two.handlers.claim(ClaimRequest(ident="x", address="ten")))).exit_status == 2
+        assert "is called 'ten'" in (await refused(one.handlers.lookup(LookupRequest(subject="ten")))).sentence
+        assert "not an IPv4 range" in (await refused(one.handlers.yield_range(YieldRequest(range="ten")))).sentence
+        assert "uses its address" in (await refused(one.handlers.release(ReleaseRequest(ident="printer")))).sentence
+        assert "own address" in (await refused(one.handlers.release(ReleaseRequest(ident=HOST_IDENT)))).sentence
+
+    with_two(scenario)
+
+
+def test_change_that_is_not_on_disk_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool_module, "CHANGE_DEADLINE_S", 0.1)
+    monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
+
+    async def scenario(one: RingPeer, two: RingPeer) -> None:
+        await one.handlers.allocate(AllocateRequest(ident="printer"))
+        one.disk_error = UserError("the disk is full", remedy="make room")
+        for asking in (
+            one.handlers.release(ReleaseRequest(ident="printer")),
+            one.handlers.yield_range(YieldRequest(range="10.32.0.0/24", peer="h2")),
+        ):
+            assert "not on disk yet" in (await refused(asking)).sentence
+        one.disk_error = None
+        await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
+
+    with_two(scenario)

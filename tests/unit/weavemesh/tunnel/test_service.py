@@ -1,0 +1,62 @@
+"""What the plan of the tunnels depends on."""
+
+import asyncio
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from random import Random
+from unittest.mock import Mock
+
+from ipam_crdt import Allocator, Electorate, Owner
+from tests.toolkit.memory_links import MemoryNetwork
+from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
+from weavemesh.config.agent_config import check
+from weavemesh.config.options import Options
+from weavemesh.connectivity.path_mtu import PathMtus
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.peers.table import PeerTable
+from weavemesh.tunnel.service import TunnelService
+
+UNIVERSE = IPv4Network("10.32.0.0/12")
+
+
+def test_host_has_tunnels_only_while_it_has_an_address() -> None:
+    async def scenario() -> None:
+        network = MemoryNetwork()
+        ours, theirs = LinkedPeer(network, "192.0.2.1"), LinkedPeer(network, "192.0.2.2")
+        table = PeerTable(ours.mesh, ours.identity, SECRETS)
+        allocator = Allocator(
+            owner=Owner(theirs.identity.name),
+            universe=UNIVERSE,
+            electorate=Electorate.addressed(0),
+            snapshot=None,
+            rng=Random(1),
+            now=0.0,
+            unix_offset=0.0,
+        )
+        pool = AddressPool(allocator, save=lambda _: None, feed=lambda _: None, ranges_changed=table.set_ranges)
+        planner = TunnelService(
+            check(Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={}),
+            ours.identity,
+            table,
+            pool,
+            paths=Mock(
+                probes=Mock(mtus=PathMtus(device_mtu=1420, unproven=1420, adopted={UNIVERSE: 1232}, rng=Random(1)))
+            ),
+            kernel=None,
+        )
+        async with running(ours, theirs):
+            theirs.driver.feed(said(theirs, address=None))
+            ours.connect("192.0.2.2")
+            await ours.until(lambda: any(peer.summary for peer in ours.mesh.peers()))
+            assert planner.plan() is None, "there is no address yet"
+            table.own_address = IPv4Address("10.32.0.1")
+            desired = planner.plan()
+            assert desired is not None
+            assert (desired.interface, desired.mtu, desired.listen_port) == ("wm0", 1420, 6783)
+            assert [peer.public_key for peer in desired.peers] == [theirs.identity.wireguard_public_key]
+            assert {route.mtu for route in desired.routes if route.kind == "device"} == {1232}
+            table.has_left = True
+            removed = planner.plan()
+            assert removed is not None and (removed.peers, removed.addresses) == ((), ())
+
+    asyncio.run(scenario())

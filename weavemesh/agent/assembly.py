@@ -1,0 +1,158 @@
+"""Builds the services below `Host` by hand, from the stored state."""
+
+import asyncio
+import random
+import time
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import NamedTuple
+
+from weavemesh.agent import startup
+from weavemesh.agent.lost_ring import LostRing
+from weavemesh.api.readiness import ReadinessLog
+from weavemesh.base.state_folder import StateFolder
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.connectivity.answered_peers import AnsweredPeers, read_answered
+from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
+from weavemesh.connectivity.probe_service import TunnelProbes
+from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.tunnel_prober import Prober
+from weavemesh.connectivity.udp_socket import refuse_taken_port
+from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
+from weavemesh.control.initial_peers import electorate, resolve_all
+from weavemesh.control.keys import KeyService
+from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
+from weavemesh.control.mesh_service import MeshService
+from weavemesh.control.targets import Targets
+from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.rate_limit import LinkBudget
+from weavemesh.credentials.accepted_secrets import AcceptedSecrets
+from weavemesh.credentials.cluster_secret import DEFAULT_FILE
+from weavemesh.credentials.identity import Identity
+from weavemesh.credentials.key_rotation import KeyRotation
+from weavemesh.directory.name_list import NameList
+from weavemesh.directory.service import Directory
+from weavemesh.host import Host
+from weavemesh.linux import original_settings
+from weavemesh.peers.table import PeerTable
+from weavemesh.pods.delegated import stored_gateways
+from weavemesh.tunnel.apply import Kernel
+from weavemesh.tunnel.mtu import tunnel_mtu
+from weavemesh.tunnel.service import TunnelService
+
+
+class Assembly(NamedTuple):
+    """The host with its first services, and what is known of this start."""
+
+    host: Host
+    epoch: int
+    lost_ring: LostRing | None
+
+
+async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
+    """`stack` closes what is opened. UserError if the host or its state does not fit the options."""
+    secrets = AcceptedSecrets.load(config.secret_file or DEFAULT_FILE, force=config.force_weak_secret)
+    kernel = await _open_kernel(config, stack)
+    host_addresses = await kernel.host_addresses()
+    mtus = await startup.open_mtus(kernel, device_mtu=config.mtu or tunnel_mtu(await kernel.underlay_mtu()))
+    folder = stack.enter_context(StateFolder.open(config.state_dir))
+    identity = Identity.load_or_create(folder.path, nickname=config.nickname)
+    founders = electorate(config, await resolve_all(config.targets), host_addresses)
+    saved_ring = folder.read(startup.RING_FILE)
+    lost_ring = None if saved_ring else await LostRing.find(config, identity, folder, kernel, founders)
+    startup.refuse_changed_ipv6_range(config, folder)
+
+    clock, started_at = asyncio.get_running_loop().time, time.time()
+    epoch = folder.next_epoch(started_at)
+    core = startup.open_mesh(config, identity, secrets, folder, epoch=epoch, now=clock())
+    allocator = (
+        lost_ring.allocator() if lost_ring else startup.open_allocator(config, identity, founders, saved_ring, clock())
+    )
+    relay, relay_autosave = startup.open_relay(config, folder)
+
+    peers = PeerTable(core, identity, secrets, answered=read_answered(folder))
+    mesh = MeshService(
+        core,
+        StreamTransport(secrets.issuer(identity), LinkBudget(peers.sends_too_much)),
+        peers,
+        own=startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at),
+        secrets=secrets,
+        save=partial(folder.write, startup.MESH_FILE),
+    )
+    pool = AddressPool(
+        allocator,
+        ipv6_range=config.ipalloc_range6,
+        save=partial(folder.write, startup.RING_FILE),
+        feed=mesh.feed,
+        ranges_changed=peers.set_ranges,
+    )
+    pool.former_ula = lost_ring.ula if lost_ring else None
+    membership = Membership(core, pool, peers.lineages, targets=config.targets, feed=mesh.feed, clock=clock)
+    mesh.listen(RING_CHANNEL, membership.receive, pool)
+    mesh.listen(NEWCOMER_CHANNEL, membership.receive)
+    mesh.listen_recalled(membership.recalled)
+    peers.watch_each(membership.peer_changed)
+    peers.watch(membership.update)
+
+    probes = TunnelProbes(Prober(rng=random.Random()), mtus)
+    answered = AnsweredPeers(probes, peers, folder)
+    paths = ConnectivityService(
+        mesh,
+        peers,
+        probes,
+        port=config.port,
+        epoch=epoch,
+        relay=relay,
+        relay_autosave=relay_autosave,
+        tunnel=DeviceEndpointUpdater(kernel.device, kernel.host_addresses),
+        interface=config.interface,
+    )
+    tunnels = TunnelService(config, identity, peers, pool, paths=paths, kernel=kernel)
+    rotation = KeyRotation(
+        identity,
+        folder.path,
+        every_s=config.rotate_key_every_s,
+        settle=tunnels.reconciler.settle,
+        announce=mesh.publish_key,
+    )
+    directory = Directory(
+        mesh,
+        peers,
+        pool,
+        probes,
+        folder,
+        nickname=identity.nickname,
+        is_node=config.node is not None,
+        domain=config.dns_domain,
+    )
+    readiness = ReadinessLog()
+    keys = KeyService(mesh, membership, rotation, readiness)
+    targets = Targets(config, mesh, peers, pool, membership, kernel.host_addresses)
+    host = Host(
+        config=config,
+        identity=identity,
+        folder=folder,
+        readiness=readiness,
+        mesh=mesh,
+        peers=peers,
+        pool=pool,
+        membership=membership,
+        directory=directory,
+        services=[mesh, keys, targets, pool, tunnels, paths, answered, directory, NameList(directory, peers)],
+    )
+    return Assembly(host, epoch, lost_ring)
+
+
+async def _open_kernel(config: AgentConfig, stack: AsyncExitStack) -> Kernel:
+    """UserError if the address ranges overlap routes of this host, or if the port is taken."""
+    # A node of Kubernetes needs forwarding with any network, so nothing is restored there.
+    record = partial(original_settings.record, config.run_dir) if config.node is None else None
+    kernel = await Kernel.open(interface=config.interface, datapath=config.datapath, record_settings=record)
+    stack.push_async_callback(kernel.close)
+    gateways = stored_gateways(config.state_dir)
+    for network in (config.ipalloc_range, config.ipalloc_range6):
+        if network is not None:
+            startup.refuse_overlap(await kernel.routes_overlapping(network, gateways=gateways), network)
+    if not await kernel.has_interface():
+        refuse_taken_port(config.port)
+    return kernel

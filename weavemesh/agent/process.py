@@ -1,0 +1,80 @@
+"""The agent as a process: whether it is ready, its figures in the status, and the request to stop."""
+
+import asyncio
+import os
+import time
+from collections.abc import Mapping
+
+import msgspec
+from msgspec.structs import replace
+
+from weavemesh import __version__
+from weavemesh.agent.lifecycle import Lifecycle
+from weavemesh.api.http_server import Answer
+from weavemesh.api.requests import READY, STOP, Readiness, StopRequest
+from weavemesh.base import supervision
+from weavemesh.base.request import Changed, Poll
+from weavemesh.base.service import Answers, Service
+from weavemesh.host import Host
+from weavemesh.linux.sysctl import Settings
+from weavemesh.status.report import AgentStatus
+
+WAITING_INTERVAL_S = 0.2
+"""Between two checks of a host that is ready but waits for something."""
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+
+
+class AgentProcess(Service):
+    """`stopped` is set when the agent is to end."""
+
+    def __init__(self, host: Host) -> None:
+        self._host, self._readiness, self._waits_for = host, host.readiness, host.service(Lifecycle).waits_for
+        self.stopped = asyncio.Event()
+
+    def answers(self) -> Answers:
+        return {READY: self._progress, STOP: self._stop}
+
+    async def status(self) -> Mapping[str, object]:
+        config, own, waits_for = self._host.config, self._host.mesh.own, await self._waits_for()
+        conntrack_count, conntrack_max = Settings().conntrack() or (None, None)
+        agent = AgentStatus(
+            version=__version__,
+            name=self._host.identity.name,
+            nickname=self._host.identity.nickname,
+            pid=os.getpid(),
+            started_at=own.started_at,
+            uptime_s=time.time() - own.started_at,
+            memory_bytes=_resident_bytes(),
+            ready=self._readiness.ready and waits_for is None,
+            waiting_for=waits_for if self._readiness.ready else self._readiness.last,
+            interface=config.interface,
+            port=config.port,
+            mtu=own.mtu,
+            state_dir=str(config.state_dir),
+            run_dir=str(config.run_dir),
+            options=tuple(config.options.arguments()),
+            kept_options=tuple(config.kept_arguments()),
+            conntrack_count=conntrack_count,
+            conntrack_max=conntrack_max,
+            internal_errors=supervision.errors.count,
+        )
+        return {"agent": agent}
+
+    async def _progress(self, poll: Poll) -> Readiness:
+        """The progress of the start. A host that was ready but waits for something now is not ready either."""
+        readiness = await self._readiness.wait(known=poll.known, wait_s=poll.wait_s)
+        waits_for = await self._waits_for()
+        if waits_for is None:
+            return replace(readiness, steps=(self._readiness.last or "",)) if readiness.ready else readiness
+        await asyncio.sleep(min(poll.wait_s, WAITING_INTERVAL_S))  # the client asks again at once
+        return replace(readiness, ready=False, steps=(waits_for,))
+
+    async def _stop(self, _: StopRequest) -> Answer:
+        changed = Changed(sentences=("the agent stops; the tunnels stay",))
+        return Answer(msgspec.json.encode(changed), afterwards=self.stopped.set)
+
+
+def _resident_bytes() -> int:
+    """The memory of this process (proc(5), statm: pages)."""
+    with open("/proc/self/statm", encoding="ascii") as statm:
+        return int(statm.read().split()[1]) * _PAGE_BYTES

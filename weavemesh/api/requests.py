@@ -1,0 +1,34 @@
+"""What one can ask the agent about its start and its end."""
+
+from msgspec import Struct
+
+from weavemesh.base.problem import Problem
+from weavemesh.base.request import Changed, Poll, Request
+
+
+class StopRequest(Struct, frozen=True, kw_only=True):
+    """Stop the agent. Tunnels and pods stay connected."""
+
+    reason: str = ""
+
+
+class Readiness(Struct, frozen=True, kw_only=True):
+    """The progress of the agent's start."""
+
+    ready: bool
+    steps: tuple[str, ...]
+    """The sentences that are new since the `known` of the request."""
+    known: int
+    """Send this with the next request."""
+    refusal: Problem | None = None
+    """Why the agent will never be ready, or is no longer ready."""
+
+
+class FailureAnswer(Struct, frozen=True, kw_only=True):
+    """The body of each error response."""
+
+    error: Problem
+
+
+READY = Request("GET", "/v1/ready", Poll, Readiness)
+STOP = Request("POST", "/v1/stop", StopRequest, Changed, ends_agent=True)

@@ -1,0 +1,27 @@
+"""What one can ask the agent about its targets, secrets and keys."""
+
+from msgspec import Struct
+
+from weavemesh.base.request import Changed, Nothing, Request
+
+
+class ConnectRequest(Struct, frozen=True, kw_only=True):
+    """Dial these targets, too. With `replace`, dial only these."""
+
+    targets: tuple[str, ...] = ()
+    replace: bool = False
+    peers: tuple[str, ...] | None = None
+    """Names of peers that are also to be joined, even if they dial us. Replaces earlier names, unless it is None."""
+
+
+class ForgetRequest(Struct, frozen=True, kw_only=True):
+    """Do not dial these targets any more. Open links stay open."""
+
+    targets: tuple[str, ...]
+
+
+CONNECT = Request("POST", "/v1/connect", ConnectRequest, Changed)
+FORGET = Request("POST", "/v1/forget", ForgetRequest, Changed)
+RELOAD_SECRETS = Request("POST", "/v1/secrets", Nothing, Changed)
+# The agent itself gives up after 10 s.
+ROTATE_KEY = Request("POST", "/v1/rotate-key", Nothing, Changed, timeout_s=15.0)

@@ -1,0 +1,69 @@
+"""What one can ask the agent about the things that run in the mesh."""
+
+import socket
+from collections.abc import Mapping, Sequence
+
+from msgspec import Struct
+
+from weavemesh.api.client import ApiClient
+from weavemesh.base.request import Changed, Request
+from weavemesh.directory.model import NamedPort, PodDetails
+from weavemesh.directory.names import Named, called
+
+
+class NameStatus(Struct, frozen=True, kw_only=True):
+    """An entry of the directory: what uses an address."""
+
+    name: str
+    kind: str
+    """`host`, `container`, `pod` or `custom`."""
+    namespace: str
+    labels: Mapping[str, str]
+    ports: tuple[NamedPort, ...]
+    addresses: tuple[str, ...]
+    """IPv4 first."""
+    peer: str
+    """The host on which it runs."""
+    nickname: str
+    conflict: str | None = None
+    """Why a name for an address outside the mesh does not answer. Such names are only among those that were added."""
+
+
+class PodsRequest(Struct, frozen=True, kw_only=True):
+    """What Kubernetes knows of the pods of this host; replaces what it said before."""
+
+    pods: tuple[PodDetails, ...]
+
+
+class NamesQuery(Struct, frozen=True, kw_only=True):
+    """Without any field, it asks for all that runs in the mesh."""
+
+    called: tuple[str, ...] = ()
+    """Only what `names_called` needs for these texts."""
+    added: bool = False
+    """Only the names that users have added, even those that do not answer."""
+
+
+NAMES = Request("GET", "/v1/names", NamesQuery, tuple[NameStatus, ...])
+SET_PODS = Request("POST", "/v1/pods", PodsRequest, Changed)
+
+
+def ask_names(client: ApiClient, *texts: str, added: bool = False) -> list[NameStatus]:
+    """The answer to a `NamesQuery`, sorted by name."""
+
+    def order(name: NameStatus) -> tuple[str, bytes]:
+        return f"{name.namespace}/{name.name}" if name.namespace else name.name, socket.inet_aton(name.addresses[0])
+
+    names = client.ask(NAMES, NamesQuery(called=texts, added=added))
+    # An agent of release 0.1.0 ignores the query.
+    return sorted((name for name in names if name.kind == "custom" or not added), key=order)
+
+
+def names_called(names: Sequence[NameStatus], text: str, *, domain: str | None) -> list[NameStatus]:
+    """What has this address or name. For a name that a user has added, it is what uses the address."""
+    found = [one for one in names if text in one.addresses] or called(
+        text, names, lambda one: Named(one.name, one.namespace, one.kind, one.peer, one.nickname), domain=domain
+    )
+    users = {one.addresses[0]: one for one in names if one.kind != "custom"}
+    meant = (users.get(one.addresses[0], one) if one.kind == "custom" else one for one in found)
+    return list({(one.kind, one.addresses[0]): one for one in meant}.values())

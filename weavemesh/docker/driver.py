@@ -1,0 +1,213 @@
+"""Creates the Docker network `weavemesh` and serves dockerd while the agent is running.
+
+On a host without Docker, it only checks at intervals whether dockerd runs.
+"""
+
+import asyncio
+import logging
+import shutil
+from contextlib import aclosing, closing, suppress
+from pathlib import Path
+
+from weavemesh.api.http_server import HttpServer
+from weavemesh.base.errors import UserError
+from weavemesh.base.logs import Event, log
+from weavemesh.base.unix_socket import LocalSocket
+from weavemesh.control.address_pool import NotDurable
+from weavemesh.docker import daemon, engine_api, network, subnets
+from weavemesh.docker.engine_api import NETWORK, EngineError, Pool
+from weavemesh.docker.plugin import Plugin, fixed_answer
+from weavemesh.docker.restarts import Restarts
+from weavemesh.pods.interface import AddressSource
+from weavemesh.pods.model import WiringFailed
+from weavemesh.pods.wiring import has_ipv6
+
+SOCKET = Path("/run/docker/plugins/weavemesh.sock")
+"""The path at which dockerd expects the driver of this name."""
+LOOK_INTERVAL_S = 2.0
+"""When dockerd starts, it looks for the plugins of its networks after 1, 3, 7 and 15 s."""
+CHECK_INTERVAL_S = 30.0
+"""In case dockerd has not reported a change of its networks."""
+FIRST_CHECK_INTERVAL_S = 0.2
+"""Until this host has an address in the mesh."""
+SILENT_S = 30.0
+"""dockerd does not answer while it starts or ends. After this time, that is a problem."""
+JOIN_S = 0.3
+"""dockerd tells a container's name about this time after it has joined the network, on a busy host later."""
+BODY_BYTES_MAX = 256 * 1024
+"""Enough for all options and published ports of a container."""
+
+
+class DockerNetwork:
+    """Serves dockerd when it is running."""
+
+    def __init__(self, plugin: Plugin, addresses: AddressSource) -> None:
+        self._plugin = plugin
+        self._addresses = addresses
+        self._restarts = Restarts(plugin.start_failed)
+        self._networks_changed = asyncio.Event()
+        self._is_listening = asyncio.Event()
+        self._served: tuple[str, str] | None = None
+        """The process id of dockerd, and the id of our network in it."""
+        self._pools: list[Pool] = []
+        self._silent_since: float | None = None
+        self._failures: dict[str, str] = {}
+        """By the step that fails."""
+
+    @property
+    def failures(self) -> tuple[str, ...]:
+        """Current problems, as sentences with the remedy."""
+        return (*self._failures.values(), *self._restarts.failures)
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._serve_plugin())
+            await self._is_listening.wait()
+            group.create_task(self._plugin.run())
+            group.create_task(self._follow_networks())
+            group.create_task(self._keep_network())
+            group.create_task(self._keep_containers())
+            group.create_task(self._restarts.run())
+
+    async def _serve_plugin(self) -> None:
+        """Keep serving even if dockerd ends: at its next start, it waits for its plugins."""
+        while True:
+            if daemon.process_id() is not None and (listener := self._listen()):
+                self._is_listening.set()
+                server = HttpServer(self._plugin.answer, body_bytes_max=BODY_BYTES_MAX)
+                with closing(listener):
+                    async with asyncio.TaskGroup() as group:
+                        serving = group.create_task(server.serve(listener.accept))
+                        # A new installation of Docker may remove the folder.
+                        while SOCKET.exists():  # noqa: ASYNC110, ASYNC240
+                            await asyncio.sleep(LOOK_INTERVAL_S)
+                        serving.cancel()
+            else:
+                await asyncio.sleep(LOOK_INTERVAL_S)
+
+    def _listen(self) -> LocalSocket | None:
+        try:
+            listener = _open()
+        except (OSError, UserError) as error:
+            self._report(
+                "socket", _with_remedy(f"Docker containers cannot join the mesh: {error}", "restart the agent")
+            )
+            return None
+        self._report("socket", None)
+        return listener
+
+    async def _follow_networks(self) -> None:
+        """Notice at once that a network is removed: a script may run a container right after `docker system prune`."""
+        while True:
+            with suppress(OSError):
+                async with aclosing(engine_api.events("network", "create", "destroy")) as events:
+                    async for _ in events:
+                        self._networks_changed.set()
+            self._networks_changed.set()
+            await asyncio.sleep(LOOK_INTERVAL_S)
+
+    async def _keep_network(self) -> None:
+        while True:
+            self._networks_changed.clear()
+            dockerd, has_address = daemon.process_id(), self._addresses.host() is not None
+            if dockerd is None:
+                self._silent_since = None
+            problem = await self._check(dockerd) if dockerd is not None and has_address else None
+            self._report("network", problem)
+            interval_s = CHECK_INTERVAL_S if problem is None and self._silent_since is None else LOOK_INTERVAL_S
+            with suppress(TimeoutError):
+                async with asyncio.timeout(interval_s if has_address else FIRST_CHECK_INTERVAL_S):
+                    await self._networks_changed.wait()
+
+    async def _check(self, dockerd: str) -> str | None:
+        """Create the network if it is missing. Returns what keeps containers from starting in it."""
+        loop = asyncio.get_running_loop()
+        silent_since, self._silent_since = self._silent_since or loop.time(), None
+        mesh = self._addresses.mesh()
+        try:
+            network_id = await network.ensure([subnet for subnet in mesh if subnet.version == 4 or has_ipv6()])
+            if self._served != (dockerd, network_id):
+                self._pools = await engine_api.address_pools()
+                self._served = dockerd, network_id
+                self._plugin.start_failed.set()
+            # Containers may have been renamed.
+            self._plugin.has_unnamed = True
+            return subnets.problem(mesh[0], networks=await engine_api.networks(), pools=self._pools)
+        except EngineError as error:
+            return _with_remedy(f"the Docker network {NETWORK} cannot be created: {error}", "see the log of dockerd")
+        except OSError as error:
+            self._silent_since = silent_since
+            if loop.time() - silent_since < SILENT_S:
+                return None
+            is_missing = isinstance(error, FileNotFoundError)
+            remedy = f"start it with `-H unix://{daemon.SOCKET}`, too" if is_missing else "see its log"
+            return f"containers cannot join the mesh: dockerd runs, but does not answer at {daemon.SOCKET}; {remedy}"
+
+    async def _keep_containers(self) -> None:
+        """Learn the names of new containers, and clean up after ended ones."""
+        loop, soon_until = asyncio.get_running_loop(), 0.0
+        while True:
+            self._plugin.joined.clear()
+            problem = None
+            try:
+                if self._plugin.has_unnamed:
+                    await self._plugin.set_names(await engine_api.containers())
+                await self._plugin.collect()
+            except (EngineError, WiringFailed, NotDurable) as error:
+                problem = _with_remedy(
+                    f"the names of Docker containers are not up to date: {error}", "restart the agent"
+                )
+            except OSError:
+                pass  # `_check` reports a dockerd that stays silent
+            self._report("containers", problem)
+            is_starting = self._plugin.has_unnamed and loop.time() < soon_until
+            with suppress(TimeoutError):
+                async with asyncio.timeout(JOIN_S if is_starting else LOOK_INTERVAL_S):
+                    await self._plugin.joined.wait()
+                    soon_until = loop.time() + LOOK_INTERVAL_S
+                    await asyncio.sleep(JOIN_S)
+
+    def _report(self, step: str, problem: str | None) -> None:
+        if problem is None:
+            self._failures.pop(step, None)
+        elif problem != self._failures.get(step):
+            log(logging.WARNING, Event.DOCKER_FAILED, reason=problem)
+            self._failures[step] = problem
+
+
+def _with_remedy(sentence: str, remedy: str) -> str:
+    """Add the remedy, unless the sentence has one."""
+    return sentence if "; " in sentence else f"{sentence}; {remedy}"
+
+
+async def remove_networks(*, also_of_users: bool) -> list[str]:
+    """Remove our network from Docker after the agent has ended, or all of our driver. Returns sentences.
+
+    dockerd cannot remove a network whose plugin does not answer, and would wait for the plugin at each start. So this
+    function answers as the plugin meanwhile.
+    """
+    if daemon.process_id() is None:
+        if also_of_users and shutil.which("dockerd"):
+            return [f"Docker does not run and keeps its networks; after its start, run `docker network rm {NETWORK}`"]
+        return []
+    try:
+        listener = _open()
+    except UserError:
+        return []  # another agent, with another run folder, has the socket
+    try:
+        async with asyncio.TaskGroup() as group:
+            serving = group.create_task(HttpServer(fixed_answer, body_bytes_max=BODY_BYTES_MAX).serve(listener.accept))
+            try:
+                return await (network.remove_all() if also_of_users else network.remove(NETWORK))
+            except (EngineError, OSError) as error:
+                return [f"the Docker network {NETWORK} could not be removed: {error}"]
+            finally:
+                serving.cancel()
+    finally:
+        listener.close()
+
+
+def _open() -> LocalSocket:
+    SOCKET.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return LocalSocket.open(SOCKET)

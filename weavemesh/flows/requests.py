@@ -1,0 +1,64 @@
+"""What one can ask the agent about the connections of this host's pods."""
+
+from typing import Literal
+
+from msgspec import Struct, field
+
+from weavemesh.base.request import Nothing, Poll, Request
+
+Verdict = Literal["allowed", "denied", "would be denied"]
+"""The last one only if this host does not enforce network policies (`--policy observe`)."""
+
+
+State = Literal["open", "new", "ended", "unanswered"]
+"""open: the kernel holds it now. unanswered: the server has sent nothing. Perhaps policies of its host deny it."""
+
+
+class Flow(Struct, frozen=True, kw_only=True):
+    """Connections between two addresses, of one protocol and to one port."""
+
+    at: float
+    """Unix time: when the kernel reported it, or the last packet that was denied."""
+    state: State | None
+    """None: packets that network policies deny."""
+    source: str
+    """The address of the client."""
+    source_name: str | None
+    """What has the address: "namespace/name" of a pod, or the name of a container or host. None if it is unknown."""
+    destination: str
+    """The address of the server that answers."""
+    destination_name: str | None
+    protocol: str
+    """`tcp`, `udp`, `sctp`, `icmp`, `icmpv6`, or a number."""
+    port: int | None
+    """That of the server. None if the protocol has no ports."""
+    service: str | None = None
+    """Where the client sends its packets, if it is not the server itself: address and port of a Service."""
+    connections: int | None = 1
+    """None if it is unknown."""
+    packets: int | None
+    """In both directions. None if the kernel has not counted them."""
+    bytes_: int | None = field(name="bytes")
+    verdict: Verdict
+    policies: tuple[str, ...] = ()
+    """Those that deny it."""
+    reason: str = ""
+    """Why it is denied, as a sentence with a remedy."""
+
+
+class Flows(Struct, frozen=True, kw_only=True):
+    """An answer of the local API."""
+
+    flows: tuple[Flow, ...]
+    missed: int = 0
+    """As many more were not read or are left out, because there are too many."""
+    notes: tuple[str, ...] = ()
+    """What cannot be shown and how to change that, as sentences."""
+    known: int = 0
+    """Send this with the next request for news."""
+
+
+FLOWS = Request("GET", "/v1/flows", Nothing, Flows)
+"""The connections that the kernel holds now, and the last ones that policies deny."""
+FLOW_NEWS = Request("GET", "/v1/flows/news", Poll, Flows)
+"""New and ended connections, and denied packets."""

@@ -1,0 +1,33 @@
+"""What one can ask the agent about its exposed address, and its pods in the status."""
+
+from msgspec import Struct
+
+from weavemesh.base.request import Changed, Nothing, Request
+
+
+class ExposeRequest(Struct, frozen=True, kw_only=True):
+    """Give this host an additional address. With `address`, exactly this one."""
+
+    address: str | None = None
+
+
+class Exposed(Struct, frozen=True, kw_only=True):
+    """The additional addresses of this host, IPv4 first."""
+
+    addresses: tuple[str, ...]
+
+
+class PodStatus(Struct, frozen=True, kw_only=True):
+    """The attachment of a pod to the mesh."""
+
+    ident: str
+    pod: str | None
+    """"namespace/name" of the pod, if the runtime sends it."""
+    addresses: tuple[str, ...]
+    host_interface: str
+    """The name of the host's interface. It is "none" if the address was allocated by hand or the interface is gone."""
+
+
+# The agent may have to ask another host for addresses.
+EXPOSE = Request("POST", "/v1/expose", ExposeRequest, Exposed, timeout_s=30.0)
+HIDE = Request("POST", "/v1/hide", Nothing, Changed, timeout_s=30.0)

@@ -1,0 +1,24 @@
+"""Asks the agent for its status."""
+
+from typing import Any
+
+from msgspec import Struct
+
+from weavemesh.base.request import Nothing, Request
+from weavemesh.status.report import StatusReport
+
+
+class StatusQuery(Struct, frozen=True, kw_only=True):
+    """Which status is wanted."""
+
+    brief: bool = False
+    """`weavemesh.status.report` says what a brief one lacks."""
+
+
+BRIEF = StatusQuery(brief=True)
+
+STATUS = Request("GET", "/v1/status", StatusQuery, StatusReport)
+ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
+"""The same, with the fields that services add to those of `StatusReport`."""
+REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])
+"""The content of a bug report, without secrets."""

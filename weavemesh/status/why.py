@@ -1,0 +1,74 @@
+"""Explains a path, and what the network policies say of a connection, by questions to the agent (`weavemesh why`)."""
+
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
+
+from weavemesh.api.client import ApiClient
+from weavemesh.base.formatting import printable
+from weavemesh.directory.requests import NameStatus, ask_names, names_called
+from weavemesh.ipam.requests import LOOKUP, LookupRequest
+from weavemesh.policy.requests import JUDGE, ConnectionRequest, Decision
+from weavemesh.status.explain import domain_of, peers_called, why
+from weavemesh.status.report import StatusReport
+from weavemesh.status.settled_status import settled_status
+
+
+def explain(
+    client: ApiClient, one: str, other: str | None = None, port: tuple[str, int | None] | None = None
+) -> list[str]:
+    """The sentences of `weavemesh why`. Each end is the name or address of a peer, pod or container.
+
+    Without `other`, it is this host. `port` is the protocol and the port of the other end.
+    UserError for an unknown end.
+    """
+    report = settled_status(client)
+    other = other or next(peer.name for peer in report.peers if peer.ourselves)
+    names = ask_names(client, one, other)
+    one, other = (_peer_or_text(report, names, text) for text in (one, other))
+    sentences: list[str] = []
+    if port is not None:
+        protocol, number = port
+        judgement = client.ask(
+            JUDGE,
+            ConnectionRequest(
+                client=_address(report, one), server=_address(report, other), protocol=protocol, port=number
+            ),
+        )
+        sentences += [_decision("egress", judgement.egress), _decision("ingress", judgement.ingress)]
+        if not judgement.in_mesh:
+            return sentences
+    titles: dict[str, str] = {}
+    ends = [_end(client, report, text, titles) for text in (one, other)]
+    outside = [end for end in ends if end in titles and ip_address(end) not in ip_network(report.ipam.range)]
+    if outside:
+        return [printable(f"{end} ({titles[end]}) is outside the mesh, so no tunnel leads there") for end in outside]
+    return [*sentences, *why(report, *ends, names=titles)]
+
+
+def _peer_or_text(report: StatusReport, names: Sequence[NameStatus], text: str) -> str:
+    """The name of the peer that the text means, or else the text. Unreachable peers are not among the `names`."""
+    peers = peers_called(report, text)
+    is_other = any(found.kind != "host" for found in names_called(names, text, domain=domain_of(report)))
+    return peers[0].name if len(peers) == 1 and not is_other else text
+
+
+def _address(report: StatusReport, text: str) -> str:
+    """The address of a peer, or the text."""
+    return next(
+        (peer.addresses[0] for peer in report.peers if text in (peer.name, peer.nickname) and peer.addresses), text
+    )
+
+
+def _decision(direction: str, found: Decision) -> str:
+    answer = "unknown" if found.allowed is None else "allowed" if found.allowed else "denied"
+    return printable("; ".join(filter(None, (f"{direction} is {answer}: {found.sentence}", found.remedy))))
+
+
+def _end(client: ApiClient, report: StatusReport, text: str, names: dict[str, str]) -> str:
+    """A peer as it is, or the address of anything else. Adds the name of that address to `names`. UserError."""
+    if ":" in text or any(text in (peer.name, peer.nickname) for peer in report.peers):
+        return text
+    holder = client.ask(LOOKUP, LookupRequest(subject=text))
+    if holder.name is not None or text != holder.address:
+        names[holder.address] = holder.name or text
+    return holder.address

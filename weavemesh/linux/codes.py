@@ -1,0 +1,88 @@
+"""The kinds of problems with the kernel, and with other programs that configure it."""
+
+from weavemesh.base.problem import Code
+
+NO_PERMISSION = Code(
+    name="no-permission",
+    meaning="The agent may not configure networks or open raw sockets, so it cannot start.",
+    cause="It needs the capabilities CAP_NET_ADMIN and CAP_NET_RAW. A container, SELinux or AppArmor can withhold "
+    "them from root.",
+    remedy="Run the agent as root, or give its container or service these capabilities.",
+)
+NO_WIREGUARD = Code(
+    name="no-wireguard",
+    meaning="The host does not have the WireGuard that `--datapath` asks for, so the agent cannot start.",
+    cause="`modprobe wireguard` shows whether the kernel has it, and `which wireguard-go` whether that is installed.",
+    remedy="Load the kernel's module (Linux 5.6 or later), or install wireguard-go.",
+)
+NO_IPV6 = Code(
+    name="no-ipv6",
+    meaning="The kernel has no IPv6. Pods of this host have only IPv4.",
+    cause="Look for `ipv6.disable=1` in /proc/cmdline.",
+    remedy="Boot the host without that parameter.",
+)
+INTERFACE_TAKEN = Code(
+    name="interface-taken",
+    meaning="The name of the tunnel device belongs to another interface, or to an agent in another network namespace.",
+    cause="`ip -d link show wm0` shows what has the name.",
+    remedy="Remove that interface, or choose another name with `--interface`.",
+)
+UDP_PORT_TAKEN = Code(
+    name="udp-port-taken",
+    meaning="Another program has a UDP port that the tunnels or their probes need.",
+    cause="`ss -ulpn` lists the UDP ports with their programs. `wg show` lists those of other WireGuard devices.",
+    remedy="End that program, or choose another port with `--port`.",
+)
+TUNNEL_DEVICE_FAILED = Code(
+    name="tunnel-device-failed",
+    meaning="The agent cannot create, read or change the tunnel device. Packets to some or all hosts are dropped.",
+    cause="The message names the step and the answer of the kernel or of wireguard-go. `dmesg` may say more.",
+    remedy="The agent tries again every 2 s. If the problem stays, delete the device with `ip link del wm0`: the "
+    "agent creates it again.",
+)
+ROUTE_FAILED = Code(
+    name="route-failed",
+    meaning="The kernel refuses a route of the mesh. Packets to the pods behind it do not arrive.",
+    cause="`ip route show NETWORK` shows whether another program has a route to the same destination.",
+    remedy="Remove that route. The agent tries again every 2 s.",
+)
+SYSCTL_FAILED = Code(
+    name="sysctl-failed",
+    meaning="A kernel setting that pods need is wrong, and the agent cannot change it.",
+    cause="Usually the agent runs in a container whose /proc/sys is read-only.",
+    remedy="Run the `sysctl` command of the message on the host, and add the setting to a file in /etc/sysctl.d.",
+)
+NFTABLES_FAILED = Code(
+    name="nftables-failed",
+    meaning="The kernel refuses a table of nftables. The packet filter, policies, names, mirrors or relays need it.",
+    cause="The message has the kernel's answer. `lsmod | grep nf` lists the loaded modules.",
+    remedy="Use Linux 5.3 or newer, with the module nf_tables and the modules nft_*. The agent tries again every 2 s.",
+)
+PACKET_LOG_FAILED = Code(
+    name="packet-log-failed",
+    meaning="The agent does not get the packets that nftables logs, so it cannot show what policies deny. The "
+    "policies are in force.",
+    cause="/proc/net/netfilter/nfnetlink_log lists the groups in use, with process ids. It is missing without the "
+    "kernel's module.",
+    remedy="Let the other program use another group, or run `modprobe nfnetlink_log`.",
+)
+FIREWALL_DROPS = Code(
+    name="firewall-drops",
+    meaning="Another program's packet filter drops packets of pods, their DNS questions, or the probes of tunnels.",
+    cause="The message names the filter. `nft list ruleset` shows its rules.",
+    remedy="Run the command of the message, and add its rules to the configuration of that firewall.",
+)
+FIREWALL_UNREADABLE = Code(
+    name="firewall-unreadable",
+    meaning="The agent cannot read or change another program's packet filter, which may drop packets of pods.",
+    cause="Run `iptables -S` and `nft list ruleset` as root.",
+    remedy="Install the package iptables if the kernel has rules of it. Otherwise mend what those commands report.",
+)
+KEEPS_CHANGING = Code(
+    name="keeps-changing",
+    meaning="Another program keeps changing the tunnel device, routes or settings of the mesh. The agent restores "
+    "them every 10 s, and packets are lost until then.",
+    cause="The message names the program if the kernel tells it. `ip monitor` shows the changes.",
+    remedy="Tell that program to leave the interfaces `wm*` and their routes alone. Often it is NetworkManager, "
+    "systemd-networkd or a script.",
+)

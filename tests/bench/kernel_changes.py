@@ -205,7 +205,7 @@ def move_allowed_ips(rounds: int) -> list[list[object]]:
         for _ in range(rounds):
             for desired in (elsewhere, there):
                 report = one.apply(desired)
-                if report.failures or len(report.actions) != 1:
+                if report.problems or len(report.actions) != 1:
                     raise SystemExit(f"not one action: {report}")
                 time.sleep(0.1)
         what = f"{MOVED_NETWORKS} allowed IPs moved {2 * rounds} times"

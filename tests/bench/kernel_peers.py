@@ -78,14 +78,14 @@ async def measure(host: TunnelHost, peers: int) -> list[list[str]]:
     began = time.perf_counter()
     report = await kernel.apply(desired)
     rows = [[f"set up {peers:,} peers, device and {2 * peers:,} routes", f"{time.perf_counter() - began:.2f} s", "2 s"]]
-    assert not report.failures, report.failures
+    assert not report.problems, report.problems
     took = []
     for number in range(1, ROUNDS + 1):
         desired = desired_state(host, peers + number)
         began = time.perf_counter()
         report = await kernel.apply(desired)
         took.append((time.perf_counter() - began) * 1e3)
-        assert not report.failures and len(report.actions) == 3, report
+        assert not report.problems and len(report.actions) == 3, report
     rows.append([f"one more peer, the whole `apply`, median of {ROUNDS}", format_times(took), ""])
     took = []
     for number in range(ROUNDS):
@@ -114,7 +114,7 @@ async def adopt(host: TunnelHost, desired: DesiredState) -> list[str]:
     report = await kernel.apply(desired)
     took = time.perf_counter() - began
     device = kernel.device
-    assert isinstance(device, KernelWireGuard) and report.actions == () and not report.failures, report
+    assert isinstance(device, KernelWireGuard) and report.actions == () and not report.problems, report
     await kernel.close()
     interrupt(monitor)
     notifications = len(monitor.communicate()[0].splitlines())

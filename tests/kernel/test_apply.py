@@ -39,7 +39,7 @@ def test_golden_case(host: TunnelHost, case: str) -> None:
     async def play(kernel: Kernel) -> None:
         for step in CASES[case]:
             report = await kernel.apply(step.desired(host.interface))
-            assert not report.failures
+            assert not report.problems
             assert tuple(type(action).__name__ for action in report.actions) == step.actions
             state = await kernel.observe()
             assert state is not None
@@ -63,11 +63,11 @@ def test_a_restarted_agent_adopts_the_tunnel_without_any_action(host: TunnelHost
 
 def test_a_renamed_device_gets_its_name_back(host: TunnelHost) -> None:
     desired = CASES["a new peer changes nothing else"][3].desired(host.interface)
-    assert not host.apply(desired).failures
+    assert not host.apply(desired).problems
     host.run("ip", "link", "set", host.interface, "down")
     host.run("ip", "link", "set", host.interface, "name", "other0")
     report = host.apply(desired)
-    assert not report.failures
+    assert not report.problems
     assert not any(isinstance(action, CreateDevice | SetPeer) for action in report.actions)
     assert host.run("ip", "link", "show", "other0", check=False).returncode != 0
 
@@ -82,7 +82,7 @@ def test_changes_by_others_are_repaired_when_the_state_is_read_again(
     )
 
     async def play(kernel: Kernel) -> None:
-        assert not (await kernel.apply(one)).failures
+        assert not (await kernel.apply(one)).problems
         host.run("ip", "route", "flush", "proto", "87", "type", "unreachable")
         reads = kernel.reads
         report = await kernel.apply(two)
@@ -109,11 +109,11 @@ def test_after_a_failure_the_state_is_read_again(host: TunnelHost) -> None:
     )
 
     async def play(kernel: Kernel) -> None:
-        assert not (await kernel.apply(one)).failures
+        assert not (await kernel.apply(one)).problems
         host.run("ip", "link", "del", host.interface)
-        assert (await kernel.apply(two)).failures
+        assert (await kernel.apply(two)).problems
         report = await kernel.apply(two)
-        assert not report.failures
+        assert not report.problems
         assert CreateDevice in {type(action) for action in report.actions}
 
     host.with_kernel(play)
@@ -155,7 +155,7 @@ def test_moved_and_removed_blocks_do_not_disturb_other_blocks(three: tuple[Tunne
         for _ in range(10):
             moved, back = one.apply(elsewhere), one.apply(there)
             gone = one.apply(nowhere)
-            assert not (moved.failures or back.failures or gone.failures)
+            assert not (moved.problems or back.problems or gone.problems)
             assert [type(action) for action in (*moved.actions, *back.actions)] == [SetPeer, SetPeer]
             assert sum(isinstance(action, DiscardAllowedIps) for action in gone.actions) == 1
             one.apply(there)
@@ -183,7 +183,7 @@ def test_a_deleted_device_is_created_again_and_no_packet_leaves_meanwhile(three:
     for address in ("10.34.0.1", "10.40.0.1"):
         assert "unreachable" in one.run("ip", "route", "get", address, check=False).stderr + one.routes()
         assert one.run("ip", "route", "get", address, check=False).returncode != 0
-    assert one.apply(desired).failures == ()
+    assert one.apply(desired).problems == ()
     assert one.answers("10.34.0.1")
 
 
@@ -193,22 +193,18 @@ def test_a_port_in_use_is_reported_and_tried_again(three: tuple[TunnelHost, ...]
     with one.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as other_program:
         other_program.bind(("0.0.0.0", 6783))
         report = one.apply(desired)
-        assert report.failures == (
-            "setting the tunnel device's UDP port to 6783 failed: UDP port 6783 is taken by another program",
-        )
+        assert [problem.code for problem in report.problems] == ["tunnel-device-failed"]
+        assert "6783 is taken" in report.problems[0].sentence
         assert "unreachable 10.32.0.0/12" in one.routes()
-    assert one.apply(desired).failures == ()
+    assert one.apply(desired).problems == ()
 
 
 def test_a_conflicting_route_of_another_program_stays_and_is_reported(three: tuple[TunnelHost, ...]) -> None:
     one, two, _ = three
     one.run("ip", "route", "add", "10.34.0.0/24", "dev", "eth0")
     report = one.apply(one.plan({two: "10.34.0.0/24"}))
-    (failure,) = report.failures
-    assert failure == (
-        "adding the route to 10.34.0.0/24 failed: "
-        "another program has a route to the same destination; remove that route"
-    )
+    (problem,) = report.problems
+    assert (problem.code, problem.subject, problem.remedy) == ("route-failed", "10.34.0.0/24", "remove that route")
     assert "10.34.0.0/24 dev eth0" in one.routes()
 
 
@@ -217,10 +213,10 @@ def test_thousands_of_allowed_ips_are_set_and_removed(three: tuple[TunnelHost, .
     one, two, other = three
     many = " ".join(f"10.{40 + number // 256}.{number % 256}.0/25" for number in range(1500))
     desired = one.plan({two: f"10.34.0.0/24 {many}", other: "10.35.0.0/24"})
-    assert one.apply(desired).failures == ()
+    assert one.apply(desired).problems == ()
     assert one.apply(desired).actions == ()
     assert max(len(peer.allowed_ips) for peer in observed(one).peers) == 3002
-    assert one.apply(one.plan({two: "10.34.0.0/24", other: "10.35.0.0/24"})).failures == ()
+    assert one.apply(one.plan({two: "10.34.0.0/24", other: "10.35.0.0/24"})).problems == ()
     assert max(len(peer.allowed_ips) for peer in observed(one).peers) == 2
 
 
@@ -242,5 +238,5 @@ def test_routes_to_pods_are_not_touched(host: TunnelHost) -> None:
 def test_a_host_without_an_address_has_a_device_without_addresses(host: TunnelHost) -> None:
     """Before a host has an address, it has only the device and the unreachable routes."""
     report = host.apply(plan(plan_input({}, interface=host.interface, address=None)))
-    assert not report.failures
+    assert not report.problems
     assert observed(host).addresses == ()

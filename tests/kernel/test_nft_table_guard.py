@@ -78,7 +78,7 @@ def test_new_tables_are_applied_and_our_own_changes_are_ignored(
         for table in (ONE, OTHER, OTHER, ONE):
             guard.declare(table)
             await guard.wait_applied()
-            assert (f"chain {table.chains[0].name}" in machine.nft("list ruleset")) and guard.failures == ()
+            assert (f"chain {table.chains[0].name}" in machine.nft("list ruleset")) and guard.problems == ()
         machine.nft("add table inet others")
 
     with caplog.at_level(INFO):
@@ -118,10 +118,10 @@ def test_a_table_declared_while_another_is_applied_comes_next(machine: Machine) 
 def test_a_failure_is_reported_until_a_table_is_applied(machine: Machine) -> None:
     async def play(guard: NftTableGuard) -> None:
         guard.declare(Table(NAME, (Chain("one", ((jump("nowhere"),),)),)))
-        await until(lambda: bool(guard.failures))
-        assert "cannot be applied" in guard.failures[0]
+        await until(lambda: bool(guard.problems))
+        assert [(problem.code, problem.subject) for problem in guard.problems] == [("nftables-failed", NAME)]
         guard.declare(ONE)
         await guard.wait_applied()
-        assert guard.failures == ()
+        assert guard.problems == ()
 
     with_guard(machine, play)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.toolkit.lab import Machine
-from weavemesh.linux.sysctl import Settings
+from weavemesh.linux.sysctl import Change, Settings
 
 pytestmark = pytest.mark.root
 
@@ -40,12 +40,12 @@ def read(one_pass: Pass, key: str) -> str | None:
 
 def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(one_pass: Pass) -> None:
     first = one_pass(Settings.prepare_host)
-    assert first.failures == []
-    assert "net.ipv4.ip_forward set from 0 to 1" in first.changed
-    assert first.changed[-1] == "net.ipv6.conf.all.forwarding set from 0 to 1", "not before advertisements are kept"
+    assert first.problems == []
+    assert Change("net.ipv4.ip_forward", "0", "1") in first.changed
+    assert first.changed[-1].name == "net.ipv6.conf.all.forwarding", "not before advertisements are kept"
     assert read(one_pass, "net/ipv6/conf/eth0/accept_ra") == "2"
     again = one_pass(Settings.prepare_host)
-    assert (again.changed, again.failures) == ([], [])
+    assert (again.changed, again.problems) == ([], [])
 
 
 def test_an_interface_that_ignores_router_advertisements_still_ignores_them(one_pass: Pass) -> None:
@@ -70,7 +70,7 @@ def test_a_strict_reverse_path_filter_becomes_loose(
 def test_ipv6_is_enabled_on_the_device(one_pass: Pass) -> None:
     one_pass(lambda settings: settings.ensure("net/ipv6/conf/eth0/disable_ipv6", "1"))
     settings = one_pass(lambda settings: settings.enable_ipv6("eth0"))
-    assert "net.ipv6.conf.eth0.disable_ipv6 set from 1 to 0" in settings.changed
+    assert Change("net.ipv6.conf.eth0.disable_ipv6", "1", "0") in settings.changed
     assert settings.has_ipv6()
 
 
@@ -79,14 +79,15 @@ def test_a_setting_that_cannot_be_changed_is_reported_with_a_remedy(one_pass: Pa
     settings = one_pass(lambda settings: outcome.append(settings.ensure("net/ipv4/ip_forward", "nonsense")))
     assert outcome == [False]
     assert settings.changed == []
-    (sentence,) = settings.failures
-    assert sentence.startswith("net.ipv4.ip_forward is 0 and cannot be set to nonsense (Invalid argument): run `sysctl")
+    assert [(problem.code, problem.subject) for problem in settings.problems] == [
+        ("sysctl-failed", "net.ipv4.ip_forward")
+    ]
     assert read(one_pass, "net/ipv4/ip_forward") == "0"
 
 
 def test_a_setting_that_does_not_exist_is_no_failure(one_pass: Pass) -> None:
     settings = one_pass(lambda settings: settings.ensure("net/ipv4/no_such_setting", "1"))
-    assert (settings.changed, settings.failures) == ([], [])
+    assert (settings.changed, settings.problems) == ([], [])
 
 
 def test_the_number_of_tracked_connections_is_read(tmp_path: Path) -> None:

@@ -85,7 +85,7 @@ def test_a_killed_process_is_started_again_by_the_next_apply(ends: tuple[TunnelH
     )
     assert socket_path(one).is_socket()  # the killed process has left it
     report = one.apply(desired)
-    assert not report.failures
+    assert not report.problems
     assert processes(one) != [pid]
     assert one.answers("10.34.0.1")
 
@@ -95,7 +95,7 @@ def test_a_device_without_its_socket_is_created_again(ends: tuple[TunnelHost, ..
     desired = one.join(two)
     two.join(one)
     socket_path(one).unlink()
-    assert not one.apply(desired).failures
+    assert not one.apply(desired).problems
     wait_until(lambda: len(processes(one)) == 1, what="the former process to end")
     assert one.answers("10.34.0.1")
 
@@ -127,9 +127,8 @@ def test_a_process_that_hangs_is_reported_and_not_replaced(
     finally:
         os.kill(pid, signal.SIGCONT)
     assert report.actions == ()
-    assert report.failures == (
-        f"reading the tunnel device {one.interface} failed: wireguard-go does not answer on {socket_path(one)}",
-    )
+    (problem,) = report.problems
+    assert problem.code == "tunnel-device-failed" and f"does not answer on {socket_path(one)}" in problem.sentence
     assert processes(one) == [pid]
 
 
@@ -141,9 +140,8 @@ def test_a_failed_start_is_reported_with_the_reason(ends: tuple[TunnelHost, ...]
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
         report = one.apply(one.plan({two: "10.34.0.0/24"}))
-    assert report.failures == (
-        f"creating the tunnel device {one.interface} failed: wireguard-go did not start: no tun for you",
-    )
+    (problem,) = report.problems
+    assert problem.code == "tunnel-device-failed" and "no tun for you" in problem.sentence
 
 
 def test_without_any_wireguard_the_remedy_is_reported(ends: tuple[TunnelHost, ...], tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from typing import Literal, assert_never
 from msgspec.structs import replace
 
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, PublicKey, overlap
+from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.wireguard.device import ObservedPeer, SetPeer
 from weavemesh.tunnel.describe import describe
 from weavemesh.tunnel.diff import (
@@ -68,17 +69,17 @@ class FakeKernel:
     async def apply(self, desired: DesiredState) -> ApplyReport:
         """See Tunnel."""
         done: list[Action] = []
-        failures: list[str] = []
+        problems = []
         for action in diff(desired, self._state, now=self._clock()):
             reason = self.refusals.get(type(action))
             if reason is None:
                 self._perform(action)
                 done.append(action)
                 continue
-            failures.append(f"{describe(action)} failed: {reason}")
+            problems.append(TUNNEL_DEVICE_FAILED(f"{describe(action)} failed: {reason}", remedy="wait"))
             if isinstance(action, CreateDevice | ConfigureDevice | BringUp):
                 break
-        return ApplyReport(tuple(done), (), tuple(failures))
+        return ApplyReport(tuple(done), (), tuple(problems))
 
     def invalidate(self) -> None:
         """See Tunnel. This one always reads its state."""

@@ -123,7 +123,7 @@ def exchange_under_load(lab: Lab, exchanges: int) -> Outcome:
                     start("web", _CLIENT, address, "web")
                     start("lab", _CLIENT, address, "lab")
             running.cancel()
-        assert guard.failures == ()
+        assert guard.problems == ()
 
     host.machine.call_async(main)
     server, *clients = programs

@@ -102,7 +102,7 @@ class TunnelHost(Machine):
         """Apply tunnels to these hosts, each of which owns the /24 of its address. Return what was applied."""
         desired = self.plan({other: f"10.{32 + other.number}.0.0/24" for other in others})
         report = self.apply(desired)
-        assert not report.failures, report.failures
+        assert not report.problems, report.problems
         return desired
 
     def routes(self) -> str:

@@ -57,7 +57,7 @@ def restore_settings(run_dir: Path) -> list[str]:
         raise _failed("restoring the settings", error) from error
 
 
-def _failed(action: str, error: Exception) -> UserError:
+def _failed(action: str, error: UserError | OSError) -> UserError:
     is_refused = isinstance(error, OSError) and error.errno in (errno.EPERM, errno.EACCES)
     return UserError(describe_failure(action, error), remedy=permission_remedy() if is_refused else "run it again")
 

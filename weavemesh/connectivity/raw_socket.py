@@ -17,6 +17,7 @@ from typing import Final, Self
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.flood_guard import DROP, FloodGuard, Step
+from weavemesh.linux import codes
 
 QUEUE_MAX: Final = 4096
 """Datagrams that wait to be read; further ones are dropped."""
@@ -65,6 +66,7 @@ class RawPort:
             raise UserError(
                 "raw sockets are not allowed here, and without them no path to other peers can be found",
                 remedy="run weavemesh as root, or with the capability CAP_NET_RAW",
+                code=codes.NO_PERMISSION,
             ) from error
         return cls(sockets, port=port, others=others, magic=magic)
 

@@ -13,13 +13,15 @@ from logging import INFO, WARNING
 from pathlib import Path
 from random import SystemRandom
 
+from msgspec.structs import replace
+
 from gossip import Delivered, FairBucket, PathReport, PeerName, ReportPaths
 from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
@@ -141,7 +143,7 @@ class ConnectivityService(Service):
         self._forwardings_changed = asyncio.Event()
         self._paths_changed = asyncio.Event()
         self._forwarded: frozenset[tuple[PeerName, PeerName]] = frozenset()
-        self._failure: str | None = None
+        self._problem: Problem | None = None
         """Why the kernel does not forward for other peers."""
         mesh.listen(PATH_CHANNEL, self._receive_signal)
         probes.listen(self._receive_tunnel_news)
@@ -182,13 +184,8 @@ class ConnectivityService(Service):
         """The path to this peer; None for an unknown peer."""
         return self.paths.view(PeerName(peer))
 
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """What does not work, as sentences."""
-        return () if self._failure is None else (self._failure,)
-
     async def problems(self) -> Iterable[Problem]:
-        return plain(self.failures)
+        return () if self._problem is None else (self._problem,)
 
     def answers(self) -> Answers:
         return {WATCH_TUNNELS: self._watch_tunnels}
@@ -274,7 +271,7 @@ class ConnectivityService(Service):
                     observed_endpoint=end.source,
                     both_allocated=both,
                     other_uses_relay=both and output.other_uses_relay,
-                    refused=output.refused or self._failure is not None,
+                    refused=output.refused or self._problem is not None,
                 )
                 self._send(answer, end.source, local=end.local)
 
@@ -448,13 +445,14 @@ class ConnectivityService(Service):
         try:
             await self.kernel_relay.forward(pairs)
         except NftablesError as error:
-            if self._failure is None:
+            if self._problem is None:
                 log(WARNING, Event.KERNEL_FAILED, reason=str(error))
-            self._failure = f"this host cannot forward packets for other peers: {error}"
+            sentence = f"this host cannot forward packets for other peers: {error.sentence}"
+            self._problem = replace(error.problem, sentence=sentence, subject=TABLE)
             await asyncio.sleep(FORWARD_RETRY_S)
             self._forwardings_changed.set()
             return
-        self._failure = None
+        self._problem = None
         self._forwarded = forwarded | {(pair.one_name, pair.other_name) for pair in pairs}
 
     async def _report_paths(self) -> None:

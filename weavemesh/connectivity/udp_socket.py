@@ -14,6 +14,8 @@ import asyncio_dgram
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import plain_host
 from weavemesh.connectivity.flood_guard import FloodGuard
+from weavemesh.linux import codes
+from weavemesh.linux.wireguard.device import port_is_taken
 
 DATAGRAM_BYTES_MAX: Final = 65507
 """The largest datagram over IPv4: 65,535 bytes less the IP and UDP headers."""
@@ -77,7 +79,9 @@ class DatagramSocket:
                 else f"cannot be used: {error.strerror}"
             )
             raise UserError(
-                f"UDP port {port} of {address} {why}", remedy="end that program or choose another port"
+                f"UDP port {port} of {address} {why}",
+                remedy="end that program or choose another port",
+                code=codes.UDP_PORT_TAKEN,
             ) from error
         port = plain.getsockname()[1]
         stream = await asyncio_dgram.from_socket(plain)
@@ -140,7 +144,4 @@ def refuse_taken_port(port: int) -> None:
                 plain.bind((address, port))
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
-                raise UserError(
-                    f"UDP port {port} is taken by another program",
-                    remedy="end that program, or choose another port for TCP and UDP with --port",
-                ) from error
+                raise port_is_taken(port) from error

@@ -64,7 +64,7 @@ class DnsService(Service):
         host.peers.watch(self._on_peers_changed)
 
     async def problems(self) -> Iterable[Problem]:
-        failures = plain((*self._failures.values(), *self._table.failures))
+        failures = plain((*self._failures.values(), *self._table.problems))
         return (*filter(None, (self._resolver_problem(), self._resolved.problem)), *failures)
 
     def answers(self) -> Answers:

@@ -1,38 +1,25 @@
-"""Describes why an action on the kernel failed, as a sentence for `weavemesh status`."""
+"""Describes why an action on the kernel failed."""
 
 import errno
 from typing import Final
 
 from weavemesh.base.errors import UserError
-from weavemesh.linux.netlink import KernelError
-from weavemesh.linux.wireguard.device import DeviceError
+from weavemesh.base.problem import Code, Problem
+from weavemesh.linux import codes
 
-FAILURES: Final = (DeviceError, UserError, OSError)
+FAILURES: Final = (UserError, OSError)
 """The errors that an action can cause. Any other exception is a bug."""
-SENTENCES_MAX: Final = 20
-"""One cause can make a thousand routes fail: more sentences say nothing new."""
 
 
-def describe_failure(subject: str, error: BaseException) -> str:
-    """`adding the route to 10.32.0.0/16 failed: …`, with the remedy if there is one."""
-    return f"{subject} failed: {reason(error)}"
+def problem_of(code: Code, action: str, error: UserError | OSError, *, subject: str = "") -> Problem:
+    """`adding the route to 10.32.0.0/16 failed: …`, with the remedy of the error if it has one."""
+    if code is codes.ROUTE_FAILED and isinstance(error, OSError) and error.errno == errno.EEXIST:
+        error = UserError("another program has a route to the same destination", remedy="remove that route")
+    remedy = error.remedy if isinstance(error, UserError) else "if this stays, see the kernel's log with `dmesg`"
+    return code(describe_failure(action, error), remedy=remedy, subject=subject)
 
 
-def reason(error: BaseException) -> str:
-    """Why the action failed; `error` is one of FAILURES."""
-    match error:
-        case KernelError(errno=errno.EEXIST):
-            return "another program has a route to the same destination; remove that route"
-        case DeviceError():
-            return error.reason
-        case OSError():
-            return error.strerror or str(error) or type(error).__name__
-        case _:
-            return str(error)
-
-
-def bounded(sentences: list[str]) -> tuple[str, ...]:
-    """The first SENTENCES_MAX sentences, and how many more there are."""
-    if len(sentences) <= SENTENCES_MAX:
-        return tuple(sentences)
-    return (*sentences[:SENTENCES_MAX], f"and {len(sentences) - SENTENCES_MAX} more failures of this kind")
+def describe_failure(action: str, error: UserError | OSError) -> str:
+    """The sentence alone, for a caller that has a remedy of its own."""
+    reason = error.sentence if isinstance(error, UserError) else error.strerror or str(error) or type(error).__name__
+    return f"{action} failed: {reason}"

@@ -15,6 +15,7 @@ from typing import Final, Literal
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork
+from weavemesh.linux import codes
 
 Variant = Literal["nft", "legacy"]
 Version = Literal[4, 6]
@@ -124,6 +125,7 @@ def update(version: Version, variant: Variant, networks: Sequence[IPNetwork]) ->
         raise UserError(
             f"the kernel has rules of {name}, which cannot be read because that program is not installed",
             remedy="install the package iptables",
+            code=codes.FIREWALL_UNREADABLE,
         )
     networks = [network for network in networks if network.version == version]
     table = _call(program, *_WAIT, "-S").splitlines()
@@ -155,4 +157,8 @@ def _call(*command: str, stdin: str = "") -> str:
         reason = program_error(error.stderr, status=error.returncode)
     except (OSError, subprocess.TimeoutExpired) as error:
         reason = str(error)
-    raise UserError(f"`{' '.join(command)}` failed: {reason}", remedy="run that command as root to see why")
+    raise UserError(
+        f"`{' '.join(command)}` failed: {reason}",
+        remedy="run that command as root to see why",
+        code=codes.FIREWALL_UNREADABLE,
+    )

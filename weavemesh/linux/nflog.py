@@ -9,6 +9,7 @@ from pyroute2.netlink import NETLINK_NETFILTER
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_ULOG, nfgen_msg
 
 from weavemesh.base.errors import UserError
+from weavemesh.linux import codes
 from weavemesh.linux.netlink import KernelError, NetlinkSocket, RawMessage, raw_attribute, request
 
 DELAY_S: Final = 0.1
@@ -98,7 +99,10 @@ def _unusable(group: int, error: OSError) -> UserError:
         return UserError(
             f"another program receives the packets that nftables logs to group {group}",
             remedy="let it use another group (its process id is in /proc/net/netfilter/nfnetlink_log)",
+            code=codes.PACKET_LOG_FAILED,
         )
     return UserError(
-        f"the kernel cannot log packets ({error.strerror})", remedy="see that it has the module nfnetlink_log"
+        f"the kernel cannot log packets ({error.strerror})",
+        remedy="see that it has the module nfnetlink_log",
+        code=codes.PACKET_LOG_FAILED,
     )

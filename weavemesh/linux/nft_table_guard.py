@@ -13,8 +13,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from weavemesh.base.logs import Event, log
-from weavemesh.linux import conntrack, nftables
-from weavemesh.linux.failures import describe_failure
+from weavemesh.base.problem import Problem
+from weavemesh.linux import codes, conntrack, nftables
+from weavemesh.linux.failures import problem_of
 from weavemesh.linux.nft_rules import Family, Table
 from weavemesh.linux.nftables import NftablesError
 
@@ -45,8 +46,8 @@ class NftTableGuard:
         self._is_applied = asyncio.Event()
         self._is_damaged = False
         """Another program has changed the table."""
-        self.failures: tuple[str, ...] = ()
-        """Why the kernel does not have the declared table, as sentences with a remedy."""
+        self.problems: tuple[Problem, ...] = ()
+        """Why the kernel does not have the declared table."""
 
     def declare(self, table: Table | None) -> None:
         """Set what the table should be; None: there should be none. Declaring the same again does nothing."""
@@ -108,7 +109,7 @@ class NftTableGuard:
                 Event.KERNEL_CHANGED,
                 action=f"applying the table {self._name} of nftables",
             )
-        self.failures = ()
+        self.problems = ()
         if declared is self._declared:
             self._is_applied.set()
         if is_damaged:
@@ -153,8 +154,13 @@ class NftTableGuard:
             self._has_cleared = True
 
     def _fail(self, error: NftablesError | OSError) -> None:
-        reason = str(error) if isinstance(error, NftablesError) else describe_failure("resetting connections", error)
-        sentence = f"the table {self._name} of nftables cannot be applied: {reason}"
-        if sentence not in self.failures:
-            log(WARNING, Event.KERNEL_FAILED, reason=sentence)
-        self.failures = (sentence,)
+        cause = (
+            error.problem
+            if isinstance(error, NftablesError)
+            else problem_of(codes.NFTABLES_FAILED, "resetting connections", error)
+        )
+        sentence = f"the table {self._name} of nftables cannot be applied: {cause.sentence}"
+        problem = replace(cause, sentence=sentence, subject=self._name)
+        if problem not in self.problems:
+            log(WARNING, Event.KERNEL_FAILED, reason=str(problem))
+        self.problems = (problem,)

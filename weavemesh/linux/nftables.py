@@ -21,6 +21,7 @@ from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, NFNLGRP_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.linux import codes
 from weavemesh.linux.netlink import (
     NetlinkSocket,
     ignore_ours,
@@ -59,6 +60,9 @@ _EVENT_BUFFER_BYTES = 1 << 23
 
 class NftablesError(UserError):
     """The kernel refused a transaction, so nothing has changed."""
+
+    def __init__(self, sentence: str, *, remedy: str) -> None:
+        super().__init__(sentence, remedy=remedy, code=codes.NFTABLES_FAILED)
 
 
 async def apply(table: Table, before: Table | None = None) -> None:

@@ -81,7 +81,7 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
         _write(run_dir, stored)
     else:
         (run_dir / FILE).unlink()
-    return [*settings.changed, *sentences, *settings.failures]
+    return [*map(str, settings.changed), *sentences, *map(str, settings.problems)]
 
 
 def _users(version: int, stored: _Record) -> Iterator[str]:

@@ -22,10 +22,11 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux import firewalld, iptables, nftables
-from weavemesh.linux.failures import describe_failure
+from weavemesh.linux import codes, firewalld, iptables, nftables
+from weavemesh.linux.failures import problem_of
 from weavemesh.linux.iptables import COMMENT, Variant, Version
 from weavemesh.linux.needed_packets import Need, Traffic, prefixes
 from weavemesh.linux.netlink import KernelError, NetlinkSocket
@@ -54,7 +55,8 @@ class OtherFilters:
         self._traffic = Traffic(interface=interface)
         self._is_due = asyncio.Event()
         self._is_checking = False
-        self._checked = asyncio.Event()
+        self._checks = 0
+        self._checked: Notifier[()] = Notifier("a check of other firewalls")
         self._problems: tuple[Problem, ...] = ()
 
     def declare(self, mesh: tuple[IPNetwork, ...], *, host: IPv4Address | None, has_dns: bool) -> None:
@@ -65,10 +67,8 @@ class OtherFilters:
 
     async def problems(self) -> tuple[Problem, ...]:
         """What the filters drop. If rules have just changed, it waits a moment for their check."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_S):
-                for _ in range(self._is_checking + self._is_due.is_set()):
-                    await self._checked.wait()
+        wanted = self._checks + self._is_checking + self._is_due.is_set()
+        await self._checked.wait_until(lambda: self._checks >= wanted, timeout_s=WAIT_S)
         return self._problems
 
     async def run(self) -> None:
@@ -79,7 +79,7 @@ class OtherFilters:
                     while True:
                         await self._check_when_due()
             except (UserError, OSError) as error:
-                self._found([_problem(error)])
+                self._finish_check([_problem(error)])
                 await asyncio.sleep(PAUSE_S)
 
     async def _check_when_due(self) -> None:
@@ -90,16 +90,16 @@ class OtherFilters:
         self._is_due.clear()
         if self._traffic.mesh and is_due:
             self._is_checking = True
-            self._found(await asyncio.to_thread(lambda: list(_check(self._traffic))))
+            self._finish_check(await asyncio.to_thread(lambda: list(_check(self._traffic))))
             await asyncio.sleep(PAUSE_S)
 
-    def _found(self, problems: Sequence[Problem]) -> None:
+    def _finish_check(self, problems: Sequence[Problem]) -> None:
         for problem in problems:
             if problem not in self._problems:
                 log(WARNING, Event.KERNEL_FAILED, reason=problem.sentence)
         self._problems, self._is_checking = tuple(problems), False
-        self._checked.set()
-        self._checked = asyncio.Event()
+        self._checks += 1
+        self._checked.notify()
 
 
 async def remove(interface: str) -> list[str]:
@@ -142,9 +142,10 @@ def _check(traffic: Traffic) -> Iterator[Problem]:
             yield from _problems_of(chain, traffic)
     zones = {chain.family: chain for chain in chains if chain.table == firewalld.TABLE}.values()
     if not all(_names_all(chain, names) for chain in zones) and not firewalld.trust(names):
-        yield Problem(
-            sentence="firewalld drops packets of pods, and the agent cannot change its zones",
+        yield codes.FIREWALL_DROPS(
+            "firewalld drops packets of pods, and the agent cannot change its zones",
             remedy=firewalld.remedy(names),
+            subject=firewalld.TABLE,
         )
 
 
@@ -199,9 +200,10 @@ def _problems_of(chain: _Chain, traffic: Traffic, *, remedy: str = "") -> Iterat
     except KernelError:  # usually the table has just changed, so another check follows
         return
     if losses:
-        yield Problem(
-            sentence=f"the chain {chain.title} of nftables drops {' and '.join(losses)}",
+        yield codes.FIREWALL_DROPS(
+            f"the chain {chain.title} of nftables drops {' and '.join(losses)}",
             remedy=remedy or _remedy(chain, needs),
+            subject=chain.title,
         )
 
 
@@ -279,5 +281,5 @@ def _has_hook(content: memoryview) -> bool:
 
 def _problem(error: UserError | OSError) -> Problem:
     if isinstance(error, UserError):
-        return Problem(sentence=error.sentence, remedy=error.remedy)
-    return Problem(sentence=describe_failure("reading the packet filters", error), remedy="")
+        return error.problem
+    return problem_of(codes.FIREWALL_UNREADABLE, "reading the packet filters", error)

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from logging import WARNING
 
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
+from weavemesh.linux import codes
 
 REPAIRS_MAX = 5
 """After more repairs than this within WINDOW_S, a thing is disputed."""
@@ -23,16 +25,21 @@ class Repairs:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._times: dict[str, deque[float]] = {}
-        self._by: dict[str, str | None] = {}
+        self._problems: dict[str, Problem] = {}
 
-    def note(self, thing: str, *, by: str | None) -> None:
-        """Count a repair. `by` is the program that made it necessary, if known."""
-        log(WARNING, Event.KERNEL_FAILED, reason=f"{_subject(by)} changed {thing}; the agent restores it")
+    def note(self, thing: str, *, by: str | None, subject: str = "") -> None:
+        """Count a repair. `by` is the program that made it necessary, if known. The default `subject` is `thing`."""
+        program = f"another program ({by})" if by else "another program"
+        log(WARNING, Event.KERNEL_FAILED, reason=f"{program} changed {thing}; the agent restores it")
         self._times.setdefault(thing, deque(maxlen=REPAIRS_MAX + 1)).append(self._clock())
-        self._by[thing] = by
+        self._problems[thing] = codes.KEEPS_CHANGING(
+            f"{program} keeps changing {thing}; the agent restores it every {DISPUTED_PAUSE_S:.0f} s, "
+            "and packets are lost until then",
+            remedy="stop that program from changing it (it may be NetworkManager, systemd-networkd or a script)",
+            subject=subject or thing,
+        )
 
-    @property
-    def disputed(self) -> tuple[str, ...]:
+    def _disputed(self) -> tuple[str, ...]:
         """The things that were repaired too often in the last minute."""
         since = self._clock() - WINDOW_S
         self._times = {thing: times for thing, times in self._times.items() if times[-1] > since}
@@ -41,18 +48,9 @@ class Repairs:
     @property
     def pause_s(self) -> float:
         """How long to wait before the next repair."""
-        return DISPUTED_PAUSE_S if self.disputed else 0.0
+        return DISPUTED_PAUSE_S if self._disputed() else 0.0
 
     @property
-    def findings(self) -> tuple[str, ...]:
-        """The disputed things, as sentences with a remedy."""
-        return tuple(
-            f"{_subject(self._by[thing])} keeps changing {thing}; the agent restores it every {DISPUTED_PAUSE_S:.0f} s"
-            ", and packets are lost until then: stop that program from changing it (it may be NetworkManager, "
-            "systemd-networkd or a script)"
-            for thing in self.disputed
-        )
-
-
-def _subject(program: str | None) -> str:
-    return f"another program ({program})" if program else "another program"
+    def problems(self) -> tuple[Problem, ...]:
+        """One for each disputed thing."""
+        return tuple(self._problems[thing] for thing in self._disputed())

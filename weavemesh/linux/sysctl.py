@@ -11,6 +11,9 @@ from typing import Final
 
 from msgspec import Struct, field
 
+from weavemesh.base.problem import Problem
+from weavemesh.linux import codes
+
 PROC_SYS: Final = Path(os.environ.get("WEAVEMESH_PROC_SYS") or "/proc/sys")
 """In an unprivileged container, /proc/sys is read-only, so the host's /proc/sys is mounted at another path. Its folder
 `net` shows the network namespace of the thread that reads it, wherever it is mounted."""
@@ -27,14 +30,25 @@ _ACCEPT_UNLESS_FORWARDING, _ACCEPT_ALWAYS = "1", "2"  # accept_ra
 _NOT_INTERFACES: Final = frozenset(("all", "default", "lo"))
 
 
+class Change(Struct, frozen=True):
+    """A setting that was changed."""
+
+    name: str
+    """With dots: `net.ipv4.ip_forward`."""
+    before: str
+    after: str
+
+    def __str__(self) -> str:
+        return f"{self.name} set from {self.before} to {self.after or 'none'}"
+
+
 class Settings(Struct):
     """One pass over the settings: what it changed, and what it could not change."""
 
     root: Path = PROC_SYS
-    changed: list[str] = field(default_factory=list)
-    """The changes, as sentences."""
-    failures: list[str] = field(default_factory=list)
-    """Wrong settings that could not be changed, as sentences with a remedy."""
+    changed: list[Change] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    """Wrong settings that could not be changed."""
     record: Recorder | None = None
 
     def ensure(self, key: str, value: str) -> bool:
@@ -46,11 +60,11 @@ class Settings(Struct):
         try:
             (self.root / key).write_text(value or "\n", encoding="ascii")
         except OSError as error:
-            reason = error.strerror or "unknown"
+            sentence = f"{name} is {before} and cannot be set to {value} ({error.strerror or 'unknown'})"
             remedy = f"run `sysctl -w {name}={value}` on the host"
-            self.failures.append(f"{name} is {before} and cannot be set to {value} ({reason}): {remedy}")
+            self.problems.append(codes.SYSCTL_FAILED(sentence, remedy=remedy, subject=name))
             return False
-        self.changed.append(f"{name} set from {before} to {value or 'none'}")
+        self.changed.append(Change(name, before, value))
         return True
 
     def read(self, key: str) -> str | None:
@@ -88,7 +102,7 @@ class Settings(Struct):
 
     def prepare_interface(self, interface: str) -> None:
         """Enable forwarding on the tunnel device, also of replies that take another way back."""
-        if self.read("net/ipv4/ip_forward") != "0":  # if 0, `failures` says so; setting it also sets this one
+        if self.read("net/ipv4/ip_forward") != "0":  # if 0, `problems` says so; setting it also sets this one
             self.ensure(f"net/ipv4/conf/{interface}/forwarding", "1")
         # The kernel uses the larger of the two values: with `all` at 1, every interface is strict.
         effective = (

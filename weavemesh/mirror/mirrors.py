@@ -97,7 +97,7 @@ class Mirrors:
             for one in self._mirrors.values()
             if now - self._gone_since.get(one.pod, now) >= START_S and (missing := self._missing(one))
         )
-        return (*self._failure, *(self._guard.failures if self._mirrors else ()), *gone)
+        return (*self._failure, *map(str, self._guard.problems if self._mirrors else ()), *gone)
 
     def collector(self, mirror: Mirror) -> IPv4Address | None:
         """The address to which packets are copied now. None if the collector is gone."""
@@ -112,7 +112,7 @@ class Mirrors:
         async with self._changing:
             before = self._mirrors
             await self._set({**before, mirror.pod: mirror})
-            if problems := (*self._failure, *self._guard.failures):
+            if problems := (*self._failure, *map(str, self._guard.problems)):
                 await self._set(before)
                 raise UserError("; ".join(problems), remedy="nothing was changed")
 

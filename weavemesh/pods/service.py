@@ -90,8 +90,8 @@ class PodService(Service):
         return {requests.EXPOSE: self._expose, requests.HIDE: self._hide}
 
     async def problems(self) -> Iterable[Problem]:
-        failures = (*self._failures, *self._recovery.failures, *self._table.failures, *self._repairs.findings)
-        return (*await self._other_filters.problems(), *plain(failures))
+        failures = plain((*self._failures, *self._recovery.failures))
+        return (*await self._other_filters.problems(), *failures, *self._table.problems, *self._repairs.problems)
 
     async def links(self) -> dict[str, PodLink]:
         """The interfaces of this host's pods, by ident. WiringFailed."""

@@ -107,7 +107,12 @@ class Enforcer:
     @property
     def failures(self) -> tuple[str, ...]:
         """Current problems, as sentences with the remedy."""
-        found = (*self._guard.failures, *self.sources.failures, *self.cluster_failures, *self._closed_failures())
+        found = (
+            *map(str, self._guard.problems),
+            *self.sources.failures,
+            *self.cluster_failures,
+            *self._closed_failures(),
+        )
         return (*found, _IPVS_PROBLEM) if self.policies.policies and _IPVS.exists() else found
 
     def _closed_failures(self) -> tuple[str, ...]:
@@ -237,7 +242,7 @@ class Enforcer:
             async with asyncio.timeout(APPLY_S):
                 await self._guard.wait_applied()
         except TimeoutError:
-            reason = "; ".join(self._guard.failures) or "the kernel does not answer"
+            reason = "; ".join(map(str, self._guard.problems)) or "the kernel does not answer"
             raise UserError(f"network policies are not in force: {reason}", remedy="see `weavemesh status`") from None
 
     async def _update(self) -> None:

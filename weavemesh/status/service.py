@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from msgspec.structs import asdict, replace
 
 from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem, plain
 from weavemesh.base.request import Nothing
@@ -20,7 +21,6 @@ from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.host import Host
-from weavemesh.linux.failures import FAILURES, describe_failure
 from weavemesh.linux.nftables import NftablesError
 from weavemesh.peers.clones import problem_of_original
 from weavemesh.peers.summary import Summary, summary_of
@@ -189,8 +189,8 @@ class StatusService(Service):
     async def _device(self, findings: list[str]) -> ObservedState | None:
         try:
             return await self.kernel.observe(with_routes=False)
-        except FAILURES as error:
-            findings.append(describe_failure(f"reading the tunnel device {self.config.interface}", error))
+        except UserError as error:
+            findings.append(str(error))
             return None
 
     async def _known(self, device: ObservedState | None, *, is_brief: bool) -> collect.StatusInputs:

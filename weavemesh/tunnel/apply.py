@@ -23,14 +23,15 @@ from typing import Final, Self, assert_never
 from msgspec.structs import replace
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.linux import host, rtnetlink
-from weavemesh.linux.failures import FAILURES, bounded, describe_failure, reason
+from weavemesh.linux import codes, host, rtnetlink
+from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.netlink import KernelError, Request
 from weavemesh.linux.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
-from weavemesh.linux.sysctl import Recorder, Settings
+from weavemesh.linux.sysctl import Change, Recorder, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
-from weavemesh.linux.wireguard.device import Device, DeviceError, SetPeer
+from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.tunnel.describe import describe
 from weavemesh.tunnel.diff import (
@@ -70,10 +71,14 @@ READ_PEERS_PER_SECOND: Final = 4.0
 
 BATCH_MAX: Final = 100
 """Actions of one kind that are performed together. Other tasks run between two batches."""
+PROBLEMS_MAX: Final = 20
+"""One cause can make a thousand routes fail: more problems say nothing new."""
 
 _PORT_RELEASE_S: Final = 1.0
 """wireguard-go closes its ports some milliseconds after its device is deleted."""
-_NO_IPV6: Final = "this kernel has no IPv6, so pods here have IPv4 only: boot it without ipv6.disable=1"
+_NO_IPV6: Final = codes.NO_IPV6(
+    "this kernel has no IPv6, so pods here have IPv4 only", remedy="boot it without ipv6.disable=1"
+)
 
 
 def read_interval_s(read_took_s: float, *, peers: int = 0) -> float:
@@ -122,6 +127,7 @@ class Kernel:
             raise UserError(
                 f"the kernel's netlink interface cannot be used ({error.strerror})",
                 remedy="see that no sandbox forbids it",
+                code=codes.NO_PERMISSION,
             ) from error
 
     @property
@@ -146,10 +152,8 @@ class Kernel:
         """See Tunnel. UserError if the state cannot be read."""
         try:
             observed, _ = await self._observe(with_routes=with_routes)
-        except (DeviceError, OSError) as error:
-            raise UserError(
-                reason(error), remedy=f"delete it with `ip link del {self._interface}`: the agent creates it again"
-            ) from error
+        except FAILURES as error:
+            raise UserError.of(self._unreadable(error)) from error
         return observed if observed.mtu else None
 
     async def routes_overlapping(
@@ -189,11 +193,11 @@ class Kernel:
             ):
                 actions = incremental_diff(applied, desired)
                 if actions is not None:
-                    done, failures = await self._perform_all(actions)
-                    self._applied = None if failures else desired
-                    return ApplyReport(tuple(done), (), bounded(failures))
+                    done, problems = await self._perform_all(actions)
+                    self._applied = None if problems else desired
+                    return ApplyReport(tuple(done), (), _bounded(problems))
             report = await self._read_and_apply(desired)
-            self._applied = None if report.failures else desired
+            self._applied = None if report.problems else desired
             return report
 
     async def _read_and_apply(self, desired: DesiredState) -> ApplyReport:
@@ -203,7 +207,7 @@ class Kernel:
         settings.prepare_host()
         settings.enable_ipv6(self._interface)
         done: list[Action] = []
-        failures = [] if settings.has_ipv6() else [_NO_IPV6]
+        problems = [] if settings.has_ipv6() else [_NO_IPV6]
         possible = desired if settings.has_ipv6() else _without_ipv6(desired)
         try:
             self._read_at = time.monotonic()
@@ -214,24 +218,24 @@ class Kernel:
             if self._index not in (None, self._adopted):
                 await self._adopt(is_new=observed.private_key is None)
             done, failed = await self._perform_all(diff(possible, observed, now=time.time()))
-            failures += failed
+            problems += failed
         except FAILURES as error:
-            failures.append(describe_failure(f"reading the tunnel device {self._interface}", error))
+            problems.append(self._unreadable(error))
         settings.prepare_interface(self._interface)
         is_handover = adopted != self._adopted and (was_held or self._was_held)
-        return ApplyReport(tuple(done), tuple(settings.changed), (*settings.failures, *bounded(failures)), is_handover)
+        return ApplyReport(tuple(done), tuple(settings.changed), (*settings.problems, *_bounded(problems)), is_handover)
 
-    async def _perform_all(self, actions: Sequence[Action]) -> tuple[list[Action], list[str]]:
+    async def _perform_all(self, actions: Sequence[Action]) -> tuple[list[Action], list[Problem]]:
         """Perform the actions in order. Return those that succeeded, and why the others failed."""
         done: list[Action] = []
-        failures: list[str] = []
+        problems: list[Problem] = []
         for batch in _batches(actions):
-            sentences = await self._attempt(batch)
-            failures += [sentence for sentence in sentences if sentence]
-            done += [action for action, sentence in zip(batch, sentences, strict=True) if not sentence]
-            if failures and isinstance(batch[0], CreateDevice | ConfigureDevice | BringUp):
+            outcomes = await self._attempt(batch)
+            problems += [problem for problem in outcomes if problem]
+            done += [action for action, problem in zip(batch, outcomes, strict=True) if not problem]
+            if problems and isinstance(batch[0], CreateDevice | ConfigureDevice | BringUp):
                 break  # the remaining actions need the device
-        return done, failures
+        return done, problems
 
     # -- observing ------------------------------------------------------------------------------------
 
@@ -256,6 +260,9 @@ class Kernel:
         )
         return observed, link.index
 
+    def _unreadable(self, error: UserError | OSError) -> Problem:
+        return problem_of(codes.TUNNEL_DEVICE_FAILED, f"reading the tunnel device {self._interface}", error)
+
     async def _link(self) -> Link | None:
         """The device's interface. None unless it is a working device of the chosen data path."""
         link = await self._link_of_that_name()
@@ -273,8 +280,8 @@ class Kernel:
 
     # -- performing -----------------------------------------------------------------------------------
 
-    async def _attempt(self, batch: Sequence[Action]) -> list[str | None]:
-        """Perform actions of one kind. Return for each a sentence that says why it failed, or None."""
+    async def _attempt(self, batch: Sequence[Action]) -> list[Problem | None]:
+        """Perform actions of one kind. Return for each why it failed, or None."""
         if isinstance(batch[0], SetPeer) and len(batch) > 1:
             # If this fails, set the peers one by one to find out which ones fail. Setting a peer twice does no harm.
             with suppress(*FAILURES):
@@ -284,14 +291,14 @@ class Kernel:
             return await self._change_routes(
                 [action for action in batch if isinstance(action, AddRoute | ReplaceRoute | RemoveRoute)]
             )
-        sentences: list[str | None] = []
+        outcomes: list[Problem | None] = []
         for action in batch:
             try:
                 await self._perform(action)
-                sentences.append(None)
+                outcomes.append(None)
             except FAILURES as error:
-                sentences.append(describe_failure(describe(action), error))
-        return sentences
+                outcomes.append(_problem(action, error))
+        return outcomes
 
     async def _set_peers(self, changes: Sequence[SetPeer]) -> None:
         """Set peers. After the device was replaced, peers still use the old session until there is a handshake."""
@@ -299,7 +306,7 @@ class Kernel:
             [replace(change, handshake=change.handshake or self._replacing) for change in changes]
         )
 
-    async def _change_routes(self, actions: Sequence[AddRoute | ReplaceRoute | RemoveRoute]) -> list[str | None]:
+    async def _change_routes(self, actions: Sequence[AddRoute | ReplaceRoute | RemoveRoute]) -> list[Problem | None]:
         try:
             routes = [self._kernel_route(action.route) for action in actions]
             if isinstance(actions[0], RemoveRoute):
@@ -309,10 +316,10 @@ class Kernel:
                 requests = [rtnetlink.add_route(route, replace=is_replaced) for route in routes]
             outcomes = await in_thread(lambda netlink: netlink.attempt(requests))
         except FAILURES as error:
-            return [describe_failure(describe(action), error) for action in actions]
+            return [_problem(action, error) for action in actions]
         return [
             # ESRCH: the route to be removed does not exist.
-            describe_failure(describe(action), error) if error and error.errno != errno.ESRCH else None
+            _problem(action, error) if error and error.errno != errno.ESRCH else None
             for action, error in zip(actions, outcomes, strict=True)
         ]
 
@@ -403,14 +410,28 @@ class Kernel:
         )
 
 
-def _restore_name(netlink: RouteSocket, interface: str) -> list[str]:
-    """If somebody has renamed the tunnel device, give its name back, and return that as a sentence."""
+def _restore_name(netlink: RouteSocket, interface: str) -> list[Change]:
+    """If somebody has renamed the tunnel device, give its name back."""
     device = host.tunnel_device(netlink, interface)
     if device is None or device.name == interface:
         return []
     # Before Linux 6.2, only an interface that is down can be renamed.
     netlink.perform(rtnetlink.take_down(device.index), rtnetlink.rename(device.index, interface))
-    return [f"{interface} renamed from {device.name}"]
+    return [Change(f"the name of {interface}", device.name, interface)]
+
+
+def _problem(action: Action, error: UserError | OSError) -> Problem:
+    if isinstance(action, AddRoute | ReplaceRoute | RemoveRoute):
+        return problem_of(codes.ROUTE_FAILED, describe(action), error, subject=str(action.route.destination))
+    return problem_of(codes.TUNNEL_DEVICE_FAILED, describe(action), error)
+
+
+def _bounded(problems: Sequence[Problem]) -> tuple[Problem, ...]:
+    """The first PROBLEMS_MAX problems, and one that counts the others."""
+    if len(problems) <= PROBLEMS_MAX:
+        return tuple(problems)
+    sentence = f"and {len(problems) - PROBLEMS_MAX} more failures of this kind"
+    return (*problems[:PROBLEMS_MAX], replace(problems[PROBLEMS_MAX], sentence=sentence, subject=""))
 
 
 async def _perform(request: Request, *, allowed: int = 0) -> None:
@@ -429,7 +450,7 @@ async def _wait_for_port(port: int) -> None:
     deadline = time.monotonic() + _PORT_RELEASE_S
     while host.udp_port_is_taken(port):
         if time.monotonic() > deadline:
-            raise DeviceError(f"UDP port {port} is taken by another program")
+            raise port_is_taken(port)
         await asyncio.sleep(0.02)
 
 

@@ -61,15 +61,19 @@ def _describe_device_change(
             assert_never(action)
 
 
-def changed_by_others(report: ApplyReport) -> tuple[str, ...]:
-    """What another program had changed, if these actions were necessary without a new plan. Only the worst change."""
+def changed_by_others(report: ApplyReport, interface: str) -> dict[str, str]:
+    """What another program had changed, if these actions were necessary without a new plan. Only the worst change.
+
+    Each thing comes with the subject of its problem.
+    """
     for kind, thing in (
         (CreateDevice, "the tunnel device (deleted)"),
         (BringUp, "the tunnel device (brought down)"),
         (ConfigureDevice | SetMtu, "the settings of the tunnel device"),
         (AddAddress, "the addresses of the tunnel device"),
-        (AddRoute | ReplaceRoute, "the routes of the mesh"),
     ):
         if any(isinstance(action, kind) for action in report.actions):
-            return (thing,)
-    return tuple(setting.partition(" ")[0] for setting in report.settings)
+            return {thing: interface}
+    if any(isinstance(action, AddRoute | ReplaceRoute) for action in report.actions):
+        return {"the routes of the mesh": "routes"}
+    return {change.name: change.name for change in report.settings}

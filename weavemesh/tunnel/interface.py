@@ -4,7 +4,9 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux.sysctl import Change
 from weavemesh.tunnel.diff import Action
 from weavemesh.tunnel.state import DesiredState, ObservedState
 
@@ -14,10 +16,9 @@ class ApplyReport(Struct, frozen=True):
 
     actions: tuple[Action, ...]
     """The actions that succeeded, in order. Empty if nothing had to be changed."""
-    settings: tuple[str, ...]
-    """Changes of host settings (sysctl), as sentences."""
-    failures: tuple[str, ...]
-    """What failed and why, as sentences. The next `apply` tries again."""
+    settings: tuple[Change, ...]
+    problems: tuple[Problem, ...]
+    """What failed and why. The next `apply` tries again."""
     is_handover: bool = False
     """The device is new because the pod that runs wireguard-go has ended or started. That is no repair."""
 

@@ -7,6 +7,8 @@ from math import inf
 
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
 from weavemesh.connectivity.fairness import LineageOf, unrelated
 from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_mtu import MtuChanged
@@ -56,18 +58,18 @@ class Reconciler:
         """The number of plans so far."""
         self._applied = 0
         """The number of the last plan that was applied without failures."""
-        self._success = asyncio.Event()
+        self._success: Notifier[()] = Notifier("a change of the tunnel device")
         self._last_plan: DesiredState | None = None
         """The last plan, if it was applied without failures. If it is incomplete later, another program changed it."""
-        self._failures: tuple[str, ...] = ()
-        """The failures of the last attempt, as sentences."""
-        self.repairs = Repairs()
+        self._problems: tuple[Problem, ...] = ()
+        """Of the last attempt."""
+        self._repairs = Repairs()
         self._changed_by: str | None = None
 
     @property
-    def failures(self) -> tuple[str, ...]:
-        """What has failed, and what another program keeps changing, as sentences."""
-        return (*self._failures, *self.repairs.findings)
+    def problems(self) -> tuple[Problem, ...]:
+        """What has failed, and what another program keeps changing."""
+        return (*self._problems, *self._repairs.problems)
 
     def changed(self) -> None:
         """Plan again, because something that the plan depends on has changed."""
@@ -95,9 +97,7 @@ class Reconciler:
         wanted = self._plans + 1
         self._pace.hurry()
         self.changed()
-        while self._applied < wanted:
-            self._success.clear()
-            await self._success.wait()
+        await self._success.wait_until(lambda: self._applied >= wanted)
 
     async def run(self) -> None:
         """Plan and apply until cancelled."""
@@ -118,14 +118,14 @@ class Reconciler:
         try:
             while True:
                 await watch.changed()
-                await asyncio.sleep(self.repairs.pause_s)
+                await asyncio.sleep(self._repairs.pause_s)
                 self.invalidate(by=watch.by)
         finally:
             watch.close()
 
     async def _wait(self) -> None:
         try:
-            async with asyncio.timeout(RETRY_S if self._failures else CHECK_INTERVAL_S):
+            async with asyncio.timeout(RETRY_S if self._problems else CHECK_INTERVAL_S):
                 await self._changed.wait()
                 await self._pace.wait(self._peers)
                 await asyncio.sleep(max(COALESCE_S, self._next_at - asyncio.get_running_loop().time()))
@@ -141,20 +141,20 @@ class Reconciler:
             log(INFO, Event.KERNEL_CHANGED, action=describe(action))
         if len(report.actions) > LOGGED_ACTIONS_MAX:
             log(INFO, Event.KERNEL_CHANGED, more_actions=len(report.actions) - LOGGED_ACTIONS_MAX)
-        for sentence in report.settings:
-            log(INFO, Event.KERNEL_CHANGED, setting=sentence)
-        for failure in set(report.failures) - set(self._failures):
-            log(WARNING, Event.KERNEL_FAILED, reason=failure)
+        for change in report.settings:
+            log(INFO, Event.KERNEL_CHANGED, setting=str(change))
+        for problem in set(report.problems) - set(self._problems):
+            log(WARNING, Event.KERNEL_FAILED, reason=str(problem))
         if desired == self._last_plan and not report.is_handover:
-            for thing in changed_by_others(report):
-                self.repairs.note(thing, by=by)
-        self._last_plan = None if report.failures else desired
-        is_first_failure = bool(report.failures) and not self._failures
+            for thing, subject in changed_by_others(report, desired.interface).items():
+                self._repairs.note(thing, by=by, subject=subject)
+        self._last_plan = None if report.problems else desired
+        is_first_failure = bool(report.problems) and not self._problems
         if is_first_failure:
             self.changed()
-        self._failures = report.failures
-        if not report.failures:
+        self._problems = report.problems
+        if not report.problems:
             self._applied = self._plans
-            self._success.set()
+            self._success.notify()
         self._on_applied()
         return report.is_handover or is_first_failure

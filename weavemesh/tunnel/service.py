@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable
 
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.service import ConnectivityService
@@ -45,7 +45,7 @@ class TunnelService(Service):
             group.create_task(self.reconciler.watch_device(self._config.interface))
 
     async def problems(self) -> Iterable[Problem]:
-        return plain(self.reconciler.failures)
+        return self.reconciler.problems
 
     def plan(self) -> DesiredState | None:
         """The desired state of the kernel. None before this host has an address, empty after it has left the mesh."""

@@ -5,6 +5,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from msgspec.structs import replace
 
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.tunnel.diff import absent
 from weavemesh.tunnel.interface import ApplyReport
@@ -16,7 +17,7 @@ class RecordingTunnel:
 
     datapath = "none"
 
-    def __init__(self, *failures: tuple[str, ...]) -> None:
+    def __init__(self, *failures: tuple[Problem, ...]) -> None:
         self.failures = list(failures)
         self.applied: list[DesiredState] = []
         self.invalidations = 0

@@ -4,10 +4,10 @@ import errno
 from typing import Final, Literal
 
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.linux import rtnetlink
+from weavemesh.linux import codes, rtnetlink
 from weavemesh.linux.netlink import KernelError
 from weavemesh.linux.rtnetlink import Link
-from weavemesh.linux.wireguard.device import Device, DeviceError
+from weavemesh.linux.wireguard.device import Device
 from weavemesh.linux.wireguard.kernel import KernelWireGuard
 from weavemesh.linux.wireguard.userspace import PROGRAM, Userspace, is_installed
 
@@ -24,10 +24,7 @@ async def choose(interface: str, datapath: Datapath) -> Device:
     link = await rtnetlink.in_thread(lambda netlink: netlink.link(interface))
     if link is not None and link.kind not in TUNNEL_KINDS:
         raise name_is_taken(link)
-    try:
-        served_namespace = await userspace.socket_namespace()
-    except DeviceError as error:
-        raise UserError(error.reason, remedy=permission_remedy()) from error
+    served_namespace = await userspace.socket_namespace()
     is_userspace = link is not None and link.kind == userspace.link_kind and served_namespace == "this"
     if datapath in ("auto", "held") and is_userspace:
         return userspace
@@ -37,11 +34,13 @@ async def choose(interface: str, datapath: Datapath) -> Device:
         raise UserError(
             "this kernel has no WireGuard",
             remedy="load its module (`modprobe wireguard`, Linux 5.6 or later), or use --datapath userspace",
+            code=codes.NO_WIREGUARD,
         )
     if datapath != "held" and not is_installed():
         raise UserError(
             "there is no WireGuard on this host" if datapath == "auto" else f"{PROGRAM} is not in PATH",
             remedy=f"load the kernel's module (`modprobe wireguard`) or install {PROGRAM}",
+            code=codes.NO_WIREGUARD,
         )
     if served_namespace == "other":
         raise userspace.foreign_socket_error()
@@ -59,7 +58,9 @@ async def kernel_has_wireguard() -> bool:
     except KernelError as error:
         if error.errno == errno.EPERM:
             raise UserError(
-                "weavemesh may not configure networks, which needs CAP_NET_ADMIN", remedy=permission_remedy()
+                "weavemesh may not configure networks, which needs CAP_NET_ADMIN",
+                remedy=permission_remedy(),
+                code=codes.NO_PERMISSION,
             ) from error
         return error.errno != errno.EOPNOTSUPP
     raise AssertionError("the kernel accepted an interface named `.`")
@@ -70,6 +71,7 @@ def name_is_taken(link: Link) -> UserError:
     return UserError(
         f"{link.name} exists and is {f'a {link.kind}' if link.kind else 'hardware'}, not a WireGuard device",
         remedy="remove it, or choose another name with --interface",
+        code=codes.INTERFACE_TAKEN,
     )
 
 

@@ -10,7 +10,10 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Code
 from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
+from weavemesh.linux import codes
 
 
 class ObservedPeer(Struct, frozen=True):
@@ -52,13 +55,26 @@ class DeviceState(Struct, frozen=True):
     peers: tuple[ObservedPeer, ...]
 
 
-class DeviceError(Exception):
+class DeviceError(UserError):
     """A WireGuard implementation refused a request or did not answer."""
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        """For the end of a sentence: `wireguard-go does not answer`."""
+    def __init__(
+        self,
+        sentence: str,
+        *,
+        remedy: str = "if this stays, delete the tunnel device with `ip link del`: the agent creates it again",
+        code: Code = codes.TUNNEL_DEVICE_FAILED,
+    ) -> None:
+        super().__init__(sentence, remedy=remedy, code=code)
+
+
+def port_is_taken(port: int | None = None) -> DeviceError:
+    """The error if the device cannot have its UDP port."""
+    return DeviceError(
+        f"{f'UDP port {port}' if port else 'the UDP port'} is taken by another program",
+        remedy="end that program, or choose another port for TCP and UDP with --port",
+        code=codes.UDP_PORT_TAKEN,
+    )
 
 
 class Device(Protocol):

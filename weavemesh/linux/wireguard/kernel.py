@@ -27,7 +27,7 @@ from pyroute2.netlink.generic.wireguard import (
 from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.linux import rtnetlink
 from weavemesh.linux.netlink import Message, NetlinkSocket, attributes, request
-from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, DeviceState, ObservedPeer, SetPeer
+from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, DeviceState, ObservedPeer, SetPeer, port_is_taken
 
 T = TypeVar("T")
 Attributes = list[tuple[str, object]]
@@ -68,7 +68,7 @@ class KernelWireGuard:
         try:
             await rtnetlink.in_thread(lambda netlink: netlink.perform(add))
         except OSError as error:
-            raise DeviceError(_reason(error)) from error
+            raise _device_error(error) from error
         self._has_threaded_napi = False
 
     async def is_served(self) -> bool:
@@ -150,7 +150,7 @@ class KernelWireGuard:
         try:
             return await asyncio.to_thread(run)
         except OSError as error:
-            raise DeviceError(_reason(error)) from error
+            raise _device_error(error) from error
 
 
 def _enable_threaded_napi(interface: str) -> None:
@@ -165,10 +165,10 @@ def _enable_threaded_napi(interface: str) -> None:
             (folder / "threaded").write_text("1")
 
 
-def _reason(error: OSError) -> str:
+def _device_error(error: OSError) -> DeviceError:
     if error.errno == errno.EADDRINUSE:
-        return "the UDP port is taken by another program"
-    return error.strerror or "the kernel does not answer"
+        return port_is_taken()
+    return DeviceError(error.strerror or "the kernel does not answer")
 
 
 # -- messages -----------------------------------------------------------------------------------------

@@ -23,11 +23,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Literal
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.errors import permission_remedy
 from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork, PrivateKey, PublicKey
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.wireguard.device import DeviceError, DeviceState, SetPeer
+from weavemesh.linux import codes, rtnetlink
+from weavemesh.linux.wireguard.device import DeviceError, DeviceState, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.uapi import (
     GET,
     StateReader,
@@ -90,9 +90,9 @@ class Userspace:
             return
         program = shutil.which(PROGRAM)
         if program is None:
-            raise DeviceError(f"{PROGRAM} is not installed any more")
+            raise DeviceError(f"{PROGRAM} is not installed any more", remedy="install it again")
         if await self.socket_namespace() == "other":
-            raise DeviceError(str(self.foreign_socket_error()))
+            raise self.foreign_socket_error()
         # Without LOG_LEVEL, wireguard-go writes to the pipe why it cannot start. If it starts, it replaces the pipe by
         # /dev/null. Our environment may contain the cluster secret, so it is not passed on.
         process = await asyncio.create_subprocess_exec(
@@ -114,7 +114,10 @@ class Userspace:
         if process.returncode != 0:
             # It begins with a banner if the kernel has WireGuard, too.
             last_line = output.decode(errors="replace").strip().rpartition("\n")[2]
-            raise DeviceError(f"{PROGRAM} did not start: {program_error(last_line, status=await process.wait())}")
+            raise DeviceError(
+                f"{PROGRAM} did not start: {program_error(last_line, status=await process.wait())}",
+                remedy="see that /dev/net/tun can be opened, or use the kernel's WireGuard",
+            )
         await self.read()
 
     async def _wait_until_served(self) -> bool:
@@ -130,7 +133,7 @@ class Userspace:
                         return True
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
-            raise DeviceError(f"the pod that runs {PROGRAM} does not answer; see its log") from None
+            raise DeviceError(f"the pod that runs {PROGRAM} does not answer", remedy="see its log") from None
         return False
 
     async def hold(self) -> None:
@@ -163,7 +166,7 @@ class Userspace:
         """See Device. False if the process cannot be reached. DeviceError if the socket is of another namespace."""
         namespace = await self.socket_namespace()
         if namespace == "other":
-            raise DeviceError(str(self.foreign_socket_error()))
+            raise self.foreign_socket_error()
         return namespace == "this"
 
     async def socket_namespace(self) -> Literal["this", "other"] | None:
@@ -173,16 +176,21 @@ class Userspace:
         except (FileNotFoundError, ConnectionRefusedError):
             return None
         except OSError as error:
-            raise DeviceError(f"{self._path} cannot be opened ({error.strerror})") from error
+            raise DeviceError(
+                f"{self._path} cannot be opened ({error.strerror})",
+                remedy=permission_remedy(),
+                code=codes.NO_PERMISSION,
+            ) from error
         writer.close()
         return "this" if await asyncio.to_thread(self._is_listed_here) else "other"
 
-    def foreign_socket_error(self) -> UserError:
+    def foreign_socket_error(self) -> DeviceError:
         """The error if the socket belongs to another network namespace."""
-        return UserError(
+        return DeviceError(
             f"{self._path} is the control socket of an interface {self._interface} in another network namespace",
             remedy=f"choose another name with --interface, or give this agent its own {SOCKET_FOLDER} "
             "(in a mount namespace)",
+            code=codes.INTERFACE_TAKEN,
         )
 
     async def read(self) -> DeviceState:
@@ -253,7 +261,7 @@ class Userspace:
         except (UnicodeDecodeError, UapiViolation) as error:
             raise DeviceError(f"{PROGRAM} gave an answer that is not in WireGuard's configuration protocol") from error
         if number == errno.EADDRINUSE:
-            raise DeviceError("the UDP port is taken by another program")
+            raise port_is_taken()
         if number:
             raise DeviceError(f"{PROGRAM} refused: {os.strerror(number)}")
         return text

@@ -9,11 +9,12 @@ def test_more_than_five_repairs_in_a_minute_are_a_dispute() -> None:
     for _ in range(REPAIRS_MAX):
         repairs.note("the routes of the mesh", by=None)
         now[0] += 1
-    assert (repairs.pause_s, repairs.findings) == (0.0, ())
+    assert (repairs.pause_s, repairs.problems) == (0.0, ())
     repairs.note("net.ipv4.ip_forward", by=None)
     repairs.note("the routes of the mesh", by="NetworkManager")
-    (finding,) = repairs.findings
-    assert "(NetworkManager) keeps changing the routes of the mesh" in finding
+    (problem,) = repairs.problems
+    assert (problem.code, problem.subject) == ("keeps-changing", "the routes of the mesh")
+    assert "NetworkManager" in problem.sentence
     assert repairs.pause_s == DISPUTED_PAUSE_S
     now[0] += WINDOW_S
-    assert (repairs.pause_s, repairs.findings) == (0.0, ())
+    assert (repairs.pause_s, repairs.problems) == (0.0, ())

@@ -36,13 +36,13 @@ def write(root: Path, key: str, value: str) -> None:
 def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(tree: Path) -> None:
     first, second = Settings(root=tree), Settings(root=tree)
     first.prepare_host()
-    assert first.changed == [
+    assert list(map(str, first.changed)) == [
         "net.ipv4.ip_forward set from 0 to 1",
         "net.ipv6.conf.eth0.accept_ra set from 1 to 2",
         "net.ipv6.conf.all.forwarding set from 0 to 1",
     ]
     second.prepare_host()
-    assert (second.changed, second.failures) == ([], [])
+    assert (second.changed, second.problems) == ([], [])
 
 
 def test_a_host_that_already_forwards_still_ignores_router_advertisements(tree: Path) -> None:
@@ -57,11 +57,9 @@ def test_ipv6_is_not_forwarded_if_this_loses_router_advertisements(tree: Path, m
     settings = Settings(root=tree)
     settings.prepare_host()
     assert settings.read("net/ipv6/conf/all/forwarding") == "0"
-    (failure,) = settings.failures
-    assert failure == (
-        "net.ipv6.conf.eth0.accept_ra is 1 and cannot be set to 2 (Read-only file system): "
-        "run `sysctl -w net.ipv6.conf.eth0.accept_ra=2` on the host"
-    )
+    (problem,) = settings.problems
+    assert (problem.code, problem.subject) == ("sysctl-failed", "net.ipv6.conf.eth0.accept_ra")
+    assert "sysctl -w net.ipv6.conf.eth0.accept_ra=2" in problem.remedy
 
 
 def test_correct_settings_need_no_write_permission(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,7 +69,7 @@ def test_correct_settings_need_no_write_permission(tree: Path, monkeypatch: pyte
     settings = Settings(root=tree)
     settings.prepare_host()
     settings.prepare_interface("wm0")
-    assert (settings.changed, settings.failures) == ([], [])
+    assert (settings.changed, settings.problems) == ([], [])
 
 
 @pytest.mark.parametrize(
@@ -93,7 +91,7 @@ def test_ipv6_and_forwarding_are_enabled_on_the_tunnel_device(tree: Path) -> Non
     settings = Settings(root=tree)
     settings.enable_ipv6("wm0")
     settings.prepare_interface("wm0")
-    assert settings.changed == [
+    assert list(map(str, settings.changed)) == [
         "net.ipv6.conf.wm0.disable_ipv6 set from 1 to 0",
         "net.ipv4.conf.wm0.forwarding set from 0 to 1",
     ]
@@ -105,7 +103,7 @@ def test_settings_that_do_not_exist_are_no_failure(tmp_path: Path) -> None:
     settings.prepare_host()
     settings.prepare_interface("wm0")
     assert not settings.has_ipv6()
-    assert (settings.changed, settings.failures) == ([], [])
+    assert (settings.changed, settings.problems) == ([], [])
 
 
 def deny(monkeypatch: pytest.MonkeyPatch, part: str) -> None:

@@ -71,7 +71,7 @@ class Guard(NftTableGuard):
     """A kernel that takes the rules when the test says so."""
 
     def __init__(self) -> None:
-        self.failures: tuple[str, ...] = ()
+        self.problems = ()
         self.declared: list[Table | None] = []
         self.answers = asyncio.Event()
         self.answers.set()
@@ -173,7 +173,7 @@ def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host: Host, monkey
     async def scenario(one: Running) -> None:
         await one.policy.apply([policy("db", app="db")])
         one.guard.answers.clear()
-        one.guard.failures = ("no nftables; load it",)
+        one.guard.problems = ("no nftables; load it",)
         with pytest.raises(NotEnforced, match="no nftables; load it"):
             await one.add_pod(POD, "db", {"app": "db"})
         await one.add_pod("net/b/eth0", "free", {"app": "free"})

@@ -8,10 +8,11 @@ import pytest
 from tests.unit.weavemesh.tunnel.overlay_sample import public_key
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import PrivateKey
-from weavemesh.linux.failures import FAILURES, SENTENCES_MAX, bounded, describe_failure
+from weavemesh.linux.codes import ROUTE_FAILED
+from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink import KernelError
-from weavemesh.linux.wireguard.device import DeviceError, SetPeer
-from weavemesh.tunnel import diff
+from weavemesh.linux.wireguard.device import SetPeer
+from weavemesh.tunnel import apply, diff
 from weavemesh.tunnel.describe import describe
 from weavemesh.tunnel.state import Route
 
@@ -39,22 +40,21 @@ def test_every_action_has_a_description(sentence: str) -> None:
     assert describe(SENTENCES[sentence]) == sentence
 
 
-def test_every_failure_has_a_reason() -> None:
-    failures = {
-        "x failed: another program has a route to the same destination; remove that route": KernelError(
-            errno.EEXIST, "File"
-        ),
-        "x failed: Nexthop has invalid gateway": KernelError(errno.EINVAL, "Nexthop has invalid gateway"),
-        "x failed: wireguard-go does not answer": DeviceError("wireguard-go does not answer"),
-        "x failed: it is wrong; do it right": UserError("it is wrong", remedy="do it right"),
-        "x failed: No space left on device": OSError(errno.ENOSPC, "No space left on device"),
-        "x failed: OSError": OSError(),
-    }
-    assert [describe_failure("x", error) for error in failures.values()] == list(failures)
-    assert all(isinstance(error, FAILURES) for error in failures.values())
+@pytest.mark.parametrize(
+    ("error", "reason", "remedy"),
+    [
+        (KernelError(errno.EEXIST, "File exists"), "another program has a route", "remove that route"),
+        (KernelError(errno.EINVAL, "Nexthop has invalid gateway"), "Nexthop has invalid gateway", "dmesg"),
+        (UserError("it is wrong", remedy="do it right"), "it is wrong", "do it right"),
+        (OSError(), "OSError", "dmesg"),
+    ],
+)
+def test_every_failure_has_a_reason_and_a_remedy(error, reason, remedy):
+    problem = problem_of(ROUTE_FAILED, "adding a route", error)
+    assert reason in problem.sentence and remedy in problem.remedy
 
 
-def test_a_long_list_of_failures_is_shortened() -> None:
-    assert bounded(["a"]) == ("a",)
-    assert bounded(["a"] * SENTENCES_MAX) == ("a",) * SENTENCES_MAX
-    assert bounded(["a"] * (SENTENCES_MAX + 3))[-1] == "and 3 more failures of this kind"
+def test_a_long_list_of_failures_is_shortened():
+    problems = [ROUTE_FAILED("it failed", remedy="wait")] * (apply.PROBLEMS_MAX + 3)
+    *shown, rest = apply._bounded(problems)
+    assert shown == problems[:-3] and "3 more" in rest.sentence

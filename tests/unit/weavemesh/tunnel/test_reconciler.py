@@ -9,10 +9,12 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
 from weavemesh.base.types import PrivateKey, PublicKey
 from weavemesh.connectivity import pace
+from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.tunnel import reconciler
 from weavemesh.tunnel.reconciler import Reconciler
 from weavemesh.tunnel.state import DesiredState, WireGuardPeer
 
+BUSY = TUNNEL_DEVICE_FAILED("the device is busy", remedy="wait")
 DESIRED = DesiredState(
     interface="wm0", mtu=1420, private_key=PrivateKey(bytes(32)), listen_port=6783, addresses=(), peers=(), routes=()
 )
@@ -47,19 +49,19 @@ def test_a_burst_of_changes_is_applied_once() -> None:
     tunnel = RecordingTunnel()
     tested = run(tunnel, lambda: DESIRED, applies=1)
     assert tunnel.applied == [DESIRED]
-    assert tested.failures == ()
+    assert tested.problems == ()
 
 
 def test_a_failure_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "RETRY_S", 0.01)
-    tunnel = RecordingTunnel(("no such device",), ())
+    tunnel = RecordingTunnel((BUSY,), ())
     tested = run(tunnel, lambda: DESIRED, applies=2)
-    assert tested.failures == ()
+    assert tested.problems == ()
 
 
 def test_settle_waits_for_a_plan_that_is_made_after_the_call() -> None:
     """A plan that was being applied at the time of the call does not count, nor does one that fails."""
-    tunnel = RecordingTunnel((), ("busy",), ())
+    tunnel = RecordingTunnel((), (BUSY,), ())
     plans = iter(range(100))
 
     async def scenario() -> None:

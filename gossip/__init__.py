@@ -48,7 +48,7 @@ from gossip.record import (
     Verify,
 )
 from gossip.record_sync import Gossiper
-from gossip.types import LinkId, MeshOptions, PeerName, Target, is_peer_name
+from gossip.types import LinkId, MeshOptions, PeerName, Reason, Target, is_peer_name
 from gossip.views import CloneView, Counters, LinkView, PeerView, TargetPhase, TargetView
 from gossip.wire import FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX
 
@@ -101,6 +101,7 @@ __all__ = [
     "PublishAddresses",
     "PublishDocument",
     "PublishSummary",
+    "Reason",
     "Recalled",
     "RemoteViolation",
     "ReportPaths",

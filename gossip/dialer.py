@@ -14,7 +14,7 @@ from gossip.outbox import Outbox
 from gossip.record_store import RecordStore
 from gossip.shares import Shares
 from gossip.targets import TargetTable
-from gossip.types import MeshOptions, PeerName, Target
+from gossip.types import MeshOptions, PeerName, Reason, Target
 from gossip.wire import OTHERS_MAX
 
 
@@ -50,14 +50,14 @@ class Dialer:
         if peer != self._me:
             self.targets.linked(peer)
 
-    def failed(self, target: Target, reason: str, now: float) -> None:
+    def failed(self, target: Target, reason: Reason, now: float) -> None:
         """A dial has failed."""
         if self.targets.failed(target, reason, now):
             return
         self.discovery.failed(target, reason, now)
         self._retry_redirecting_targets(now)
 
-    def unlinked(self, link: Link, reason: str, *, is_reachable: bool, now: float) -> None:
+    def unlinked(self, link: Link, reason: Reason, *, is_reachable: bool, now: float) -> None:
         """A link has ended. Only the last one to its peer matters."""
         if self._links.is_linked(link.peer):
             return

@@ -27,7 +27,7 @@ from math import inf
 from msgspec import Struct
 
 from gossip.backoff import Backoff
-from gossip.types import PeerName, Target
+from gossip.types import PeerName, Reason, Target
 
 LINKS_WANTED_MIN = 3
 """A peer stays in the mesh even if two of its links fail at once."""
@@ -82,7 +82,7 @@ def links_wanted(peer_count: int) -> int:
 class _KnownPeer(Struct):
     without_link_since: float
     backoff: Backoff
-    failure: str | None = None
+    failure: Reason | None = None
     found_instead: PeerName | None = None
     is_unproven: bool = False
 
@@ -140,7 +140,7 @@ class Discovery:
         """Return whether any peer or hint is being dialled or waits for it."""
         return bool(self._dialling or self._hints)
 
-    def failure(self, peer: PeerName) -> str | None:
+    def failure(self, peer: PeerName) -> Reason | None:
         """Return why the last dial or link to a peer failed; None if none has since its last record."""
         known_peer = self._known.get(peer)
         return None if known_peer is None else known_peer.failure
@@ -202,7 +202,7 @@ class Discovery:
             self._dialled_at = now
         return started
 
-    def failed(self, target: Target, reason: str, now: float) -> None:
+    def failed(self, target: Target, reason: Reason, now: float) -> None:
         """A dial has failed. Dials of other parts are ignored."""
         peer = self._dialling.pop(target, None)
         if peer is not None:
@@ -212,11 +212,11 @@ class Discovery:
         """A dial has reached this peer, which may not be the expected one."""
         expected = self._dialling.pop(target, None)
         if expected is not None and expected != peer:
-            self._put_off(expected, f"{target} leads to another peer, {peer}", now)
+            self._put_off(expected, Reason(f"{target} leads to another peer, {peer}"), now)
             if (known_peer := self._known.get(expected)) is not None:
                 known_peer.found_instead = peer
 
-    def unlinked(self, peer: PeerName, failure: str | None, *, lived_s: float, now: float) -> None:
+    def unlinked(self, peer: PeerName, failure: Reason | None, *, lived_s: float, now: float) -> None:
         """The last link to a peer has ended after `lived_s` seconds. `failure` is None if it was closed on purpose."""
         known_peer = self._known.get(peer)
         if known_peer is not None:
@@ -242,7 +242,7 @@ class Discovery:
             return proven + unproven
         return proven + [peer for peer in unproven if is_reachable(peer)]
 
-    def _put_off(self, peer: PeerName, reason: str, now: float) -> None:
+    def _put_off(self, peer: PeerName, reason: Reason, now: float) -> None:
         known_peer = self._known.get(peer)
         if known_peer is not None:
             known_peer.backoff.fail(now, self._rng)

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from gossip.fair_share import Lineage
 from gossip.record import PathReport, Proofs
-from gossip.types import LinkId, PeerName, Target
+from gossip.types import LinkId, PeerName, Reason, Target
 
 
 class LinkOpened(Struct, frozen=True):
@@ -32,16 +32,14 @@ class LinkClosed(Struct, frozen=True):
     """A connection has ended. This is ignored for a link that `Mesh` itself has closed."""
 
     link: LinkId
-    reason: str
-    """For people."""
+    reason: Reason
 
 
 class DialFailed(Struct, frozen=True):
     """A `Dial` has failed. Each `Dial` gets one answer: this or `LinkOpened`."""
 
     target: Target
-    reason: str
-    """For people."""
+    reason: Reason
 
 
 class FrameReceived(Struct, frozen=True):

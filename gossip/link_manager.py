@@ -31,7 +31,7 @@ from gossip.record_store import RecordStore
 from gossip.record_sync import RecordSync
 from gossip.router import Router
 from gossip.shares import Shares
-from gossip.types import LinkId, PeerName
+from gossip.types import LinkId, PeerName, Reason
 from gossip.wire import FEATURES, WIRE_NEWEST, WIRE_OLDEST, Bye, ByeCode, Hello, Ping, Pong, Records, bye
 
 SURPLUS_REASON = "there are enough links"
@@ -147,24 +147,21 @@ class LinkManager:
         self._outbox.send(link.ident, Pong(ping.number))
 
     def bye_received(self, link: Link, frame: Bye, now: float) -> None:
-        """The peer has closed the link. Its reason is shown without control characters and semicolons.
-
-        The text after a semicolon is shown as our own advice.
-        """
-        told = "".join(character if character.isprintable() else "?" for character in frame.reason).replace(";", ",")
+        """The peer has closed the link. Its reason is shown without control characters."""
+        told = "".join(character if character.isprintable() else "?" for character in frame.reason)
         reason = f"closed by the peer: {told}"
         link.is_surplus = frame.code in (ByeCode.BUSY, ByeCode.SURPLUS)
         link.is_redirected = self._dialer.discovery.hint(frame.others)
         self._outbox.close(link.ident, reason)
-        self.gone(link, reason, now)
+        self.gone(link, Reason(reason), now)
 
     def close(self, link: Link, reason: str, now: float, code: ByeCode = ByeCode.OTHER) -> None:
         """Close a link, and send the reason to the other end."""
         self._outbox.send(link.ident, bye(reason, code))
         self._outbox.close(link.ident, reason)
-        self.gone(link, reason, now)
+        self.gone(link, Reason(reason), now)
 
-    def gone(self, link: Link, reason: str, now: float) -> None:
+    def gone(self, link: Link, reason: Reason, now: float) -> None:
         """A link has ended."""
         self._links.remove(link)
         if link.suspicion:
@@ -267,7 +264,7 @@ class LinkManager:
         self._outbox.send(event.link, bye(reason, ByeCode.BUSY, others))
         self._outbox.close(event.link, reason)
         if event.target is not None:
-            self._dialer.failed(event.target, reason, now)
+            self._dialer.failed(event.target, Reason(reason), now)
 
     def _publish_neighbours(self, *, matters: bool, now: float) -> None:
         neighbours = self._links.neighbours()

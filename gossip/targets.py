@@ -29,7 +29,7 @@ from msgspec import Struct
 
 from gossip.backoff import BACKOFF_LONGEST_S, Backoff
 from gossip.errors import LocalMisuse
-from gossip.types import PeerName, Target
+from gossip.types import PeerName, Reason, Target
 from gossip.views import TargetPhase, TargetView
 
 DIALS_MAX = 8
@@ -64,7 +64,7 @@ class _State(Struct):
     backoff: Backoff
     phase: TargetPhase = TargetPhase.WAITING
     peer: PeerName | None = None
-    reason: str | None = None
+    reason: Reason | None = None
     is_surplus: bool = False
     """The last link to its peer was closed or rejected because there were enough links."""
     is_redirected: bool = False
@@ -146,12 +146,12 @@ class TargetTable:
                 state.phase = TargetPhase.DIALLING
                 started.append(target)
             else:
-                state.reason = "other targets are dialled first"
+                state.reason = Reason("other targets are dialled first")
                 state.backoff.next_at = now + ROOM_INTERVAL_S
         self._update_deadline()
         return started
 
-    def failed(self, target: Target, reason: str, now: float) -> bool:
+    def failed(self, target: Target, reason: Reason, now: float) -> bool:
         """A dial has failed. Return whether it was the dial of a target."""
         state = self._states.get(target)
         if state is None or state.phase is not TargetPhase.DIALLING:
@@ -168,7 +168,7 @@ class TargetTable:
             return False
         state.peer = peer
         state.phase = TargetPhase.OURSELVES if ourselves else TargetPhase.LINKED
-        state.reason = "this is the peer itself" if ourselves else None
+        state.reason = Reason("this is the peer itself") if ourselves else None
         return True
 
     def linked(self, peer: PeerName) -> None:
@@ -183,7 +183,7 @@ class TargetTable:
     def unlinked(
         self,
         peer: PeerName,
-        reason: str,
+        reason: Reason,
         *,
         is_surplus: bool,
         is_redirected: bool,
@@ -222,7 +222,7 @@ class TargetTable:
         turns_s = min(BACKOFF_LONGEST_S, mesh_size / LOST_DIALS_PER_SECOND)
         for state in self._states.values():
             if state.phase is TargetPhase.REACHED and state.peer in peers:
-                self._wait(state, "not reachable over other peers any more")
+                self._wait(state, Reason("not reachable over other peers any more"))
                 state.backoff.reset(now + self._rng.uniform(0.0, turns_s))
         self._update_deadline()
 
@@ -234,7 +234,7 @@ class TargetTable:
         """The link to our own identity leads to another machine."""
         state = self._states.get(target)
         if state is not None and state.phase is TargetPhase.OURSELVES:
-            state.reason = "another machine with this peer's identity is there"
+            state.reason = Reason("another machine with this peer's identity is there")
 
     def deadline(self) -> float | None:
         """Return when the next target is due; None if none waits."""
@@ -263,7 +263,7 @@ class TargetTable:
         self._update_deadline()
 
     @staticmethod
-    def _wait(state: _State, reason: str) -> None:
+    def _wait(state: _State, reason: Reason) -> None:
         state.phase = TargetPhase.WAITING
         state.reason = reason
 

@@ -1,4 +1,4 @@
-"""Types for the names of peers, links and targets."""
+"""The small types that the caller and all parts of `Mesh` share."""
 
 from __future__ import annotations
 
@@ -28,6 +28,20 @@ def is_peer_name(text: str) -> bool:
     (True, False)
     """
     return re.match(PEER_NAME_PATTERN, text) is not None
+
+
+class Reason(Struct, frozen=True):
+    """Why a dial has failed or a link has ended. The caller gets its own reasons back unchanged."""
+
+    sentence: str
+    """It fits after "host:port: ". It is printable, and may quote the peer."""
+    remedy: str = ""
+    """Empty if it depends on where the reason is shown. It never comes from a peer."""
+    code: str = ""
+    """The caller's name for the kind of problem; empty if there is no remedy."""
+
+    def __str__(self) -> str:
+        return f"{self.sentence}; {self.remedy}" if self.remedy else self.sentence
 
 
 class MeshOptions(Struct, frozen=True, kw_only=True):

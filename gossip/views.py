@@ -7,7 +7,7 @@ from enum import StrEnum
 from msgspec import Struct
 
 from gossip.record import PathReport, Proofs
-from gossip.types import LinkId, PeerName, Target
+from gossip.types import LinkId, PeerName, Reason, Target
 
 
 class TargetPhase(StrEnum):
@@ -54,7 +54,7 @@ class TargetView(Struct, frozen=True, kw_only=True):
     """The peer that was last found there."""
     attempts: int
     """Dials in a row without a lasting link."""
-    reason: str | None
+    reason: Reason | None
     """Why the last dial or link ended."""
     next_dial_at: float | None
     """In monotonic seconds; None unless waiting."""
@@ -93,7 +93,7 @@ class PeerView(Struct, frozen=True, kw_only=True):
     """Its neighbours, sorted."""
     reports: tuple[PathReport, ...]
     """The peers to which its packets have no direct path."""
-    dial_failure: str | None
+    dial_failure: Reason | None
     """Why our last dial or link to it failed; None if none has since its last record."""
     found_instead: PeerName | None = None
     """The other peer that answered at one of its addresses; None if there was none since its last record."""

@@ -34,6 +34,7 @@ from gossip import (
     Persist,
     PublishDocument,
     PublishSummary,
+    Reason,
     SendFrame,
     SendUnicast,
     Target,
@@ -261,7 +262,7 @@ class GossipSimulator(Simulator[GossipHost]):
         super().crash(host)
         for pipe in host.pipes.values():
             if not is_silent:
-                self._send(host, pipe, LinkClosed(pipe.ident, "connection reset"))
+                self._send(host, pipe, LinkClosed(pipe.ident, Reason("connection reset")))
         host.pipes = {}
 
     def perform(self, host: GossipHost, output: Output) -> None:
@@ -275,7 +276,7 @@ class GossipSimulator(Simulator[GossipHost]):
                 self._dial(host, target)
             case CloseLink(link):
                 if (pipe := host.pipes.pop(link, None)) is not None:
-                    self._send(host, pipe, LinkClosed(pipe.ident, "connection closed"))
+                    self._send(host, pipe, LinkClosed(pipe.ident, Reason("connection closed")))
             case Delivered(_, source, payload, unicast):
                 self.deliver(host, source, payload, is_unicast=unicast)
             case PeerChanged(peer):
@@ -322,14 +323,14 @@ class GossipSimulator(Simulator[GossipHost]):
     def _dial(self, host: GossipHost, target: Target) -> None:
         callee = self._by_target.get(target)
         if callee is not None and callee.is_up and self.is_parted(host, callee):
-            when, action = DIAL_TIMEOUT_S, partial(self.feed, host, DialFailed(target, "timed out"))
+            when, action = DIAL_TIMEOUT_S, partial(self.feed, host, DialFailed(target, Reason("timed out")))
         else:
             when, action = self._delay(), partial(self._connect, host, callee, target)
         self.at(self.now + when, action, host=host)
 
     def _connect(self, caller: GossipHost, callee: GossipHost | None, target: Target) -> None:
         if callee is None or not callee.is_up:
-            self.feed(caller, DialFailed(target, "connection refused"))
+            self.feed(caller, DialFailed(target, Reason("connection refused")))
             return
         here, there = LinkId(self._link_count + 1), LinkId(self._link_count + 2)
         self._link_count += 2

@@ -121,7 +121,7 @@ class MemoryConnection:
         if self.ending is not None:
             return
         self.ending = failure
-        self._inbox.end(discard=failure.code is Failure.CLOSED)
+        self._inbox.end(discard=failure.kind is Failure.CLOSED)
         if farewell is not None:
             self._post(LinkFailed(f"it closed the link: {farewell}", Failure.CLOSED_BY_PEER))
 

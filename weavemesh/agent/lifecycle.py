@@ -137,7 +137,7 @@ class Lifecycle(Service):
         if not self._pool.allocator.ready:
             self._membership.request_ring()
             startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
-        reasons = [f"{target}: {failure.cause}" for target, failure in failures.items()]
+        reasons = [f"{target}: {failure.reason.sentence}" for target, failure in failures.items()]
         reason = with_nicknames(str(refusal), self._membership.nicknames())
         self.readiness.step("; ".join((f"waiting for an address: {reason}", *reasons)))
 

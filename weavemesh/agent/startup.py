@@ -108,7 +108,7 @@ def refuse_wrong_secret(
 ) -> None:
     """UserError if all targets have another cluster secret, because then this host probably has the wrong one."""
     last = [failures.get(target.target) for target in targets]
-    if last and all(failure is not None and failure.code is Failure.WRONG_SECRET for failure in last):
+    if last and all(failure is not None and failure.kind is Failure.WRONG_SECRET for failure in last):
         raise UserError(
             f"{', '.join(target.target for target in targets)} has another cluster secret than this host "
             f"(fingerprint {fingerprint})",

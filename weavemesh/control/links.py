@@ -10,20 +10,8 @@ from functools import partial
 from itertools import count
 from logging import INFO
 
-from gossip import (
-    CloseLink,
-    Dial,
-    DialFailed,
-    FairBucket,
-    FrameReceived,
-    LinkBlocked,
-    LinkClosed,
-    LinkFree,
-    LinkId,
-    LinkOpened,
-    SendFrame,
-    Target,
-)
+import gossip
+from gossip import FairBucket, LinkId, Target
 from gossip.link import network_of
 from gossip.targets import TARGETS_MAX
 from weavemesh.base import supervision
@@ -41,10 +29,17 @@ LOG_LINES_BURST, LOG_LINES_PER_S = 1200, 0.2
 """Of links and failed dials. A member could open and close links, or name new addresses, all day."""
 
 _PART = "a control link"
-_INTERNAL_ERROR = "an internal error, see the log of the agent"
+_INTERNAL_ERROR = gossip.Reason("an internal error, see the log of the agent")
 
-LinkInput = LinkOpened | LinkClosed | LinkBlocked | LinkFree | DialFailed | FrameReceived
-LinkOutput = Dial | SendFrame | CloseLink
+LinkInput = (
+    gossip.LinkOpened
+    | gossip.LinkClosed
+    | gossip.LinkBlocked
+    | gossip.LinkFree
+    | gossip.DialFailed
+    | gossip.FrameReceived
+)
+LinkOutput = gossip.Dial | gossip.SendFrame | gossip.CloseLink
 
 
 class ControlLinks:
@@ -95,55 +90,58 @@ class ControlLinks:
     def perform(self, output: LinkOutput) -> None:
         """Carry out an output without waiting. Before `run` begins, dials are queued."""
         match output:
-            case Dial() if self._closed_because is not None:
+            case gossip.Dial() if self._closed_because is not None:
                 pass
-            case Dial(target=target):
+            case gossip.Dial(target=target):
                 if self._group is not None:
                     self._group.create_task(self._dial(target))
                 else:
                     self._queued_dials.append(target)
-            case SendFrame(link=link, frame=frame):
+            case gossip.SendFrame(link=link, frame=frame):
                 if connection := self._open.get(link):
                     connection.send(frame)
-            case CloseLink(link=link, reason=reason):
+            case gossip.CloseLink(link=link, reason=reason):
                 if connection := self._open.get(link):
                     connection.close(reason)
 
     def _receive(self, link: LinkId, frame: bytes) -> None:
         if self._closed_because is None:
-            self._feed(FrameReceived(link, frame))
+            self._feed(gossip.FrameReceived(link, frame))
 
     def _congestion_changed(self, link: LinkId, is_congested: bool) -> None:  # noqa: FBT001 - a callback with one value
         if link in self._open:
-            self._feed(LinkBlocked(link) if is_congested else LinkFree(link))
+            self._feed(gossip.LinkBlocked(link) if is_congested else gossip.LinkFree(link))
 
     async def _dial(self, target: Target) -> None:
         try:
             host, port = split_address(target)
             connection = await self._transport.dial(host, port or CONTROL_PORT, timeout_s=DIAL_TIMEOUT_S)
-        except (LinkFailed, ValueError) as error:
-            if isinstance(error, LinkFailed):
-                if str(self.failures.get(target)) != str(error) and self._may_log("dials", target):
-                    log(INFO, Event.DIAL_FAILED, target=target, reason=error.reason)
-                self.failures.pop(target, None)
-                self.failures[target] = error
-                if len(self.failures) > FAILURES_MAX:
-                    del self.failures[next(iter(self.failures))]
-            self._dial_failed(target, str(error))
-            return
+        except LinkFailed as failure:
+            self._remember(target, failure)
+            reason = failure.reason
+        except ValueError as error:
+            reason = gossip.Reason(str(error))
         except Exception as error:  # noqa: BLE001 - the core must learn that the dial has ended
             supervision.errors.add(_PART, error)
-            self._dial_failed(target, _INTERNAL_ERROR)
+            reason = _INTERNAL_ERROR
+        else:
+            self.failures.pop(target, None)
+            await self._serve(connection, outbound=True, target=target)
             return
-        self.failures.pop(target, None)
-        await self._serve(connection, outbound=True, target=target)
+        with supervision.contained(_PART):
+            self._feed(gossip.DialFailed(target, reason))
+
+    def _remember(self, target: Target, failure: LinkFailed) -> None:
+        """Keep the failure of a dial, and log it unless the last one was the same."""
+        before = self.failures.pop(target, None)
+        if (before is None or before.reason != failure.reason) and self._may_log("dials", target):
+            log(INFO, Event.DIAL_FAILED, target=target, reason=failure)
+        self.failures[target] = failure
+        if len(self.failures) > FAILURES_MAX:
+            del self.failures[next(iter(self.failures))]
 
     def _may_log(self, *user: str) -> bool:
         return self._log_lines.take(user, asyncio.get_running_loop().time())
-
-    def _dial_failed(self, target: Target, reason: str) -> None:
-        with supervision.contained(_PART):
-            self._feed(DialFailed(target, reason))
 
     async def _serve(self, connection: Connection, *, outbound: bool, target: Target | None) -> None:
         with supervision.contained(_PART):
@@ -163,14 +161,14 @@ class ControlLinks:
             log(INFO, Event.LINK_OPENED, link=link, peer=peer, address=address, outbound=outbound)
         try:
             with supervision.contained(_PART):
-                self._feed(LinkOpened(link, peer, address, outbound, target))
+                self._feed(gossip.LinkOpened(link, peer, address, outbound, target))
                 connection.watch_congestion(partial(self._congestion_changed, link))
                 await connection.read(partial(self._receive, link))
-            reason = str(connection.ending or _INTERNAL_ERROR)
+            reason = connection.ending.reason if connection.ending else _INTERNAL_ERROR
             if is_logged:
                 log(INFO, Event.LINK_CLOSED, link=link, peer=peer, reason=reason)
-            self._feed(LinkClosed(link, reason))
-            connection.close(reason)
+            self._feed(gossip.LinkClosed(link, reason))
+            connection.close(str(reason))
         finally:
             del self._open[link]
             self.terminations += 1

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from gossip import CloneView, PeerName
 from weavemesh.base.formatting import duration
 from weavemesh.base.problem import Problem
+from weavemesh.peers import codes
 from weavemesh.peers.summary import Summary, summary_in
 
 SHOWN_S = 120.0
@@ -55,11 +56,13 @@ class Clones:
         if known is None or known.former is None or known.copied_at is None or now - known.copied_at > SHOWN_S:
             return None
         original, copy = sorted((known.last, known.former), key=lambda summary: summary.started_at)
-        return Problem(
-            sentence=f"two machines use this peer's identity, {_place(original)} and {_place(copy)}",
+        return codes.DUPLICATE_IDENTITY(
+            f"two machines use this peer's identity, {_place(original)} and {_place(copy)}",
             # The peer may lie about both places, to make a person reset an honest host.
             remedy="if `weavemesh status` on the second one says that it is a copy, follow its advice; otherwise this "
             "peer is compromised: change the cluster secret",
+            subject=peer,
+            peers=[peer],
         )
 
 
@@ -73,8 +76,8 @@ def is_copy(clone: CloneView, *, started_at: float, epoch: int) -> bool:
 
 def problem_of_original(clone: CloneView, now: float) -> Problem:
     """What the original reports about its copy."""
-    return Problem(
-        sentence=f"another machine{_where(clone)} uses this peer's identity, last seen "
+    return codes.DUPLICATE_IDENTITY(
+        f"another machine{_where(clone)} uses this peer's identity, last seen "
         f"{duration(max(0.0, now - clone.last_at))} ago",
         remedy=f"it is a copy of this host: {RESET.format('there')}",
     )
@@ -82,9 +85,8 @@ def problem_of_original(clone: CloneView, now: float) -> Problem:
 
 def problem_of_copy(clone: CloneView) -> Problem:
     """What the copy reports about itself."""
-    return Problem(
-        sentence=f"this host is a copy of another machine{_where(clone)} with the same identity, so it has left the "
-        "mesh",
+    return codes.COPIED_HOST(
+        f"this host is a copy of another machine{_where(clone)} with the same identity, so it has left the mesh",
         remedy=RESET.format("on this host"),
     )
 

@@ -7,6 +7,8 @@ from typing import Final
 
 from gossip import NO_ADDRESSES, UNPROVEN, Lineage, PeerName, is_peer_name
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
+from weavemesh.peers import codes
 from weavemesh.peers.lineages import Lineages
 
 SHOWN_S: Final = 30.0
@@ -31,18 +33,23 @@ class Excess:
             log(WARNING, Event.LIMIT_REACHED, reason=self._sentence(largest, [what]))
         self._noted[what] = largest, now
 
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """Current problems, as sentences with the remedy. A host within a group that is named is not named again."""
+    def problems(self) -> tuple[Problem, ...]:
+        """One for each user that was noted lately. A host within a group that is named is not named again."""
         self._review()
         now, limits = asyncio.get_running_loop().time(), dict[Lineage, list[str]]()
         for what, (largest, noted_at) in sorted(self._noted.items(), key=lambda item: len(item[1][0])):
             if now < noted_at + SHOWN_S:
                 around = (group for group in limits if len(group) > 1 and largest[: len(group)] == group)
                 limits.setdefault(next(around, largest), []).append(what)
-        return tuple(
-            f"{self._sentence(largest, sorted(whats))}; if a host is compromised, exclude it: see {GUIDE}"
-            for largest, whats in reversed(limits.items())
+        return tuple(self._problem(largest, sorted(whats)) for largest, whats in reversed(limits.items()))
+
+    def _problem(self, largest: Lineage, whats: list[str]) -> Problem:
+        peers = [name for name in largest if is_peer_name(name)]
+        return codes.SENDS_TOO_MUCH(
+            self._sentence(largest, whats),
+            remedy=f"if a host is compromised, exclude it: see {GUIDE}",
+            subject=", ".join(whats),
+            peers=peers[-1:],
         )
 
     def _member(self, largest: Lineage) -> Lineage:

@@ -13,9 +13,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import NO_ADDRESSES, UNPROVEN_MAX, Lineage, Mesh, PeerName, PeerView, Target
-from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.host_port import split_address
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import Endpoint, PublicKey
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, wireguard_key_of
@@ -71,8 +71,8 @@ class PeerTable:
         self._linked: set[PeerName] = set()
         self._depends_on: object = None
         self._planned: tuple[PlannedPeer, ...] | None = None
-        self._each: list[Callable[[PeerName], None]] = []
-        self._watchers: list[Callable[[], None]] = []
+        self._peer_changes = Notifier[PeerName]("news of a peer")
+        self._changes = Notifier[()]("news of a peer")
         self._watchers_call = Debounce(self._call_watchers, interval_s=NEWS_INTERVAL_S)
         self._passes = PassBudget()
         self._pass_timer: asyncio.TimerHandle | None = None
@@ -82,9 +82,7 @@ class PeerTable:
     def changed(self, peer: PeerName) -> None:
         """The gossip core has new information about `peer`."""
         self._stale.add(peer)
-        for watcher in self._each:
-            with supervision.contained("news of a peer"):
-                watcher(peer)
+        self._peer_changes.notify(peer)
         self.notify(self.lineages.of(peer))
 
     def notify(self, cause: Lineage | None = ()) -> None:
@@ -142,12 +140,12 @@ class PeerTable:
     # For the parts that watch
 
     def watch(self, act: Callable[[], None]) -> None:
-        """Call `act` soon after a change, once for a burst of changes. Watchers are called in the order of `watch`."""
-        self._watchers.append(act)
+        """Call `act` soon after a change, once for a burst of changes."""
+        self._changes.watch(act)
 
     def watch_each(self, act: Callable[[PeerName], None]) -> None:
         """Call `act` at once for each peer about which the gossip core has new information."""
-        self._each.append(act)
+        self._peer_changes.watch(act)
 
     # Queries
 
@@ -201,9 +199,7 @@ class PeerTable:
 
     def _call_watchers(self) -> None:
         with self._passes.running(asyncio.get_running_loop().time()):
-            for act in self._watchers:
-                with supervision.contained("news of a peer"):
-                    act()
+            self._changes.notify()
 
     def _refresh(self) -> None:
         depends_on = (self._identity.wireguard_public_key, self._secrets.fingerprints())

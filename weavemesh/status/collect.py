@@ -140,7 +140,7 @@ def _peer_status(
         problem=known.clones.problem(view.name, known.now)
         or (_ipv6_problem(summary, known.summaries.get(known.peers[0].name)) if view.reachable else None),
         secrets=_shared_secrets(known, view),
-        dial_failure=view.dial_failure,
+        dial_failure=str(view.dial_failure) if view.dial_failure else None,
         ring_id=ring_id.hex() if ring_id else None,
         found_instead=view.found_instead,
         node=summary.node if summary else None,
@@ -232,7 +232,7 @@ def connection_statuses(known: StatusInputs) -> tuple[status_report.ConnectionSt
             nickname=names.get(target.peer or ""),
             rtt_ms=None,
             since_s=None,
-            reason=target.reason,
+            reason=str(target.reason) if target.reason else None,
         )
         for target in known.targets
         if target.phase in (TargetPhase.WAITING, TargetPhase.DIALLING)
@@ -275,7 +275,7 @@ def target_statuses(known: StatusInputs) -> tuple[status_report.TargetStatus, ..
             address=target.target,
             state=TARGET_STATES[target.phase] if target.peer or target.target not in present else "reached",
             peer=target.peer or present.get(str(target.target)),
-            reason=target.reason,
+            reason=str(target.reason) if target.reason else None,
             retry_in_s=None if target.next_dial_at is None else max(0.0, target.next_dial_at - known.now),
         )
         for target in known.targets

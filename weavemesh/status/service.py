@@ -136,7 +136,7 @@ class StatusService(Service):
             policy=fields.get("policy"),
             lines=[line for service in self._services for line in service.status_lines()],
             refusal=self.readiness.refusal,
-            excess=tuple(map(collect.problem_of, self.peers.excess.failures)),
+            excess=self.peers.excess.problems(),
             findings=(
                 *self._clone_problems(known.now),
                 *supervision.errors.problems(),

@@ -1,4 +1,4 @@
-from gossip import PathReport, ReportPaths, wire
+from gossip import PathReport, Reason, ReportPaths, wire
 from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX, RecordBody, seal
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 
@@ -34,7 +34,7 @@ def test_dial_failure_is_shown_until_the_next_record() -> None:
     conversation.fail("dan:1", "no answer within 5 s")
     dan = conversation.mesh.peer(NAMES["dan"])
     assert dan is not None
-    assert dan.dial_failure == "no answer within 5 s"
+    assert dan.dial_failure == Reason("no answer within 5 s")
     conversation.say(1, wire.Records((record("dan", 1, 2, summary=b"dan:2"),)))
     dan = conversation.mesh.peer(NAMES["dan"])
     assert dan is not None

@@ -1,4 +1,4 @@
-from gossip import TargetPhase, wire
+from gossip import Reason, TargetPhase, wire
 from gossip.clone_watch import SHOWN_S, CloneWatch
 from tests.unit.gossip.transcript import Conversation, record
 
@@ -56,7 +56,7 @@ def test_dial_to_a_clone_is_reported() -> None:
     (target,) = conversation.mesh.targets()
     assert (target.phase, target.reason) == (
         TargetPhase.OURSELVES,
-        "another machine with this peer's identity is there",
+        Reason("another machine with this peer's identity is there"),
     )
     clone = conversation.mesh.clone()
     assert clone is not None

@@ -22,6 +22,7 @@ from gossip import (
     Output,
     PeerChanged,
     PeerName,
+    Reason,
     Recalled,
     SendFrame,
     wire,
@@ -223,7 +224,7 @@ def test_records_in_our_own_name_count_for_their_link() -> None:
     for link in map(LinkId, range(2, 250)):
         observer.link(link, MALLORY)
         observer.say(old, link)
-        observer.feed(LinkClosed(link, "reset"))
+        observer.feed(LinkClosed(link, Reason("reset")))
     assert 64 <= sum(isinstance(output, Recalled) for output in observer.outputs) < 10_000
 
 

@@ -1,4 +1,4 @@
-from gossip import PeerName, Target
+from gossip import PeerName, Reason, Target
 from gossip.discovery import (
     DIAL_FALLBACK_S,
     DIALS_MAX,
@@ -68,7 +68,7 @@ def test_peer_with_the_smaller_name_dials_first() -> None:
 
 def test_peer_with_the_larger_name_waits_after_a_lost_link() -> None:
     scene = Scene("a")
-    scene.discovery.unlinked(PeerName("a"), "reset", lived_s=100.0, now=60.0)
+    scene.discovery.unlinked(PeerName("a"), Reason("reset"), lived_s=100.0, now=60.0)
     assert scene.choose(61.0) == []
     assert scene.choose(60.0 + DIAL_FALLBACK_S) == ["a:2"], "its other address this time"
 
@@ -76,13 +76,13 @@ def test_peer_with_the_larger_name_waits_after_a_lost_link() -> None:
 def test_new_record_ends_the_backoff() -> None:
     scene = Scene("n")
     assert scene.choose(0.0) == ["n"]
-    scene.discovery.failed(Target("n"), "refused", 1.0)
-    assert scene.discovery.failure(PeerName("n")) == "refused"
+    scene.discovery.failed(Target("n"), Reason("refused"), 1.0)
+    assert scene.discovery.failure(PeerName("n")) == Reason("refused")
     assert scene.choose(1.4) == []
     scene.discovery.renewed(PeerName("n"), 1.4)
     assert scene.discovery.failure(PeerName("n")) is None
     assert scene.choose(2.0) == ["n"]
-    scene.discovery.failed(Target("unknown"), "refused", 2.0)
+    scene.discovery.failed(Target("unknown"), Reason("refused"), 2.0)
 
 
 def test_addresses_of_a_peer_are_tried_in_turn() -> None:
@@ -91,7 +91,7 @@ def test_addresses_of_a_peer_are_tried_in_turn() -> None:
     for attempt in range(4):
         (target,) = scene.choose(100.0 * attempt)
         dialled.append(target)
-        scene.discovery.failed(Target(target), "refused", 100.0 * attempt)
+        scene.discovery.failed(Target(target), Reason("refused"), 100.0 * attempt)
     assert dialled == ["n", "n:2", "n", "n:2"]
 
 
@@ -107,7 +107,7 @@ def test_hints_are_dialled_first() -> None:
     scene.reachable = []
     scene.discovery.hint(tuple(Target(f"hint{number}") for number in range(100)))
     assert scene.choose(0.0) == ["hint0"]
-    scene.discovery.failed(Target("hint0"), "refused", 0.1)
+    scene.discovery.failed(Target("hint0"), Reason("refused"), 0.1)
     assert scene.choose(0.5) == ["hint1"]
     assert scene.choose(1.0) == [], "one at a time"
     assert scene.choose(3.5) == ["hint2"], "unless it does not answer"
@@ -132,7 +132,7 @@ def test_dial_that_reaches_another_peer_counts_as_failed() -> None:
     scene.choose(0.0)
     scene.discovery.found(Target("n"), PeerName("other"), 0.1)
     assert scene.choose(0.5) == []
-    assert scene.discovery.failure(PeerName("n")) == "n leads to another peer, other"
+    assert scene.discovery.failure(PeerName("n")) == Reason("n leads to another peer, other")
     assert scene.choose(1.0) == ["n:2"]
 
 

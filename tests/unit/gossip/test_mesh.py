@@ -13,6 +13,7 @@ from gossip import (
     LinkOpened,
     LocalMisuse,
     PublishSummary,
+    Reason,
     SendUnicast,
     SnapshotCorrupt,
     Target,
@@ -557,10 +558,10 @@ def test_reason_of_a_bye_is_sanitized() -> None:
     conversation.say(1, wire.Bye("no room\n\x1b[2J; run `rm`"))
     conversation.reads(r"""
         >> 1: bye: 'no room\n\x1b[2J; run `rm`'
-        << close 1: closed by the peer: no room??[2J, run `rm`
+        << close 1: closed by the peer: no room??[2J; run `rm`
     """)
     (target,) = conversation.mesh.targets()
-    assert target.reason == "closed by the peer: no room??[2J, run `rm`"
+    assert target.reason == Reason("closed by the peer: no room??[2J; run `rm`")
 
 
 def test_snapshot_restores_peers_as_unreachable() -> None:
@@ -628,7 +629,7 @@ def test_links_without_discovery_are_limited() -> None:
         << close 65: no room: there are 64 links
     """)
     (target,) = conversation.mesh.targets()
-    assert (target.phase, target.reason) == (TargetPhase.WAITING, "other targets are dialled first")
+    assert (target.phase, target.reason) == (TargetPhase.WAITING, Reason("other targets are dialled first"))
 
 
 def test_links_to_one_peer_are_limited() -> None:

@@ -17,6 +17,7 @@ from gossip import (
     MeshOptions,
     NameOwners,
     PublishDocument,
+    Reason,
     document_sync,
     record_store,
     shares,
@@ -87,7 +88,7 @@ def random_inputs(rng: random.Random, step: int, links: list[LinkId]) -> list[In
     link = rng.choice(links)
     if rng.random() < 0.85:
         return [FrameReceived(link, wire.encode(random_frame(rng, step)))]
-    others = (LinkClosed(link, "reset"), LinkBlocked(link), LinkFree(link), PublishDocument(bytes(step)))
+    others = (LinkClosed(link, Reason("reset")), LinkBlocked(link), LinkFree(link), PublishDocument(bytes(step)))
     return [rng.choice((*others, random_owners(rng), random_owners(rng)))]
 
 

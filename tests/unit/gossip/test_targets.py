@@ -2,7 +2,7 @@ import random
 
 import pytest
 
-from gossip import LocalMisuse, PeerName, Target, TargetPhase
+from gossip import LocalMisuse, PeerName, Reason, Target, TargetPhase
 from gossip.backoff import BACKOFF_LONGEST_S
 from gossip.targets import LOST_DIALS_PER_SECOND, REDIRECTED_S, TARGETS_MAX, TargetTable
 from tests.unit.gossip.transcript import NAMES, FixedRandom
@@ -36,9 +36,14 @@ def test_target_has_one_dial_at_a_time() -> None:
 def test_failed_target_waits_with_a_reason() -> None:
     it = table(ONE)
     start(it, 0.0)
-    assert it.failed(ONE, "refused", 1.0)
+    assert it.failed(ONE, Reason("refused"), 1.0)
     (view,) = it.views()
-    assert (view.phase, view.reason, view.attempts, view.next_dial_at) == (TargetPhase.WAITING, "refused", 1, 1.5)
+    assert (view.phase, view.reason, view.attempts, view.next_dial_at) == (
+        TargetPhase.WAITING,
+        Reason("refused"),
+        1,
+        1.5,
+    )
     assert start(it, 1.4) == []
     assert start(it, 1.5) == [ONE]
 
@@ -46,7 +51,7 @@ def test_failed_target_waits_with_a_reason() -> None:
 def test_connect_ends_the_backoff() -> None:
     it = table(ONE, TWO)
     start(it, 0.0)
-    it.failed(ONE, "refused", 1.0)
+    it.failed(ONE, Reason("refused"), 1.0)
     it.found(TWO, BOB, ourselves=False)
     assert not it.connect((ONE, TWO), replace=False, now=1.1), "the list is as before"
     assert start(it, 1.1, BOB) == [ONE]
@@ -64,7 +69,7 @@ def test_results_of_removed_targets_are_ignored() -> None:
     start(it, 0.0)
     assert it.forget((ONE,))
     assert not it.forget((ONE,))
-    assert not it.failed(ONE, "refused", 1.0)
+    assert not it.failed(ONE, Reason("refused"), 1.0)
     assert not it.found(ONE, BOB, ourselves=False)
     assert it.names() == (TWO,)
 
@@ -74,7 +79,7 @@ def test_targets_of_a_linked_peer_are_not_dialled() -> None:
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
     it.found(TWO, BOB, ourselves=False)
-    it.unlinked(BOB, "reset", is_surplus=False, is_redirected=False, is_reachable=False, lived_s=1.0, now=5.0)
+    it.unlinked(BOB, Reason("reset"), is_surplus=False, is_redirected=False, is_reachable=False, lived_s=1.0, now=5.0)
     assert phases(it) == [TargetPhase.WAITING] * 2
     it.linked(BOB)
     assert phases(it) == [TargetPhase.LINKED] * 2
@@ -85,7 +90,7 @@ def test_due_target_of_a_linked_peer_is_not_dialled() -> None:
     it = table(ONE)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
-    it.unlinked(BOB, "reset", is_surplus=False, is_redirected=False, is_reachable=False, lived_s=1.0, now=5.0)
+    it.unlinked(BOB, Reason("reset"), is_surplus=False, is_redirected=False, is_reachable=False, lived_s=1.0, now=5.0)
     assert start(it, 6.0, BOB) == []
     assert phases(it) == [TargetPhase.LINKED]
 
@@ -94,7 +99,7 @@ def test_redirecting_target_waits_while_others_are_dialled() -> None:
     it = table(ONE)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
-    it.unlinked(BOB, "no room", is_surplus=True, is_redirected=True, is_reachable=False, lived_s=0.0, now=1.0)
+    it.unlinked(BOB, Reason("no room"), is_surplus=True, is_redirected=True, is_reachable=False, lived_s=0.0, now=1.0)
     assert phases(it) == [TargetPhase.WAITING], "the others may be dead"
     assert it.deadline() == 1.0 + REDIRECTED_S
 
@@ -103,9 +108,9 @@ def test_redirecting_target_is_due_when_the_others_have_failed() -> None:
     it = table(ONE, TWO)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
-    it.failed(TWO, "refused", 0.5)
+    it.failed(TWO, Reason("refused"), 0.5)
     other_due = it.deadline()
-    it.unlinked(BOB, "no room", is_surplus=True, is_redirected=True, is_reachable=False, lived_s=0.0, now=1.0)
+    it.unlinked(BOB, Reason("no room"), is_surplus=True, is_redirected=True, is_reachable=False, lived_s=0.0, now=1.0)
     it.retry_redirecting(2.0)
     assert it.views()[0].next_dial_at == 2.0 and it.views()[1].next_dial_at == other_due
     assert ONE in start(it, 2.0)
@@ -117,7 +122,9 @@ def test_unreachable_target_is_dialled_after_a_random_time() -> None:
         it.connect((ONE,), replace=True, now=0.0)
         start(it, 0.0)
         it.found(ONE, BOB, ourselves=False)
-        it.unlinked(BOB, "enough", is_surplus=True, is_redirected=False, is_reachable=True, lived_s=1.0, now=1.0)
+        it.unlinked(
+            BOB, Reason("enough"), is_surplus=True, is_redirected=False, is_reachable=True, lived_s=1.0, now=1.0
+        )
         assert phases(it) == [TargetPhase.REACHED]
         it.lost((BOB,), 5.0, mesh_size=mesh_size)
         assert phases(it) == [TargetPhase.WAITING]
@@ -143,7 +150,7 @@ def test_target_that_leads_to_ourselves_is_not_dialled() -> None:
 def test_target_waits_without_room() -> None:
     it = table(ONE, TWO)
     assert start(it, 0.0, room=1) == [ONE]
-    assert it.views()[1].reason == "other targets are dialled first"
+    assert it.views()[1].reason == Reason("other targets are dialled first")
 
 
 def test_targets_are_limited() -> None:

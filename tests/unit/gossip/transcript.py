@@ -31,6 +31,7 @@ from gossip import (
     PeerChanged,
     PeerName,
     Persist,
+    Reason,
     Recalled,
     SendFrame,
     SendUnicast,
@@ -133,7 +134,7 @@ class Conversation:
 
     def fail(self, target: str, reason: str = "refused") -> None:
         """Let a dial fail."""
-        self.feed(DialFailed(Target(target), reason))
+        self.feed(DialFailed(Target(target), Reason(reason)))
 
     def open(self, link: int, peer: str, *, target: str | None = None, outbound: bool = False) -> None:
         """Open a link, outbound if a target is given."""
@@ -143,7 +144,7 @@ class Conversation:
 
     def close(self, link: int, reason: str = "reset") -> None:
         """Close a link."""
-        self.feed(LinkClosed(LinkId(link), reason))
+        self.feed(LinkClosed(LinkId(link), Reason(reason)))
 
     def say(self, link: int, frame: wire.Frame) -> None:
         """Let the other end of a link send a frame."""

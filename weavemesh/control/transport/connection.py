@@ -303,7 +303,7 @@ class StreamConnection(asyncio.BufferedProtocol):
             return
         before, self._state = self._state, _State.ENDED
         self.ending = failure
-        self._inbox.end(discard=failure.code is Failure.CLOSED)
+        self._inbox.end(discard=failure.kind is Failure.CLOSED)
         if self._transport is not None:
             self._close_socket(self._transport, failure)
         if before is _State.HANDSHAKE:
@@ -313,13 +313,13 @@ class StreamConnection(asyncio.BufferedProtocol):
         """Send the goodbye and close the socket in order. Close it at once if the other end is gone."""
         if self._timer is not None:
             self._timer.cancel()
-        if self._channel is not None and self._channel.peer is not None and failure.code is not Failure.LOST:
-            if failure.code is not Failure.CLOSED_BY_PEER:
+        if self._channel is not None and self._channel.peer is not None and failure.kind is not Failure.LOST:
+            if failure.kind is not Failure.CLOSED_BY_PEER:
                 self._channel.write(encode_message(Goodbye(_goodbye_reason(failure))))
             self._channel.end()
         rest = self._channel.outgoing() if self._channel is not None else b""
         self._channel = None  # frees some 30 KiB now, and not at the next garbage collection
-        if not rest or transport.is_closing() or failure.code is Failure.LOST:
+        if not rest or transport.is_closing() or failure.kind is Failure.LOST:
             transport.abort()
             return
         transport.write(rest)
@@ -365,4 +365,4 @@ def _address_of(transport: asyncio.BaseTransport, which: str) -> str:
 
 def _goodbye_reason(failure: LinkFailed) -> str:
     """The reason that is sent to the other end."""
-    return failure.reason if failure.code is Failure.CLOSED else f"{failure.code.value}: {failure.reason}"
+    return str(failure) if failure.kind is Failure.CLOSED else f"{failure.kind.value}: {failure}"

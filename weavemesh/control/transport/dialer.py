@@ -52,7 +52,7 @@ class StreamTransport:
             except LinkFailed as failure:
                 failures.append(failure)
         order = list(Failure)
-        raise max(failures, key=lambda failure: order.index(failure.code))
+        raise max(failures, key=lambda failure: order.index(failure.kind))
 
     async def _dial_address(self, address: Address, *, timeout_s: float) -> StreamConnection:
         family, sockaddr = address

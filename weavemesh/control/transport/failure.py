@@ -3,6 +3,9 @@
 from enum import Enum, unique
 from typing import Final
 
+from gossip import Reason
+from weavemesh.peers import codes
+
 
 @unique
 class Failure(Enum):
@@ -41,29 +44,24 @@ class Failure(Enum):
 
 
 _REMEDIES: Final = {
-    Failure.UNREACHABLE: "check that this host has a route there",
-    Failure.DNS: "check the name, and that the name server knows it",
-    Failure.NOT_WEAVEMESH: "check the address and the port",
-    Failure.WRONG_VERSION: "run the same release of weavemesh on both hosts",
+    Failure.UNREACHABLE: (codes.NO_ROUTE_TO_HOST, "check that this host has a route there"),
+    Failure.DNS: (codes.UNKNOWN_HOST_NAME, "check the name, and that the name server knows it"),
+    Failure.NOT_WEAVEMESH: (codes.NOT_WEAVEMESH, "check the address and the port"),
+    Failure.WRONG_VERSION: (codes.WRONG_VERSION, "run the same release of weavemesh on both hosts"),
+    Failure.EXPIRED: (codes.WRONG_CLOCK, "correct the clocks of both hosts"),
+    Failure.WRONG_SECRET: (codes.WRONG_SECRET, "compare `weavemesh secret fingerprint` on both hosts"),
 }
-"""Added to the reasons of these kinds. For the others, the remedy depends on where the reason is shown."""
+"""For the other kinds, the code and the remedy depend on where the reason is shown."""
 
 
 class LinkFailed(Exception):
     """A link could not be opened, or an open link has ended."""
 
-    def __init__(self, reason: str, code: Failure) -> None:
-        if code in _REMEDIES:
-            reason = f"{reason}; {_REMEDIES[code]}"
-        super().__init__(reason, code)
-        self.reason = reason
-        """For people: it fits after "host:port: ", and contains the remedy if there is one."""
-        self.code = code
-
-    @property
-    def cause(self) -> str:
-        """The reason without its remedy."""
-        return self.reason.partition("; ")[0]
+    def __init__(self, sentence: str, kind: Failure) -> None:
+        super().__init__(sentence, kind)
+        code, remedy = _REMEDIES.get(kind, (None, ""))
+        self.reason = Reason(sentence, remedy, code.name if code else "")
+        self.kind = kind
 
     def __str__(self) -> str:
-        return self.reason
+        return str(self.reason)

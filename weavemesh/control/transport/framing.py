@@ -68,15 +68,14 @@ def encode_message(message: Message) -> bytes:
 def decode_message(content: bytes) -> Message | None:
     """Read a message of the link itself. None if it is invalid or this release does not know it.
 
-    Its texts are shortened and made printable. Semicolons are removed from a reason, because the text after a semicolon
-    is shown to people as our own advice.
+    Its texts are shortened and made printable.
     """
     try:
         message = _messages.decode(content)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return None
     if isinstance(message, Goodbye):
-        reason = message.reason[:REASON_CHARACTERS_MAX].replace(";", ",")
+        reason = message.reason[:REASON_CHARACTERS_MAX]
         return Goodbye("".join(c if c.isprintable() else " " for c in reason).strip() or "no reason given")
     return Hello(tuple(f for f in message.features if f.isprintable())[:FEATURES_MAX])
 

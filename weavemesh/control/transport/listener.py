@@ -176,8 +176,8 @@ class RefusalLog:
     def add(self, host: str, failure: LinkFailed) -> None:
         """Store a refusal. For each address, log the first one and then one in LOG_EVERY_S."""
         now = time.time()
-        known = self._entries.pop(host, None) or Refusal(host, failure.code, failure.reason, 0, now)
-        entry = replace(known, code=failure.code, reason=failure.reason, times=known.times + 1, last_at=now)
+        known = self._entries.pop(host, None) or Refusal(host, failure.kind, str(failure), 0, now)
+        entry = replace(known, code=failure.kind, reason=str(failure), times=known.times + 1, last_at=now)
         self._entries[host] = entry
         if len(self._entries) > REFUSALS_MAX:
             forgotten, _ = self._entries.popitem(last=False)
@@ -185,11 +185,11 @@ class RefusalLog:
         if self._should_log(host):
             log(
                 # A connection that is closed at once is probably a health check.
-                logging.INFO if failure.code is Failure.LOST else logging.WARNING,
+                logging.INFO if failure.kind is Failure.LOST else logging.WARNING,
                 Event.LINK_REFUSED,
                 address=host,
-                code=failure.code.value,
-                reason=failure.reason,
+                code=failure.kind.value,
+                reason=str(failure),
                 times=entry.times,
             )
 

@@ -21,10 +21,10 @@ _RECORD_ALERT: Final = 0x15
 _VERIFY_NOT_YET_VALID: Final = 9
 _VERIFY_EXPIRED: Final = 10
 
-_OTHER_SECRET: Final = "it has another cluster secret; compare `weavemesh secret fingerprint` on both hosts"
+_OTHER_SECRET: Final = "it has another cluster secret"
 _NO_MEMBER: Final = "it is not a weavemesh peer: its certificate is for something else"
-_WRONG_CLOCK: Final = "its certificate is not valid at this host's time; correct the clocks of both hosts"
-_OUR_CLOCK: Final = "our certificate is not valid at its time; correct the clocks of both hosts"
+_WRONG_CLOCK: Final = "its certificate is not valid at this host's time"
+_OUR_CLOCK: Final = "our certificate is not valid at its time"
 
 _ALERTS: Final = {
     # Alerts from the other end (RFC 8446, §6.2), with OpenSSL's names.

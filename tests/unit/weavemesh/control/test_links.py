@@ -48,7 +48,7 @@ def test_reason_of_a_failed_dial_is_kept_until_it_succeeds() -> None:
         async with running(one):
             one.connect("other")
             await one.until(lambda: target in one.links.failures)
-            assert one.links.failures[target].code is Failure.REFUSED
+            assert one.links.failures[target].kind is Failure.REFUSED
             async with running(other):
                 one.connect("other")
                 await one.until(lambda: one.reachable() == {one.identity.name, other.identity.name})
@@ -64,7 +64,7 @@ def test_wrong_secret_is_reported() -> None:
         async with running(one, other):
             one.connect("other")
             await one.until(lambda: bool(one.links.failures))
-            assert [failure.code for failure in one.links.failures.values()] == [Failure.WRONG_SECRET]
+            assert [failure.kind for failure in one.links.failures.values()] == [Failure.WRONG_SECRET]
             assert one.reachable() == {one.identity.name}
 
     asyncio.run(scenario())

@@ -77,7 +77,7 @@ async def links(dialler: AcceptedSecrets, acceptor: AcceptedSecrets) -> bool:
         transport = StreamTransport(dialler.issuer(Identity.generate(nickname="dialler")))
         connection = await transport.dial("127.0.0.1", listener.port)
     except LinkFailed as failure:
-        assert failure.code is Failure.WRONG_SECRET
+        assert failure.kind is Failure.WRONG_SECRET
         return False
     else:
         accepted = await listener.accept()

@@ -220,7 +220,7 @@ def test_list_of_names_leaves_out_the_largest_host(tmp_path: Path, monkeypatch: 
                 directory, host.table, called=called, added=False, domain="mesh.internal"
             )
             assert {(it["peer"], it["name"]) for it in json.loads(listed)} == {(OTHER, name) for name in expected}
-        assert "sends too much (labels)" in host.table.excess.failures[0]
+        assert host.table.excess.problems()[0].subject == "labels"
 
     host = Host(tmp_path)
     asyncio.run(host.run(scenario))

@@ -5,7 +5,7 @@ from base64 import b32encode
 
 from gossip import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, Lineage, PeerName
 from tests.toolkit import simloop
-from weavemesh.peers.excess import GUIDE, SHOWN_S, Excess
+from weavemesh.peers.excess import SHOWN_S, Excess
 from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.pass_budget import BURST_S, PassBudget
 
@@ -56,10 +56,10 @@ def test_member_is_named_once_and_only_for_a_while() -> None:
         excess = Excess(lineages_of(HONEST | {ghost: (FIRST, MALLORY)}), {MALLORY: "mallory"}.get, review=lambda: None)
         excess.note((UNPROVEN, FIRST, MALLORY, ghost), "names")
         excess.note((UNPROVEN, FIRST, MALLORY), "hosts")
-        (problem,) = excess.failures
-        assert problem.startswith(f"{MALLORY}(mallory) sends too much (hosts, names)") and GUIDE in problem
+        (problem,) = excess.problems()
+        assert (problem.code, problem.subject, problem.peers) == ("sends-too-much", "hosts, names", (MALLORY,))
         await asyncio.sleep(SHOWN_S)
-        assert not excess.failures
+        assert not excess.problems()
 
     simloop.run(0, scenario())
 

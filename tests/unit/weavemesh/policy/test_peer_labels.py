@@ -74,7 +74,7 @@ def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path: Path) -> None:
     async def scenario(scene: Scene) -> None:
         scene.host.say(LIAR, *heavy(60))
         assert len(await scene.in_sets()) == 60
-        assert not scene.host.table.excess.failures
+        assert not scene.host.table.excess.problems()
 
     play(tmp_path, scenario)
 
@@ -88,7 +88,7 @@ def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path: Path, monkeyp
         for version in "0123456789":
             scene.host.say(LIAR, kept, changed, *heavy(60, version))
             await scene.in_sets()
-        assert LIAR in scene.host.table.excess.failures[0]
+        assert LIAR in scene.host.table.excess.problems()[0].peers
         scene.host.say(OTHER, WEB)
         scene.host.say(LIAR, kept, Entry(changed.address, "x", "container", labels={"app": "tool"}))
         assert await scene.in_sets() <= {WEB.address, kept.address}
@@ -123,6 +123,6 @@ def test_the_sets_have_a_limited_size(tmp_path: Path, monkeypatch: pytest.Monkey
         scene.host.say(OTHER, WEB)
         found = await scene.in_sets()
         assert WEB.address in found and len(found) <= 31
-        assert LIAR in scene.host.table.excess.failures[0]
+        assert LIAR in scene.host.table.excess.problems()[0].peers
 
     play(tmp_path, scenario)

@@ -22,7 +22,7 @@ from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
 
 def ending(connection: StreamConnection) -> tuple[Failure, str]:
     assert connection.ending is not None
-    return connection.ending.code, connection.ending.reason
+    return connection.ending.kind, connection.ending.reason.sentence
 
 
 def test_both_ends_know_name_and_address_of_the_other() -> None:

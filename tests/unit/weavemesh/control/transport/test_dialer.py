@@ -33,8 +33,8 @@ def test_dialer_learns_of_a_wrong_secret() -> None:
     async def scenario() -> None:
         async with listening(issuer(THEIRS)) as listener:
             failure = await failure_of(listener.port)
-            assert failure.code is Failure.WRONG_SECRET
-            assert "another cluster secret" in failure.reason
+            assert failure.kind is Failure.WRONG_SECRET
+            assert "another cluster secret" in failure.reason.sentence
 
     asyncio.run(scenario())
 
@@ -45,7 +45,7 @@ def test_dialer_that_checks_nothing_still_learns_of_a_wrong_secret() -> None:
         peer.contexts().dial.verify_mode = ssl.CERT_NONE
         async with listening() as listener:
             failure = await failure_of(listener.port, peer=StreamTransport(peer))
-            assert failure.code is Failure.WRONG_SECRET
+            assert failure.kind is Failure.WRONG_SECRET
             await until(lambda: bool(listener.refusals()))
             assert listener.refusals()[0].code is Failure.WRONG_SECRET
 
@@ -56,7 +56,7 @@ def test_dialer_learns_of_a_wrong_clock() -> None:
     async def scenario() -> None:
         async with listening(issuer(OURS, clock_off_s=-MONTH_S)) as listener:
             failure = await failure_of(listener.port)
-            assert (failure.code, "clocks" in failure.reason) == (Failure.EXPIRED, True)
+            assert failure.reason.code == "wrong-clock"
 
     asyncio.run(scenario())
 
@@ -72,7 +72,7 @@ def test_other_program_at_the_port_is_detected(banner: bytes) -> None:
         server = await asyncio.start_server(serve, "127.0.0.1", 0)
         async with server:
             failure = await failure_of(server.sockets[0].getsockname()[1])
-        assert failure.code is Failure.NOT_WEAVEMESH
+        assert failure.kind is Failure.NOT_WEAVEMESH
 
     asyncio.run(scenario())
 
@@ -82,8 +82,8 @@ def test_closed_port_is_reported() -> None:
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
         failure = await failure_of(port)
-        assert failure.code is Failure.REFUSED
-        assert "no weavemesh listens" in failure.reason
+        assert failure.kind is Failure.REFUSED
+        assert "no weavemesh listens" in failure.reason.sentence
 
     asyncio.run(scenario())
 
@@ -95,7 +95,7 @@ def test_silent_port_is_given_up_in_time(monkeypatch: pytest.MonkeyPatch) -> Non
         with socket.create_server(("127.0.0.1", 0)) as other:
             started = time.monotonic()
             failure = await failure_of(other.getsockname()[1])
-            assert failure.code is Failure.TIMEOUT
+            assert failure.kind is Failure.TIMEOUT
             assert time.monotonic() - started < 2
 
     asyncio.run(scenario())
@@ -107,7 +107,7 @@ def test_handshake_has_its_own_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         with socket.create_server(("127.0.0.1", 0)) as other:
             failure = await failure_of(other.getsockname()[1], timeout_s=10)
-            assert (failure.code, failure.reason) == (Failure.TIMEOUT, "no handshake within 0 s")
+            assert (failure.kind, failure.reason.sentence) == (Failure.TIMEOUT, "no handshake within 0 s")
 
     asyncio.run(scenario())
 
@@ -121,7 +121,7 @@ def test_connection_closed_in_the_handshake_is_lost() -> None:
         server = await asyncio.start_server(serve, "127.0.0.1", 0)
         async with server:
             failure = await failure_of(server.sockets[0].getsockname()[1])
-        assert (failure.code, "during the handshake" in failure.reason) == (Failure.LOST, True)
+        assert (failure.kind, "during the handshake" in failure.reason.sentence) == (Failure.LOST, True)
 
     asyncio.run(scenario())
 
@@ -130,7 +130,7 @@ def test_unknown_host_name_is_reported() -> None:
     async def scenario() -> None:
         for host in ("nowhere.invalid", "x" * 70 + ".invalid", "a..b"):
             failure = await failure_of(6783, host=host)
-            assert failure.code is Failure.DNS, host
+            assert failure.kind is Failure.DNS, host
 
     asyncio.run(scenario())
 
@@ -138,7 +138,7 @@ def test_unknown_host_name_is_reported() -> None:
 def test_address_without_a_route_is_unreachable() -> None:
     async def scenario() -> None:
         failure = await failure_of(6783, host="255.255.255.255")
-        assert failure.code is Failure.UNREACHABLE
+        assert failure.kind is Failure.UNREACHABLE
 
     asyncio.run(scenario())
 

@@ -43,7 +43,7 @@ def test_messages_are_read_back_within_their_limits() -> None:
     assert decode_message(encode_message(Hello(("a", "b")))[4:]) == Hello(("a", "b"))
     long = decode_message(encode_message(Goodbye("x" * 10_000))[4:])
     assert long == Goodbye("x" * REASON_CHARACTERS_MAX)
-    assert decode_message(msgspec.msgpack.encode(Goodbye("a\x1b[31m\nb; run `rm`"))) == Goodbye("a [31m b, run `rm`")
+    assert decode_message(msgspec.msgpack.encode(Goodbye("a\x1b[31m\nb; run `rm`"))) == Goodbye("a [31m b; run `rm`")
     assert decode_message(msgspec.msgpack.encode(Goodbye("\n"))) == Goodbye("no reason given")
     many = decode_message(msgspec.msgpack.encode(Hello(tuple(map(str, range(200))))))
     assert isinstance(many, Hello)

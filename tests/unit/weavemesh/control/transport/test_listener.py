@@ -230,6 +230,7 @@ def test_closed_listener_closes_links_that_were_not_accepted() -> None:
     async def scenario() -> None:
         listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1")
         near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+        await until(lambda: listener.half_open == 0)
         async with raw(listener.port) as (_, _):
             await until(lambda: listener.half_open == 1)
             listener.close()
@@ -240,7 +241,7 @@ def test_closed_listener_closes_links_that_were_not_accepted() -> None:
         assert listener.refusals() == ()
         with pytest.raises(LinkFailed) as failure:
             await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
-        assert failure.value.code is Failure.REFUSED
+        assert failure.value.kind is Failure.REFUSED
 
     asyncio.run(scenario())
 

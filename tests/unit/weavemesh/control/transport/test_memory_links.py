@@ -61,7 +61,7 @@ def test_closing_delivers_frames_and_the_reason() -> None:
             assert await received(far) == [b"one"]
             assert str(far.ending) == "it closed the link: enough"
             assert near.ending is not None
-            assert near.ending.code is Failure.CLOSED
+            assert near.ending.kind is Failure.CLOSED
             assert await received(near) == []
             await near.wait_closed()
 
@@ -78,7 +78,7 @@ def test_frames_wait_until_a_cut_is_healed() -> None:
             assert await received(near, 1) == [b"the other way"]
             with pytest.raises(LinkFailed) as failure:
                 await network.transport("10.0.0.1", peer=ONE).dial("10.0.0.2", 6783, timeout_s=0.01)
-            assert failure.value.code is Failure.TIMEOUT
+            assert failure.value.kind is Failure.TIMEOUT
             network.heal("10.0.0.1", "10.0.0.2")
             assert await received(far, 1) == [b"one"]
 
@@ -95,7 +95,7 @@ def test_link_ends_if_the_other_end_does_not_read() -> None:
             for _ in range(BUFFERED_BYTES_MAX // len(frame) + 1):
                 near.send(frame)
             assert near.ending is not None
-            assert near.ending.code is Failure.OVERFLOW
+            assert near.ending.kind is Failure.OVERFLOW
 
     asyncio.run(scenario())
 
@@ -108,11 +108,11 @@ def test_failed_dials_have_a_reason() -> None:
         for port, code in ((listener.port, Failure.WRONG_SECRET), (listener.port + 99, Failure.REFUSED)):
             with pytest.raises(LinkFailed) as failure:
                 await dialer.dial("10.0.0.2", port)
-            assert failure.value.code is code
+            assert failure.value.kind is code
         listener.close()
         with pytest.raises(LinkFailed) as failure:
             await dialer.dial("10.0.0.2", listener.port)
-        assert failure.value.code is Failure.REFUSED
+        assert failure.value.kind is Failure.REFUSED
         await dialer.listen(6783)
         with pytest.raises(UserError, match="TCP port 6783 is taken"):
             await dialer.listen(6783)

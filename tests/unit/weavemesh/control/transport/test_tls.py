@@ -31,7 +31,7 @@ def meet(dialer: ssl.SSLContext, acceptor: ssl.SSLContext) -> tuple[Outcome, Out
 
 
 def codes(dialer: ssl.SSLContext, acceptor: ssl.SSLContext) -> tuple[Failure | None, Failure | None]:
-    near, far = (outcome.code if isinstance(outcome, LinkFailed) else None for outcome in meet(dialer, acceptor))
+    near, far = (outcome.kind if isinstance(outcome, LinkFailed) else None for outcome in meet(dialer, acceptor))
     return near, far
 
 
@@ -128,7 +128,7 @@ def test_garbage_is_detected_by_its_first_bytes(garbage: bytes) -> None:
     for end in (TlsChannel(accept(), outbound=False), TlsChannel(dial(), outbound=True)):
         with pytest.raises(LinkFailed) as failure:
             end.receive(garbage)
-        assert failure.value.code is Failure.NOT_WEAVEMESH
+        assert failure.value.kind is Failure.NOT_WEAVEMESH
 
 
 def test_changed_record_ends_the_link() -> None:
@@ -140,7 +140,7 @@ def test_changed_record_ends_the_link() -> None:
     record[-1] ^= 1
     with pytest.raises(LinkFailed, match="encryption failed") as failure:
         far.receive(bytes(record))
-    assert failure.value.code is Failure.LOST
+    assert failure.value.kind is Failure.LOST
 
 
 @pytest.mark.parametrize("step", [1, 1000, 16 * 1024, 1 << 20])

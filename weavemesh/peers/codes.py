@@ -1,0 +1,58 @@
+"""The kinds of problems with other peers, and with the control links to them."""
+
+from weavemesh.base.problem import Code
+
+NO_ROUTE_TO_HOST = Code(
+    name="no-route-to-host",
+    meaning="A control link cannot be opened, because this host or a router has no way to the other host.",
+    cause="`ip route get ADDRESS` shows the route. A host in the same network that is switched off causes this, too.",
+    remedy="Start the other host, or repair the route. If the address is wrong, run `weavemesh forget ADDRESS`.",
+)
+UNKNOWN_HOST_NAME = Code(
+    name="unknown-host-name",
+    meaning="A host to connect to was given by a name, and the name server has no address for it or does not answer.",
+    cause="`getent hosts NAME` asks in the same way as the agent.",
+    remedy="Repair the name server, or run `weavemesh forget NAME` and `weavemesh connect` with the right name.",
+)
+NOT_WEAVEMESH = Code(
+    name="not-weavemesh",
+    meaning="Another program answers at the address and port of a host to connect to.",
+    cause="`ss -tlnp` on that host shows which program has the port.",
+    remedy="Run `weavemesh forget ADDRESS`, and `weavemesh connect` with the right address and port.",
+)
+WRONG_VERSION = Code(
+    name="wrong-version",
+    meaning="The agent on another host speaks no version of the protocol that this one knows.",
+    cause="Compare `weavemesh version` on both hosts.",
+    remedy="Upgrade the host with the older release.",
+)
+WRONG_CLOCK = Code(
+    name="wrong-clock",
+    meaning="The clocks of two hosts differ so much that one does not accept the certificate of the other.",
+    cause="Compare `date -u` on both hosts.",
+    remedy="Set the wrong clock, best with NTP. The hosts then connect by themselves.",
+)
+WRONG_SECRET = Code(
+    name="wrong-secret",
+    meaning="Another host has a different cluster secret, so the two do not connect.",
+    cause="Compare `weavemesh secret fingerprint` on both hosts.",
+    remedy="Copy the secret file from a host of the mesh to the host that differs.",
+)
+SENDS_TOO_MUCH = Code(
+    name="sends-too-much",
+    meaning="A host sends more than its share of a limit, so some of it is ignored. Other hosts keep their share.",
+    cause="The message names the host and the limits. `weavemesh status` on that host shows what runs there.",
+    remedy="If the host is compromised, exclude it: see docs/guides/compromised-host.md. Otherwise reduce its changes.",
+)
+DUPLICATE_IDENTITY = Code(
+    name="duplicate-identity",
+    meaning="Two machines have the identity of one peer, because a disk or a state folder was copied.",
+    cause="Run `weavemesh status` on both machines. The one that was started later says that it is a copy.",
+    remedy="Run `weavemesh reset` on the copy. If neither says so, the peer is compromised: change the cluster secret.",
+)
+COPIED_HOST = Code(
+    name="copied-host",
+    meaning="This host has the identity of another machine that was there first. So it has left the mesh.",
+    cause="Its disk or its state folder is a copy. The message names the other machine if that is known.",
+    remedy="Run `weavemesh reset` here, and then `weavemesh up HOST` to join as a new peer.",
+)

@@ -17,7 +17,8 @@ from weavemesh.directory.model import Entry
 from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flows
 from weavemesh.ipam.requests import Holder, LookupRequest
-from weavemesh.policy.judge import End, judge
+from weavemesh.policy.ends import End
+from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.read import read
 from weavemesh.policy.requests import ConnectionRequest, Judgement

@@ -22,7 +22,7 @@ from msgspec import Struct
 from tabulate import tabulate
 
 from tests.toolkit.lab import BIN, Lab, Machine, Pod, running, wait_until
-from weavemesh.flows.service import WATCHED_S
+from weavemesh.flows.collector import WATCHED_S
 from weavemesh.linux.conntrack import ConnectionEvents
 
 ROUNDS, SECONDS, SECONDS_OF_PACKETS = 8, 4, 15

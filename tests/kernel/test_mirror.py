@@ -16,7 +16,9 @@ from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
 from weavemesh.linux import nftables
 from weavemesh.mirror import mirrors as service
-from weavemesh.mirror.mirrors import Mirror, Mirrors
+from weavemesh.mirror import saved
+from weavemesh.mirror.mirrors import Mirrors
+from weavemesh.mirror.saved import Mirror
 from weavemesh.pods.model import host_ifname
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
@@ -58,7 +60,7 @@ def with_mirrors(machine: Machine, host: Host, play: Callable[[Mirrors], Awaitab
         directory.put("web", WEB)
         host.say(OTHER, COLLECTOR)
         async with asyncio.TaskGroup() as group:
-            mirrors = Mirrors(directory, pool, host.state, own_name=host.table.own_name)
+            mirrors = Mirrors(host.parts(directory, pool), saved.read(host.state))
             running = group.create_task(mirrors.run())
             await play(mirrors)
             running.cancel()
@@ -81,7 +83,7 @@ def test_rules_and_interfaces_follow_the_mirrors(
         await until(lambda: machine.nft("list ruleset").count('dup to "wmm0a200046-in"') == 2)
 
     async def find_again_and_remove(mirrors: Mirrors) -> None:
-        assert mirrors.mirrors == (MIRROR,)
+        assert tuple(mirrors) == (MIRROR,)
         await mirrors.remove("web")
         assert machine.nft("list ruleset") == ""
         assert "wmm" not in machine.ip("link")
@@ -103,12 +105,13 @@ def test_a_mirror_ends_when_its_collector_was_gone_for_long(
         await mirrors.add(MIRROR)
         host.say(LIAR, Entry(IPv4Address("10.32.0.130"), "suricata", "container"))
         host.say(OTHER)
-        await until(lambda: bool(mirrors.failures))
-        assert "because suricata is gone" in mirrors.failures[0]
+        await until(lambda: any(mirrors.problems()))
+        (problem,) = mirrors.problems()
+        assert (problem.code, problem.subject) == ("mirror-interrupted", "web") and "suricata is" in problem.sentence
         assert mirrors.collector(MIRROR) is None, "another host must not get the copies"
-        await until(lambda: mirrors.mirrors == ())
-        assert mirrors.failures == ()
-        assert "wmm" not in machine.ip("link")
+        await until(lambda: tuple(mirrors) == ())
+        assert not any(mirrors.problems())
+        await until(lambda: "wmm" not in machine.ip("link"))
 
     with_mirrors(machine, host, play)
 

@@ -23,9 +23,10 @@ from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.linux import conntrack, nftables
 from weavemesh.policy.compiler import MARK_MASK
 from weavemesh.policy.enforcer import table_guard
+from weavemesh.policy.kernel_table import NAME
 from weavemesh.policy.model import Policies
 from weavemesh.policy.read import read
-from weavemesh.policy.rules import NAME, PolicyRules
+from weavemesh.policy.rules import PolicyRules
 
 pytestmark = pytest.mark.root
 

@@ -17,7 +17,7 @@ from weavemesh.config.options import saved_options
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import service as names
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
-from weavemesh.mirror import mirrors
+from weavemesh.mirror import saved as saved_mirrors
 from weavemesh.policy import sources as policies
 
 STATE = "/var/lib/weavemesh"
@@ -239,7 +239,7 @@ def stored(folder: StateFolder) -> dict[str, Any]:
         "ring": plain(read_snapshot(folder.read(startup.RING_FILE) or b"")),
         "names": plain(names._read(folder)),
         "policies": plain(policies._load(folder)),
-        "mirrors": plain(mirrors._read(folder)),
+        "mirrors": plain(saved_mirrors.read(folder)),
         "relay": json.loads(folder.read(startup.RELAY_FILE) or b"{}"),
         "kubernetes": plain(load_cache(folder)),
     }

@@ -5,7 +5,8 @@ from ipaddress import IPv4Address, ip_address
 
 from tests.toolkit.policy_evaluator import Cluster, Connection
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.policy.judge import End, judge
+from weavemesh.policy.ends import End
+from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.read import read
 

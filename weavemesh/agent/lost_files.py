@@ -13,8 +13,7 @@ from weavemesh.base.problem import Problem, plain
 from weavemesh.base.service import Service
 from weavemesh.directory import document
 from weavemesh.host import Host
-from weavemesh.linux import nftables
-from weavemesh.policy import rules
+from weavemesh.policy import kernel_table
 from weavemesh.policy import sources as policy_sources
 from weavemesh.policy.service import PolicyService
 
@@ -36,7 +35,7 @@ class LostFiles(Service):
     """The losses of this host's state folder."""
 
     def __init__(self, host: Host) -> None:
-        self._folder, self._sources = host.folder, host.service(PolicyService).enforcer.sources
+        self._folder, self._sources = host.folder, host.service(PolicyService).sources
         self._had_policies = _has_published_policies(host.mesh.core.document(host.identity.name))
 
     async def open(self) -> None:
@@ -52,7 +51,8 @@ class LostFiles(Service):
         """A node of Kubernetes keeps its rules until the API server has answered. UserError."""
         if self._sources.is_node or (self._folder.path / policy_sources.FILE).exists():
             return
-        if self._had_policies or self._folder.lost(policy_sources.FILE) or await asyncio.to_thread(_has_policy_rules):
+        is_lost = self._had_policies or bool(self._folder.lost(policy_sources.FILE))
+        if is_lost or await asyncio.to_thread(kernel_table.is_present):
             self._sources.apply([{"policies": {CLOSING_POLICY: {"for": "any", "in": "none", "out": "none"}}}])
             await self._sources.save()
 
@@ -78,11 +78,4 @@ def _has_published_policies(content: bytes | None) -> bool:
     """Whether this document of a host contains policies."""
     with suppress(document.DocumentInvalid):
         return bool(content and document.decode_policies(content))
-    return False
-
-
-def _has_policy_rules() -> bool:
-    """Whether an earlier agent has enforced policies."""
-    with suppress(nftables.NftablesError, OSError):
-        return any(name.startswith(rules.NAME) for name in nftables.tables())
     return False

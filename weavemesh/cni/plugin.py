@@ -43,7 +43,7 @@ from weavemesh.pods.addresses import InvalidAddress
 from weavemesh.pods.delegated import DelegatedPods
 from weavemesh.pods.interface import AddressSource, Wiring
 from weavemesh.pods.model import AttachmentSpec, InterfaceExists, PodAddress, WiringFailed, host_ifname
-from weavemesh.policy.enforcer import NotEnforced
+from weavemesh.policy.service import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
 """Another peer answers a request for addresses in milliseconds. Container runtimes wait a minute or two for an ADD."""

@@ -8,7 +8,7 @@ The entries of this host are in a file, so that a restart loses none.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from logging import WARNING
 from typing import Final
@@ -17,19 +17,19 @@ import msgspec
 from msgspec.structs import replace
 
 from gossip import FairBucket, PeerName
-from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.mesh_service import MeshService
-from weavemesh.directory import document, saved
+from weavemesh.directory import codes, document, saved
 from weavemesh.directory.document import Group
 from weavemesh.directory.host_names import HostNames
 from weavemesh.directory.index import HostIndex, NameIndex, Owners, key_of, without_ipv6
@@ -44,15 +44,8 @@ FILE: Final = "names"
 """In the state folder."""
 PUBLISH_INTERVAL_S: Final = 0.05
 """Between two documents of this host, because many containers often start together. `gossip` limits their rate."""
-NEWS_INTERVAL_S: Final = 0.1
-"""Between two calls of the watchers."""
 INVALID_LINES_BURST: Final = 20
 """Log lines about invalid documents. After these, there is one a minute."""
-
-_LEFT_OUT: Final = (
-    "other hosts do not know {} names of this host, so network policies there may deny their connections; "
-    "run fewer containers here, or give them fewer labels"
-)
 
 Found = tuple[PeerName, Entry]
 """An entry, with the host that has published it."""
@@ -89,8 +82,8 @@ class Directory(Service):
         self._hidden: set[str] = set()
         """The idents of stopped containers."""
         self._host_has_ipv6 = True
-        self.own_changed = asyncio.Event()
-        """Set when an entry of this host changes."""
+        self.own_changed = Notifier[()]("news of a name")
+        """An entry of this host has changed."""
         self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(FILE, content))
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """By namespace and name."""
@@ -106,13 +99,14 @@ class Directory(Service):
         """The valid documents of other hosts. `gossip` has the same objects."""
         self._index = NameIndex()
         self._invalid_lines = FairBucket(burst=INVALID_LINES_BURST, per_second=1 / 60)
-        self.failures: tuple[str, ...] = ()
-        """Current problems, as sentences with the remedy."""
-        self._watchers: list[Callable[[], None]] = []
-        self._each: list[Callable[[PeerName], None]] = []
-        self._news = Debounce(self._call_watchers, interval_s=NEWS_INTERVAL_S)
+        self._left_out = 0
+        """As many entries of this host do not fit into its document."""
+        self.changed = Notifier[()]("news of a name")
+        """The answer to any query may have changed. Other hosts can cause this very often."""
+        self.host_changed = Notifier[PeerName]("news of a name")
+        """`users`, `pods` or `policies` may have changed for this host."""
         self._publication = Debounce(self._publish_document, interval_s=PUBLISH_INTERVAL_S)
-        self._presence = Presence(mesh.core, peers, probes, on_change=self._news.trigger)
+        self._presence = Presence(mesh.core, peers, probes, on_change=self.changed.notify)
         self.host_names = HostNames(mesh.core, peers)
         self._lookup = Lookup(self._index, self.host_names, self._presence, peers, domain=domain)
         peers.watch(self._on_peers_changed)
@@ -216,15 +210,7 @@ class Directory(Service):
             return (entry.address,)
         return (entry.address, embedded_address(self._pool.ula, entry.address))
 
-    def watch(self, act: Callable[[], None]) -> None:
-        """Call `act` soon after a change."""
-        self._watchers.append(act)
-
     # For network policies
-
-    def watch_each(self, act: Callable[[PeerName], None]) -> None:
-        """Call `act` at once with each host for which `users`, `pods` or `policies` may have changed."""
-        self._each.append(act)
 
     def hosts(self) -> tuple[PeerName, ...]:
         """All hosts that have published something."""
@@ -369,7 +355,13 @@ class Directory(Service):
         await self._durable_change()
 
     async def problems(self) -> Iterable[Problem]:
-        return plain(self.failures)
+        if not self._left_out:
+            return ()
+        sentence = (
+            f"other hosts do not know {self._left_out} names of this host, "
+            "so network policies there may deny their connections"
+        )
+        return [codes.TOO_MANY_NAMES(sentence, remedy="run fewer containers here, or give them fewer labels")]
 
     async def run(self) -> None:
         """Save the entries of this host soon after each change, until cancelled."""
@@ -393,13 +385,13 @@ class Directory(Service):
             ) from error
 
     def _own_changed(self) -> None:
-        self.own_changed.set()
         self._file.changed()
         self._published = self._own_entries()
         self._own_groups = document.grouped(self._published, [(int(it.address), it.name) for it in self._stopped()])
         self._lookup.forget()
         self._set_groups(self._peers.own_name, self._own_groups)
         self._publication.trigger()
+        self.own_changed.notify()
 
     def _own_entries(self) -> tuple[Entry, ...]:
         address = self._pool.address_of(HOST_IDENT)
@@ -415,7 +407,7 @@ class Directory(Service):
     def _publish_document(self) -> None:
         entries = self._own_entries()
         content, count = document.encode(entries, self._policies, stopped=self._stopped())
-        self.failures = () if count == len(entries) else (_LEFT_OUT.format(len(entries) - count),)
+        self._left_out = len(entries) - count
         self._mesh.publish_document(content)
 
     # What other hosts say
@@ -446,31 +438,21 @@ class Directory(Service):
         for peer in self.hosts() if before is not self._ranges else ():
             if before.get(peer) != self._ranges.get(peer):
                 self._lookup.host(peer)
-                self._call_each(peer)
+                self.host_changed.notify(peer)
         if self._own_entries() != self._published:
             self._own_changed()
-        self._news.trigger()
+        self.changed.notify()
 
     def _set_groups(self, peer: PeerName, groups: Sequence[Group]) -> None:
         self._index.set(peer, HostIndex(groups, self._peers.owned(peer), self._universe) if groups else None)
-        self._news.trigger()
-        self._call_each(peer)
+        self.changed.notify()
+        self.host_changed.notify(peer)
 
     def _groups(self, peer: PeerName) -> Sequence[Group]:
         return self._own_groups if peer == self._peers.own_name else document.groups(self._contents[peer])
 
     def _is_outside(self, entry: Entry) -> bool:
         return entry.kind == "custom" and entry.address not in self._universe
-
-    def _call_each(self, peer: PeerName) -> None:
-        for act in self._each:
-            with supervision.contained("news of a name"):
-                act(peer)
-
-    def _call_watchers(self) -> None:
-        for act in self._watchers:
-            with supervision.contained("news of a name"):
-                act()
 
 
 def _custom_ident(entry: Entry) -> str:

@@ -58,7 +58,7 @@ from weavemesh.pods.model import (
 )
 from weavemesh.pods.titles import title_of
 from weavemesh.pods.wiring import PodWiring
-from weavemesh.policy.enforcer import NotEnforced
+from weavemesh.policy.service import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
 RESTART_S = 5.0

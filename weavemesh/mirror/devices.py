@@ -69,10 +69,10 @@ def make(collector: IPv4Address, own: IPv4Address) -> Exit:
             peer = VethPeer(name=veth, mac=_EXIT_MAC, netns_fd=here.fileno())
             netlink.perform(rtnetlink.add_vxlan(name, vni(collector), own, collector, VXLAN_PORT))
             netlink.perform(rtnetlink.add_veth(entry, mac=_ENTRY_MAC, mtu=_MTU_MAX, peer=peer))
-            for one in (name, entry, veth):
+            for interface in (name, entry, veth):
                 with suppress(FileNotFoundError):  # a host without IPv6
                     # Otherwise, the collector also gets multicast reports of these interfaces.
-                    (PROC_SYS / f"net/ipv6/conf/{one}/disable_ipv6").write_text("1")
+                    (PROC_SYS / f"net/ipv6/conf/{interface}/disable_ipv6").write_text("1")
             up = rtnetlink.bring_up(socket.if_nametoindex(veth))
             netlink.perform(up, rtnetlink.set_alias(socket.if_nametoindex(name), alias))
     return Exit(name, socket.if_nametoindex(name), socket.if_nametoindex(entry), veth)
@@ -81,7 +81,7 @@ def make(collector: IPv4Address, own: IPv4Address) -> Exit:
 def start(exits: Collection[Exit]) -> None:
     """Bring VXLAN devices up. OSError; EADDRINUSE if another program uses the port."""
     with RouteSocket() as netlink:
-        netlink.perform(*(rtnetlink.bring_up(one.vxlan) for one in exits))
+        netlink.perform(*(rtnetlink.bring_up(exit_.vxlan) for exit_ in exits))
 
 
 def remove(names: Collection[str]) -> None:
@@ -92,5 +92,5 @@ def remove(names: Collection[str]) -> None:
 
 
 def _remove(netlink: RouteSocket, name: str) -> None:
-    for one in (f"{name}-in", name):
-        netlink.perform(rtnetlink.delete_link(one), allowed=(errno.ENODEV,))
+    for interface in (f"{name}-in", name):
+        netlink.perform(rtnetlink.delete_link(interface), allowed=(errno.ENODEV,))

@@ -6,34 +6,29 @@ collector, so both may restart with another address. It ends when one of them wa
 
 import asyncio
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import INFO
 from typing import Final
 
-import msgspec
-from msgspec import Struct
-
 from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
-from weavemesh.base.errors import NewerState, UserError
+from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import Event, log
-from weavemesh.base.state_folder import StateFolder
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.control.address_pool import AddressPool
-from weavemesh.directory.service import Directory
+from weavemesh.host import Host
 from weavemesh.linux import nftables
 from weavemesh.linux.nft_table_guard import NftTableGuard
-from weavemesh.mirror import devices, rules
+from weavemesh.mirror import codes, devices, rules, saved
 from weavemesh.mirror.devices import VXLAN_PORT
-from weavemesh.mirror.rules import Copying, Port
+from weavemesh.mirror.rules import Copying
+from weavemesh.mirror.saved import Mirror
 from weavemesh.pods.model import host_ifname
 
-FILE: Final = "mirrors"
-"""In the state folder."""
 GONE_S: Final = 600.0
 """A mirror ends when its pod or its collector was gone for this time. A host needs some minutes to restart."""
 CHECK_INTERVAL_S: Final = 10.0
@@ -45,29 +40,16 @@ NEWS_INTERVAL_S: Final = 2.0
 START_S: Final = 5.0
 """After a start, the agent may not know yet what runs on other hosts. The kernel copies as before meanwhile."""
 APPLY_S: Final = 5.0
-_NEEDS: Final = f"this needs the kernel module vxlan, and UDP port {VXLAN_PORT}, which no other program may use"
-
-
-class Mirror(Struct, frozen=True):
-    """The packets of a pod of this host are copied to a collector."""
-
-    pod: str
-    """Its title in the directory. A pod has at most one mirror."""
-    collector: str
-    """Likewise."""
-    host: PeerName
-    """The collector's host. Another host that publishes the same name gets no copies."""
-    port: Port | None = None
-    """Only packets from or to this port are copied."""
 
 
 class Mirrors:
-    """Copies packets as the mirrors say, which are in a file."""
+    """Copies packets as the mirrors say, and saves each change of them."""
 
-    def __init__(self, directory: Directory, pool: AddressPool, folder: StateFolder, *, own_name: PeerName) -> None:
-        """UserError if the file cannot be used."""
-        self._directory, self._pool, self._folder, self._own_name = directory, pool, folder, own_name
-        self._mirrors = {one.pod: one for one in _read(folder)}
+    def __init__(self, host: Host, mirrors: Iterable[Mirror]) -> None:
+        self._host, self._directory = host, host.directory
+        self._mirrors = {mirror.pod: mirror for mirror in mirrors}
+        self._informed_at = asyncio.get_running_loop().time() + (START_S if self._mirrors else 0)
+        """From then on, a collector that is not in the directory is gone."""
         self._gone_since: dict[str, float] = {}
         """By pod: when the pod or its collector was first missing."""
         self._guard = NftTableGuard(rules.NAME, family="netdev")
@@ -76,33 +58,38 @@ class Mirrors:
         self._is_due.set()
         self.has_egress: bool | None = None
         """False if the kernel cannot copy packets to a pod, but only those from it. None: not known yet."""
-        self._failure: tuple[str, ...] = ()
+        self._device_problem: Problem | None = None
         self._soon = Debounce(self._wake, interval_s=CHANGE_INTERVAL_S)
-        directory.watch_each(self._on_host_changed)
+        host.directory.host_changed.watch(self._on_host_changed)
         # Whether the host of a collector answers is not news of one host.
-        directory.watch(Debounce(self._wake, interval_s=NEWS_INTERVAL_S).trigger)
+        host.directory.changed.watch(Debounce(self._wake, interval_s=NEWS_INTERVAL_S).trigger)
 
-    @property
-    def mirrors(self) -> tuple[Mirror, ...]:
-        """All mirrors of this host."""
-        return tuple(self._mirrors.values())
+    def __iter__(self) -> Iterator[Mirror]:
+        return iter(self._mirrors.values())
 
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """Current problems, as sentences with the remedy."""
+    def problems(self) -> Iterator[Problem]:
+        """Why packets are not copied."""
+        yield from self._kernel_problems()
         now = asyncio.get_running_loop().time()
-        gone = (
-            f"no packets of {one.pod} are copied to {one.collector}, because {missing} is gone; "
-            f"start it, or the mirror ends in {duration(self._gone_since[one.pod] + GONE_S - now)}"
-            for one in self._mirrors.values()
-            if now - self._gone_since.get(one.pod, now) >= START_S and (missing := self._missing(one))
-        )
-        return (*self._failure, *map(str, self._guard.problems if self._mirrors else ()), *gone)
+        for mirror in self:
+            gone_s = now - self._gone_since.get(mirror.pod, now)
+            if gone_s >= START_S and (missing := self._missing(mirror)):
+                yield codes.MIRROR_INTERRUPTED(
+                    f"no packets of {mirror.pod} are copied to {mirror.collector}, because {missing} is gone",
+                    remedy=f"start it, or the mirror ends in {duration(GONE_S - gone_s)}",
+                    subject=mirror.pod,
+                )
+
+    def _kernel_problems(self) -> Iterator[Problem]:
+        if self._device_problem:
+            yield self._device_problem
+        if self._mirrors:
+            yield from self._guard.problems
 
     def collector(self, mirror: Mirror) -> IPv4Address | None:
         """The address to which packets are copied now. None if the collector is gone."""
-        found = (one.address for one in self._directory.users(mirror.host) if one.title == mirror.collector)
-        return next(found, None)
+        entries = self._directory.users(mirror.host)
+        return next((entry.address for entry in entries if entry.title == mirror.collector), None)
 
     async def add(self, mirror: Mirror) -> None:
         """Add a mirror, or replace that of the same pod. In force and on disk when it returns.
@@ -112,21 +99,22 @@ class Mirrors:
         async with self._changing:
             before = self._mirrors
             await self._set({**before, mirror.pod: mirror})
-            if problems := (*self._failure, *map(str, self._guard.problems)):
+            if problem := next(self._kernel_problems(), None):
                 await self._set(before)
-                raise UserError("; ".join(problems), remedy="nothing was changed")
+                raise UserError(problem.sentence, remedy=f"{problem.remedy}; nothing was changed")
 
     async def remove(self, pod: str) -> None:
         """End the mirror of a pod. UserError if it has none."""
         async with self._changing:
             if pod not in self._mirrors:
                 raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
-            await self._set({name: one for name, one in self._mirrors.items() if name != pod})
+            await self._set({name: mirror for name, mirror in self._mirrors.items() if name != pod})
 
     async def _set(self, mirrors: Mapping[str, Mirror]) -> None:
-        await asyncio.to_thread(self._folder.write, FILE, msgspec.msgpack.encode(tuple(mirrors.values())))
+        await asyncio.to_thread(saved.write, self._host.folder, mirrors.values())
         self._mirrors = dict(mirrors)
         await self._apply()
+        self._wake()  # from now on, they are checked regularly
 
     async def run(self) -> None:
         """Keep interfaces and rules as they should be, until cancelled. The kernel then continues to copy."""
@@ -134,7 +122,6 @@ class Mirrors:
 
     async def _follow(self) -> None:
         clock = asyncio.get_running_loop().time
-        started = clock()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_INTERVAL_S if self._mirrors else None):
@@ -142,28 +129,28 @@ class Mirrors:
             self._is_due.clear()
             async with self._changing:
                 await self._end_old()
-                if clock() - started >= START_S or not self._gone_since:
+                if clock() >= self._informed_at or not self._gone_since:
                     await self._apply()
 
     def _on_host_changed(self, peer: PeerName) -> None:
         """Only this host and those of the collectors matter."""
-        if any(peer in (one.host, self._own_name) for one in self._mirrors.values()):
+        if any(peer in (mirror.host, self._host.identity.name) for mirror in self):
             self._soon.trigger()
 
     def _wake(self) -> None:
-        if self._mirrors or self._failure:
+        if self._mirrors or self._device_problem:
             self._is_due.set()
 
     async def _end_old(self) -> None:
         """End the mirrors whose pod or collector was gone for long."""
         now = asyncio.get_running_loop().time()
-        gone = [one.pod for one in self._mirrors.values() if self._missing(one)]
+        gone = [mirror.pod for mirror in self if self._missing(mirror)]
         self._gone_since = {pod: self._gone_since.get(pod, now) for pod in gone}
         old = {pod for pod, since in self._gone_since.items() if now - since >= GONE_S}
         if old:
             log(INFO, Event.MIRROR_ENDED, pods=", ".join(sorted(old)), reason="the pod or the collector is gone")
             with suppress(UserError):  # it is tried again
-                await self._set({pod: one for pod, one in self._mirrors.items() if pod not in old})
+                await self._set({pod: mirror for pod, mirror in self._mirrors.items() if pod not in old})
 
     def _missing(self, mirror: Mirror) -> str | None:
         """The pod if it does not run on this host, or the collector if it does not run or its host does not answer."""
@@ -176,18 +163,18 @@ class Mirrors:
         """Make interfaces and rules as they should be. What is new comes first."""
         present = await asyncio.to_thread(devices.present)
         if not self._mirrors and not present:
-            self._failure = ()
+            self._device_problem = None
             return
-        own = self._pool.address_of(HOST_IDENT)
+        own = self._host.pool.address_of(HOST_IDENT)
         links = {entry.title: host_ifname(ident) for ident, entry in self._directory.pods().items()}
         wanted = [
-            (one, links[one.pod], address)
-            for one in self._mirrors.values()
-            if one.pod in links and (address := self.collector(one)) is not None
+            (mirror, links[mirror.pod], address)
+            for mirror in self
+            if mirror.pod in links and (address := self.collector(mirror)) is not None
         ]
         try:
             copying = [] if own is None else await asyncio.to_thread(_make, wanted, own)
-            exits = {one.exit for one in copying}
+            exits = {pod.exit for pod in copying}
             if self.has_egress is None:
                 self.has_egress = await nftables.has_egress()
             self._guard.declare(rules.table(copying, has_egress=self.has_egress) if copying else None)
@@ -195,12 +182,15 @@ class Mirrors:
                 await self._guard.wait_applied()
             # Not before, because the rules drop what others send to these devices.
             await asyncio.to_thread(devices.start, exits)
-            await asyncio.to_thread(devices.remove, set(present) - {one.name for one in exits})
-            self._failure = ()
+            await asyncio.to_thread(devices.remove, set(present) - {exit_.name for exit_ in exits})
+            self._device_problem = None
         except TimeoutError:
             pass  # the guard knows why, and tries again
         except OSError as error:
-            self._failure = (f"packets cannot be copied: {error}; {_NEEDS}",)
+            self._device_problem = codes.MIRROR_FAILED(
+                f"packets cannot be copied: {error}",
+                remedy=f"this needs the kernel module vxlan, and UDP port {VXLAN_PORT}, which no other program may use",
+            )
 
 
 def _make(wanted: Iterable[tuple[Mirror, str, IPv4Address]], own: IPv4Address) -> list[Copying]:
@@ -211,14 +201,7 @@ def _make(wanted: Iterable[tuple[Mirror, str, IPv4Address]], own: IPv4Address) -
     exits = {address: devices.make(address, own) for address in {address for _, _, address in wanted}}
     indexes = {name: index for index, name in socket.if_nameindex()}
     return [
-        Copying(f"{one.pod} to {one.collector}", link, indexes[link], exits[address], one.port)
-        for one, link, address in wanted
+        Copying(f"{mirror.pod} to {mirror.collector}", link, indexes[link], exits[address], mirror.port)
+        for mirror, link, address in wanted
         if link in indexes
     ]
-
-
-def _read(folder: StateFolder) -> tuple[Mirror, ...]:
-    try:
-        return msgspec.msgpack.decode(folder.read(FILE) or b"\x90", type=tuple[Mirror, ...])
-    except msgspec.DecodeError as error:
-        raise NewerState(folder.path / FILE, error, otherwise="remove it, and start the mirrors again") from error

@@ -4,6 +4,9 @@ from msgspec import Struct
 
 from weavemesh.base.request import Changed, Nothing, Request
 
+Port = tuple[str, int | None]
+"""A protocol and a port; None if the protocol has none."""
+
 
 class MirrorRequest(Struct, frozen=True, kw_only=True):
     """Copy the packets of a pod of this host to a collector, instead of where they were copied before."""
@@ -12,7 +15,7 @@ class MirrorRequest(Struct, frozen=True, kw_only=True):
     """The pod, by its attachment."""
     collector: str
     """An address or a name in the mesh."""
-    port: tuple[str, int | None] | None = None
+    port: Port | None = None
     """Only packets of this protocol, from or to this port. None: all packets."""
 
 

@@ -12,6 +12,7 @@ from msgspec import Struct
 from weavemesh.linux import nft_rules as nft
 from weavemesh.linux.nft_rules import Chain, Rule, Table
 from weavemesh.mirror.devices import VXLAN_PORT, Exit
+from weavemesh.mirror.requests import Port
 
 NAME: Final = f"{nft.PREFIX}mirror"
 
@@ -24,9 +25,6 @@ _IS_ANSWER_TO_COPY: Final[Rule] = (
     nft.match("@th,240,16", VXLAN_PORT),
     nft.ACCEPT,
 )
-
-Port = tuple[str, int | None]
-"""A protocol and a port; None if the protocol has none."""
 
 
 class Copying(Struct, frozen=True):
@@ -45,19 +43,19 @@ class Copying(Struct, frozen=True):
 
 def table(copying: Collection[Copying], *, has_egress: bool) -> Table:
     """The table. Without `has_egress`, only packets that pods send are copied."""
-    chains = [chain for one in copying for chain in _of_pod(one, has_egress=has_egress)]
-    for one in sorted({one.exit for one in copying}, key=lambda one: one.name):
-        chains.append(Chain(f"{one.veth}-{one.entry}", ((nft.fwd(one.vxlan),),), "ingress", device=one.veth))
+    chains = [chain for pod in copying for chain in _of_pod(pod, has_egress=has_egress)]
+    for exit_ in sorted({pod.exit for pod in copying}, key=lambda exit_: exit_.name):
+        chains.append(Chain(f"{exit_.veth}-{exit_.entry}", ((nft.fwd(exit_.vxlan),),), "ingress", device=exit_.veth))
         # Anybody could send VXLAN packets to this host.
-        chains.append(Chain(f"{one.name}-{one.vxlan}", ((nft.DROP,),), "ingress", device=one.name))
+        chains.append(Chain(f"{exit_.name}-{exit_.vxlan}", ((nft.DROP,),), "ingress", device=exit_.name))
     return Table(NAME, tuple(chains), family="netdev")
 
 
-def _of_pod(one: Copying, *, has_egress: bool) -> Iterator[Chain]:
-    copies = tuple((*wanted, nft.dup(one.exit.entry), nft.comment(one.title)) for wanted in _wanted(one.port))
-    yield Chain(f"from-{one.link}-{one.index}", (_IS_ANSWER_TO_COPY, *copies), "ingress", device=one.link)
+def _of_pod(pod: Copying, *, has_egress: bool) -> Iterator[Chain]:
+    copies = tuple((*wanted, nft.dup(pod.exit.entry), nft.comment(pod.title)) for wanted in _wanted(pod.port))
+    yield Chain(f"from-{pod.link}-{pod.index}", (_IS_ANSWER_TO_COPY, *copies), "ingress", device=pod.link)
     if has_egress:
-        yield Chain(f"to-{one.link}-{one.index}", (_IS_COPY, *copies), "egress", device=one.link)
+        yield Chain(f"to-{pod.link}-{pod.index}", (_IS_COPY, *copies), "egress", device=pod.link)
 
 
 def _wanted(port: Port | None) -> Iterator[Rule]:

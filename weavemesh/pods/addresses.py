@@ -18,7 +18,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.pods.model import PodAddress, short_container_id
 from weavemesh.pods.titles import in_use
-from weavemesh.policy.enforcer import Enforcer
+from weavemesh.policy.service import PolicyService
 
 
 class InvalidAddress(Exception):
@@ -28,7 +28,7 @@ class InvalidAddress(Exception):
 class PodAddresses:
     """The addresses of pods on this host."""
 
-    def __init__(self, pool: AddressPool, directory: Directory, policy: Enforcer) -> None:
+    def __init__(self, pool: AddressPool, directory: Directory, policy: PolicyService) -> None:
         self._pool = pool
         self._directory = directory
         self._policy = policy

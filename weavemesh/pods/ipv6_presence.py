@@ -40,12 +40,14 @@ class Ipv6Presence:
         """`interface` is the tunnel device."""
         self._directory, self._addresses, self._interface = directory, addresses, interface
         self._schedules: dict[str, _Schedule] = {}
+        self._own_changed = asyncio.Event()
+        directory.own_changed.watch(self._own_changed.set)
 
     async def run(self) -> None:
         """Check until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            self._directory.own_changed.clear()
+            self._own_changed.clear()
             now = loop.time()
             is_enabled = _is_enabled(self._interface)
             self._directory.set_has_ipv6(HOST_IDENT, has_ipv6=is_enabled)
@@ -57,7 +59,7 @@ class Ipv6Presence:
             next_at = min((schedule.due for schedule in self._schedules.values()), default=now + INTERVAL_S_MAX)
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(next_at):
-                    await self._directory.own_changed.wait()
+                    await self._own_changed.wait()
 
     def _take_due(self, now: float) -> dict[str, IPv6Address]:
         """The pods to check now. Each is due again at twice its age, and all old ones together."""

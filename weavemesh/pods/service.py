@@ -48,7 +48,7 @@ class PodService(Service):
         self._kernel = host.service(TunnelService).kernel
         self.mtu = host.mesh.own.mtu
         self.wiring = PodWiring()
-        self.addresses = PodAddresses(host.pool, host.directory, host.service(PolicyService).enforcer)
+        self.addresses = PodAddresses(host.pool, host.directory, host.service(PolicyService))
         self.lock = KeyedLock()
         """By ident, for all who add and delete pods."""
         self.stopped: dict[str, str] = {}

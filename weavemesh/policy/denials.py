@@ -7,22 +7,26 @@ connections first. So those of other hosts are still seen.
 
 import asyncio
 import time
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossip import FairBucket, FairShare, Lineage
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.nflog import LoggedPacket, PacketLog
 from weavemesh.policy.compiler import LOG_GROUP
-from weavemesh.policy.enforcer import Enforcer
-from weavemesh.policy.judge import End, judge
+from weavemesh.policy.ends import End, Ends
+from weavemesh.policy.judge import judge
 from weavemesh.policy.model import Direction
 from weavemesh.policy.requests import Denial, DeniedEnd, RecentDenials
+from weavemesh.policy.sources import PolicySources
 
 KEPT_MAX: Final = 500
 """Connections. Older ones are forgotten."""
@@ -60,8 +64,11 @@ class _Denied(Struct, frozen=True):
 class Denials:
     """The connections that were denied last on this host."""
 
-    def __init__(self, policy: Enforcer) -> None:
-        self.policy = policy
+    def __init__(
+        self, sources: PolicySources, ends: Ends, *, is_enforced: bool, set_noisy: Callable[[Iterable[str]], None]
+    ) -> None:
+        """`set_noisy` gets the hosts that need a limit of their own in the kernel."""
+        self._sources, self._ends, self._is_enforced, self._set_noisy = sources, ends, is_enforced, set_noisy
         self._denied: dict[_Key, _Denied] = {}
         """In the order of the last packet."""
         self._room = FairShare[_Key](limit=KEPT_MAX)
@@ -70,26 +77,23 @@ class Denials:
         self._noisy_timer: asyncio.TimerHandle | None = None
         self.count = 0
         """The denied packets so far."""
-        self._has_news = asyncio.Event()
-        self._failure: tuple[str, ...] = ()
-
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """Why denied connections are not seen, as a sentence with the remedy."""
-        return self._failure if self.policy.policies.policies else ()
+        self._news = Notifier[()]("a denied packet")
+        self.problem: Problem | None = None
+        """Why denied connections are not seen."""
 
     async def run(self) -> None:
         """Collect packets until cancelled."""
         while True:
             try:
                 with PacketLog(LOG_GROUP) as log:
-                    self._failure = ()
+                    self.problem = None
                     while True:
                         for packet in await log.receive():
                             with supervision.contained("a denied packet"):
                                 self.add(packet)
             except UserError as error:
-                self._failure = (f"`weavemesh policy watch` shows nothing: {error}",)
+                sentence = f"`weavemesh policy watch` shows nothing: {error.sentence}"
+                self.problem = replace(error.problem, sentence=sentence)
                 await asyncio.sleep(RETRY_S)
 
     def add(self, logged: LoggedPacket) -> None:
@@ -105,7 +109,7 @@ class Denials:
         key = (client, server, packet.protocol, port, direction)
         before = self._denied.pop(key, None)  # the last one comes last
         self.count += 1
-        sender = self.policy.senders()(packet.source)
+        sender = self._ends.senders()(packet.source)
         if self._lookups.take(sender, time.monotonic()):
             ends = self._kept(client), self._kept(server)
         else:
@@ -123,12 +127,11 @@ class Denials:
         )
         for lost in self._room.put(key, sender):
             self._forget_oldest(lost)
-        self._has_news.set()
-        self._has_news = asyncio.Event()
+        self._news.notify()
 
     def _kept(self, address: IPAddress) -> End | IPAddress:
         """What has the address now. It may be gone when somebody asks."""
-        end = self.policy.end(address)
+        end = self._ends.at(address)
         labels, ports = ({}, ()) if end.entry is None else (end.entry.labels, end.entry.ports)
         size = 128 * (len(labels) + len(ports)) + sum(map(len, (*labels, *labels.values())))
         return end if size <= DETAILS_BYTES_MAX else address
@@ -156,16 +159,13 @@ class Denials:
         now, loop = time.monotonic(), asyncio.get_running_loop()
         self._noisy_until = {sender: until for sender, until in self._noisy_until.items() if until > now}
         self._noisy_timer = loop.call_later(NOISY_INTERVAL_S, self._follow_noisy) if self._noisy_until else None
-        self.policy.set_noisy(self._noisy_until)
+        self._set_noisy(self._noisy_until)
 
     async def recent(self, *, known: int, wait_s: float) -> RecentDenials:
         """The connections with packets after the first `known` ones. Waits up to `wait_s` for one."""
         if known > self.count:  # the agent was restarted
             known = 0
-        with suppress(TimeoutError):
-            async with asyncio.timeout(wait_s):
-                while self.count <= known:
-                    await self._has_news.wait()
+        await self._news.wait_until(lambda: self.count > known, timeout_s=wait_s)
         count, new = self.count, [denied for denied in self._denied.values() if denied.number > known]
         explained = []
         for denied in new:
@@ -176,8 +176,9 @@ class Denials:
     def _explain(self, denied: _Denied) -> Denial:
         """With the policies in force now."""
         ends = denied.client, denied.server
-        client, server = (end if isinstance(end, End) else self.policy.end(end) for end in ends)
-        found = judge(self.policy.policies, client, server, denied.protocol, denied.port, denied.direction)
+        client, server = (end if isinstance(end, End) else self._ends.at(end) for end in ends)
+        decision = judge(self._sources.policies, client, server, denied.protocol, denied.port, denied.direction)
+        changed = "the policies or labels have changed, and would allow it now"
         return Denial(
             last_at=denied.last_at,
             count=denied.count,
@@ -186,10 +187,10 @@ class Denials:
             protocol=denied.protocol,
             port=denied.port,
             direction=denied.direction,
-            policies=() if found.allowed else found.policies,
-            reason="the policies or labels have changed, and would allow it now" if found.allowed else found.sentence,
-            remedy=found.remedy,
-            dropped=self.policy.is_enforced,
+            policies=() if decision.allowed else decision.policies,
+            reason=changed if decision.allowed else decision.sentence,
+            remedy=decision.remedy,
+            dropped=self._is_enforced,
         )
 
 

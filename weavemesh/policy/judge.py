@@ -10,8 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.base.types import IPAddress
-from weavemesh.directory.model import Entry
+from weavemesh.policy.ends import End
 from weavemesh.policy.model import (
     Direction,
     Network,
@@ -29,26 +28,6 @@ from weavemesh.policy.stable_labels import stable_labels
 
 _NAMES_MAX: Final = 3
 """As many policies are named in a sentence."""
-
-
-class End(Struct, frozen=True):
-    """The client or the server of a connection."""
-
-    address: IPAddress
-    entry: Entry | None = None
-    """None: outside the mesh, or nobody has published yet what uses the address."""
-    is_mesh: bool = False
-    """Whether the address is in the range of the mesh."""
-
-    @property
-    def is_unknown(self) -> bool:
-        """Whether it may be a pod whose labels are not known yet."""
-        return self.is_mesh if self.entry is None else not self.entry.is_described
-
-    @property
-    def title(self) -> str:
-        """For people."""
-        return str(self.address) if self.entry is None else self.entry.title
 
 
 def judge(

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing, Poll, Request
 from weavemesh.directory.model import Labels
 from weavemesh.policy.model import Direction
@@ -76,8 +77,9 @@ class ClusterPoliciesRequest(Struct, frozen=True, kw_only=True):
 class ClusterFailuresRequest(Struct, frozen=True, kw_only=True):
     """Why changes of policies and labels do not arrive from the API server; replaces what was said before."""
 
+    problems: tuple[Problem, ...] = ()
     sentences: tuple[str, ...] = ()
-    """Each with its remedy."""
+    """In place of `problems`, from release 0.1.0. Each has its remedy."""
 
 
 class ApplyRequest(Struct, frozen=True, kw_only=True):

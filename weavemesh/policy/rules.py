@@ -12,13 +12,13 @@ from typing import Final
 from gossip import PeerName
 from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import Entry
-from weavemesh.linux.nft_rules import INET_SERVICE, PREFIX, Chain, Set, Table
+from weavemesh.linux.nft_rules import INET_SERVICE, Chain, Set, Table
 from weavemesh.policy.compiler import Compiler, Family, HostChains, PodChains
+from weavemesh.policy.kernel_table import NAME
 from weavemesh.policy.members import MemberSets, PortMembers, Progress
 from weavemesh.policy.model import Policies
 from weavemesh.policy.names import describe
 
-NAME: Final = f"{PREFIX}policy"
 _NUMBERS: Final = 64
 """Of rules, in six bits of a connection's mark."""
 

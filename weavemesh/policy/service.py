@@ -1,47 +1,72 @@
 """Enforces network policies on this host, and answers the requests about them."""
 
+import asyncio
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from ipaddress import ip_address
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from gossip import PeerName
 from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import title
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.on_demand import OnDemand
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import WAIT_S_MAX, Changed, Nothing, Poll
 from weavemesh.base.service import Answers, Service
 from weavemesh.directory.search import address_of
 from weavemesh.host import Host
-from weavemesh.policy import requests
-from weavemesh.policy.denials import Denials
-from weavemesh.policy.enforcer import Enforcer, table_guard
-from weavemesh.policy.judge import End, judge
+from weavemesh.policy import codes, kernel_table, requests
+from weavemesh.policy.ends import End, Ends
 from weavemesh.policy.model import Direction
-from weavemesh.policy.rules import PolicyRules
-from weavemesh.policy.sources import PolicySources
+from weavemesh.policy.sources import PolicySources, Source
+
+if TYPE_CHECKING:
+    from weavemesh.policy.enforcer import Enforcer
+
+
+class NotEnforced(UserError):
+    """The kernel does not have the rules for a new pod."""
 
 
 class PolicyService(Service):
-    """It is ready when the stored policies are in force."""
+    """It is ready when the stored policies are in force. The enforcer starts with the first policy."""
 
     def __init__(self, host: Host) -> None:
-        self._host, self.directory, config = host, host.directory, host.config
-        is_node = config.node is not None
-        sources = PolicySources(
-            host.directory, host.peers, host.mesh.core, host.folder, policy_from=config.policy_from, is_node=is_node
-        )
-        rules = PolicyRules(is_enforced=config.policy == "enforce")
-        self.enforcer = Enforcer(host.directory, host.pool, sources, rules=rules, guard=table_guard())
-        self.denied = Denials(self.enforcer)
+        self._host, self._directory = host, host.directory
+        self._is_enforced = host.config.policy == "enforce"
+        self.sources, self.ends = PolicySources(host), Ends(host)
+        self._enforcer = OnDemand(self._build_enforcer)
+        self._cluster_problems: tuple[Problem, ...] = ()
+        """Why changes in Kubernetes do not arrive."""
+
+    def _build_enforcer(self) -> "Enforcer":
+        from weavemesh.policy.enforcer import Enforcer  # not at the top: most agents have no policies
+
+        return Enforcer(self._host, self.sources, self.ends, is_enforced=self._is_enforced)
+
+    def _needed_enforcer(self) -> "Enforcer | None":
+        """None if this agent has never had policies, and has found no rules in the kernel."""
+        return self._enforcer.get() if self.sources.policies.policies else self._enforcer.built
+
+    async def open(self) -> None:
+        if await asyncio.to_thread(kernel_table.is_present):
+            self._enforcer.get()  # it removes the rules of an earlier agent if their policies are gone
 
     async def run(self) -> None:
-        await supervision.supervise(self.enforcer.run, self.denied.run)
+        await supervision.supervise(self.sources.run, self._enforce)
+
+    async def _enforce(self) -> None:
+        await self.sources.changed.wait_until(self._needed_enforcer)
+        await self._enforcer.get().run()
 
     async def ready(self) -> None:
-        await self.enforcer.settled()
-
-    async def problems(self) -> Iterable[Problem]:
-        return plain((*self.enforcer.failures, *self.denied.failures))
+        if self.sources.policies.policies:
+            # If the kernel does not take the rules, the status says why.
+            with supervision.contained("network policies"), suppress(UserError):
+                await self._in_force()
 
     def answers(self) -> Answers:
         return {
@@ -54,91 +79,145 @@ class PolicyService(Service):
             requests.SET_CLUSTER_FAILURES: self.set_cluster_failures,
         }
 
+    async def status(self) -> Mapping[str, object]:
+        policies, enforcer = self.sources.policies, self._enforcer.built
+        status = requests.PolicyStatus(
+            policies=len(policies.policies),
+            pods=sum(bool(policies.selecting(pod)) for pod in self._directory.pods().values()),
+            enforced=self._is_enforced,
+            denied_ingress=await enforcer.denied("ingress") if enforcer else 0,
+            denied_egress=await enforcer.denied("egress") if enforcer else 0,
+            hosts=self.sources.hosts,
+        )
+        return {"policy": status}
+
+    async def problems(self) -> Iterable[Problem]:
+        enforcer = self._enforcer.built
+        return (*self.sources.problems(), *self._cluster_problems, *(enforcer.problems() if enforcer else ()))
+
+    # Changes. They are in force and on disk when the method returns. UserError.
+
+    async def apply(self, request: requests.ApplyRequest) -> requests.Applied:
+        """Add or replace policies of this host."""
+        outcomes = self.sources.apply(request.documents)
+        await asyncio.gather(self.sources.save(), self._in_force())
+        return requests.Applied(policies=dict(outcomes))
+
+    async def delete(self, request: requests.DeleteRequest) -> Changed:
+        """Delete policies of this host."""
+        self.sources.delete(request.names)
+        await asyncio.gather(self.sources.save(), self._in_force())
+        return Changed(sentences=tuple(f"policy/{name} deleted" for name in request.names))
+
     async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
         """Replace all policies from Kubernetes."""
-        await self.enforcer.set_cluster_policies(request.objects, request.namespaces)
+        await self.sources.set_cluster(Source(request.objects, request.namespaces))
+        await asyncio.gather(self.sources.save(), self._in_force())
         return Changed()
 
     async def set_cluster_failures(self, request: requests.ClusterFailuresRequest) -> Changed:
         """Replace the problems with the API server that the status shows."""
-        self.enforcer.cluster_failures = request.sentences
+        older = (codes.POLICIES_OUTDATED(sentence, remedy="") for sentence in request.sentences)
+        self._cluster_problems = request.problems or tuple(older)
         return Changed()
 
-    async def apply(self, request: requests.ApplyRequest) -> requests.Applied:
-        """Add or replace policies of this host."""
-        return requests.Applied(policies=dict(await self.enforcer.apply(request.documents)))
+    async def in_force_for(self, ident: str) -> None:
+        """Return when the kernel has the rules for the pod with this ident.
 
-    async def delete(self, request: requests.DeleteRequest) -> Changed:
-        """Delete policies of this host."""
-        await self.enforcer.delete(request.names)
-        return Changed(sentences=tuple(f"policy/{name} deleted" for name in request.names))
+        NotEnforced if the kernel does not take them and a policy could select the pod.
+        """
+        if not self.sources.policies.policies:
+            return
+        if self.sources.is_node:
+            await self._enforcer.get().wait_for_labels(ident)
+        try:
+            await self._in_force()
+        except UserError as error:
+            pod, policies = self._directory.own(ident), self.sources.policies
+            if self._is_enforced and pod and (policies.selecting(pod) or policies.undecided(pod)):
+                raise NotEnforced(error.sentence, remedy=error.remedy) from error
+
+    async def _in_force(self) -> None:
+        if enforcer := self._needed_enforcer():
+            await enforcer.in_force()
+
+    # Queries
 
     async def policies(self, _: Nothing) -> tuple[requests.PolicySummary, ...]:
         """All policies that count on this host."""
-        pods, namespaces = self.directory.pods().values(), self.enforcer.policies.namespaces
+        pods, namespaces = self._directory.pods().values(), self.sources.policies.namespaces
         return tuple(
             requests.PolicySummary(
-                name=one.name,
+                name=policy.name,
                 source=source,
-                selects=str(one.subject),
-                pods=sum(one.subject.matches(pod, namespaces) for pod in pods),
+                selects=str(policy.subject),
+                pods=sum(policy.subject.matches(pod, namespaces) for pod in pods),
             )
-            for source, policies in sorted(self.enforcer.sources.by_source.items())
-            for one in policies
+            for source, policies in sorted(self.sources.by_source.items())
+            for policy in policies
         )
 
-    async def judge(self, request: requests.ConnectionRequest) -> requests.Judgement:
-        """Whether the policies allow a connection. UserError if an end has an unknown name."""
-        client, server = await self._end(request.client), await self._end(request.server)
-
-        def decision(direction: Direction) -> requests.Decision:
-            if other := self._decided_elsewhere(client, server, direction):
-                return other
-            found = judge(self.enforcer.policies, client, server, request.protocol, request.port, direction)
-            if self.enforcer.sources.is_node and server.address.is_private and not server.is_mesh:
-                service = "if this is the address of a Service, ask about one of its pods instead"
-                found = replace(found, remedy="; ".join(filter(None, (found.remedy, service))))
-            if not found.allowed and not self.enforcer.is_enforced:
-                found = replace(found, sentence=f"{found.sentence}, but with `--policy observe` nothing is dropped")
-            return found
-
-        return requests.Judgement(
-            egress=decision("egress"), ingress=decision("ingress"), in_mesh=client.is_mesh and server.is_mesh
-        )
+    @property
+    def denied_packets(self) -> int:
+        """How many the kernel has logged so far. With this as `known`, `denials` returns only what is new."""
+        return self._enforcer.built.denials.count if self._enforcer.built else 0
 
     async def denials(self, poll: Poll) -> requests.RecentDenials:
         """The connections that the policies deny on this host."""
-        return await self.denied.recent(known=poll.known, wait_s=min(poll.wait_s, WAIT_S_MAX))
+        wait_s = min(poll.wait_s, WAIT_S_MAX)
+        if enforcer := self._needed_enforcer():
+            return await enforcer.denials.recent(known=poll.known, wait_s=wait_s)
+        await self.sources.changed.wait_until(self._needed_enforcer, timeout_s=wait_s)
+        return requests.RecentDenials(denials=(), known=0)
 
-    async def status(self) -> Mapping[str, object]:
-        """How many policies there are, and what they deny."""
-        denied = await self.enforcer.denied()
-        status = requests.PolicyStatus(
-            policies=len(self.enforcer.policies.policies),
-            pods=self.enforcer.selected(),
-            enforced=self.enforcer.is_enforced,
-            denied_ingress=denied["ingress"],
-            denied_egress=denied["egress"],
-            hosts=self.enforcer.sources.hosts,
+    async def judge(self, request: requests.ConnectionRequest) -> requests.Judgement:
+        """Whether the policies allow a connection. UserError if an end has an unknown name."""
+        from weavemesh.policy.judge import judge  # not at the top: few agents are asked
+
+        client, server = await self._end(request.client), await self._end(request.server)
+
+        def decide(direction: Direction) -> requests.Decision:
+            if decision := self._decided_elsewhere(client, server, direction):
+                return decision
+            decision = judge(self.sources.policies, client, server, request.protocol, request.port, direction)
+            if self.sources.is_node and server.address.is_private and not server.is_mesh:
+                service = "if this is the address of a Service, ask about one of its pods instead"
+                decision = replace(decision, remedy="; ".join(filter(None, (decision.remedy, service))))
+            if not decision.allowed and not self._is_enforced:
+                sentence = f"{decision.sentence}, but with `--policy observe` nothing is dropped"
+                decision = replace(decision, sentence=sentence)
+            return decision
+
+        return requests.Judgement(
+            egress=decide("egress"), ingress=decide("ingress"), in_mesh=client.is_mesh and server.is_mesh
         )
-        return {"policy": status}
+
+    async def judge_ingress(self, request: requests.ConnectionRequest, *, host: PeerName) -> requests.Decision:
+        """Whether the server gets the connection. If this host does not know, by the policies applied on `host`."""
+        from weavemesh.policy.judge import judge  # not at the top: few agents are asked
+
+        decision = (await self.judge(request)).ingress
+        if decision.allowed is not None:
+            return decision
+        client, server = await self._end(request.client), await self._end(request.server)
+        return judge(await self.sources.published(host), client, server, request.protocol, request.port, "ingress")
 
     async def _end(self, text: str) -> End:
         try:
-            return self.enforcer.end(ip_address(text))
+            return self.ends.at(ip_address(text))
         except ValueError:
-            return self.enforcer.end(await address_of(self.directory, self._host.pool, text))
+            return self.ends.at(await address_of(self._directory, self._host.pool, text))
 
     def _decided_elsewhere(self, client: End, server: End, direction: Direction) -> requests.Decision | None:
         """The decision if it does not depend on the policies of this host."""
         subject = client if direction == "egress" else server
-        found, other = self.directory.user(subject.address), self.directory.user(client.address)
-        if found is None or found[1].kind == "host":
+        user, sender = self._directory.user(subject.address), self._directory.user(client.address)
+        if user is None or user[1].kind == "host":
             return None
-        host, entry = found
-        if direction == "ingress" and other is not None and other[0] == host and other[1].kind == "host":
+        host, entry = user
+        if direction == "ingress" and sender is not None and sender[0] == host and sender[1].kind == "host":
             return requests.Decision(True, (), "a host can always connect to its own pods")
-        if host == self._host.identity.name or (self.enforcer.sources.is_node and entry.kind == "pod"):
+        if host == self._host.identity.name or (self.sources.is_node and entry.kind == "pod"):
             return None  # all nodes of Kubernetes have the same policies
         name = title(nickname=self._host.membership.nicknames().get(host), name=host)
         return requests.Decision(

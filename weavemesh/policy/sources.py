@@ -6,8 +6,8 @@ state files nor other releases depend on `weavemesh.policy.model`.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import lru_cache
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache, partial
 from logging import WARNING
 from math import inf
 from typing import Any, Final, Literal, Self
@@ -16,19 +16,19 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import UNPROVEN, Mesh, PeerName, is_peer_name
+from gossip import UNPROVEN, PeerName, is_peer_name
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.directory import document
 from weavemesh.directory.model import Labels, split_labels
-from weavemesh.directory.service import Directory
+from weavemesh.host import Host
 from weavemesh.peers.summary import summary_of
-from weavemesh.peers.table import PeerTable
-from weavemesh.policy.fields import PolicyInvalid
+from weavemesh.policy import codes
 from weavemesh.policy.model import Policies, Policy
-from weavemesh.policy.read import read, split
 
 FILE: Final = "policies"
 """In the state folder."""
@@ -41,10 +41,11 @@ OBJECT_BYTES_MIN: Final = 20
 """No policy is shorter. So another host can publish some 10,000 of them at most."""
 SEARCH_S_PER_HOST: Final = 0.002
 """The pause between two searches among all peers for a nickname that is still unknown."""
+_UPGRADE: Final = "upgrade weavemesh here"
 
 Outcome = Literal["created", "configured", "unchanged"]
 """What `apply` has done with a policy, as kubectl says it."""
-Found = tuple[tuple[Policy, ...], tuple[str, ...]]
+Reading = tuple[tuple[Policy, ...], tuple[Problem, ...]]
 """The policies of a source, and why others cannot be used."""
 
 
@@ -56,27 +57,33 @@ class Source(Struct, frozen=True):
     namespaces: Mapping[str, Labels] = {}
     """The labels of the namespaces of Kubernetes."""
 
-    def read(self, name: str) -> Found:
+    def read(self, name: str) -> Reading:
         """Read the objects. `name` is that of the source. Names of other hosts' policies begin with it."""
         policies: list[Policy] = []
-        invalid: list[str] = []
+        problems: list[Problem] = []
+        unusable = partial(codes.POLICY_INVALID, subject=name)
         for content in self.objects:
             try:
-                policies += read(msgspec.json.decode(content, type=dict[str, Any]), is_local=name != KUBERNETES)
-            except (PolicyInvalid, msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-                invalid.append(f"a network policy cannot be used: {error}")
-        invalid += [
-            f"a part of the network policy {policy.name} is not supported: {policy.unsupported[0]}; "
-            "write the policy without it"
+                policies += _read(content, is_local=name != KUBERNETES)
+            except UserError as error:
+                problems.append(unusable(f"a network policy cannot be used: {error.sentence}", remedy=error.remedy))
+            except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+                problems.append(unusable(f"a network policy cannot be used: {error}", remedy="correct or delete it"))
+        problems += [
+            codes.POLICY_UNSUPPORTED(
+                f"a part of the network policy {policy.name} is not supported: {policy.unsupported[0]}",
+                remedy="write the policy without it",
+                subject=policy.name,
+            )
             for policy in policies
             if policy.unsupported
         ]
         if name not in (LOCAL, KUBERNETES):
             policies = [replace(policy, name=f"{name}/{policy.name}") for policy in policies]
-            if len(invalid) > NAMED_MAX:
-                more = len(invalid) - NAMED_MAX
-                invalid[NAMED_MAX:] = [f"{more} more network policies of {name} cannot be used; upgrade weavemesh here"]
-        return tuple(policies), tuple(invalid)
+            if (more := len(problems) - NAMED_MAX) > 0:
+                sentence = f"{more} more network policies of {name} cannot be used"
+                problems[NAMED_MAX:] = [unusable(sentence, remedy=_UPGRADE)]
+        return tuple(policies), tuple(problems)
 
 
 class _Saved(Struct, frozen=True):
@@ -108,67 +115,50 @@ class _Saved(Struct, frozen=True):
 class PolicySources:
     """Keeps the policies of each source. A change is on disk after `save`."""
 
-    def __init__(
-        self,
-        directory: Directory,
-        peers: PeerTable,
-        mesh: Mesh,
-        folder: StateFolder,
-        *,
-        policy_from: Sequence[str] = (),
-        is_node: bool = False,
-    ) -> None:
-        """`policy_from`: names or nicknames of hosts to obey. `is_node`: in Kubernetes, where nobody applies policies
-        by hand. UserError if the file cannot be used.
-        """
-        self._directory, self._mesh, self.peers = directory, mesh, peers
-        self._policy_from, self.is_node = policy_from, is_node
-        saved = _load(folder)
-        self.hosts = {name: peer for name, peer in saved.hosts.items() if name in policy_from}
+    def __init__(self, host: Host) -> None:
+        """UserError if the file cannot be used."""
+        self._directory, self._mesh, self._peers = host.directory, host.mesh.core, host.peers
+        self._policy_from = host.config.policy_from
+        """The names or nicknames of the hosts to obey."""
+        self.is_node = host.directory.is_node
+        """In Kubernetes, where nobody applies policies by hand."""
+        saved = _load(host.folder)
+        self.hosts = {name: peer for name, peer in saved.hosts.items() if name in self._policy_from}
         """The other hosts whose policies count here, by the names that the operator wrote. A nickname is looked up only
         once, so that no other host can take the place of the first one."""
         self._sources: dict[str, Source] = {}
         self.by_source: dict[str, tuple[Policy, ...]] = {}
-        self._invalid: dict[str, tuple[str, ...]] = {}
+        self._invalid: dict[str, tuple[Problem, ...]] = {}
         """Why policies of a source cannot be used."""
         self.policies = Policies()
         """All of them."""
-        self._watchers: list[Callable[[], None]] = []
+        self.changed = Notifier[()]("a change of network policies")
         self._file = Autosave(
             lambda: msgspec.json.encode(_Saved.of(self._sources, self.hosts)),
-            lambda content: folder.write(FILE, content),
+            lambda content: host.folder.write(FILE, content),
         )
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
                 source = saved.source(name)
                 self._use(name, source, source.read(name))
         self._publish()
-        directory.watch_each(self._on_host_changed)
+        host.directory.host_changed.watch(self._on_host_changed)
         self._search_at: float | None = -inf
         """The earliest time for the next search for hosts. None: it is scheduled."""
-        peers.watch(self._on_peers_changed)
+        host.peers.watch(self._on_peers_changed)
         for name in self.hosts:
             self._follow(name)
 
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """Current problems, as sentences with the remedy."""
-        return (
-            *((str(self._disk_failure),) if self._disk_failure else ()),
-            *(sentence for invalid in self._invalid.values() for sentence in invalid),
-            *(sentence for name in self._policy_from if (sentence := self._problem_of(name))),
-        )
+    def problems(self) -> Iterator[Problem]:
+        """What is wrong now."""
+        yield from filter(None, (self._disk_problem(), *map(self._problem_of, self._policy_from)))
+        for problems in self._invalid.values():
+            yield from problems
 
-    @property
-    def _disk_failure(self) -> UserError | None:
-        problem = self._file.problem
-        return problem and UserError(
-            f"a restart would forget changes of network policies: {problem.sentence}", remedy=problem.remedy
-        )
-
-    def watch(self, act: Callable[[], None]) -> None:
-        """Call `act` at once after a change."""
-        self._watchers.append(act)
+    def _disk_problem(self) -> Problem | None:
+        if (error := self._file.problem) is None:
+            return None
+        return replace(error.problem, sentence=f"a restart would forget changes of network policies: {error.sentence}")
 
     async def published(self, peer: PeerName) -> Policies:
         """The policies that were applied on another host, as far as they can be read."""
@@ -184,8 +174,8 @@ class PolicySources:
     async def save(self) -> None:
         """Return when all changes are on disk. UserError."""
         await self._file.save_now()
-        if self._disk_failure:
-            raise self._disk_failure
+        if problem := self._disk_problem():
+            raise UserError.of(problem)
 
     async def set_cluster(self, source: Source) -> None:
         """Set what comes from the API server."""
@@ -199,18 +189,20 @@ class PolicySources:
 
         UserError if one of them is invalid; then nothing has changed.
         """
+        from weavemesh.policy.read import read, split  # not at the top: most agents have no policies
+
         kept = self._local()
         outcomes: dict[str, Outcome] = {}
-        for one in (single for several in documents for single in split(several)):
-            name = read(one, is_local=True)[0].name
+        for written in (single for several in documents for single in split(several)):
+            name = read(written, is_local=True)[0].name
             if name in outcomes:
                 raise UserError(f"there are two policies with the name {name}", remedy="rename one of them")
-            if name in kept and msgspec.json.decode(kept[name]).get("kind") != one.get("kind"):
+            if name in kept and msgspec.json.decode(kept[name]).get("kind") != written.get("kind"):
                 raise UserError(
                     f"there is already a policy {name} of another kind",
                     remedy=f"rename one of them, or run `weavemesh policy delete {name}` first",
                 )
-            content = msgspec.Raw(msgspec.json.encode(one, order="deterministic"))
+            content = msgspec.Raw(msgspec.json.encode(written, order="deterministic"))
             outcomes[name] = "created" if name not in kept else "unchanged" if kept[name] == content else "configured"
             kept[name] = content
         self._set_local(kept)
@@ -233,7 +225,7 @@ class PolicySources:
                 "this host is a node of Kubernetes, so the API server has its network policies", remedy="use `kubectl`"
             )
         objects = self._sources.get(LOCAL, Source()).objects
-        return {read(msgspec.json.decode(one), is_local=True)[0].name: one for one in objects}
+        return {_read(content, is_local=True)[0].name: content for content in objects}
 
     def _set_local(self, kept: Mapping[str, msgspec.Raw]) -> None:
         source = Source(tuple(kept[name] for name in sorted(kept)))
@@ -252,19 +244,18 @@ class PolicySources:
         assert packed is not None, "`_set_local` has checked it"
         self._directory.publish_policies(packed)
 
-    def _change(self, name: str, source: Source, found: Found) -> None:
-        self._use(name, source, found)
+    def _change(self, name: str, source: Source, reading: Reading) -> None:
+        self._use(name, source, reading)
         self._file.changed()
-        for act in self._watchers:
-            act()
+        self.changed.notify()
 
-    def _use(self, name: str, source: Source, found: Found) -> None:
+    def _use(self, name: str, source: Source, reading: Reading) -> None:
         self._sources[name] = source
-        self.by_source[name], self._invalid[name] = found
+        self.by_source[name], self._invalid[name] = reading
         every = tuple(policy for name in sorted(self.by_source) for policy in self.by_source[name])
         self.policies = Policies(every, self._sources.get(KUBERNETES, Source()).namespaces)
-        for sentence in self._invalid[name]:
-            log(WARNING, Event.POLICY_INVALID, reason=sentence)
+        for problem in self._invalid[name]:
+            log(WARNING, Event.POLICY_INVALID, reason=str(problem))
 
     # Policies of other hosts
 
@@ -280,10 +271,10 @@ class PolicySources:
 
     def _find_hosts(self) -> None:
         """Look up the hosts of `policy_from` that were not in the mesh before."""
-        self._search_at = asyncio.get_running_loop().time() + SEARCH_S_PER_HOST * len(self.peers.ranges)
+        self._search_at = asyncio.get_running_loop().time() + SEARCH_S_PER_HOST * len(self._peers.ranges)
         for name in self._policy_from:
-            if name not in self.hosts and len(found := self._peers_called(name)) == 1:
-                self.hosts[name] = found[0]
+            if name not in self.hosts and len(called := self._peers_called(name)) == 1:
+                self.hosts[name] = called[0]
                 self._file.changed()
                 self._follow(name)
 
@@ -294,7 +285,7 @@ class PolicySources:
         return [
             view.name
             for view in self._mesh.peers()
-            if view.reachable and view.is_member and view.name != self.peers.own_name
+            if view.reachable and view.is_member and view.name != self._peers.own_name
             if (summary := summary_of(view)) is not None and summary.nickname == name
         ]
 
@@ -311,34 +302,47 @@ class PolicySources:
         try:
             source = _published(content)
         except msgspec.DecodeError as error:
-            self._invalid[name] = (f"the network policies of {name} cannot be read: {error}; upgrade weavemesh here",)
+            sentence = f"the network policies of {name} cannot be read: {error}"
+            self._invalid[name] = (codes.POLICY_INVALID(sentence, remedy=_UPGRADE, subject=name),)
             return
         if source != self._sources.get(name):
             self._change(name, source, source.read(name))
 
     def _distance(self, peer: PeerName) -> tuple[bool, int]:
-        lineage = self.peers.lineages.of(peer)
+        lineage = self._peers.lineages.of(peer)
         return lineage[0] == UNPROVEN, len(lineage)
 
-    def _problem_of(self, name: str) -> str | None:
+    def _problem_of(self, name: str) -> Problem | None:
         """What is wrong with a host that this one should obey."""
         host = self.hosts.get(name)
         # The oldest members and those whose tunnels work come first: anybody can invent hosts with this nickname.
         called = sorted(set(self._peers_called(name)) - {host}, key=lambda peer: (self._distance(peer), peer))
         others = ", ".join(called[:NAMED_MAX]) + (f" and {len(called) - NAMED_MAX} more" if called[NAMED_MAX:] else "")
+        ambiguous = partial(codes.POLICY_HOST_AMBIGUOUS, subject=name, peers=called[:NAMED_MAX])
         if host is None and others:
-            return (
-                f"several hosts are called {name}, so the network policies of none of them count here; "
-                f"give one of these names to --policy-from: {others}"
+            return ambiguous(
+                f"several hosts are called {name}, so the network policies of none of them count here",
+                remedy=f"give one of these names to --policy-from: {others}",
             )
         if others:
-            return (
-                f"another host ({others}) is called {name}, too, but only the network policies of {host} count here; "
-                "rename the other one, or name it in --policy-from if it has replaced the first one"
+            return ambiguous(
+                f"another host ({others}) is called {name}, too, but only the network policies of {host} count here",
+                remedy="rename the other one, or name it in --policy-from if it has replaced the first one",
             )
         if name not in self._sources:
-            return f"the network policies of {name} are unknown, because it has not joined the mesh; start it"
+            return codes.POLICY_HOST_UNKNOWN(
+                f"the network policies of {name} are unknown, because it has not joined the mesh",
+                remedy="start it",
+                subject=name,
+            )
         return None
+
+
+def _read(content: msgspec.Raw, *, is_local: bool) -> tuple[Policy, ...]:
+    """The policies in one object. UserError, DecodeError."""
+    from weavemesh.policy.read import read  # not at the top: most agents have no policies
+
+    return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local)
 
 
 def _load(folder: StateFolder) -> _Saved:
@@ -346,9 +350,9 @@ def _load(folder: StateFolder) -> _Saved:
         saved = msgspec.json.decode(folder.read(FILE) or b"{}", type=_Saved)
         # Each was valid when it was applied. To start without one would open its containers.
         for content in saved.sources.get(LOCAL, Source()).objects:
-            read(msgspec.json.decode(content, type=dict[str, Any]), is_local=True)
-    except (msgspec.DecodeError, PolicyInvalid) as error:
-        reason = error.sentence if isinstance(error, PolicyInvalid) else error
+            _read(content, is_local=True)
+    except (msgspec.DecodeError, UserError) as error:
+        reason = error.sentence if isinstance(error, UserError) else error
         raise NewerState(
             folder.path / FILE, reason, otherwise="remove it, and apply the network policies again"
         ) from error

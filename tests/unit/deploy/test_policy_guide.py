@@ -6,7 +6,8 @@ import pytest
 
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, Recipe, recipes
 from weavemesh.directory.model import Entry
-from weavemesh.policy.judge import End, judge
+from weavemesh.policy.ends import End
+from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.read import read
 from weavemesh.policy.requests import Decision

@@ -1,9 +1,9 @@
 """The directory of a host without other hosts, in memory."""
 
-import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 
 from gossip import PeerName
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.model import Entry, PodDetails
 from weavemesh.directory.service import Directory, Found
@@ -16,7 +16,7 @@ class SampleDirectory(Directory):
 
     def __init__(self) -> None:
         self.held: dict[str, Entry] = {}
-        self.own_changed = asyncio.Event()
+        self.own_changed = Notifier("a name")
         self.is_node, self.domain = False, None
         self.details: tuple[PodDetails, ...] = ()
 

@@ -16,7 +16,7 @@ async def no_bridges(_):
 
 def pod_service(pool, *, bridges=no_bridges, options=None):
     services = {
-        PolicyService: SimpleNamespace(enforcer=SamplePolicies()),
+        PolicyService: SamplePolicies(),
         TunnelService: SimpleNamespace(kernel=SimpleNamespace(bridges=bridges)),
     }
     mesh = SimpleNamespace(own=SimpleNamespace(mtu=1420))

@@ -1,42 +1,28 @@
-"""A policy service in memory, which enforces nothing."""
+"""Stand-ins for the service for network policies."""
 
-from collections.abc import Callable, Iterable, Mapping
-
-from gossip import Lineage
-from weavemesh.base.types import IPAddress
-from weavemesh.policy.enforcer import Enforcer
-from weavemesh.policy.model import Direction, Policies, Policy
-from weavemesh.policy.sources import LOCAL, PolicySources
+from weavemesh.policy.ends import Ends
+from weavemesh.policy.requests import RecentDenials
+from weavemesh.policy.service import PolicyService
 
 
-class SampleSources(PolicySources):
-    """Policies that were applied on this host, or that came from Kubernetes."""
+class SampleEnds(Ends):
+    """The first three bytes of an address name its host, and the first two the host that has given it."""
 
-    def __init__(self, policies: tuple[Policy, ...], *, is_node: bool) -> None:
-        self.policies, self.by_source, self.is_node = Policies(policies), {LOCAL: policies}, is_node
-        self.hosts = {}
+    def __init__(self) -> None: ...
 
-
-class SamplePolicies(Enforcer):
-    """Each pod starts at once."""
-
-    def __init__(self, *policies: Policy, is_node: bool = False) -> None:
-        self.is_enforced, self.sources = True, SampleSources(policies, is_node=is_node)
-
-    @property
-    def failures(self) -> tuple[str, ...]:
-        return ()
-
-    def senders(self) -> Callable[[IPAddress], Lineage]:
-        """The first three bytes of an address name its host, and the first two the host that has given it."""
+    def senders(self):
         return lambda address: (address.packed[:2].hex(), address.packed[:3].hex())
 
-    def set_noisy(self, senders: Iterable[str]) -> None: ...
 
-    def selected(self) -> int:
-        return 0
+class SamplePolicies(PolicyService):
+    """Each pod starts at once, and nothing is denied."""
 
-    async def denied(self) -> Mapping[Direction, int]:
-        return {"ingress": 0, "egress": 0}
+    denied_packets = 0
 
-    async def in_force_for(self, ident: str) -> None: ...
+    def __init__(self) -> None:
+        self.ends = SampleEnds()
+
+    async def in_force_for(self, ident): ...
+
+    async def denials(self, poll):
+        return RecentDenials(denials=(), known=poll.known)

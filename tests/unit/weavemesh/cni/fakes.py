@@ -26,7 +26,7 @@ from weavemesh.pods.model import (
     WiringFailed,
     host_ifname,
 )
-from weavemesh.policy.enforcer import NotEnforced
+from weavemesh.policy.service import NotEnforced
 
 MTU = 1380
 HOST = PodAddress(IPv4Address("10.47.0.1"), IPv6Address("fd57::a2f:1"))
@@ -88,7 +88,7 @@ class FakeAddresses:
     async def ready(self, ident: str) -> None:  # noqa: ARG002
         await self.durable()
         if self.not_enforced:
-            raise NotEnforced(self.not_enforced)
+            raise NotEnforced(self.not_enforced, remedy="load it")
 
     async def release(self, ident: str) -> None:
         self.held.pop(ident, None)

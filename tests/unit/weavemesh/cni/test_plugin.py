@@ -328,7 +328,7 @@ def test_address_that_cannot_be_saved_is_not_given() -> None:
 
 def test_pod_without_its_network_policies_is_not_attached() -> None:
     host = FakeHost()
-    host.addresses.not_enforced = "no nftables; load it"
+    host.addresses.not_enforced = "no nftables"
     with netns() as fd:
         (answer,) = perform(host, call("ADD", netns_fd=fd))
     assert (code_of(answer), body_of(answer)["details"]) == (11, "no nftables; load it")

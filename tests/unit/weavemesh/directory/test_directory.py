@@ -1,19 +1,19 @@
 """The directory believes each host for its own addresses, while its tunnel answers, and survives restarts."""
 
 import asyncio
-from collections.abc import Callable
 from ipaddress import IPv4Address
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, ULA, Host
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.control.address_pool import AddressPool
-from weavemesh.directory import document, presence, service
+from weavemesh.directory import document, presence
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry
 from weavemesh.directory.service import Directory
 from weavemesh.peers.peer import ProbeName
@@ -22,14 +22,6 @@ from weavemesh.peers.peer import ProbeName
 @pytest.fixture
 def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
-
-
-async def until(condition: Callable[[], bool], news: asyncio.Event) -> None:
-    """Return when the condition holds. It is checked when the directory calls its watchers."""
-    async with asyncio.timeout(10):
-        while not condition():
-            news.clear()
-            await news.wait()
 
 
 def names(directory: Directory) -> list[str]:
@@ -53,12 +45,12 @@ def test_entries_survive_a_restart_and_ended_containers_do_not(host: Host) -> No
         await pool.release("net/c/eth0")  # and a crash before the directory knows
 
     async def second(directory: Directory, _: AddressPool) -> None:
-        await asyncio.sleep(service.NEWS_INTERVAL_S)
-        assert names(directory) == ["host1", "shop/web"]
+        host.documents.published.clear()
+        await until(lambda: names(directory) == ["host1", "shop/web"])
         (entry,) = directory.pods().values()
         assert (entry.kind, entry.namespace, entry.labels) == ("pod", "shop", {"app": "shop/web"})
-        await asyncio.sleep(service.PUBLISH_INTERVAL_S)
-        assert {one.name for one in document.decode(host.documents.published[-1])} == {"host1", "web"}
+        await until(lambda: host.documents.published)
+        assert {entry.name for entry in document.decode(host.documents.published[-1])} == {"host1", "web"}
 
     asyncio.run(host.run(first))
     asyncio.run(host.run(second))
@@ -86,23 +78,21 @@ def test_names_of_a_host_end_some_time_after_its_tunnel(host: Host, monkeypatch:
     alive = TunnelAlive(ProbeName(OTHER), 0.001, is_first=True)
 
     async def scenario(directory: Directory, _: AddressPool) -> None:
-        news = asyncio.Event()
-        directory.watch(news.set)
         host.say(OTHER, Entry(FAR, "web", "container"))
         assert names(directory) == ["web"], "this agent has just started"
         await asyncio.sleep(0.3)
         assert names(directory) == [], "it is neither reachable nor has its tunnel answered"
         host.documents.reachable = (OTHER,)
         host.table.notify()
-        await until(lambda: names(directory) == ["web"], news)
+        await until(lambda: names(directory) == ["web"])
         host.probes.tell(alive)
         host.probes.last_answer = 1.0
         host.documents.reachable = ()
         host.table.notify()
-        await until(lambda: host.probes.at_once == [ProbeName(OTHER)], news)
+        await until(lambda: host.probes.at_once == [ProbeName(OTHER)])
         host.probes.tell(TunnelDead(ProbeName(OTHER)))
         assert names(directory) == ["web"], "its agent may be restarting"
-        await until(lambda: names(directory) == [], news)
+        assert await directory.changed.wait_until(lambda: names(directory) == [])
         host.probes.tell(alive)
         assert names(directory) == ["web"]
 
@@ -165,8 +155,7 @@ def test_changes_at_once_are_one_document(host: Host) -> None:
         for n in range(20):
             address = await pool.allocate(f"net/{n}/eth0", deadline_s=5)
             directory.put(f"net/{n}/eth0", Entry(address, f"web{n}", "container"))
-        await asyncio.sleep(2 * service.PUBLISH_INTERVAL_S)
-        assert len(document.decode(host.documents.published[-1])) == 20
+        await until(lambda: any(len(document.decode(content)) == 20 for content in host.documents.published))
         assert len(host.documents.published) < 20
 
     asyncio.run(host.run(scenario))
@@ -179,9 +168,12 @@ def test_host_with_too_many_names_publishes_the_first_ones(host: Host, monkeypat
         rng = Random(1)
         for n in range(100):
             await directory.add(Entry(IPv4Address("192.0.2.0") + n, f"{rng.getrandbits(200):x}", "custom"))
-        await asyncio.sleep(2 * service.PUBLISH_INTERVAL_S)
+        host.documents.published.clear()
+        directory.publish_policies(b"")
+        await until(lambda: host.documents.published)
         assert len(host.documents.published[-1]) <= 1000
         left_out = 100 - len(document.decode(host.documents.published[-1]))
-        assert 0 < left_out < 100 and f"{left_out} names" in directory.failures[0]
+        (problem,) = await directory.problems()
+        assert 0 < left_out < 100 and problem.code == "too-many-names" and f"{left_out} names" in problem.sentence
 
     asyncio.run(host.run(scenario))

@@ -2,21 +2,18 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
+from types import SimpleNamespace
 
 import dpkt
-import pytest
 
-from tests.unit.weavemesh.sample_policy import SamplePolicies
-from weavemesh.base.errors import UserError
-from weavemesh.base.types import IPAddress
+from tests.unit.weavemesh.sample_policy import SampleEnds
 from weavemesh.directory.model import Entry
-from weavemesh.linux.nflog import LoggedPacket, PacketLog
+from weavemesh.linux.nflog import LoggedPacket
 from weavemesh.policy import denials
 from weavemesh.policy.denials import Denials
-from weavemesh.policy.judge import End
-from weavemesh.policy.model import Pods, Policy, PortRange, Rule
+from weavemesh.policy.ends import End
+from weavemesh.policy.model import Pods, Policies, Policy, PortRange, Rule
 from weavemesh.policy.requests import DeniedEnd
 from weavemesh.policy.selector import Selector
 
@@ -27,14 +24,9 @@ HTTP_ONLY = Policy(
 )
 
 
-class TwoPods(SamplePolicies):
-    """One policy, and two pods."""
-
-    def __init__(self) -> None:
-        super().__init__(HTTP_ONLY)
-
-    def end(self, address: IPAddress) -> End:
-        return End(address, next((one for one in (WEB, DB) if one.address == address), None))
+class TwoPods(SampleEnds):
+    def at(self, address):
+        return End(address, next((pod for pod in (WEB, DB) if pod.address == address), None))
 
 
 def packet(source: str, source_port: int, destination: str, port: int, *, prefix: str = "in") -> LoggedPacket:
@@ -48,7 +40,8 @@ SYN = packet("10.32.0.2", 40000, "10.32.0.3", 5432)
 
 def run(scenario: Callable[[Denials], Awaitable[None]]) -> None:
     async def main() -> None:
-        await scenario(Denials(TwoPods()))
+        sources = SimpleNamespace(policies=Policies((HTTP_ONLY,)))
+        await scenario(Denials(sources, TwoPods(), is_enforced=True, set_noisy=lambda _: None))
 
     asyncio.run(main())
 
@@ -141,26 +134,6 @@ def test_among_equal_senders_the_oldest_connection_is_forgotten() -> None:
         assert [one.port for one in kept] == list(range(10, denials.KEPT_MAX + 10))
 
     run(scenario)
-
-
-def test_a_log_that_cannot_be_read_is_a_problem_only_with_policies(monkeypatch: pytest.MonkeyPatch) -> None:
-    def taken(group: int) -> PacketLog:
-        raise UserError(f"another program has {group}", remedy="end it")
-
-    async def scenario(seen: Denials) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(0):
-                await seen.run()
-
-    async def main() -> None:
-        with_policies, without = Denials(TwoPods()), Denials(SamplePolicies())
-        await scenario(with_policies)
-        await scenario(without)
-        assert with_policies.failures == ("`weavemesh policy watch` shows nothing: another program has 6783; end it",)
-        assert without.failures == ()
-
-    monkeypatch.setattr(denials, "PacketLog", taken)
-    asyncio.run(main())
 
 
 def test_packets_of_other_rules_are_ignored() -> None:

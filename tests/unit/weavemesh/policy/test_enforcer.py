@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
@@ -19,15 +20,16 @@ from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory import document
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry, usable_labels
 from weavemesh.directory.service import Directory
+from weavemesh.linux.codes import NFTABLES_FAILED, PACKET_LOG_FAILED
 from weavemesh.linux.nft_rules import Table
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.pods.addresses import PodAddresses
-from weavemesh.policy import enforcer as service
-from weavemesh.policy.enforcer import Enforcer, NotEnforced
+from weavemesh.policy import denials, enforcer, kernel_table, requests
 from weavemesh.policy.members import Progress
 from weavemesh.policy.model import Policies
 from weavemesh.policy.rules import PolicyRules
-from weavemesh.policy.sources import FILE, LOCAL, PolicySources
+from weavemesh.policy.service import NotEnforced, PolicyService
+from weavemesh.policy.sources import FILE, LOCAL
 
 POD = "net/a/eth0"
 
@@ -82,21 +84,47 @@ class Guard(NftTableGuard):
     async def wait_applied(self) -> None:
         await self.answers.wait()
 
+    async def counted(self, _):
+        return 0
+
     async def run(self) -> None: ...
+
+
+class Log(nullcontext):
+    """The kernel's log of denied packets, in which none arrives."""
+
+    def __init__(self, _):
+        super().__init__(self)
+
+    async def receive(self):
+        await asyncio.Event().wait()
 
 
 class Running:
     """A running policy service, and what it is made of."""
 
-    group: asyncio.TaskGroup
-
-    def __init__(self, host: Host, directory: Directory, pool: AddressPool, policy_from: Sequence[str]) -> None:
+    def __init__(self, host, directory, pool, group, policy_from) -> None:
+        self.group = group
         self.directory, self.pool = directory, pool
         self.rules, self.guard = Rules(), Guard()
-        self.sources = PolicySources(
-            directory, host.table, host.documents.core, host.state, policy_from=policy_from, is_node=host.is_node
-        )
-        self.policy = Enforcer(directory, pool, self.sources, rules=self.rules, guard=self.guard)
+        self.policy = PolicyService(host.parts(directory, pool, policy_from=policy_from))
+        self.sources = self.policy.sources
+
+    async def apply(self, *documents):
+        return (await self.policy.apply(requests.ApplyRequest(documents=documents))).policies
+
+    async def delete(self, *names):
+        await self.policy.delete(requests.DeleteRequest(names=names))
+
+    async def set_cluster(self, objects, namespaces):
+        await self.policy.set_cluster_policies(requests.ClusterPoliciesRequest(objects=objects, namespaces=namespaces))
+
+    async def selected(self):
+        return (await self.policy.status())["policy"].pods
+
+    async def problems(self):
+        """Their codes and subjects."""
+        return [(problem.code, problem.subject) for problem in await self.policy.problems()]
 
     async def add_pod(self, ident: str, title: str, labels: Mapping[str, str]) -> IPv4Address:
         """As the CNI plugin does it."""
@@ -106,13 +134,21 @@ class Running:
         return address
 
 
-def play(host: Host, scenario: Callable[[Running], Awaitable[None]], *, policy_from: Sequence[str] = ()) -> None:
+def play(
+    host: Host, scenario: Callable[[Running], Awaitable[None]], *, policy_from=(), has_old_rules=False, log=Log
+) -> None:
     async def run(directory: Directory, pool: AddressPool) -> None:
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
-            one = Running(host, directory, pool, policy_from)
-            one.group = group
-            task = group.create_task(one.policy.run())
-            await scenario(one)
+            agent = Running(host, directory, pool, group, policy_from)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(enforcer, "PolicyRules", lambda **_: agent.rules)
+                patch.setattr(enforcer, "table_guard", lambda: agent.guard)
+                patch.setattr(denials, "PacketLog", log)
+                patch.setattr(kernel_table, "is_present", lambda: has_old_rules)
+                await agent.policy.open()
+                task = group.create_task(agent.policy.run())
+                await agent.policy.ready()
+                await scenario(agent)
             task.cancel()
 
     asyncio.run(host.run(run))
@@ -137,105 +173,120 @@ def host(tmp_path: Path) -> Host:
     return Host(tmp_path)
 
 
-def test_without_policies_there_is_no_table_and_no_work(host: Host) -> None:
-    async def scenario(one: Running) -> None:
-        await one.add_pod(POD, "web", {})
+def test_without_policies_only_the_rules_of_an_earlier_agent_are_removed(host: Host) -> None:
+    async def scenario(agent: Running) -> None:
+        await agent.add_pod(POD, "web", {})
         host.say(OTHER, Entry(FAR, "db", "container"))
-        await until(lambda: one.guard.declared)
-        assert set(one.guard.declared) == {None}
-        assert (one.rules.pods, one.rules.own) == ({}, {})
-        assert not one.policy.failures
+        await until(lambda: agent.guard.declared)
+        assert set(agent.guard.declared) == {None}
+        assert (agent.rules.pods, agent.rules.own) == ({}, {})
 
-    play(host, scenario)
+    play(host, scenario, has_old_rules=True)
+
+
+def test_log_that_cannot_be_read_is_a_problem_only_with_policies(host: Host) -> None:
+    tried = []
+
+    def taken(group):
+        tried.append(group)
+        raise UserError(f"another program has {group}", remedy="end it", code=PACKET_LOG_FAILED)
+
+    async def scenario(agent: Running) -> None:
+        await agent.apply(policy("db"))
+        await until(lambda: tried)
+        assert await agent.problems() == [("packet-log-failed", "")]
+        await agent.delete("db")
+        assert not await agent.problems()
+
+    play(host, scenario, log=taken)
 
 
 def test_pod_starts_after_the_kernel_has_its_rules(host: Host) -> None:
-    async def scenario(one: Running) -> None:
-        assert await one.policy.apply([policy("db", app="db")]) == {"db": "created"}
-        one.guard.answers.clear()
-        adding = one.group.create_task(one.add_pod(POD, "db", {"app": "db"}))
-        await until(lambda: one.rules.own)
+    async def scenario(agent: Running) -> None:
+        assert await agent.apply(policy("db", app="db")) == {"db": "created"}
+        agent.guard.answers.clear()
+        adding = agent.group.create_task(agent.add_pod(POD, "db", {"app": "db"}))
+        await until(lambda: agent.rules.own)
         assert not adding.done()
-        one.guard.answers.set()
+        agent.guard.answers.set()
         address = await adding
-        entry = one.rules.own[address]
+        entry = agent.rules.own[address]
         assert entry is not None and entry.labels == {"app": "db"}
-        assert one.policy.selected() == 1
-        one.directory.withdraw(POD)
-        await until(lambda: not one.rules.own)
+        assert await agent.selected() == 1
+        agent.directory.withdraw(POD)
+        await until(lambda: not agent.rules.own)
 
     play(host, scenario)
 
 
 def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "APPLY_S", 0.1)
+    monkeypatch.setattr(enforcer, "APPLY_S", 0.1)
 
-    async def scenario(one: Running) -> None:
-        await one.policy.apply([policy("db", app="db")])
-        one.guard.answers.clear()
-        one.guard.problems = ("no nftables; load it",)
+    async def scenario(agent: Running) -> None:
+        await agent.apply(policy("db", app="db"))
+        agent.guard.answers.clear()
+        agent.guard.problems = (NFTABLES_FAILED("no nftables", remedy="load it"),)
         with pytest.raises(NotEnforced, match="no nftables; load it"):
-            await one.add_pod(POD, "db", {"app": "db"})
-        await one.add_pod("net/b/eth0", "free", {"app": "free"})
+            await agent.add_pod(POD, "db", {"app": "db"})
+        await agent.add_pod("net/b/eth0", "free", {"app": "free"})
         with pytest.raises(UserError, match="not in force"):
-            await one.policy.apply([policy("web")])
+            await agent.apply(policy("web"))
 
     play(host, scenario)
 
 
 def test_applied_policies_survive_a_restart(host: Host) -> None:
-    async def first(one: Running) -> None:
-        assert await one.policy.apply([policy("db", app="db"), policy("web", app="web")]) == {
+    async def first(agent: Running) -> None:
+        assert await agent.apply(policy("db", app="db"), policy("web", app="web")) == {
             "db": "created",
             "web": "created",
         }
-        assert await one.policy.apply([policy("db", app="db"), policy("web", app="www")]) == {
+        assert await agent.apply(policy("db", app="db"), policy("web", app="www")) == {
             "db": "unchanged",
             "web": "configured",
         }
         with pytest.raises(UserError, match="already a policy db of another kind"):
-            await one.policy.apply([{"policies": {"db": {"for": "app=db", "in": "any"}}}])
+            await agent.apply({"policies": {"db": {"for": "app=db", "in": "any"}}})
         with pytest.raises(UserError, match="no policy 'x' was applied"):
-            await one.policy.delete(["db", "x"])
+            await agent.delete("db", "x")
 
-    async def second(one: Running) -> None:
-        assert [found.name for found in one.sources.by_source[LOCAL]] == ["db", "web"]
-        await one.policy.settled()
-        assert [found.name for found in one.rules.policies.policies] == ["db", "web"]
-        await one.policy.delete(["db", "web"])
-        assert one.guard.declared[-1] is None
+    async def second(agent: Running) -> None:
+        assert [found.name for found in agent.sources.by_source[LOCAL]] == ["db", "web"]
+        assert [found.name for found in agent.rules.policies.policies] == ["db", "web"]
+        await agent.delete("db", "web")
+        assert agent.guard.declared[-1] is None
 
-    async def third(one: Running) -> None:
-        assert one.policy.policies == Policies()
+    async def third(agent: Running) -> None:
+        assert agent.sources.policies == Policies()
 
     for scenario in (first, second, third):
         play(host, scenario)
 
 
 def test_invalid_policy_changes_nothing(host: Host) -> None:
-    async def scenario(one: Running) -> None:
+    async def scenario(agent: Running) -> None:
         with pytest.raises(UserError, match="podselector"):
-            await one.policy.apply([policy("db"), {**policy("web"), "spec": {"podselector": {}}}])
+            await agent.apply(policy("db"), {**policy("web"), "spec": {"podselector": {}}})
         with pytest.raises(UserError, match="two policies with the name db"):
-            await one.policy.apply([policy("db"), policy("db", app="db")])
+            await agent.apply(policy("db"), policy("db", app="db"))
         with pytest.raises(UserError, match="this is no network policy"):
-            await one.policy.apply([{"kind": "List", "items": ["db"]}])
-        assert one.policy.policies.policies == ()
+            await agent.apply({"kind": "List", "items": ["db"]})
+        assert agent.sources.policies.policies == ()
 
     play(host, scenario)
 
 
 def test_hosts_keep_their_place_while_their_tunnel_is_silent(host: Host) -> None:
-    async def scenario(one: Running) -> None:
+    async def scenario(agent: Running) -> None:
         far = Entry(FAR, "web", "container", labels={"app": "web"})
         host.say(OTHER, far, Entry(FAR, "alias", "custom"))
         host.say(LIAR, far)
-        await one.policy.apply([policy("db", app="db")])
-        assert (one.rules.pods[OTHER], one.rules.pods[LIAR]) == ((far,), ())
+        await agent.apply(policy("db", app="db"))
+        assert (agent.rules.pods[OTHER], agent.rules.pods[LIAR]) == ((far,), ())
         ranges = dict(host.table.ranges)
         host.table.set_ranges({**ranges, OTHER: (), LIAR: (*ranges[LIAR], *ranges[OTHER])})
-        await until(lambda: one.rules.pods[LIAR] == (far,))
-        assert one.rules.pods[OTHER] == ()
+        await until(lambda: agent.rules.pods[LIAR] == (far,))
+        assert agent.rules.pods[OTHER] == ()
 
     play(host, scenario)
 
@@ -246,51 +297,51 @@ def test_hosts_keep_their_place_while_their_tunnel_is_silent(host: Host) -> None
 def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "LABELS_S", 0.1)
+    monkeypatch.setattr(enforcer, "LABELS_S", 0.1)
     host = Host(tmp_path, is_node=True)
 
-    async def scenario(one: Running) -> None:
+    async def scenario(agent: Running) -> None:
         with pytest.raises(UserError, match="kubectl"):
-            await one.policy.apply([policy("db")])
-        await asyncio.sleep(2 * service.PAUSE_S)
-        assert one.guard.declared == [], "an earlier agent may have left rules, and the API server knows better"
-        await one.policy.set_cluster_policies(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
-        address = await one.add_pod(POD, "shop/db", {})
-        assert one.rules.own == {address: None}
-        elsewhere = await one.add_pod("net/b/eth0", "lab/db", {})
-        assert one.rules.own[elsewhere] is not None, "no policy concerns its namespace"
-        await one.directory.set_pods([PodDetails("shop", "db", {"app": "db"}, ())])
-        await until(lambda: (entry := one.rules.own[address]) and entry.labels == {"app": "db"})
+            await agent.apply(policy("db"))
+        await asyncio.sleep(2 * enforcer.PAUSE_S)
+        assert agent.guard.declared == [], "an earlier agent may have left rules, and the API server knows better"
+        await agent.set_cluster(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
+        address = await agent.add_pod(POD, "shop/db", {})
+        assert agent.rules.own == {address: None}
+        elsewhere = await agent.add_pod("net/b/eth0", "lab/db", {})
+        assert agent.rules.own[elsewhere] is not None, "no policy concerns its namespace"
+        await agent.directory.set_pods([PodDetails("shop", "db", {"app": "db"}, ())])
+        await until(lambda: (entry := agent.rules.own[address]) and entry.labels == {"app": "db"})
 
-    async def restarted(one: Running) -> None:
-        await one.policy.settled()
-        assert sorted(entry.title for entry in one.rules.own.values() if entry) == ["lab/db", "shop/db"]
-        assert one.rules.policies.namespaces == {"shop": {}}
+    async def restarted(agent: Running) -> None:
+        assert sorted(entry.title for entry in agent.rules.own.values() if entry) == ["lab/db", "shop/db"]
+        assert agent.rules.policies.namespaces == {"shop": {}}
 
-    play(host, scenario)
+    play(host, scenario, has_old_rules=True)
     play(host, restarted)
 
 
 def test_pod_waits_for_its_labels(tmp_path: Path) -> None:
     host = Host(tmp_path, is_node=True)
 
-    async def scenario(one: Running) -> None:
-        await one.policy.set_cluster_policies(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
-        adding = one.group.create_task(one.add_pod(POD, "shop/db", {}))
-        await until(lambda: one.directory.own(POD))
-        await one.directory.set_pods([PodDetails("shop", "db", {"app": "db"}, ())])
-        entry = one.rules.own[await adding]
+    async def scenario(agent: Running) -> None:
+        await agent.set_cluster(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
+        adding = agent.group.create_task(agent.add_pod(POD, "shop/db", {}))
+        await until(lambda: agent.directory.own(POD))
+        await agent.directory.set_pods([PodDetails("shop", "db", {"app": "db"}, ())])
+        entry = agent.rules.own[await adding]
         assert entry is not None and entry.labels == {"app": "db"}
 
     play(host, scenario)
 
 
 def test_unusable_policy_is_a_problem_and_others_count(host: Host) -> None:
-    async def scenario(one: Running) -> None:
+    async def scenario(agent: Running) -> None:
         bad = {**policy("bad", namespace="shop"), "spec": {"podSelector": 5}}
-        await one.policy.set_cluster_policies(raw(bad, policy("good", namespace="shop")), {"shop": {}})
-        assert [found.name for found in one.policy.policies.policies] == ["shop/good"]
-        assert "shop/bad" in one.policy.failures[0]
+        await agent.set_cluster(raw(bad, policy("good", namespace="shop")), {"shop": {}})
+        assert [found.name for found in agent.sources.policies.policies] == ["shop/good"]
+        assert await agent.problems() == [("policy-invalid", "kubernetes")]
+        assert "shop/bad" in (await agent.policy.problems())[0].sentence
 
     play(host, scenario)
 
@@ -299,28 +350,29 @@ def test_unusable_policy_is_a_problem_and_others_count(host: Host) -> None:
 
 
 def test_policies_of_a_named_host_count_here(host: Host) -> None:
-    async def scenario(one: Running) -> None:
-        assert "admin are unknown" in one.policy.failures[0]
+    async def scenario(agent: Running) -> None:
+        assert await agent.problems() == [("policy-host-unknown", "admin")]
         host.say(LIAR, policies=json.dumps([policy("liar")]).encode())
         host.documents.members = {OTHER: "admin", LIAR: "liar"}
         host.table.notify()
         host.say(OTHER, policies=json.dumps([policy("db")]).encode())
-        await until(lambda: one.policy.policies.policies)
-        assert [found.name for found in one.policy.policies.policies] == ["admin/db"]
-        assert not one.policy.failures
+        await until(lambda: agent.sources.policies.policies)
+        assert [found.name for found in agent.sources.policies.policies] == ["admin/db"]
+        assert not await agent.problems()
         host.documents.members = {OTHER: "admin", LIAR: "admin"}
         host.table.notify()
         await asyncio.sleep(0.2)
-        assert one.sources.hosts == {"admin": OTHER}
-        assert f"({LIAR}) is called admin, too" in one.policy.failures[0]
+        assert agent.sources.hosts == {"admin": OTHER}
+        (problem,) = await agent.policy.problems()
+        assert (problem.code, problem.peers) == ("policy-host-ambiguous", (LIAR,))
         await until(lambda: (host.folder / FILE).exists())
 
-    async def restarted(one: Running) -> None:
-        assert [found.name for found in one.policy.policies.policies] == ["admin/db"]
-        assert one.sources.hosts == {"admin": OTHER}
+    async def restarted(agent: Running) -> None:
+        assert [found.name for found in agent.sources.policies.policies] == ["admin/db"]
+        assert agent.sources.hosts == {"admin": OTHER}
 
-    async def no_longer_named(one: Running) -> None:
-        assert one.policy.policies.policies == ()
+    async def no_longer_named(agent: Running) -> None:
+        assert agent.sources.policies.policies == ()
 
     play(host, scenario, policy_from=["admin"])
     host.documents.said, host.documents.members = {}, {LIAR: "admin"}
@@ -329,43 +381,39 @@ def test_policies_of_a_named_host_count_here(host: Host) -> None:
 
 
 def test_nickname_of_two_hosts_lets_none_of_them_in(host: Host) -> None:
-    async def scenario(one: Running) -> None:
+    async def scenario(agent: Running) -> None:
         for peer in (OTHER, LIAR):
             host.say(peer, policies=json.dumps([policy("db")]).encode())
         host.documents.members = {OTHER: "admin", LIAR: "admin"}
         host.table.notify()
         await asyncio.sleep(0.2)
-        assert (one.sources.hosts, one.policy.policies.policies) == ({}, ())
-        assert "several hosts are called admin" in one.policy.failures[0]
+        assert (agent.sources.hosts, agent.sources.policies.policies) == ({}, ())
+        assert await agent.problems() == [("policy-host-ambiguous", "admin")]
 
     play(host, scenario, policy_from=["admin"])
 
 
 def test_full_disk_keeps_no_change_from_other_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    from weavemesh.directory import document
-
     def write(_: str, __: bytes) -> None:
         raise UserError("the disk is full", remedy="free some space")
 
-    async def scenario(one: Running) -> None:
+    async def scenario(agent: Running) -> None:
         with monkeypatch.context() as patch:
             patch.setattr(host.state, "write", write)
             with pytest.raises(UserError, match=r"a restart would forget .*: the disk is full; free some space"):
-                await one.policy.apply([policy("db")])
-        assert [found.name for found in one.sources.by_source[LOCAL]] == ["db"]
+                await agent.apply(policy("db"))
+        assert [found.name for found in agent.sources.by_source[LOCAL]] == ["db"]
         await until(lambda: host.documents.published and document.decode_policies(host.documents.published[-1]))
 
     play(host, scenario)
 
 
 def test_hosts_publish_the_policies_that_were_applied_on_them(host: Host) -> None:
-    from weavemesh.directory import document
-
-    async def scenario(one: Running) -> None:
-        await one.policy.apply([policy("db")])
+    async def scenario(agent: Running) -> None:
+        await agent.apply(policy("db"))
         await until(lambda: host.documents.published and document.decode_policies(host.documents.published[-1]))
         assert json.loads(document.decode_policies(host.documents.published[-1])) == [policy("db")]
-        await one.policy.delete(["db"])
+        await agent.delete("db")
         await until(lambda: not document.decode_policies(host.documents.published[-1]))
 
     play(host, scenario)
@@ -376,14 +424,14 @@ def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(t
     labels = {f"label{n}": "x" for n in range(100)} | {"role": "db"}
     ports = tuple(NamedPort(f"p{n}", "TCP", n) for n in range(1, 100))
 
-    async def first(one: Running) -> None:
-        await one.policy.set_cluster_policies(raw(policy("db", namespace="shop", role="db")), {"shop": labels})
-        await one.directory.set_pods([PodDetails("shop", "db", labels, ports)])
-        await one.add_pod(POD, "shop/db", {})
+    async def first(agent: Running) -> None:
+        await agent.set_cluster(raw(policy("db", namespace="shop", role="db")), {"shop": labels})
+        await agent.directory.set_pods([PodDetails("shop", "db", labels, ports)])
+        await agent.add_pod(POD, "shop/db", {})
 
-    async def second(one: Running) -> None:
-        assert one.policy.selected() == 1 and one.directory.pods()[POD].ports == ports
-        assert one.policy.policies.namespaces == {"shop": labels}
+    async def second(agent: Running) -> None:
+        assert await agent.selected() == 1 and agent.directory.pods()[POD].ports == ports
+        assert agent.sources.policies.namespaces == {"shop": labels}
         pod = msgspec.msgpack.decode(host.state.read("names") or b"")[POD]
         namespace = json.loads(host.state.read(FILE) or b"")["sources"]["kubernetes"]["namespaces"]["shop"]
         assert len(pod["labels"]) == len(pod["ports"]) == len(namespace) == 64
@@ -395,44 +443,44 @@ def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(t
 def test_long_labels_are_told_apart(host: Host) -> None:
     key, value = "k" * 400, "v" * 9000
 
-    async def scenario(one: Running) -> None:
-        await one.policy.apply([policy("db", **{key: value})])
-        await one.add_pod("net/b/eth0", "other", usable_labels({key: value + "v", key + "k": value}))
-        assert one.policy.selected() == 0
-        await one.add_pod(POD, "db", usable_labels({key: value}))
-        assert one.policy.selected() == 1
+    async def scenario(agent: Running) -> None:
+        await agent.apply(policy("db", **{key: value}))
+        await agent.add_pod("net/b/eth0", "other", usable_labels({key: value + "v", key + "k": value}))
+        assert await agent.selected() == 0
+        await agent.add_pod(POD, "db", usable_labels({key: value}))
+        assert await agent.selected() == 1
 
     play(host, scenario)
 
 
 @pytest.mark.parametrize("is_from_first_release", [False, True])
 def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path: Path, *, is_from_first_release: bool) -> None:
-    async def scenario(one: Running) -> None:
-        await one.policy.set_cluster_policies(raw(policy("all", namespace="redis")), {"redis": {}})
-        address = await one.pool.allocate(POD, deadline_s=5)
+    async def scenario(agent: Running) -> None:
+        await agent.set_cluster(raw(policy("all", namespace="redis")), {"redis": {}})
+        address = await agent.pool.allocate(POD, deadline_s=5)
         if is_from_first_release:
-            one.directory.put(POD, Entry(address, "redis", "container", uid="u1"))
+            agent.directory.put(POD, Entry(address, "redis", "container", uid="u1"))
         else:
-            PodAddresses(one.pool, one.directory, one.policy).publish(POD, "redis/redis", {})
-        await one.directory.set_pods([PodDetails("redis", "redis", {}, (), "u1")])
-        assert one.policy.selected() == 1
+            PodAddresses(agent.pool, agent.directory, agent.policy).publish(POD, "redis/redis", {})
+        await agent.directory.set_pods([PodDetails("redis", "redis", {}, (), "u1")])
+        assert await agent.selected() == 1
 
     play(Host(tmp_path, is_node=True), scenario)
 
 
 def test_container_whose_labels_are_lost_is_closed_and_named(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "CLOSED_S", 0.0)
+    monkeypatch.setattr(enforcer, "CLOSED_S", 0.0)
 
-    async def scenario(one: Running) -> None:
-        address = await one.pool.allocate(POD, deadline_s=5)
-        PodAddresses(one.pool, one.directory, one.policy).expect(POD, "db", address)
-        await one.policy.apply([policy("db", app="db")])
-        assert one.rules.own == {address: None}
-        assert "the labels of db are unknown" in one.policy.failures[0]
+    async def scenario(agent: Running) -> None:
+        address = await agent.pool.allocate(POD, deadline_s=5)
+        PodAddresses(agent.pool, agent.directory, agent.policy).expect(POD, "db", address)
+        await agent.apply(policy("db", app="db"))
+        assert agent.rules.own == {address: None}
+        assert await agent.problems() == [("labels-unknown", "")]
         named = Entry(address, "db", "container", is_described=False)
         await until(lambda: any(named in document.decode(content) for content in host.documents.published))
-        await one.add_pod(POD, "db", {"app": "db"})
-        assert not one.policy.failures
+        await agent.add_pod(POD, "db", {"app": "db"})
+        assert not await agent.problems()
 
     play(host, scenario)
 
@@ -446,13 +494,13 @@ def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path: Pat
     }
     objects = raw({"kind": "ClusterNetworkPolicy", "metadata": {"name": "teams"}, "spec": spec})
 
-    async def scenario(one: Running) -> None:
-        await one.directory.set_pods([PodDetails("new", "db", {}, ())])
-        address = await one.add_pod(POD, "new/db", {})
-        await one.policy.set_cluster_policies(objects, {"default": {}})
-        assert one.rules.own[address] is None
-        await one.policy.set_cluster_policies(objects, {"default": {}, "new": {}})
-        assert one.rules.own[address] is not None
+    async def scenario(agent: Running) -> None:
+        await agent.directory.set_pods([PodDetails("new", "db", {}, ())])
+        address = await agent.add_pod(POD, "new/db", {})
+        await agent.set_cluster(objects, {"default": {}})
+        assert agent.rules.own[address] is None
+        await agent.set_cluster(objects, {"default": {}, "new": {}})
+        assert agent.rules.own[address] is not None
 
     play(Host(tmp_path, is_node=True), scenario)
 
@@ -462,10 +510,10 @@ def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path: Pat
     written = policy("db", namespace="shop")
     written["spec"] |= newer
 
-    async def scenario(one: Running) -> None:
-        await one.policy.set_cluster_policies(raw(written), {"shop": {}})
-        assert len(one.rules.policies.policies) == 1
-        (failure,) = one.policy.failures
-        assert "shop/db is not supported" in failure and "when`" in failure
+    async def scenario(agent: Running) -> None:
+        await agent.set_cluster(raw(written), {"shop": {}})
+        assert len(agent.rules.policies.policies) == 1
+        (problem,) = await agent.policy.problems()
+        assert (problem.code, problem.subject) == ("policy-unsupported", "shop/db") and "when`" in problem.sentence
 
     play(Host(tmp_path, is_node=True), scenario)

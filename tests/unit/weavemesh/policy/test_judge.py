@@ -7,7 +7,8 @@ import pytest
 import yaml
 
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.policy.judge import End, judge
+from weavemesh.policy.ends import End
+from weavemesh.policy.judge import judge
 from weavemesh.policy.model import Direction, Policies
 from weavemesh.policy.read import read
 from weavemesh.policy.requests import Decision

@@ -4,36 +4,27 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address
 from pathlib import Path
-from types import SimpleNamespace
-from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from tests.unit.weavemesh.directory_host import FAR, OTHER, Host
-from tests.unit.weavemesh.local_api import host_with
-from tests.unit.weavemesh.sample_policy import SamplePolicies
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Nothing
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.model import Entry, Kind
 from weavemesh.directory.service import Directory
-from weavemesh.policy.read import read
 from weavemesh.policy.requests import ConnectionRequest, Judgement, PolicySummary
 from weavemesh.policy.service import PolicyService
+from weavemesh.policy.sources import Source
 
 DB, HERE = IPv4Address("10.32.0.9"), IPv4Address("10.32.0.1")
-CLOSED = read({"policies": {"closed": {"for": "app=db", "in": "none", "out": "none"}}})
+CLOSED = {"policies": {"closed": {"for": "app=db", "in": "none", "out": "none"}}}
 
 
-class Closed(SamplePolicies):
-    """One policy, which isolates app=db."""
-
-    def __init__(self, directory: Directory, pool: AddressPool, *, is_node: bool) -> None:
-        super().__init__(*CLOSED, is_node=is_node)
-        self._directory, self._pool = directory, pool
-
-
-def asked(tmp_path: Path, check: Callable[[PolicyService], Awaitable[None]], *, kind: Kind = "container") -> None:
+def asked(
+    tmp_path: Path, check: Callable[[PolicyService], Awaitable[None]], *, kind: Kind = "container", **options
+) -> None:
     """Ask a host with the container `db` and a policy for it. Another host, `far`, has the container `web`."""
     host = Host(tmp_path)
 
@@ -41,17 +32,13 @@ def asked(tmp_path: Path, check: Callable[[PolicyService], Awaitable[None]], *, 
         directory.put("db", Entry(DB, "db", kind, labels={"app": "db"}))
         directory.put("host", Entry(HERE, "host1", "host"))
         host.say(OTHER, Entry(FAR, "web", kind, labels={"app": "web"}))
-        parts = host_with(
-            directory=directory,
-            pool=pool,
-            peers=host.table,
-            folder=host.state,
-            mesh=SimpleNamespace(core=Mock(peers=tuple)),
-            identity=SimpleNamespace(name=host.table.own_name),
-            membership=SimpleNamespace(nicknames=lambda: {OTHER: "far"}),
-        )
-        service = PolicyService(parts)
-        service.enforcer = Closed(directory, pool, is_node=kind == "pod")
+        host.documents.members = {OTHER: "far"}
+        service = PolicyService(host.parts(directory, pool, **options))
+        if kind == "pod":
+            service.sources.is_node = True
+            await service.sources.set_cluster(Source((msgspec.json.encode(CLOSED),)))
+        else:
+            service.sources.apply([CLOSED])
         await check(service)
 
     asyncio.run(host.run(scenario))
@@ -96,12 +83,11 @@ def test_a_host_can_always_connect_to_its_own_pods(tmp_path: Path) -> None:
 
 def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path: Path) -> None:
     async def check(service: PolicyService) -> None:
-        service.enforcer.is_enforced = False
         found = await judged(service, "db", "198.51.100.7")
         assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (False, True, False)
         assert found.egress.sentence.endswith("no rule allows it, but with `--policy observe` nothing is dropped")
 
-    asked(tmp_path, check)
+    asked(tmp_path, check, policy="observe")
 
 
 def test_policies_are_listed_with_what_they_select(tmp_path: Path) -> None:

@@ -6,29 +6,19 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, ip_address
-from types import SimpleNamespace
 
 import pytest
 
-from tests.unit.weavemesh.local_api import host_with
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
-from weavemesh.base.request import Nothing, Poll
+from weavemesh.base.request import Poll
 from weavemesh.directory.model import Entry
-from weavemesh.flows import service
-from weavemesh.flows.service import FlowService
+from weavemesh.flows import collector
+from weavemesh.flows.collector import Collector
 from weavemesh.linux.conntrack import Connection
 from weavemesh.linux.netlink import raw_messages
-from weavemesh.policy.denials import Denials
-from weavemesh.policy.service import PolicyService
 
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop")
-
-
-def flow_service(directory):
-    return FlowService(
-        host_with({PolicyService: SimpleNamespace(denied=Denials(SamplePolicies()))}, directory=directory)
-    )
 
 
 def event(source: str, destination: str, port: int) -> Connection:
@@ -66,19 +56,19 @@ class Events:
 
 
 def run(
-    monkeypatch: pytest.MonkeyPatch, scenario: Callable[[FlowService], Awaitable[None]], *, budget_s: float = 1000
+    monkeypatch: pytest.MonkeyPatch, scenario: Callable[[Collector], Awaitable[None]], *, budget_s: float = 1000
 ) -> None:
-    """Run the scenario with a service for the pod `shop/web`."""
+    """Run the scenario with a collector for the pod `shop/web`."""
     Events.waiting, Events.dropped, Events.opened = deque(), 0, 0
-    monkeypatch.setattr(service, "ConnectionEvents", Events)
-    monkeypatch.setattr(service, "INTERVAL_S", 0.001)
-    monkeypatch.setattr(service, "BUDGET_S", budget_s)
+    monkeypatch.setattr(collector, "ConnectionEvents", Events)
+    monkeypatch.setattr(collector, "INTERVAL_S", 0.001)
+    monkeypatch.setattr(collector, "BUDGET_S", budget_s)
 
     async def main() -> None:
         Events.closed = asyncio.Event()
         directory = SampleDirectory()
         directory.put("web", WEB)
-        flows = flow_service(directory)
+        flows = Collector(directory, SamplePolicies())
         async with asyncio.TaskGroup() as group:
             running = group.create_task(flows.run())
             await scenario(flows)
@@ -89,7 +79,7 @@ def run(
 
 
 def test_only_connections_of_own_pods_are_news(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(flows: FlowService) -> None:
+    async def scenario(flows: Collector) -> None:
         first = await flows.news(Poll(known=0, wait_s=0))
         assert first.flows == ()
         Events.waiting += event("192.0.2.1", "192.0.2.2", 22), event("10.32.0.2", "198.51.100.7", 443)
@@ -113,22 +103,22 @@ def test_only_connections_of_own_pods_are_news(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch: pytest.MonkeyPatch) -> None:
-    scans = [event(f"10.40.{port % 200}.1", "10.32.0.2", port) for port in range(2 * service.OPEN_MAX)]
-    monkeypatch.setattr(service, "connections", lambda _: [*scans, event("10.33.0.7", "10.32.0.2", 80)])
+    scans = [event(f"10.40.{port % 200}.1", "10.32.0.2", port) for port in range(2 * collector.OPEN_MAX)]
+    monkeypatch.setattr(collector, "connections", lambda _: [*scans, event("10.33.0.7", "10.32.0.2", 80)])
 
-    async def scenario(flows: FlowService) -> None:
-        answer = await flows.flows(Nothing())
+    async def scenario(flows: Collector) -> None:
+        answer = await flows.flows()
         assert answer.flows[-1].source == "10.33.0.7"
-        assert service.OPEN_MAX - service.SHARED_AT_ONCE <= len(answer.flows) <= service.OPEN_MAX
+        assert collector.OPEN_MAX - collector.SHARED_AT_ONCE <= len(answer.flows) <= collector.OPEN_MAX
         assert answer.missed == len(scans) + 1 - len(answer.flows)
 
     directory = SampleDirectory()
     directory.put("web", WEB)
-    asyncio.run(scenario(flow_service(directory)))
+    asyncio.run(scenario(Collector(directory, SamplePolicies())))
 
 
 def test_what_the_kernel_drops_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(flows: FlowService) -> None:
+    async def scenario(flows: Collector) -> None:
         first = await flows.news(Poll(known=0, wait_s=0))
         Events.dropped = 1000
         answer = await flows.news(Poll(known=first.known, wait_s=60))
@@ -139,9 +129,9 @@ def test_what_the_kernel_drops_is_counted(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "KEPT_MAX", 10)
+    monkeypatch.setattr(collector, "KEPT_MAX", 10)
 
-    async def scenario(flows: FlowService) -> None:
+    async def scenario(flows: Collector) -> None:
         first = await flows.news(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 25)
         answer = await flows.news(Poll(known=first.known, wait_s=60))
@@ -154,7 +144,7 @@ def test_no_interval_takes_more_than_its_budget(monkeypatch: pytest.MonkeyPatch)
     clock = iter(range(10**9))
     monkeypatch.setattr(time, "thread_time", lambda: next(clock))
 
-    async def scenario(flows: FlowService) -> None:
+    async def scenario(flows: Collector) -> None:
         first = await flows.news(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 10)
         assert len((await flows.news(Poll(known=first.known, wait_s=60))).flows) == 4
@@ -163,9 +153,9 @@ def test_no_interval_takes_more_than_its_budget(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_nothing_is_read_when_nobody_watches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "WATCHED_S", 0)
+    monkeypatch.setattr(collector, "WATCHED_S", 0)
 
-    async def scenario(flows: FlowService) -> None:
+    async def scenario(flows: Collector) -> None:
         assert Events.opened == 0
         first = await flows.news(Poll(known=0, wait_s=0))
         assert Events.opened == 1
@@ -178,7 +168,7 @@ def test_nothing_is_read_when_nobody_watches(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_client_follows_an_agent_that_was_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(flows: FlowService) -> None:
+    async def scenario(flows: Collector) -> None:
         answer = await flows.news(Poll(known=1000, wait_s=0))
         assert (answer.flows, answer.missed) == ((), 0)
         Events.waiting.append(event("10.32.0.2", "198.51.100.7", 443))

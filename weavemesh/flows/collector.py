@@ -1,0 +1,302 @@
+"""Collects the connections of this host's pods, and the packets that network policies deny, for `weavemesh flows`.
+
+The kernel reports new and ended connections only while somebody watches. There may be ten thousand a second, so the
+agent reads them for a limited part of the time, and says how many it has missed.
+"""
+
+import asyncio
+import time
+from collections import Counter, deque
+from collections.abc import Callable
+from contextlib import closing
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from operator import attrgetter
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossip import FairShare, Lineage
+from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
+from weavemesh.base.ip_packet import PROTOCOLS, WITH_PORTS
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.request import Poll
+from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.directory.service import Directory
+from weavemesh.flows.requests import Flow, Flows, State
+from weavemesh.linux.conntrack import Connection, ConnectionEvents, Traffic, connections
+from weavemesh.linux.sysctl import Settings
+from weavemesh.policy.requests import Denial
+from weavemesh.policy.service import PolicyService
+
+INTERVAL_S: Final = 0.1
+BUDGET_S: Final = 0.015
+"""Processor time for the events of one interval. With what the answers cost, it is less than 20 % of a core."""
+WATCHED_S: Final = 10.0
+"""After the last request, the kernel reports events for as long."""
+WAIT_S_MAX: Final = 5.0
+"""For one request, so that the next one comes in time."""
+KEPT_MAX: Final = 10_000
+"""Events that nobody has fetched yet."""
+OPEN_MAX: Final = 5_000
+"""Flows in one answer: a port scan opens connections to any number of ports. The largest client loses first."""
+SHARED_AT_ONCE: Final = 25
+"""So many flows of one host get or lose their places in an answer together."""
+NAMED_AT_ONCE: Final = 10
+"""Flows whose ends are looked up without a break for the event loop."""
+
+
+class _Names(dict[bytes, tuple[IPAddress, str | None]]):
+    """The addresses and names of packed addresses."""
+
+    def __init__(self, directory: Directory) -> None:
+        super().__init__()
+        self._directory = directory
+
+    def __missing__(self, packed: bytes) -> tuple[IPAddress, str | None]:
+        address = IPv4Address(packed) if len(packed) == 4 else IPv6Address(packed)
+        user = self._directory.user(address)
+        self[packed] = end = address, None if user is None else user[1].title
+        return end
+
+
+class Collector:
+    """Answers what the pods of this host are doing."""
+
+    def __init__(self, directory: Directory, policy: PolicyService) -> None:
+        self._directory, self._policy = directory, policy
+        self._events: ConnectionEvents | None = None
+        """None while nobody watches."""
+        self._is_watched = asyncio.Event()
+        self._watched_until = 0.0
+        self._recent: deque[tuple[int, Flow]] = deque(maxlen=KEPT_MAX)
+        """With their numbers."""
+        self._count = 1
+        """The number of the last event. Events that were missed have numbers, too. Clients begin with 0."""
+        self._lost = 0
+        """Events that the kernel has dropped since somebody watches."""
+        self._denied = 0
+        """As many denied packets are in `_recent`, or were seen before somebody watched."""
+        self._news = Notifier[()]("the list of flows")
+
+    async def flows(self) -> Flows:
+        """The connections that the kernel holds now, and the last ones that policies deny. UserError."""
+        pods = self._pods()
+        try:
+            totals = await asyncio.to_thread(_totals, pods)
+            shown = await asyncio.to_thread(_shown, totals, self._policy.ends.senders())
+        except OSError as error:
+            raise _unusable(error) from error
+        names, now = _Names(self._directory), time.time()
+        denied = {_key(flow): flow for flow in map(_denied_flow, (await self._policy.denials(Poll())).denials)}
+        flows: list[Flow] = []
+        for total in shown:
+            example = total.example
+            state: State = "open" if example.is_answered else "unanswered"
+            flow = _flow(example, names, at=now, state=state, connections=total.connections, traffic=total.traffic)
+            judged = denied.get(_key(flow))
+            if judged is not None and judged.policies:  # they still deny it
+                del denied[_key(flow)]
+                flow = replace(flow, verdict=judged.verdict, policies=judged.policies, reason=judged.reason)
+            flows.append(flow)
+            if len(flows) % NAMED_AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return Flows(flows=(*flows, *denied.values()), missed=len(totals) - len(shown), notes=_notes())
+
+    async def news(self, poll: Poll) -> Flows:
+        """New and ended connections, and denied packets, after the first `known` ones. Waits up to `wait_s` for one.
+
+        UserError.
+        """
+        self._watch()
+        # Otherwise it is a new client, or the agent was restarted.
+        known = poll.known if 0 < poll.known <= self._count else self._count
+        await self._news.wait_until(lambda: self._count > known, timeout_s=min(poll.wait_s, WAIT_S_MAX))
+        flows = tuple(flow for number, flow in self._recent if number > known)
+        return Flows(flows=flows, missed=self._count - known - len(flows), notes=_notes(), known=self._count)
+
+    async def run(self) -> None:
+        """Read events while somebody watches, until cancelled."""
+        clock = asyncio.get_running_loop().time
+        while True:
+            await self._is_watched.wait()
+            assert self._events is not None, "`_watch` has opened it"
+            with supervision.contained("the list of flows"), closing(self._events) as events:
+                while clock() < self._watched_until:
+                    await asyncio.sleep(INTERVAL_S)
+                    before = self._count
+                    self._read(events)
+                    await self._read_denials()
+                    if self._count > before:
+                        self._news.notify()
+            self._events = None
+            self._is_watched.clear()
+            self._recent.clear()
+            self._count += 1  # a client that comes back later has missed something
+
+    def _watch(self) -> None:
+        self._watched_until = asyncio.get_running_loop().time() + WATCHED_S
+        if self._events is None:
+            try:
+                self._events = ConnectionEvents()
+            except OSError as error:
+                raise _unusable(error) from error
+            self._lost = 0
+            self._denied = self._policy.denied_packets
+            self._is_watched.set()
+
+    def _read(self, events: ConnectionEvents) -> None:
+        """Read events as long as the budget allows. The kernel drops those that do not fit into its buffer."""
+        until = time.thread_time() + BUDGET_S
+        pods, names, now = self._pods(), _Names(self._directory), time.time()
+        while time.thread_time() < until and (event := events.receive()):
+            if event.client in pods or event.server in pods:
+                state: State = "new" if not event.has_ended else "ended" if event.is_answered else "unanswered"
+                traffic = event.traffic() if event.has_ended else None
+                self._add(_flow(event, names, at=now, state=state, traffic=traffic))
+        lost = events.lost()
+        self._count += lost - self._lost
+        self._lost = lost
+
+    async def _read_denials(self) -> None:
+        recent = await self._policy.denials(Poll(known=self._denied))
+        self._denied = recent.known
+        for denial in recent.denials:
+            self._add(_denied_flow(denial))
+
+    def _add(self, flow: Flow) -> None:
+        self._count += 1
+        self._recent.append((self._count, flow))
+
+    def _pods(self) -> frozenset[bytes]:
+        """The addresses of this host's pods."""
+        return frozenset(
+            address.packed for pod in self._directory.pods().values() for address in self._directory.addresses(pod)
+        )
+
+
+class _Total(Struct):
+    """Connections that differ only in the port of the client."""
+
+    example: Connection
+    connections: int = 0
+    traffic: Traffic | None = (0, 0)
+
+    def add(self, traffic: Traffic | None) -> None:
+        self.connections += 1
+        both = self.traffic and traffic and (self.traffic[0] + traffic[0], self.traffic[1] + traffic[1])
+        self.traffic = both or None
+
+
+def _totals(pods: frozenset[bytes]) -> list[_Total]:
+    """The connections of these pods that the kernel holds now, those with the most traffic first. OSError."""
+    totals: dict[tuple[object, ...], _Total] = {}
+    key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol", "is_answered")
+    for connection in connections(lambda connection: connection.client in pods or connection.server in pods):
+        totals.setdefault(key_of(connection), _Total(connection)).add(connection.traffic())
+    return sorted(totals.values(), key=lambda total: (total.traffic or (0, 0), total.connections), reverse=True)
+
+
+def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage]) -> list[_Total]:
+    """Those that fit into an answer, in the same order. The first ones of each client's host stay."""
+    if len(totals) <= OPEN_MAX:
+        return totals
+    senders = {client: sender(ip_address(client)) for client in {total.example.client for total in totals}}
+    room = FairShare[tuple[Lineage, int]](limit=OPEN_MAX)
+    sizes: dict[tuple[Lineage, int], int] = {}
+    for lineage, count in Counter(senders[total.example.client] for total in totals).items():
+        for first in range(0, min(count, OPEN_MAX), SHARED_AT_ONCE):
+            sizes[lineage, first] = min(SHARED_AT_ONCE, count - first)
+            room.put((lineage, first), lineage, sizes[lineage, first])
+    places = Counter[Lineage]()
+    for key in room:
+        places[key[0]] += sizes[key]
+    shown = []
+    for total in totals:
+        places[senders[total.example.client]] -= 1
+        if places[senders[total.example.client]] >= 0:
+            shown.append(total)
+    return shown
+
+
+def _flow(
+    connection: Connection,
+    names: _Names,
+    *,
+    at: float,
+    state: State,
+    connections: int = 1,
+    traffic: Traffic | None,
+) -> Flow:
+    source, source_name = names[connection.client]
+    destination, destination_name = names[connection.server]
+    protocol = PROTOCOLS.get(connection.protocol, str(connection.protocol))
+    port, service = None, None
+    if protocol in WITH_PORTS:
+        port = connection.port
+    if (connection.server, port) != (connection.target, port and connection.target_port):
+        target, _ = names[connection.target]
+        service = str(target) if port is None else Endpoint(target, connection.target_port).text()
+    return Flow(
+        at=at,
+        state=state,
+        source=str(source),
+        source_name=source_name,
+        destination=str(destination),
+        destination_name=destination_name,
+        protocol=protocol,
+        port=port,
+        service=service,
+        connections=connections,
+        packets=traffic and traffic[0],
+        bytes_=traffic and traffic[1],
+        verdict="allowed",
+    )
+
+
+def _denied_flow(denial: Denial) -> Flow:
+    return Flow(
+        at=denial.last_at,
+        state=None,
+        source=denial.client.address,
+        source_name=denial.client.name,
+        destination=denial.server.address,
+        destination_name=denial.server.name,
+        protocol=denial.protocol,
+        port=denial.port,
+        connections=None,
+        packets=denial.count,
+        bytes_=None,
+        verdict="denied" if denial.dropped else "would be denied",
+        policies=denial.policies,
+        reason="; ".join(filter(None, (denial.reason, denial.remedy))),
+    )
+
+
+def _key(flow: Flow) -> tuple[object, ...]:
+    return flow.source, flow.destination, flow.protocol, flow.port
+
+
+def _notes() -> tuple[str, ...]:
+    """What the kernel is told not to do."""
+    settings = Settings()
+    notes = []
+    if settings.read("net/netfilter/nf_conntrack_acct") == "0":
+        notes.append(
+            "packets and bytes are not counted; run `sysctl -w net.netfilter.nf_conntrack_acct=1` on the host, which "
+            "counts those of new connections"
+        )
+    if settings.read("net/netfilter/nf_conntrack_events") == "0":
+        notes.append(
+            "new and ended connections are not reported; run `sysctl -w net.netfilter.nf_conntrack_events=1` on the "
+            "host"
+        )
+    return tuple(notes)
+
+
+def _unusable(error: OSError) -> UserError:
+    return UserError(
+        f"the kernel does not tell which connections it tracks ({error.strerror})",
+        remedy="see that it has the modules nf_conntrack and nf_conntrack_netlink",
+    )

@@ -1,0 +1,52 @@
+"""The kinds of problems with network policies."""
+
+from weavemesh.base.problem import Code
+
+POLICY_INVALID = Code(
+    name="policy-invalid",
+    meaning="This host cannot read a network policy from Kubernetes or from another host. The policy has no effect "
+    "here; all others count.",
+    cause="The message names the policy and its field. `weavemesh policy list` shows the policies that count.",
+    remedy="Correct the policy. If a later release has published it, upgrade weavemesh on this host.",
+)
+POLICY_UNSUPPORTED = Code(
+    name="policy-unsupported",
+    meaning="A network policy has a field that this release does not know. The policy counts, but a rule with such a "
+    "field accepts nothing, or denies everything.",
+    cause="The message names the policy, the field, and what follows from it.",
+    remedy="Write the policy without this field.",
+)
+POLICY_HOST_UNKNOWN = Code(
+    name="policy-host-unknown",
+    meaning="A host that `--policy-from` names has not joined the mesh yet, so its network policies do not count here.",
+    cause="`weavemesh peers` lists the hosts of the mesh with their names.",
+    remedy="Start that host, or correct the name in `--policy-from`.",
+)
+POLICY_HOST_AMBIGUOUS = Code(
+    name="policy-host-ambiguous",
+    meaning="Several hosts have a nickname that `--policy-from` names. Only the policies of the host that had it first "
+    "count, or none if this host cannot tell.",
+    cause="The message has the names of their peers. `weavemesh peers` shows their addresses.",
+    remedy="Rename the other hosts, or give the name of the right peer to `--policy-from`.",
+)
+LABELS_UNKNOWN = Code(
+    name="labels-unknown",
+    meaning="The agent does not know the labels of some pods of this host, and a network policy could select them. "
+    "Their connections are denied until it does.",
+    cause="In Kubernetes, labels come from the API server. Elsewhere, they come from the runtime when it attaches a "
+    "container.",
+    remedy="In Kubernetes, check that this node reaches the API server. Elsewhere, restart these containers.",
+)
+POLICIES_OUTDATED = Code(
+    name="policies-outdated",
+    meaning="Changes of network policies and labels do not arrive from the API server of Kubernetes. The last known "
+    "policies stay in force.",
+    cause="The message has the answer of the API server, or says why there is none.",
+    remedy="Check that this node reaches the API server. If it forbids a request, apply the whole manifest again.",
+)
+KUBE_PROXY_IPVS = Code(
+    name="kube-proxy-ipvs",
+    meaning="kube-proxy runs in IPVS mode, in which connections to Services bypass network policies.",
+    cause="This node has network policies, and the interface `kube-ipvs0`.",
+    remedy="Set the mode of kube-proxy to nftables or iptables. Then remove `kube-ipvs0`, or restart the node.",
+)

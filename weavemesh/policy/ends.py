@@ -1,0 +1,69 @@
+"""What this host knows of the addresses at the ends of connections."""
+
+from collections.abc import Callable
+from ipaddress import IPv4Address
+from typing import Final
+
+from msgspec import Struct
+
+from gossip import Lineage
+from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.directory.index import Owners
+from weavemesh.directory.model import Entry
+from weavemesh.host import Host
+from weavemesh.peers.ipv6 import embedded_network
+
+OUTSIDE: Final = ("outside",)
+"""In place of a lineage, for addresses that no host owns."""
+
+
+class End(Struct, frozen=True):
+    """The client or the server of a connection."""
+
+    address: IPAddress
+    entry: Entry | None = None
+    """None: outside the mesh, or nobody has published yet what uses the address."""
+    is_mesh: bool = False
+    """Whether the address is in the range of the mesh."""
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether it may be a pod whose labels are not known yet."""
+        return self.is_mesh if self.entry is None else not self.entry.is_described
+
+    @property
+    def title(self) -> str:
+        """For people."""
+        return str(self.address) if self.entry is None else self.entry.title
+
+
+class Ends:
+    """Looks up addresses."""
+
+    def __init__(self, host: Host) -> None:
+        self._directory, self._pool, self._peers = host.directory, host.pool, host.peers
+        self._owners = Owners({})
+
+    def at(self, address: IPAddress) -> End:
+        """What has this address now."""
+        user = self._directory.user(address)
+        is_mesh = any(address in network for network in self.networks())
+        return End(address, None if user is None else user[1], is_mesh)
+
+    def networks(self) -> tuple[IPNetwork, ...]:
+        """Those of the mesh: the one for IPv4, and the one for IPv6 that embeds it, if there is one."""
+        universe, ula = self._pool.allocator.universe, self._pool.ula
+        return (universe,) if ula is None else (universe, embedded_network(ula, universe))
+
+    def senders(self) -> Callable[[IPAddress], Lineage]:
+        """Tells with whom an address counts in limits: the lineage of its present owner, or OUTSIDE. For any thread."""
+        if self._owners.ranges is not self._peers.ranges:
+            self._owners = Owners(self._peers.ranges)
+        owners, networks = self._owners, self.networks()
+
+        def lineage(address: IPAddress) -> Lineage:
+            is_mesh = any(address in network for network in networks)
+            owner = owners.of(IPv4Address(address.packed[-4:])) if is_mesh else None
+            return OUTSIDE if owner is None else self._peers.lineages.of(owner)
+
+        return lineage

@@ -14,23 +14,7 @@ from errno import ECONNRESET
 from functools import partial
 from itertools import count, product
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
-from socket import (
-    AF_INET,
-    AF_INET6,
-    AF_PACKET,
-    IPPROTO_ICMP,
-    IPPROTO_ICMPV6,
-    IPPROTO_SCTP,
-    SO_ERROR,
-    SO_LINGER,
-    SOCK_DGRAM,
-    SOCK_NONBLOCK,
-    SOCK_RAW,
-    SOCK_STREAM,
-    SOL_SOCKET,
-    htons,
-    socket,
-)
+import socket
 from typing import Final
 
 from tests.toolkit.lab import Lab, Machine
@@ -51,7 +35,7 @@ _SCTP: Final = struct.Struct("!HHIIBBHI12x")
 """Ports, verification tag, checksum; type, flags and length of a chunk; the initiate tag and the rest of INIT."""
 _INIT: Final = 1
 _ABORT: Final = 6
-_ECHO_REQUEST: Final = {AF_INET: 8, AF_INET6: 128}
+_ECHO_REQUEST: Final = {socket.AF_INET: 8, socket.AF_INET6: 128}
 
 _PROBE: Final = Connection(GATEWAY, POD_ADDRESSES[0][0], "ICMP", None)
 _ETH_P_ALL: Final = 3  # linux/if_ether.h
@@ -82,9 +66,9 @@ class PolicyLab:
         self._arrived: set[int] = set()
         """The attempts that have reached the server."""
         self._answered: set[int] = set()
-        self._steady: dict[str, socket] = {}
+        self._steady: dict[str, socket.socket] = {}
         """One UDP socket of each address stays open, so that its connections outlive changes of the rules."""
-        self._raw: dict[str, socket] = {}
+        self._raw: dict[str, socket.socket] = {}
         self.one, self.two, outside = lab.lan("one", "two", "outside")
         self._machines = dict.fromkeys(OUTSIDE, outside) | {GATEWAY: self.one}
         self._connect_hosts(outside)
@@ -110,7 +94,7 @@ class PolicyLab:
 
     def answer_udp(self, machine: Machine, address: str, port: int) -> None:
         """Serve one more port until the lab is closed."""
-        machine.call(lambda: self._open(address, SOCK_DGRAM, self._answer, port=port))
+        machine.call(lambda: self._open(address, socket.SOCK_DGRAM, self._answer, port=port))
 
     def close(self) -> None:
         for key in [*self._selector.get_map().values()]:
@@ -139,41 +123,41 @@ class PolicyLab:
 
     def _serve(self, address: str) -> None:
         for port in PORTS:
-            self._open(address, SOCK_STREAM, self._accept, port=port).listen(1024)
-            self._open(address, SOCK_DGRAM, self._answer, port=port)
-        self._raw[address] = self._open(address, SOCK_RAW, self._receive_sctp, protocol=IPPROTO_SCTP)
-        self._steady[address] = self._open(address, SOCK_DGRAM, self._receive_answer)
+            self._open(address, socket.SOCK_STREAM, self._accept, port=port).listen(1024)
+            self._open(address, socket.SOCK_DGRAM, self._answer, port=port)
+        self._raw[address] = self._open(address, socket.SOCK_RAW, self._receive_sctp, protocol=socket.IPPROTO_SCTP)
+        self._steady[address] = self._open(address, socket.SOCK_DGRAM, self._receive_answer)
 
     def _open(
         self,
         address: str,
         kind: int,
-        act: Callable[[socket], None],
+        act: Callable[[socket.socket], None],
         *,
         port: int = 0,
         protocol: int = 0,
         events: int = EVENT_READ,
-    ) -> socket:
-        one = socket(_family(address), kind | SOCK_NONBLOCK, protocol)
+    ) -> socket.socket:
+        one = socket.socket(_family(address), kind | socket.SOCK_NONBLOCK, protocol)
         one.bind((address, port))
         self._selector.register(one, events, act)
         return one
 
-    def _close(self, one: socket) -> None:
+    def _close(self, one: socket.socket) -> None:
         self._selector.unregister(one)
         one.close()
 
-    def _accept(self, server: socket) -> None:
+    def _accept(self, server: socket.socket) -> None:
         connection, _ = server.accept()
-        connection.setsockopt(SOL_SOCKET, SO_LINGER, _RESET)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         connection.close()
 
-    def _answer(self, server: socket) -> None:
+    def _answer(self, server: socket.socket) -> None:
         data, client = server.recvfrom(64)
         self._arrived.add(int.from_bytes(data))
         server.sendto(data, client)
 
-    def _receive_sctp(self, one: socket) -> None:
+    def _receive_sctp(self, one: socket.socket) -> None:
         """Answer INIT with ABORT, whose verification tag is the initiate tag (RFC 9260 §8.5.1)."""
         data, (sender, *_) = one.recvfrom(128)
         source, destination, tag, _, chunk, _, _, number = _SCTP.unpack(data[-_SCTP.size :])
@@ -183,7 +167,7 @@ class PolicyLab:
         else:
             self._answered.add(tag)
 
-    def _receive_answer(self, client: socket) -> None:
+    def _receive_answer(self, client: socket.socket) -> None:
         self._answered.add(int.from_bytes(client.recv(64)[-4:]))
 
     # -- clients
@@ -221,11 +205,11 @@ class PolicyLab:
         """Send single packets: for each name, a protocol number and the content. Return the names that arrive."""
         names = {name: f"<{name}>".encode() for name in packets}
         with self._machines[server].call(
-            lambda: socket(AF_PACKET, SOCK_DGRAM | SOCK_NONBLOCK, htons(_ETH_P_ALL))
+            lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(_ETH_P_ALL))
         ) as eth0:
             with self._in_order():
                 for name, (protocol, content) in packets.items():
-                    with self._machines[client].call(partial(socket, _family(client), SOCK_RAW, protocol)) as raw:
+                    with self._machines[client].call(partial(socket.socket, _family(client), socket.SOCK_RAW, protocol)) as raw:
                         raw.bind((client, 0))
                         raw.sendto(content + names[name], (server, 0))
             arrived = b""
@@ -271,14 +255,14 @@ class PolicyLab:
 
     def _begin_from(self, client: str, attempts: list[tuple[int, Connection]]) -> None:
         """Send the first packet of each connection, in the network of the client."""
-        udp = self._open(client, SOCK_DGRAM, self._receive_answer)
-        icmp = IPPROTO_ICMPV6 if udp.family == AF_INET6 else IPPROTO_ICMP
-        ping = self._open(client, SOCK_DGRAM, self._receive_answer, protocol=icmp)
+        udp = self._open(client, socket.SOCK_DGRAM, self._receive_answer)
+        icmp = socket.IPPROTO_ICMPV6 if udp.family == socket.AF_INET6 else socket.IPPROTO_ICMP
+        ping = self._open(client, socket.SOCK_DGRAM, self._receive_answer, protocol=icmp)
         for number, connection in attempts:
             server, port = _destination(connection)
             match connection.protocol:
                 case "TCP":
-                    tcp = self._open(client, SOCK_STREAM, partial(self._finish_tcp, number), events=EVENT_WRITE)
+                    tcp = self._open(client, socket.SOCK_STREAM, partial(self._finish_tcp, number), events=EVENT_WRITE)
                     tcp.connect_ex((server, port))
                 case "UDP":
                     (udp if number % 2 else self._steady[client]).sendto(number.to_bytes(4), (server, port))
@@ -288,8 +272,8 @@ class PolicyLab:
                 case _:
                     ping.sendto(bytes([_ECHO_REQUEST[ping.family], *bytes(7)]) + number.to_bytes(4), (server, 0))
 
-    def _finish_tcp(self, number: int, client: socket) -> None:
-        if client.getsockopt(SOL_SOCKET, SO_ERROR) in {0, ECONNRESET}:  # the server resets each connection
+    def _finish_tcp(self, number: int, client: socket.socket) -> None:
+        if client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in {0, ECONNRESET}:  # the server resets each connection
             self._answered.add(number)
         self._close(client)
 
@@ -303,7 +287,7 @@ class PolicyLab:
 
 
 def _family(address: str) -> int:
-    return AF_INET6 if ":" in address else AF_INET
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
 def _destination(connection: Connection) -> tuple[str, int]:

@@ -146,12 +146,12 @@ def _fitting(entries: Sequence[Entry], policies: bytes, stopped: Sequence[tuple[
 
 def grouped(entries: Sequence[Entry], stopped: Sequence[tuple[int, str]] = ()) -> list[Group]:
     """The groups of these entries, and of the addresses and names of stopped containers."""
-    found: dict[bytes, tuple[Entry, list[tuple[int, str]]]] = {}
+    by_details: dict[bytes, tuple[Entry, list[tuple[int, str]]]] = {}
     for entry in entries:
         alike = (entry.kind, entry.namespace, entry.labels, entry.ports, entry.is_described, entry.has_ipv6)
-        found.setdefault(_encoder.encode(alike), (entry, []))[1].append((int(entry.address), entry.name))
+        by_details.setdefault(_encoder.encode(alike), (entry, []))[1].append((int(entry.address), entry.name))
     last = [Group(STOPPED, "", {}, (), tuple(stopped))] if stopped else []
-    return [Group.of(entry, members) for entry, members in found.values()] + last
+    return [Group.of(entry, members) for entry, members in by_details.values()] + last
 
 
 def _details(entries: Sequence[Entry]) -> int:
@@ -188,11 +188,11 @@ def checked_groups(content: bytes) -> tuple[Group, ...]:
     outlines = _read(_outlines, unpacked)
     if sum(_length(group.members) for group in outlines) > ENTRIES_MAX:
         raise DocumentInvalid(f"it has more than {ENTRIES_MAX} entries")
-    found = _read(_decoder, unpacked)
-    details = (len(it.members) * sum(map(len, (it.labels, it.more_labels, it.ports, it.more_ports))) for it in found)
+    decoded = _read(_decoder, unpacked)
+    details = (len(group.members) * sum(map(len, (group.labels, group.more_labels, group.ports, group.more_ports))) for group in decoded)
     if sum(details) > DETAILS_MAX:
         raise DocumentInvalid(f"it has more than {DETAILS_MAX} labels and ports")
-    return found
+    return decoded
 
 
 def groups(content: bytes) -> tuple[Group, ...]:
@@ -203,7 +203,7 @@ def groups(content: bytes) -> tuple[Group, ...]:
 def entries_at(content: bytes, address: int) -> Iterator[Entry]:
     """The first entry with this address of each group, in a document that was checked. Other groups are skipped."""
     for raw in _raw_groups.decode(_inflate(content)[0]):
-        addresses = [its for its, _ in _members.decode(raw).members]
+        addresses = [member_address for member_address, _ in _members.decode(raw).members]
         if address in addresses:
             group = _group.decode(raw)
             yield from replace(group, members=(group.members[addresses.index(address)],)).entries()

@@ -114,7 +114,7 @@ class NameIndex:
             self._numbers[peer] = self._unused.pop() if self._unused else len(self._numbers)
         number = self._numbers[peer]
         assert number < _HOSTS_MAX
-        old, new = (set[int]() if it is None else it.keys() for it in (before, index))
+        old, new = (set[int]() if version is None else version.keys() for version in (before, index))
         for key in old - new:
             bucket, first = self._place(key)
             del bucket[bisect_left(bucket, first + number)]

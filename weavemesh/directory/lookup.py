@@ -51,21 +51,21 @@ class Lookup:
 
     def resolve(self, name: str) -> list[Entry]:
         """What has this name, which is in lower case and without the domain. The entries have only addresses."""
-        return [Entry(IPv4Address(it), name, "container", has_ipv6=has_ipv6) for it, has_ipv6 in self._resolve(name)]
+        return [Entry(IPv4Address(address), name, "container", has_ipv6=has_ipv6) for address, has_ipv6 in self._resolve(name)]
 
     def _resolve(self, name: str) -> list[_Address]:
         rest, _, last = name.rpartition(".")
-        hosts = {peer: its for peer, its in self._hosts.find(last).items() if self._presence.keeps_names(peer)}
+        hosts = {peer: nickname for peer, nickname in self._hosts.find(last).items() if self._presence.keeps_names(peer)}
         if rest and hosts:
             if len(hosts) > 1:
                 return []
             (peer,) = hosts
-            found = self._on(peer, key_of(rest))
+            addresses = self._on(peer, key_of(rest))
             if not self._is_free(rest) or self._find(key_of(name)).holder is not None:
-                return [*islice(found, ADDRESSES_MAX)]
-            return [*islice(chain(found, self._on(peer, key_of(rest, is_outside=True))), ADDRESSES_MAX)]
+                return [*islice(addresses, ADDRESSES_MAX)]
+            return [*islice(chain(addresses, self._on(peer, key_of(rest, is_outside=True))), ADDRESSES_MAX)]
         # The nickname of a host may have a domain of its own.
-        own = (islice(self._on(peer, key_of(its)), 1) for peer, its in hosts.items() if its.lower() != name)
+        own = (islice(self._on(peer, key_of(nickname)), 1) for peer, nickname in hosts.items() if nickname.lower() != name)
         inside = [*chain(*own), *self._find(key_of(name)).addresses][:ADDRESSES_MAX]
         return inside or (self._find(key_of(name, is_outside=True)).addresses if self._is_free(name) else [])
 
@@ -103,12 +103,12 @@ class Lookup:
         return index
 
     def _find(self, key: int) -> _Found:
-        if (found := self._kept.get(key)) is not None:
-            return found
+        if (holding := self._kept.get(key)) is not None:
+            return holding
         hosts, lineages = self._index.candidates(key), self._peers.lineages
 
-        def addresses(some: Iterable[PeerName]) -> Iterator[_Address]:
-            return _in_turns([(lineages.of(peer), peer) for peer in some], lambda peer: self._on(peer, key))
+        def addresses(hosts: Iterable[PeerName]) -> Iterator[_Address]:
+            return _in_turns([(lineages.of(peer), peer) for peer in hosts], lambda peer: self._on(peer, key))
 
         answered = lineages.answered.intersection(hosts)
         chosen = [*islice(addresses(answered), ADDRESSES_MAX)]
@@ -120,12 +120,12 @@ class Lookup:
             for peer in chain(answered, hosts)
             if self._presence.keeps_names(peer) and (index := self.host(peer)) and index.has(key)
         )
-        found = _Found(chosen, next(holders, None))
+        holding = _Found(chosen, next(holders, None))
         if len(hosts) > MANY_HOSTS:
             if not self._kept:
                 asyncio.get_running_loop().call_later(KEPT_S, self.forget)
-            self._kept[key] = found
-        return found
+            self._kept[key] = holding
+        return holding
 
     def _on(self, peer: PeerName, key: int) -> Iterator[_Address]:
         """The addresses of a name on one host, from a random one on."""

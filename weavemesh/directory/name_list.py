@@ -48,8 +48,8 @@ async def list_names(
         await asyncio.sleep(0)
         names = _names_of(directory, peer, added=added)
         if called:
-            found = {name.addresses[0] for text in called for name in names_called(names, text, domain=domain)}
-            names = [name for name in names if name.addresses[0] in found]
+            addresses = {name.addresses[0] for text in called for name in names_called(names, text, domain=domain)}
+            names = [name for name in names if name.addresses[0] in addresses]
         for lost in room.put(peer, peers.lineages.group_of(peer), _bytes_of(names)):
             peers.excess.note(room.largest(), "labels")
             parts.pop(lost, None)

@@ -23,9 +23,9 @@ class Named(NamedTuple):
 def called(text: str, entries: Iterable[T], names: Callable[[T], Named], *, domain: str | None) -> list[T]:
     """The entries with exactly this name or "namespace/name". If there are none, those that have this name in DNS."""
     named = [(entry, names(entry)) for entry in entries]
-    exact = [entry for entry, its in named if text in (its.name, f"{its.namespace}/{its.name}")]
+    exact = [entry for entry, known_as in named if text in (known_as.name, f"{known_as.namespace}/{known_as.name}")]
     name = relative(text, domain)
-    return exact or [entry for entry, its in named if name in _all_names(its)]
+    return exact or [entry for entry, known_as in named if name in _all_names(known_as)]
 
 
 def relative(text: str, domain: str | None) -> str:
@@ -44,7 +44,7 @@ def host_names(peer: str, nickname: str) -> tuple[str, ...]:
     return tuple(filter(None, (peer, nickname.lower(), nickname.lower().partition(".")[0])))
 
 
-def _all_names(its: Named) -> tuple[str, ...]:
-    name, hosts = its.name.lower(), host_names(its.peer, its.nickname)
+def _all_names(named: Named) -> tuple[str, ...]:
+    name, hosts = named.name.lower(), host_names(named.peer, named.nickname)
     on_host = (f"{name}.{host}" for host in hosts)
-    return (name, f"{its.namespace}/{name}", *on_host, *(hosts if its.kind == "host" else ()))
+    return (name, f"{named.namespace}/{name}", *on_host, *(hosts if named.kind == "host" else ()))

@@ -61,9 +61,9 @@ def ask_names(client: ApiClient, *texts: str, added: bool = False) -> list[NameS
 
 def names_called(names: Sequence[NameStatus], text: str, *, domain: str | None) -> list[NameStatus]:
     """What has this address or name. For a name that a user has added, it is what uses the address."""
-    found = [one for one in names if text in one.addresses] or called(
-        text, names, lambda one: Named(one.name, one.namespace, one.kind, one.peer, one.nickname), domain=domain
+    matching = [name for name in names if text in name.addresses] or called(
+        text, names, lambda name: Named(name.name, name.namespace, name.kind, name.peer, name.nickname), domain=domain
     )
-    users = {one.addresses[0]: one for one in names if one.kind != "custom"}
-    meant = (users.get(one.addresses[0], one) if one.kind == "custom" else one for one in found)
-    return list({(one.kind, one.addresses[0]): one for one in meant}.values())
+    users = {name.addresses[0]: name for name in names if name.kind != "custom"}
+    meant = (users.get(name.addresses[0], name) if name.kind == "custom" else name for name in matching)
+    return list({(name.kind, name.addresses[0]): name for name in meant}.values())

@@ -155,13 +155,13 @@ class Directory(Service):
             address = self._ipv4(ip_address(text))
         except ValueError:
             address = None
-        found = [] if address is None else [self.owner(address), *self.hosts_with_custom_names()]
+        hosts = [] if address is None else [self.owner(address), *self.hosts_with_custom_names()]
         name = relative(text, self.domain)
-        for each in {text, text.partition("/")[2], name, name.partition("/")[2]} - {""}:
-            found += (*self._index.candidates(key_of(each)), *self._index.candidates(key_of(each, is_outside=True)))
+        for spelling in {text, text.partition("/")[2], name, name.partition("/")[2]} - {""}:
+            hosts += (*self._index.candidates(key_of(spelling)), *self._index.candidates(key_of(spelling, is_outside=True)))
         labels = name.split(".")
-        found += (peer for start in range(len(labels)) for peer in self.host_names.find(".".join(labels[start:])))
-        return [peer for peer in dict.fromkeys(found) if peer is not None]
+        hosts += (peer for start in range(len(labels)) for peer in self.host_names.find(".".join(labels[start:])))
+        return [peer for peer in dict.fromkeys(hosts) if peer is not None]
 
     def resolve(self, name: str) -> list[Entry]:
         """What DNS answers for a name in lower case, without the domain. The entries are only for `addresses`."""
@@ -169,8 +169,8 @@ class Directory(Service):
 
     def at(self, address: IPAddress) -> Found | None:
         """What uses this address of the mesh. A name that a user has added comes last."""
-        found = self._at(address)
-        return found if found is not None and self._presence.is_there(found[0]) else None
+        user = self._at(address)
+        return user if user is not None and self._presence.is_there(user[0]) else None
 
     def _at(self, address: IPAddress) -> Found | None:
         """What the owner of this address has published for it."""
@@ -243,8 +243,8 @@ class Directory(Service):
         own = next((entry for entry in self.pods().values() if entry.address == ipv4), None)
         if own is not None:
             return self._peers.own_name, own
-        found = self._at(address)
-        return None if found is None or found[1].kind == "custom" else found
+        user = self._at(address)
+        return None if user is None or user[1].kind == "custom" else user
 
     def policies(self, peer: PeerName) -> bytes | None:
         """The network policies that were applied on another host. None if its document is unknown or invalid."""
@@ -387,7 +387,7 @@ class Directory(Service):
     def _own_changed(self) -> None:
         self._file.changed()
         self._published = self._own_entries()
-        self._own_groups = document.grouped(self._published, [(int(it.address), it.name) for it in self._stopped()])
+        self._own_groups = document.grouped(self._published, [(int(entry.address), entry.name) for entry in self._stopped()])
         self._lookup.forget()
         self._set_groups(self._peers.own_name, self._own_groups)
         self._publication.trigger()

@@ -84,19 +84,19 @@ class Forwarder:
             answer = await self._current().resolve(
                 question.name, question.rdtype, question.rdclass, raise_on_no_answer=False, lifetime=DEADLINE_S
             )
-            found, ttl_s = answer.response, max(0, int(answer.expiration - time.time()))
+            upstream, ttl_s = answer.response, max(0, int(answer.expiration - time.time()))
         except dns.resolver.NXDOMAIN as error:
-            found, ttl_s = error.response(question.name), 0  # type: ignore[no-untyped-call]
+            upstream, ttl_s = error.response(question.name), 0  # type: ignore[no-untyped-call]
         except (dns.exception.DNSException, OSError):
             if not question.name.is_subdomain(_TESTS):
                 self._failed_at = time.monotonic()
             self.test_due.set()  # the cause may be this one name
             return refusal(query, dns.rcode.SERVFAIL)
         # Some top-level domains have addresses. A client that asks for the stopped container `ai` must not get them.
-        if is_short(query) and not _is_private(found):
+        if is_short(query) and not _is_private(upstream):
             return response
-        response.set_rcode(found.rcode())
-        for ours, theirs in ((response.answer, found.answer), (response.authority, found.authority)):
+        response.set_rcode(upstream.rcode())
+        for ours, theirs in ((response.answer, upstream.answer), (response.authority, upstream.authority)):
             for rrset in theirs:
                 ours.append(dns.rrset.from_rdata_list(rrset.name, min(rrset.ttl, ttl_s), list(rrset)))
         return response

@@ -22,16 +22,16 @@ def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.sock
     opened: list[socket.socket] = []
     try:
         for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
-            one = socket.socket(socket.AF_INET, kind | socket.SOCK_NONBLOCK)
-            opened.append(one)
-            one.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+            server = socket.socket(socket.AF_INET, kind | socket.SOCK_NONBLOCK)
+            opened.append(server)
+            server.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
             if kind == socket.SOCK_STREAM:
-                one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            one.bind((str(address), port))
+                server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            server.bind((str(address), port))
         opened[1].listen(_BACKLOG)
     except OSError as error:
-        for one in opened:
-            one.close()
+        for server in opened:
+            server.close()
         if error.errno != errno.EADDRINUSE:
             raise UserError(f"DNS cannot be served at {address}: {error.strerror}", remedy="see the log") from error
         raise UserError(
@@ -61,11 +61,11 @@ def program_at(port: int) -> str | None:
 
 def _inodes(port: int) -> set[str]:
     """The sockets with this port (proc_net(5))."""
-    found = set()
+    inodes = set()
     for table in ("udp", "tcp", "udp6", "tcp6"):
         with suppress(OSError):
             for line in Path(f"/proc/net/{table}").read_text().splitlines()[1:]:
                 fields = line.split()
                 if int(fields[1].rpartition(":")[2], 16) == port:
-                    found.add(fields[9])
-    return found
+                    inodes.add(fields[9])
+    return inodes

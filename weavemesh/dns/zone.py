@@ -74,10 +74,10 @@ class Zone:
             address = _address_of(question.name)
             if address is None:
                 return None
-            found = self._names.at(address)
-            if found is None and not any(address in network for network in self._mesh()):
+            user = self._names.at(address)
+            if user is None and not any(address in network for network in self._mesh()):
                 return None
-            name = None if found is None else self._full_name(found[1].name)
+            name = None if user is None else self._full_name(user[1].name)
             exists = name is not None
             records = [str(name)] if name is not None and question.rdtype == RdataType.PTR else []
         response = make_response(query, recursion_available=True)
@@ -95,7 +95,7 @@ class Zone:
 
     def _addresses(self, entries: list[Entry], kind: RdataType) -> list[str]:
         version = _VERSIONS.get(kind)
-        return [str(one) for entry in entries for one in self._names.addresses(entry) if one.version == version]
+        return [str(address) for entry in entries for address in self._names.addresses(entry) if address.version == version]
 
     def _full_name(self, name: str) -> dns.name.Name | None:
         """None if it is too long for DNS."""

@@ -21,29 +21,9 @@ from msgspec import Struct
 from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import Entry
 from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.nft_rules import (
-    IPV4_ADDR,
-    IPV6_ADDR,
-    VERDICT,
-    Chain,
-    DataType,
-    Map,
-    Part,
-    Value,
-)
+from weavemesh.linux.nft_rules import Chain
 from weavemesh.policy.members import Known, Members, PortMembers
-from weavemesh.policy.model import (
-    DIRECTIONS,
-    PROTOCOLS,
-    Direction,
-    Network,
-    Pods,
-    Policies,
-    Policy,
-    PortName,
-    PortRange,
-    Rule,
-)
+from weavemesh.policy import model
 from weavemesh.policy.names import hashed, name_of, unique_names
 
 LOG_GROUP: Final = 6783
@@ -65,7 +45,7 @@ _KNOWN: Final = Known()
 class _Side(Struct, frozen=True):
     """The words for one direction."""
 
-    direction: Direction
+    direction: model.Direction
     word: str
     subject: nft.Direction
     """The packets of a connection that have the selected pod as their source."""
@@ -80,12 +60,12 @@ class _Side(Struct, frozen=True):
     priority: int
 
     @property
-    def allow(self) -> Part:
+    def allow(self) -> nft.Part:
         """The verdict if the rules of this direction allow a connection."""
         return nft.goto(f"allowed-{self.word}")
 
     @property
-    def deny(self) -> Part:
+    def deny(self) -> nft.Part:
         """The same if they do not."""
         return nft.goto(f"denied-{self.word}")
 
@@ -111,8 +91,8 @@ class Family(Struct, frozen=True):
         return "" if self.version == 4 else "-6"
 
     @property
-    def type(self) -> DataType:
-        return IPV4_ADDR if self.version == 4 else IPV6_ADDR
+    def type(self) -> nft.DataType:
+        return nft.IPV4_ADDR if self.version == 4 else nft.IPV6_ADDR
 
     @property
     def prefix(self) -> bytes:
@@ -128,14 +108,14 @@ class Family(Struct, frozen=True):
         return ip_network((self.address(block[0]), 8 * len(self.prefix) + block.prefixlen))
 
 
-_Parts = tuple[int | None, tuple[Part, ...]]
+_Parts = tuple[int | None, tuple[nft.Part, ...]]
 """Parts of a rule, and the version of IP to which they limit it."""
 
 
 class PolicyChain(Struct, frozen=True, eq=False):
     """The rules of one policy for one direction."""
 
-    policy: Policy
+    policy: model.Policy
     chain: Chain
     others: tuple[Chain, ...]
     """Those to which its rules jump."""
@@ -150,7 +130,7 @@ class PodChains(Struct, frozen=True, eq=False):
     chains: tuple[Chain, ...]
     policies: tuple[PolicyChain, ...]
     """Those that the chains name."""
-    verdicts: Mapping[str, tuple[bytes, Part]]
+    verdicts: Mapping[str, tuple[bytes, nft.Part]]
     """Its elements of maps, by the name of the map."""
 
 
@@ -158,7 +138,7 @@ class HostChains(Struct, frozen=True, eq=False):
     """What concerns all pods of this host."""
 
     chains: tuple[Chain, ...] = ()
-    maps: tuple[Map, ...] = ()
+    maps: tuple[nft.Map, ...] = ()
     sets: Mapping[str, Members] = {}
     """Those that the chains use, by name."""
 
@@ -166,7 +146,7 @@ class HostChains(Struct, frozen=True, eq=False):
 class Compiler:
     """Writes the chains for policies and pods."""
 
-    def __init__(self, policies: Policies, families: tuple[Family, ...], *, is_enforced: bool) -> None:
+    def __init__(self, policies: model.Policies, families: tuple[Family, ...], *, is_enforced: bool) -> None:
         self.policies, self.families, self._is_enforced = policies, families, is_enforced
         self.members = tuple(dict.fromkeys(members for policy in policies.policies for members in _members_of(policy)))
         """The sets of all policies."""
@@ -183,9 +163,9 @@ class Compiler:
         """
         allowed_out = nft.ct_mark(_EGRESS_ALLOWED | number, MARK_MASK ^ _INGRESS_ALLOWED)
         allowed_in = nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, MARK_MASK)
-        elsewhere = [(nft.no(nft.saddr(one.network)), nft.no(nft.daddr(one.network))) for one in self.families]
+        elsewhere = [(nft.no(nft.saddr(family.network)), nft.no(nft.daddr(family.network))) for family in self.families]
         for side, allowed in ((_OUT, allowed_out), (_IN, allowed_in)):
-            pods = [(one.version, f"{side.pods}-pods{one.suffix}") for one in self.families]
+            pods = [(family.version, f"{side.pods}-pods{family.suffix}") for family in self.families]
             rules = (
                 (allowed, nft.ACCEPT),
                 *((*both, nft.ACCEPT) for both in elsewhere),
@@ -206,7 +186,7 @@ class Compiler:
             last = nft.DROP if self._is_enforced else side.allow
             replies = (nft.CT_DIRECTION_REPLY, *reply_log), (nft.CT_DIRECTION_REPLY, last)
             apart = nft.goto(f"noisy-{side.word}")
-            sorting = ((nft.saddr(one.block(block)), apart) for block in noisy for one in self.families)
+            sorting = ((nft.saddr(family.block(block)), apart) for block in noisy for family in self.families)
             yield Chain(f"denied-{side.word}", ((nft.COUNTER,), *sorting, *replies, log, (last,)))
             if noisy:
                 yield Chain(f"noisy-{side.word}", (*replies, log, (last,)))
@@ -220,11 +200,11 @@ class Compiler:
         """The chains for a pod of this host."""
         chains: list[Chain] = []
         policies: list[PolicyChain] = []
-        verdicts: dict[str, tuple[bytes, Part]] = {}
+        verdicts: dict[str, tuple[bytes, nft.Part]] = {}
         for side in (_IN, _OUT):
-            found = self._pod_chains(side, address, entry, policies)
-            chains += found
-            for prefix, chain in zip((f"{side.pods}-pods", f"{side.pods}-passed"), found, strict=False):
+            chains_of_side = self._pod_chains(side, address, entry, policies)
+            chains += chains_of_side
+            for prefix, chain in zip((f"{side.pods}-pods", f"{side.pods}-passed"), chains_of_side, strict=False):
                 for family in self.families:
                     verdicts[prefix + family.suffix] = family.address(address), nft.goto(chain.name)
         return PodChains(entry, tuple(chains), tuple(policies), verdicts)
@@ -234,21 +214,21 @@ class Compiler:
         chains = [chain for pod in pods for chain in pod.chains]
         if not chains:
             return HostChains()
-        elements: dict[str, dict[tuple[Value, ...], Value]] = {
+        elements: dict[str, dict[tuple[nft.Value, ...], nft.Value]] = {
             f"{side.pods}-pods{family.suffix}": {} for side in (_IN, _OUT) for family in self.families
         }
         for pod in pods:
             for name, (address, verdict) in pod.verdicts.items():
                 elements.setdefault(name, {})[address,] = verdict
         maps = (
-            Map(name, (IPV6_ADDR if name.endswith("-6") else IPV4_ADDR,), VERDICT, some)
-            for name, some in elements.items()
+            nft.Map(name, (nft.IPV6_ADDR if name.endswith("-6") else nft.IPV4_ADDR,), nft.VERDICT, pairs)
+            for name, pairs in elements.items()
         )
-        policies = {one.chain.name: one for pod in pods for one in pod.policies}
+        policies = {policy.chain.name: policy for pod in pods for policy in pod.policies}
         sets: dict[str, Members] = {}
-        for one in policies.values():
-            sets |= one.sets
-        shared = (chain for one in policies.values() for chain in (one.chain, *one.others))
+        for policy in policies.values():
+            sets |= policy.sets
+        shared = (chain for policy in policies.values() for chain in (policy.chain, *policy.others))
         return HostChains((*shared, *chains), tuple(maps), sets)
 
     def _pod_chains(
@@ -257,7 +237,7 @@ class Compiler:
         """No chain, one, or two if rules of the first tier can pass a connection on to the next one."""
         name = f"{side.pods}/{address}"
         if entry is None:
-            is_any = any(one.rules(side.direction) is not None for one in self.policies.policies)
+            is_any = any(policy.rules(side.direction) is not None for policy in self.policies.policies)
             return [Chain(name, ((side.deny,),))] if is_any else []
         selecting = [
             self._chain(policy, side)
@@ -266,25 +246,25 @@ class Compiler:
         ]
         if not selecting:
             return []
-        selecting.sort(key=lambda one: (one.policy.priority, one.policy.name))
+        selecting.sort(key=lambda compiled: (compiled.policy.priority, compiled.policy.name))
         admin, isolating, baseline = (
-            [one for one in selecting if one.policy.tier == tier] for tier in ("admin", "namespace", "baseline")
+            [compiled for compiled in selecting if compiled.policy.tier == tier] for tier in ("admin", "namespace", "baseline")
         )
         later = isolating or baseline
         policies += [*admin, *later]
-        rules: list[nft.Rule] = [(nft.jump(one.chain.name),) for one in later if one.chain.rules]
+        rules: list[nft.Rule] = [(nft.jump(compiled.chain.name),) for compiled in later if compiled.chain.rules]
         if isolating:
-            itself = (nft.ct_saddr(side.peer, ip_network(one.address(address))) for one in self.families)
+            itself = (nft.ct_saddr(side.peer, ip_network(family.address(address))) for family in self.families)
             rules += [(same, side.allow) for same in itself]
         last = side.deny if isolating else side.allow
         rules.append((last, nft.comment(entry.title)))
-        first = [(nft.jump(one.chain.name),) for one in admin]
-        if not any(rule.action == "pass" for one in admin for rule in one.policy.rules(side.direction) or ()):
+        first = [(nft.jump(compiled.chain.name),) for compiled in admin]
+        if not any(rule.action == "pass" for compiled in admin for rule in compiled.policy.rules(side.direction) or ()):
             return [Chain(name, (*first, *rules))]
         following = f"{name}/passed"
         return [Chain(name, (*first, (nft.goto(following),))), Chain(following, tuple(rules))]
 
-    def _chain(self, policy: Policy, side: _Side) -> PolicyChain:
+    def _chain(self, policy: model.Policy, side: _Side) -> PolicyChain:
         name = f"{self._names[policy]}/{side.word}"
         if name not in self._chains:
             others: dict[str, Chain] = {}
@@ -293,7 +273,7 @@ class Compiler:
             self._chains[name] = PolicyChain(policy, Chain(name, rules), tuple(others.values()), sets)
         return self._chains[name]
 
-    def _rules(self, policy: Policy, side: _Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
+    def _rules(self, policy: model.Policy, side: _Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
         is_strict = False
         for rule in policy.rules(side.direction) or ():
             if rule.action == "accept" or (rule.action == "pass" and policy.tier == "baseline"):
@@ -307,12 +287,12 @@ class Compiler:
             yield from self._unknown_ports(rule, side, name, others)
             verdicts: list[_Parts] = [(None, (side.deny,))]
             if rule.action == "pass":
-                versions = ((one.version, f"{side.pods}-passed{one.suffix}") for one in self.families)
+                versions = ((family.version, f"{side.pods}-passed{family.suffix}") for family in self.families)
                 verdicts = [(version, (nft.ct_saddr_vmap(side.subject, version, map_),)) for version, map_ in versions]
             yield from self._matching(rule, side, verdicts, name, others)
 
     def _matching(
-        self, rule: Rule, side: _Side, verdicts: Sequence[_Parts], name: str, others: dict[str, Chain]
+        self, rule: model.Rule, side: _Side, verdicts: Sequence[_Parts], name: str, others: dict[str, Chain]
     ) -> Iterator[nft.Rule]:
         """Rules that give these verdicts to what `rule` matches.
 
@@ -320,7 +300,7 @@ class Compiler:
         otherwise exhaust the memory of all hosts.
         """
 
-        def jump(*rules: nft.Rule) -> Part:
+        def jump(*rules: nft.Rule) -> nft.Part:
             # Other rules get another name. A packet that is just in the old rules of the policy must not meet them.
             chain = Chain(hashed(name, rules), rules)
             others[chain.name] = chain
@@ -331,45 +311,45 @@ class Compiler:
             ends = [(None, (jump(*(parts for _, parts in ends)),))]
         for peer in (None,) if rule.peers is None else rule.peers:
             after = ends
-            if isinstance(peer, Network) and peer.excepted:
-                excepted = ((nft.ct_saddr(side.peer, ip_network(one)), nft.RETURN) for one in peer.excepted)
+            if isinstance(peer, model.Network) and peer.excepted:
+                excepted = ((nft.ct_saddr(side.peer, ip_network(block)), nft.RETURN) for block in peer.excepted)
                 after = [(None, (jump(*excepted, *(parts for _, parts in ends)),))]
             yield from (parts for _, parts in _pairs(self._peer(peer, side), after))
 
-    def _peer(self, peer: Pods | Network | None, side: _Side) -> Iterator[_Parts]:
+    def _peer(self, peer: model.Pods | model.Network | None, side: _Side) -> Iterator[_Parts]:
         if peer is None:
             yield None, ()
-        elif isinstance(peer, Network):
+        elif isinstance(peer, model.Network):
             network = ip_network(peer.block)
             yield network.version, (nft.ct_saddr(side.peer, network),)
         else:
-            for one in self.families:
-                yield one.version, (nft.ct_saddr_in(side.peer, one.version, self._sets[peer] + one.suffix),)
+            for family in self.families:
+                yield family.version, (nft.ct_saddr_in(side.peer, family.version, self._sets[peer] + family.suffix),)
 
-    def _ports(self, rule: Rule) -> Iterator[_Parts]:
+    def _ports(self, rule: model.Rule) -> Iterator[_Parts]:
         if rule.ports is None:
             yield None, ()
         for port in rule.ports or ():
-            if isinstance(port, PortRange):
+            if isinstance(port, model.PortRange):
                 is_all = (port.first, port.last) == (0, 65535)
                 number = () if is_all else (nft.ct_server_port(range(port.first, port.last + 1)),)
                 yield None, (nft.l4proto(port.protocol), *number)
             else:
                 for ports in _named_ports(port):
-                    for one in self.families:
-                        known = nft.ct_server_in(one.version, self._sets[ports] + one.suffix)
-                        yield one.version, (nft.l4proto(ports.protocol), known)
+                    for family in self.families:
+                        known = nft.ct_server_in(family.version, self._sets[ports] + family.suffix)
+                        yield family.version, (nft.l4proto(ports.protocol), known)
 
-    def _unknown(self, rule: Rule, side: _Side) -> Iterator[tuple[Part, ...]]:
+    def _unknown(self, rule: model.Rule, side: _Side) -> Iterator[tuple[nft.Part, ...]]:
         """Peers that a selector could match, but whose labels nobody has published yet."""
-        if any(isinstance(peer, Pods) for peer in rule.peers or ()):
+        if any(isinstance(peer, model.Pods) for peer in rule.peers or ()):
             for family in self.families:
                 known = nft.ct_saddr_in(side.peer, family.version, self._sets[_KNOWN] + family.suffix)
                 for version, port in self._ports(rule):
                     if version in (None, family.version):
                         yield nft.ct_saddr(side.peer, family.network), nft.no(known), *port
 
-    def _unknown_ports(self, rule: Rule, side: _Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
+    def _unknown_ports(self, rule: model.Rule, side: _Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
         """Rules that deny servers whose ports nobody has published: each port could have the name in `rule`."""
         if side is _IN or not rule.named_protocols:
             return
@@ -377,42 +357,42 @@ class Compiler:
         for family in self.families:
             known = nft.ct_saddr_in(side.peer, family.version, self._sets[_KNOWN] + family.suffix)
             verdicts.append((family.version, (nft.ct_saddr(side.peer, family.network), nft.no(known), side.deny)))
-        has_selector = any(isinstance(peer, Pods) for peer in rule.peers or ())
-        possible = Rule("deny", None if has_selector else rule.peers, tuple(map(PortRange, rule.named_protocols)))
+        has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
+        possible = model.Rule("deny", None if has_selector else rule.peers, tuple(map(model.PortRange, rule.named_protocols)))
         yield from self._matching(possible, side, verdicts, name, others)
 
 
-def _pairs(some: Iterable[_Parts], others: Sequence[_Parts]) -> Iterator[_Parts]:
+def _pairs(firsts: Iterable[_Parts], others: Sequence[_Parts]) -> Iterator[_Parts]:
     """Each with each, but not for different versions of IP."""
-    for (version, parts), (other_version, other_parts) in product(some, others):
+    for (version, parts), (other_version, other_parts) in product(firsts, others):
         if None in (version, other_version) or version == other_version:
             yield version or other_version, (*parts, *other_parts)
 
 
-def _members_of(policy: Policy, *directions: Direction) -> Iterator[Members]:
+def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[Members]:
     """The sets that the rules use."""
-    for direction in directions or DIRECTIONS:
+    for direction in directions or model.DIRECTIONS:
         for rule in policy.rules(direction) or ():
-            pods = [peer for peer in rule.peers or () if isinstance(peer, Pods)]
+            pods = [peer for peer in rule.peers or () if isinstance(peer, model.Pods)]
             yield from pods
             if (pods or rule.named_protocols) and rule.action != "accept":
                 yield _KNOWN
             for port in rule.ports or ():
-                if isinstance(port, PortName):
+                if isinstance(port, model.PortName):
                     yield from _named_ports(port)
 
 
-def _named_ports(port: PortName) -> Iterable[PortMembers]:
-    return [PortMembers(port.name, one) for one in ([port.protocol] if port.protocol else PROTOCOLS)]
+def _named_ports(port: model.PortName) -> Iterable[PortMembers]:
+    return [PortMembers(port.name, protocol) for protocol in ([port.protocol] if port.protocol else model.PROTOCOLS)]
 
 
-def _untracked_dns(rule: Rule, side: _Side) -> Iterator[tuple[Part, ...]]:
+def _untracked_dns(rule: model.Rule, side: _Side) -> Iterator[tuple[nft.Part, ...]]:
     """DNS queries to this host, if the rule allows DNS to anybody.
 
     The DNS cache of Kubernetes on each node answers for the DNS pods, and switches connection tracking off.
     """
-    ports = rule.ports if rule.ports is not None else (PortRange("udp"), PortRange("tcp"))
-    covered = {one.protocol for one in ports if isinstance(one, PortRange) and one.first <= _DNS <= one.last}
+    ports = rule.ports if rule.ports is not None else (model.PortRange("udp"), model.PortRange("tcp"))
+    covered = {port.protocol for port in ports if isinstance(port, model.PortRange) and port.first <= _DNS <= port.last}
     for protocol, field in _DNS_FIELDS.items() if side is _OUT and rule.peers != () else ():
         if protocol in covered:
             yield nft.CT_STATE_UNTRACKED, nft.FIB_DADDR_TYPE_LOCAL, nft.match(field, _DNS)

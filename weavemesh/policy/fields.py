@@ -48,53 +48,60 @@ class PolicyInvalid(UserError):
         """The path of the field, such as `spec.ingress[0].from`. Empty if it is not known."""
 
 
-def convert(document: object, kind: type[T], *, at: str = "") -> T:
-    """The document as a struct. `at` is its place in the policy. Raises PolicyInvalid.
+class InvalidValue(ValueError):
+    """For `__post_init__`. It is a ValueError, so that msgspec tells the place in the document."""
 
-    A ValueError of `__post_init__` has its remedy after a semicolon.
-    """
+    def __init__(self, sentence: str, *, remedy: str) -> None:
+        super().__init__(sentence)
+        self.remedy = remedy
+
+
+def convert(document: object, kind: type[T], *, at: str = "") -> T:
+    """The document as a struct. `at` is its place in the policy. Raises PolicyInvalid."""
     try:
         return msgspec.convert(document, kind)
     except msgspec.ValidationError as error:
         text = str(error)
         path = _PATH.search(text)
         at += path[1] if path else ""
-        invalid = _explained(_PATH.sub("", text), at.removeprefix("."))
+        invalid = _explained(_PATH.sub("", text), at.removeprefix("."), cause=error.__cause__)
         unknown = _UNKNOWN_FIELD.match(text)
         invalid.at = f"{at}.{unknown[1].strip('`')}" if unknown else at
         raise invalid from error
 
 
-def _explained(text: str, at: str) -> PolicyInvalid:
+def _explained(text: str, at: str, *, cause: BaseException | None) -> PolicyInvalid:
+    """`text` is what msgspec says."""
     subject = f"`{at}`" if at else "the document"
-    if found := _WRONG_TYPE.match(text):
-        wanted = " or ".join(_WORDS.get(one, one) for one in found[1].split(" | ") if one != "null")
-        can_be_quoted = "str" in found[1] and found[2] in ("int", "float", "bool")
+    if isinstance(cause, InvalidValue):
+        return PolicyInvalid(f"{subject}: {cause}", remedy=cause.remedy)
+    if words := _WRONG_TYPE.match(text):
+        wanted = " or ".join(_WORDS.get(kind, kind) for kind in words[1].split(" | ") if kind != "null")
+        can_be_quoted = "str" in words[1] and words[2] in ("int", "float", "bool")
         remedy = "put it in quotes" if can_be_quoted else f"write {wanted} there"
-        return PolicyInvalid(f"{subject} is {_WORDS.get(found[2], found[2])}", remedy=remedy)
-    if found := _OUT_OF_RANGE.match(text):
-        size, bound = ("large", "most") if found[1] == "<=" else ("small", "least")
-        return PolicyInvalid(f"{subject} is too {size}", remedy=f"the limit is at {bound} {found[2]}")
-    if found := _UNKNOWN_FIELD.match(text):
-        return PolicyInvalid(f"{subject} has an unknown field {found[1]}", remedy="correct its name or remove it")
-    if found := _MISSING_FIELD.match(text):
-        return PolicyInvalid(f"{subject} has no field {found[1]}", remedy="add it")
+        return PolicyInvalid(f"{subject} is {_WORDS.get(words[2], words[2])}", remedy=remedy)
+    if words := _OUT_OF_RANGE.match(text):
+        size, bound = ("large", "most") if words[1] == "<=" else ("small", "least")
+        return PolicyInvalid(f"{subject} is too {size}", remedy=f"the limit is at {bound} {words[2]}")
+    if words := _UNKNOWN_FIELD.match(text):
+        return PolicyInvalid(f"{subject} has an unknown field {words[1]}", remedy="correct its name or remove it")
+    if words := _MISSING_FIELD.match(text):
+        return PolicyInvalid(f"{subject} has no field {words[1]}", remedy="add it")
     choices = _CHOICES.get(re.sub(r"\[.*\]$", "", at).rpartition(".")[2])
     if text.startswith("Invalid enum value") and choices:
         return PolicyInvalid(f"{subject} is {text.removeprefix('Invalid enum value ')}", remedy=f"write {choices}")
-    sentence, _, remedy = text.rpartition("; ")
-    return PolicyInvalid(f"{subject}: {sentence or remedy}", remedy=remedy if sentence else "correct it")
+    return PolicyInvalid(f"{subject}: {text}", remedy="correct it")
 
 
 def network(text: str) -> str:
-    """The network in CIDR notation without host bits. Raises ValueError with a remedy."""
+    """The network in CIDR notation without host bits. Raises InvalidValue."""
     try:
         return str(ip_network(text, strict=False))
     except ValueError:
-        raise ValueError(f"{text!r} is not a network; write it like 10.0.0.0/8 or fd00::/8") from None
+        raise InvalidValue(f"{text!r} is not a network", remedy="write it like 10.0.0.0/8 or fd00::/8") from None
 
 
 def is_part(inner: str, outer: str) -> bool:
     """Whether a network is a smaller part of another one. Both as `network` returns them."""
-    one, other = ip_network(inner), ip_network(outer)
-    return one.prefixlen > other.prefixlen and one.supernet(new_prefix=other.prefixlen) == other
+    part, whole = ip_network(inner), ip_network(outer)
+    return part.prefixlen > whole.prefixlen and part.supernet(new_prefix=whole.prefixlen) == whole

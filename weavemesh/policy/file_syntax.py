@@ -100,7 +100,7 @@ def _without_invisible(text: str) -> str:
     """The text as it looks. Copies from web pages have other spaces, and editors indent empty lines with tabs."""
     text = re.sub(r"[\u200b\u2060\ufeff]", "", text)
     text = re.sub(rf"(?<!\w){_SPACES}|{_SPACES}(?!\w)", " ", text)
-    text = re.sub(r"(?m)^[ \t]+(?=#|$)", lambda found: found[0].expandtabs(), text)
+    text = re.sub(r"(?m)^[ \t]+(?=#|$)", lambda blanks: blanks[0].expandtabs(), text)
     return text.replace("\n---#", "\n--- #")
 
 
@@ -114,8 +114,8 @@ def _json_documents(text: str) -> Iterator[Any]:
         return made
 
     decoder, start, end = json.JSONDecoder(object_pairs_hook=table), re.compile(r"\S"), 0
-    while found := start.search(text, end):
-        document, end = decoder.raw_decode(text, found.start())
+    while opening := start.search(text, end):
+        document, end = decoder.raw_decode(text, opening.start())
         yield document
 
 
@@ -168,15 +168,15 @@ class _Builder:
                 raise _invalid("a key is not text", event)
             if key == "<<":
                 others = value if isinstance(value, list) else [value]
-                if not all(isinstance(other, Table) for other in others):
+                if not all(isinstance(source, Table) for source in others):
                     raise _invalid("<< needs a mapping or a list of mappings", event)
                 merged += others
             else:
                 table.add(str(key), value)
                 table.lines[key] = event.start_mark.line + 1
-        for other in merged:
-            for key in [key for key in other if key not in table]:
-                table[key], table.lines[key] = other[key], other.lines[key]
+        for source in merged:
+            for key in [key for key in source if key not in table]:
+                table[key], table.lines[key] = source[key], source.lines[key]
         return table
 
     def _until_end(self) -> Iterator[Any]:
@@ -203,6 +203,6 @@ def _explained(text: str, name: str, language: str, problem: str, line: int) -> 
             return UserError(f"{name} is indented with a tab in line {number}", remedy="YAML needs spaces there")
         if content.lstrip().startswith(("//", "/*")):
             return UserError(f"{name} has a comment with / in line {number}", remedy="remove it, or begin it with #")
-        if found := TYPOGRAPHIC.search(content):
-            return UserError(f"{name} has the character {found[0]} in line {number}", remedy=TYPOGRAPHIC_REMEDY)
+        if character := TYPOGRAPHIC.search(content):
+            return UserError(f"{name} has the character {character[0]} in line {number}", remedy=TYPOGRAPHIC_REMEDY)
     return UserError(f"{name} is not valid {language}: {printable(problem)} in line {line}", remedy="correct it")

@@ -13,16 +13,7 @@ from typing import Any, Final
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.policy.fields import PolicyInvalid
-from weavemesh.policy.file_syntax import (
-    TEMPLATE,
-    TEMPLATE_REMEDY,
-    TYPOGRAPHIC,
-    TYPOGRAPHIC_REMEDY,
-    Table,
-    Unquoted,
-    parse,
-    too_deep,
-)
+from weavemesh.policy import file_syntax
 from weavemesh.policy.read import read, split, title
 
 _KINDS: Final = ("NetworkPolicy", "ClusterNetworkPolicy")
@@ -49,11 +40,11 @@ class PolicyFiles:
         """Add the policies of the file with this name. UserError."""
         self._file = name
         try:
-            for table in self._objects(parse(text, name=name)):
+            for table in self._objects(file_syntax.parse(text, name=name)):
                 if self._is_policy(table):
                     self._add(table)
         except RecursionError as error:  # since Python 3.12, the parser of JSON goes deeper than functions can
-            raise too_deep(name) from error
+            raise file_syntax.too_deep(name) from error
 
     def notes(self) -> Iterator[str]:
         """What the user may not expect, as sentences."""
@@ -66,12 +57,12 @@ class PolicyFiles:
             )
         yield from self._warnings
 
-    def _objects(self, document: Any, kind: str = "") -> Iterator[Table]:
+    def _objects(self, document: Any, kind: str = "") -> Iterator[file_syntax.Table]:
         """The objects in a document. In a list of the API server, they lack their `kind`."""
         if isinstance(document, list):
             for item in document:
                 yield from self._objects(item, kind)
-        elif isinstance(document, Table):
+        elif isinstance(document, file_syntax.Table):
             self._check_keys(document)
             if kind:
                 document.setdefault("kind", kind)
@@ -81,10 +72,10 @@ class PolicyFiles:
             elif document:
                 yield document
         elif document is not None:
-            self._check_text(Unquoted(document), None)
+            self._check_text(file_syntax.Unquoted(document), None)
             raise UserError(f"{self._file} has no network policies", remedy=_WRITE_A_POLICY)
 
-    def _is_policy(self, table: Table) -> bool:
+    def _is_policy(self, table: file_syntax.Table) -> bool:
         """False for other objects of Kubernetes. UserError if skipping it could leave a container open."""
         kind, group = table.get("kind"), str(table.get("apiVersion")).partition("/")[0]
         line = table.lines.get("kind") or min(table.lines.values(), default=None)
@@ -105,7 +96,7 @@ class PolicyFiles:
         self._skipped[kind] += 1
         return False
 
-    def _add(self, table: Table) -> None:
+    def _add(self, table: file_syntax.Table) -> None:
         document = self._plain(self._essence(table) if "kind" in table else table)
         try:
             policies = read(document, is_local=True)
@@ -128,11 +119,11 @@ class PolicyFiles:
         elif policies:
             self.documents.append(document)
 
-    def _essence(self, table: Table) -> Table:
+    def _essence(self, table: file_syntax.Table) -> file_syntax.Table:
         """The object without its namespace, and without what the API server adds."""
         metadata = table.get("metadata")
         essence = _only(table, "apiVersion", "kind", "metadata", "spec")
-        if not isinstance(metadata, Table):
+        if not isinstance(metadata, file_syntax.Table):
             return essence
         for outer, fields in ((table, _SPEC_FIELDS), (metadata, ("spec", *_SPEC_FIELDS))):
             for field in outer.keys() & fields:
@@ -140,7 +131,7 @@ class PolicyFiles:
                 raise self._error(sentence, "correct its indentation", outer.lines.get(field))
         essence["metadata"] = _only(metadata, "name")
         if table.get("spec") is None and table.keys() <= set(_OBJECT_FIELDS) and table["kind"] == "NetworkPolicy":
-            essence["spec"] = Table()
+            essence["spec"] = file_syntax.Table()
             self._warn(f"{title(table)} has no `spec`, so it denies all connections to all containers", table, "kind")
         namespace = self._plain(_only(metadata, "namespace")).get("namespace")
         if namespace and table["kind"] == "NetworkPolicy":
@@ -154,9 +145,9 @@ class PolicyFiles:
             self._namespace = namespace
         return essence
 
-    def _plain(self, value: Any, outer: Table | None = None, key: str = "") -> Any:
+    def _plain(self, value: Any, outer: file_syntax.Table | None = None, key: str = "") -> Any:
         """The value of this key as the API server decodes it. UserError if it cannot be what was meant."""
-        if isinstance(value, Table):
+        if isinstance(value, file_syntax.Table):
             self._check_keys(value)
             fields = {name: self._plain(inner, value, name) for name, inner in value.items()}
             return {name: "" if inner is None and key == "matchLabels" else inner for name, inner in fields.items()}
@@ -164,19 +155,19 @@ class PolicyFiles:
         if isinstance(value, list):
             if None in value and key in ("ingress", "egress", "ports"):
                 self._warn(f"an empty item of `{key}` allows as much as {{}}, as in Kubernetes", outer, key)
-                value = [Table() if item is None else item for item in value]
+                value = [file_syntax.Table() if item is None else item for item in value]
             return [self._plain(item, outer, key) for item in value]
         if isinstance(value, str):
             # The name of a rule is free text.
             self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
-            if key == "port" and isinstance(value, Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
+            if key == "port" and isinstance(value, file_syntax.Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
                 raise self._error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
-            return _number(value) if isinstance(value, Unquoted) and key in _NUMBERS else str(value)
+            return _number(value) if isinstance(value, file_syntax.Unquoted) and key in _NUMBERS else str(value)
         return int(value) if isinstance(value, float) and value.is_integer() else value
 
-    def _check_keys(self, table: Table) -> None:
+    def _check_keys(self, table: file_syntax.Table) -> None:
         for key in table:
-            self._check_text(Unquoted(key), table.lines.get(key))
+            self._check_text(file_syntax.Unquoted(key), table.lines.get(key))
         for key in table.repeated:
             line = table.lines.get(key)
             where = f"is not valid YAML: {key!r} is there twice in line {line}" if line else f"has {key!r} twice"
@@ -185,23 +176,23 @@ class PolicyFiles:
             raise UserError(f"{self._file} {where}", remedy=remedy)
 
     def _check_text(self, text: str, line: int | None, *, is_free: bool = False) -> None:
-        if not is_free and TEMPLATE.search(text):
-            raise self._error(f"{text[:80]!r} is a placeholder of a template", TEMPLATE_REMEDY, line)
+        if not is_free and file_syntax.TEMPLATE.search(text):
+            raise self._error(f"{text[:80]!r} is a placeholder of a template", file_syntax.TEMPLATE_REMEDY, line)
         # Within plain quotes, such characters are meant: a label of Docker can have any value.
-        if not is_free and isinstance(text, Unquoted) and (found := TYPOGRAPHIC.search(text)):
-            raise self._error(f"{text[:80]!r} has the character {found[0]}", TYPOGRAPHIC_REMEDY, line)
+        if not is_free and isinstance(text, file_syntax.Unquoted) and (character := file_syntax.TYPOGRAPHIC.search(text)):
+            raise self._error(f"{text[:80]!r} has the character {character[0]}", file_syntax.TYPOGRAPHIC_REMEDY, line)
         if re.search(r"[\ud800-\udfff]", text):
             raise self._error(f"{text[:80]!r} has half of a character", "correct its \\u", line)
 
-    def _warn(self, sentence: str, table: Table, key: str) -> None:
+    def _warn(self, sentence: str, table: file_syntax.Table, key: str) -> None:
         self._warnings.append(self._error(sentence, "", table.lines.get(key)).sentence)
 
     def _error(self, sentence: str, remedy: str, line: int | None) -> UserError:
         return UserError(f"{self._file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
 
 
-def _only(table: Table, *keys: str) -> Table:
-    part = Table()
+def _only(table: file_syntax.Table, *keys: str) -> file_syntax.Table:
+    part = file_syntax.Table()
     part.update({key: table[key] for key in keys if key in table})
     part.lines, part.repeated = table.lines, [key for key in table.repeated if key in keys]
     return part
@@ -218,13 +209,13 @@ def _number(text: str) -> int | float | str:
     return str(text)
 
 
-def _line(table: Table, path: str) -> int | None:
+def _line(table: file_syntax.Table, path: str) -> int | None:
     """The line of the field with this path, or of the nearest one around it."""
     value: Any = table
     line = min(table.lines.values(), default=None)
     for key, index in re.findall(r"([^.\[\]]+)|\[(\d+)\]", path):
-        if isinstance(value, Table) and key in value:
+        if isinstance(value, file_syntax.Table) and key in value:
             value, line = value[key], value.lines.get(key)
-        elif isinstance(value, list) and index and isinstance(value := value[int(index)], Table):
+        elif isinstance(value, list) and index and isinstance(value := value[int(index)], file_syntax.Table):
             line = min(value.lines.values(), default=line)
     return line

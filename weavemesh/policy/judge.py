@@ -11,18 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.policy.ends import End
-from weavemesh.policy.model import (
-    Direction,
-    Network,
-    Pods,
-    Policies,
-    Policy,
-    PortName,
-    PortRange,
-    Rule,
-    Tier,
-    has_known_namespace,
-)
+from weavemesh.policy import model
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
@@ -31,15 +20,15 @@ _NAMES_MAX: Final = 3
 
 
 def judge(
-    policies: Policies, client: End, server: End, protocol: str, port: int | None, direction: Direction
+    policies: model.Policies, client: End, server: End, protocol: str, port: int | None, direction: model.Direction
 ) -> Decision:
     """Judge a new connection by the ingress policies of the server or by the egress policies of the client.
 
     `port` is the server's; None if the protocol has none. A host can always connect to its own pods: the caller knows
     that. A pod that connects to its own address is judged only if it does so through a Service.
     """
-    subject, other = (server, client) if direction == "ingress" else (client, server)
-    connection = _Connection(policies, direction, subject, other, server, protocol, port)
+    subject, peer = (server, client) if direction == "ingress" else (client, server)
+    connection = _Connection(policies, direction, subject, peer, server, protocol, port)
     return (
         _judge_unknown(connection)
         or _judge_in_order(connection, "admin")
@@ -50,11 +39,11 @@ def judge(
 
 
 class _Connection(Struct, frozen=True):
-    policies: Policies
-    direction: Direction
+    policies: model.Policies
+    direction: model.Direction
     subject: End
     """The end whose policies decide."""
-    other: End
+    peer: End
     server: End
     protocol: str
     port: int | None
@@ -64,49 +53,49 @@ class _Connection(Struct, frozen=True):
         """What the policies are about."""
         return f"connections {'to' if self.direction == 'ingress' else 'from'} {self.subject.title}"
 
-    def deciding(self, tier: Tier) -> list[tuple[Policy, tuple[Rule, ...]]]:
+    def deciding(self, tier: model.Tier) -> list[tuple[model.Policy, tuple[model.Rule, ...]]]:
         """The policies of this tier that select the subject, with their rules for this direction."""
         selecting = [] if self.subject.entry is None else self.policies.selecting(self.subject.entry)
         return [
-            (one, rules) for one in selecting if one.tier == tier and (rules := one.rules(self.direction)) is not None
+            (policy, rules) for policy in selecting if policy.tier == tier and (rules := policy.rules(self.direction)) is not None
         ]
 
-    def matches(self, rule: Rule) -> bool:
+    def matches(self, rule: model.Rule) -> bool:
         """Whether the rule is about this connection."""
         has_peer = rule.peers is None or any(map(self._is_peer, rule.peers))
         return has_peer and self._has_port(rule)
 
-    def may_match(self, rule: Rule) -> bool:
+    def may_match(self, rule: model.Rule) -> bool:
         """Whether that depends on labels or named ports of the other end that are not known yet."""
-        entry = self.other.entry
-        is_unknown = self.other.is_unknown or (
-            entry is not None and not has_known_namespace(entry, self.policies.namespaces)
+        entry = self.peer.entry
+        is_unknown = self.peer.is_unknown or (
+            entry is not None and not model.has_known_namespace(entry, self.policies.namespaces)
         )
         if not is_unknown:
             return False
-        has_selector = any(isinstance(peer, Pods) for peer in rule.peers or ())
+        has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
         if self.direction == "egress" and self.protocol in rule.named_protocols:
             return has_selector or rule.peers is None or any(map(self._is_peer, rule.peers))
         return has_selector and self._has_port(rule)
 
-    def _has_port(self, rule: Rule) -> bool:
+    def _has_port(self, rule: model.Rule) -> bool:
         return rule.ports is None or any(map(self._is_port, rule.ports))
 
-    def _is_peer(self, peer: Pods | Network) -> bool:
-        if isinstance(peer, Network):
-            address = self.other.address
-            return address in ip_network(peer.block) and not any(address in ip_network(one) for one in peer.excepted)
-        entry = None if self.other.is_unknown else self.other.entry
+    def _is_peer(self, peer: model.Pods | model.Network) -> bool:
+        if isinstance(peer, model.Network):
+            address = self.peer.address
+            return address in ip_network(peer.block) and not any(address in ip_network(block) for block in peer.excepted)
+        entry = None if self.peer.is_unknown else self.peer.entry
         return entry is not None and peer.matches(entry, self.policies.namespaces)
 
-    def _is_port(self, port: PortRange | PortName) -> bool:
+    def _is_port(self, port: model.PortRange | model.PortName) -> bool:
         if self.port is None or port.protocol not in (None, self.protocol):
             return False
-        if isinstance(port, PortRange):
+        if isinstance(port, model.PortRange):
             return port.first <= self.port <= port.last
         ports = () if self.server.entry is None else self.server.entry.ports
         return any(
-            (port.name, self.protocol, self.port) == (one.name, one.protocol.lower(), one.number) for one in ports
+            (port.name, self.protocol, self.port) == (named.name, named.protocol.lower(), named.number) for named in ports
         )
 
 
@@ -116,7 +105,7 @@ def _judge_unknown(connection: _Connection) -> Decision | None:
     if entry is None and not connection.subject.is_unknown:
         return None
     selecting = policies.policies if entry is None else policies.undecided(entry)
-    names = tuple(one.name for one in selecting if one.rules(connection.direction) is not None)
+    names = tuple(policy.name for policy in selecting if policy.rules(connection.direction) is not None)
     if not names:
         return None
     return Decision(
@@ -127,9 +116,9 @@ def _judge_unknown(connection: _Connection) -> Decision | None:
     )
 
 
-def _judge_in_order(connection: _Connection, tier: Tier) -> Decision | None:
+def _judge_in_order(connection: _Connection, tier: model.Tier) -> Decision | None:
     """The first rule that matches decides. None if the next tier does."""
-    for policy, rules in sorted(connection.deciding(tier), key=lambda one: (one[0].priority, one[0].name)):
+    for policy, rules in sorted(connection.deciding(tier), key=lambda pair: (pair[0].priority, pair[0].name)):
         for number, rule in enumerate(rules, start=1):
             title = f"rule {rule.name or number} of {policy.name}"
             accepts = rule.action == "accept" or (rule.action == "pass" and tier == "baseline")
@@ -137,7 +126,7 @@ def _judge_in_order(connection: _Connection, tier: Tier) -> Decision | None:
                 return Decision(
                     False,
                     (policy.name,),
-                    f"{title} could concern {connection.other.title}, whose labels are not known yet",
+                    f"{title} could concern {connection.peer.title}, whose labels are not known yet",
                     "wait until its host publishes them",
                 )
             if connection.matches(rule):
@@ -154,14 +143,14 @@ def _judge_isolation(connection: _Connection) -> Decision | None:
     isolating = [(policy.name, rules) for policy, rules in connection.deciding("namespace")]
     if not isolating:
         return None
-    if connection.subject.address == connection.other.address:
+    if connection.subject.address == connection.peer.address:
         return Decision(True, (), "a pod cannot block access to itself")
     for name, rules in isolating:
         if any(map(connection.matches, rules)):
             return Decision(True, (name,), f"{name} allows it")
     names = tuple(sorted(name for name, _ in isolating))
     ports = ", without ports," if connection.port is None else f" and {connection.protocol}/{connection.port}"
-    best = min(isolating, key=lambda one: (not one[1], one[0]))[0]  # rather than one that denies everything
+    best = min(isolating, key=lambda pair: (not pair[1], pair[0]))[0]  # rather than one that denies everything
     first, peer = _selection(connection)
     return Decision(
         False,
@@ -178,9 +167,9 @@ def _listed(names: Sequence[str]) -> str:
 
 def _selection(connection: _Connection) -> tuple[str, str]:
     """What to do first, if anything, and the other end as a rule would select it."""
-    entry = connection.other.entry
+    entry = connection.peer.entry
     if entry is None or entry.kind not in ("pod", "container"):
-        return "", f"the network {ip_network(connection.other.address)}"
+        return "", f"the network {ip_network(connection.peer.address)}"
     pods = ",".join(f"{key}={value}" for key, value in stable_labels(entry.labels).items())
     first = ""
     if not pods:

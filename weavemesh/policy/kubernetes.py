@@ -11,6 +11,7 @@ from msgspec import Meta, Struct, field
 from weavemesh.policy.fields import PolicyInvalid, convert, is_part, network
 from weavemesh.policy.model import Action, Network, Pods, Policy, PortName, PortRange, Protocol, Rule
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
+from weavemesh.policy.fields import InvalidValue
 
 _PortNumber = Annotated[int, Meta(ge=1, le=65535)]
 _ACTIONS: Final[dict[str, Action]] = {"Accept": "accept", "Deny": "deny", "Pass": "pass"}
@@ -33,9 +34,9 @@ class _Requirement(_Object, frozen=True):
 
     def __post_init__(self) -> None:
         if self.operator in ("In", "NotIn") and not self.values:
-            raise ValueError(f"{self.operator} has no values; add `values`")
+            raise InvalidValue(f"{self.operator} has no values", remedy="add `values`")
         if self.operator in ("Exists", "DoesNotExist") and self.values:
-            raise ValueError(f"{self.operator} has values; remove them, or use In or NotIn")
+            raise InvalidValue(f"{self.operator} has values", remedy="remove them, or use In or NotIn")
 
 
 class _LabelSelector(_Object, frozen=True):
@@ -49,8 +50,8 @@ def _selector(given: _LabelSelector | None) -> Selector:
     return Selector.of(
         *(Requirement(key, "In", (value,)) for key, value in (given.match_labels or {}).items()),
         *(
-            Requirement(one.key, one.operator, tuple(sorted(set(one.values or ()))))
-            for one in given.match_expressions or ()
+            Requirement(expression.key, expression.operator, tuple(sorted(set(expression.values or ()))))
+            for expression in given.match_expressions or ()
         ),
     )
 
@@ -66,11 +67,11 @@ class _IPBlock(_Object, frozen=True):
         self.read()
 
     def read(self) -> Network:
-        found = Network(network(self.cidr), tuple(map(network, self.excluded or ())))
-        for one in found.excepted:
-            if not is_part(one, found.block):
-                raise ValueError(f"{one} is not a part of {found.block}; except a smaller network")
-        return found
+        block = Network(network(self.cidr), tuple(map(network, self.excluded or ())))
+        for excepted in block.excepted:
+            if not is_part(excepted, block.block):
+                raise InvalidValue(f"{excepted} is not a part of {block.block}", remedy="except a smaller network")
+        return block
 
 
 class _Peer(_Object, frozen=True):
@@ -81,7 +82,7 @@ class _Peer(_Object, frozen=True):
     def __post_init__(self) -> None:
         selects = self.pod_selector is not None or self.namespace_selector is not None
         if selects == (self.ip_block is not None):
-            raise ValueError("it must have either selectors or an ipBlock; write podSelector: {} for all pods")
+            raise InvalidValue("it must have either selectors or an ipBlock", remedy="write podSelector: {} for all pods")
 
     def read(self, namespace: str) -> Pods | Network:
         if self.ip_block is not None:
@@ -98,9 +99,9 @@ class _Port(_Object, frozen=True):
 
     def __post_init__(self) -> None:
         if isinstance(self.port, str) and self.port.isdigit():
-            raise ValueError(f"the port {self.port} is text; write the number without quotes")
+            raise InvalidValue(f"the port {self.port} is text", remedy="write the number without quotes")
         if self.end_port is not None and (not isinstance(self.port, int) or self.end_port < self.port):
-            raise ValueError("endPort needs a smaller number as `port`; correct one of them")
+            raise InvalidValue("endPort needs a smaller number as `port`", remedy="correct one of them")
 
     def read(self) -> PortRange | PortName:
         protocol = _PROTOCOLS[self.protocol or "TCP"]
@@ -162,10 +163,10 @@ def read_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Poli
 
 
 def _check_is_one(given: Struct) -> None:
-    """Raises ValueError unless exactly one field is set."""
+    """Raises InvalidValue unless exactly one field is set."""
     names = given.__struct_encode_fields__
     if sum(getattr(given, name) is not None for name in given.__struct_fields__) != 1:
-        raise ValueError(f"it must have exactly one field; use one of {', '.join(names)}")
+        raise InvalidValue("it must have exactly one field", remedy=f"use one of {', '.join(names)}")
 
 
 class _NamespacedPods(_Object, frozen=True):
@@ -199,7 +200,7 @@ class _ClusterEgressPeer(_ClusterPods, frozen=True):
         self.read_peers()
 
     def read_peers(self) -> tuple[Pods | Network, ...]:
-        return super().read_peers() if self.networks is None else tuple(Network(network(one)) for one in self.networks)
+        return super().read_peers() if self.networks is None else tuple(Network(network(block)) for block in self.networks)
 
 
 class _Range(_Object, frozen=True):
@@ -208,7 +209,7 @@ class _Range(_Object, frozen=True):
 
     def __post_init__(self) -> None:
         if self.start > self.end:
-            raise ValueError("the start is larger than the end; exchange them")
+            raise InvalidValue("the start is larger than the end", remedy="exchange them")
 
 
 class _DestinationPort(_Object, frozen=True):
@@ -253,7 +254,7 @@ class _ClusterRule(_Object, frozen=True, kw_only=True):
     protocols: Annotated[tuple[_ClusterProtocol, ...], Meta(min_length=1)] | None = None
 
     def read(self) -> Rule:
-        peers = tuple(one for peer in self.peers for one in peer.read_peers())
+        peers = tuple(selected for peer in self.peers for selected in peer.read_peers())
         ports = None if self.protocols is None else tuple(protocol.read() for protocol in self.protocols)
         return Rule(_ACTIONS[self.action], peers, ports, self.name)
 
@@ -326,7 +327,7 @@ class _Reader(Struct):
         connections denies all. ClusterNetworkPolicy demands this.
         """
 
-        def one(rule: Any, kind: type[_RuleT], at: str) -> Rule:
+        def read_rule(rule: Any, kind: type[_RuleT], at: str) -> Rule:
             try:
                 return read(convert(rule, kind, at=at))
             except PolicyInvalid as invalid:
@@ -339,6 +340,6 @@ class _Reader(Struct):
 
         ingress, egress = kinds
         return (
-            tuple(one(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())),
-            tuple(one(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
+            tuple(read_rule(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())),
+            tuple(read_rule(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
         )

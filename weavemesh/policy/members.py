@@ -69,13 +69,13 @@ class _Selectors:
     """Finds the sets that a pod is in. Each selector is filed under one label that it requires."""
 
     def __init__(self, members: Collection[Members], namespaces: Mapping[str, Labels]) -> None:
-        self.numbers = {one: number for number, one in enumerate(members)}
+        self.numbers = {member: number for number, member in enumerate(members)}
         self.namespaces = namespaces
         self._known = self.numbers.get(Known())
         self._ports = {
-            (one.name, str(one.protocol)): number
-            for one, number in self.numbers.items()
-            if isinstance(one, PortMembers)
+            (member.name, str(member.protocol)): number
+            for member, number in self.numbers.items()
+            if isinstance(member, PortMembers)
         }
         self._filed: dict[str | None, dict[_Label, list[tuple[Pods, int]]]] = {}
         """By the namespace that they select (None: several), and by label."""
@@ -114,9 +114,9 @@ def _required(pods: Pods) -> Iterator[list[_Label]]:
     """Lists of labels. Each selected pod has one label of each list."""
     selectors: dict[bool, Selector] = {False: pods.pods} | ({True: pods.namespaces} if pods.namespace is None else {})
     for is_of_namespace, selector in selectors.items():
-        for one in selector.requirements:
-            if one.operator in ("In", "Exists"):
-                yield [(is_of_namespace, one.key, value) for value in (one.values if one.operator == "In" else [None])]
+        for requirement in selector.requirements:
+            if requirement.operator in ("In", "Exists"):
+                yield [(is_of_namespace, requirement.key, value) for value in (requirement.values if requirement.operator == "In" else [None])]
 
 
 class _Host(Struct, frozen=True):
@@ -204,8 +204,8 @@ class MemberSets:
         return {peer: host.elements for peer, host in self._hosts.items()}, shrunk
 
     def _add(self, peer: PeerName, hashes: Mapping[int, int], elements: Sequence[int]) -> None:
-        for other in {other for near in _first_bits(hashes) for other in self._near.get(near, ())} - {peer}:
-            self._remove(other, hashes.keys() & self._hosts[other].addresses)
+        for neighbour in {neighbour for near in _first_bits(hashes) for neighbour in self._near.get(near, ())} - {peer}:
+            self._remove(neighbour, hashes.keys() & self._hosts[neighbour].addresses)
         host = self._hosts.get(peer, _NO_PODS)
         self._store(
             peer, [*host.addresses, *hashes], [*host.hashes, *hashes.values()], group_of([*host.elements, *elements])
@@ -216,9 +216,9 @@ class MemberSets:
         if addresses:
             host = self._hosts[peer]
             kept = [index for index, address in enumerate(host.addresses) if address not in addresses]
-            elements = [one for one in host.elements if address_of(one) not in addresses] if kept else []
+            elements = [member for member in host.elements if address_of(member) not in addresses] if kept else []
             self._shrunk.update(map(set_of, set(host.elements).difference(elements)))
-            self._store(peer, [host.addresses[it] for it in kept], [host.hashes[it] for it in kept], group_of(elements))
+            self._store(peer, [host.addresses[index] for index in kept], [host.hashes[index] for index in kept], group_of(elements))
         return self._hosts.get(peer, _NO_PODS)
 
     def _store(self, peer: PeerName, addresses: list[int], hashes: list[int], elements: Group) -> None:

@@ -136,7 +136,7 @@ class Policies(Struct, frozen=True, dict=True):
 
     def selecting(self, pod: Entry) -> list[Policy]:
         """The policies that select this pod or container."""
-        return [one for one in self._candidates(pod) if one.subject.matches(pod, self.namespaces)]
+        return [policy for policy in self._candidates(pod) if policy.subject.matches(pod, self.namespaces)]
 
     def undecided(self, pod: Entry) -> list[Policy]:
         """The policies that may select it or not, because its labels or those of its namespace are not known."""
@@ -160,7 +160,7 @@ class Policies(Struct, frozen=True, dict=True):
     @cached_property
     def _by_namespace(self) -> dict[str | None, list[Policy]]:
         """By the namespace whose pods they select. None: several."""
-        found: dict[str | None, list[Policy]] = {}
-        for one in self.policies:
-            found.setdefault(one.subject.namespace, []).append(one)
-        return found
+        by_namespace: dict[str | None, list[Policy]] = {}
+        for policy in self.policies:
+            by_namespace.setdefault(policy.subject.namespace, []).append(policy)
+        return by_namespace

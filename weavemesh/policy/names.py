@@ -22,11 +22,11 @@ def unique_names(names: Mapping[T, str], *, twin: str = "") -> dict[T, str]:
 
     There is also a name with the ending `twin` for each.
     """
-    readable = {one: _readable(name) for one, name in names.items()}
+    readable = {key: _readable(name) for key, name in names.items()}
     uses = Counter(name for readable_ in readable.values() for name in {readable_, readable_ + twin})
     return {
-        one: name if uses[name] == 1 == uses[name + twin] and len(name) <= _NAME_CHARACTERS_MAX else hashed(name, one)
-        for one, name in readable.items()
+        key: name if uses[name] == 1 == uses[name + twin] and len(name) <= _NAME_CHARACTERS_MAX else hashed(name, key)
+        for key, name in readable.items()
     }
 
 
@@ -35,9 +35,9 @@ def _readable(name: str) -> str:
     return name if re.match(r"[A-Za-z_]", name) else f"_{name}"
 
 
-def hashed(name: str, one: object) -> str:
-    """The name with a hash of the representation of `one`."""
-    digest = hashlib.sha256(repr(one).encode()).hexdigest()
+def hashed(name: str, named: object) -> str:
+    """The name with a hash of the representation of `named`."""
+    digest = hashlib.sha256(repr(named).encode()).hexdigest()
     return f"{name[:_NAME_CHARACTERS_MAX]}-{digest[:_HASH_CHARACTERS]}"
 
 
@@ -55,10 +55,10 @@ def name_of(members: Members) -> str:
 
 def _words(selector: Selector) -> str:
     words = []
-    for one in selector.requirements:
-        key = one.key.rpartition("/")[2]
-        operator = {"In": (), "NotIn": ("not",), "Exists": (), "DoesNotExist": ("none",)}[one.operator]
-        words.append(".".join((key, *operator, *one.values)))
+    for requirement in selector.requirements:
+        key = requirement.key.rpartition("/")[2]
+        operator = {"In": (), "NotIn": ("not",), "Exists": (), "DoesNotExist": ("none",)}[requirement.operator]
+        words.append(".".join((key, *operator, *requirement.values)))
     return "_".join(words) or "all"
 
 

@@ -97,8 +97,8 @@ class PolicyRules:
         groups, shrunk = self._members.update()
         if not self._host.chains:
             return None
-        sets = tuple(one for both in self._sets.values() for one in both)
-        if self._is_stricter or (shrunk and any(one.number in shrunk for one in sets)):
+        sets = tuple(set_ for both in self._sets.values() for set_ in both)
+        if self._is_stricter or (shrunk and any(set_.number in shrunk for set_ in sets)):
             self._number += 1
             self._is_stricter = False
             self._chains = ()
@@ -120,6 +120,6 @@ class PolicyRules:
         members = self._host.sets[name]
         ports = (INET_SERVICE,) if isinstance(members, PortMembers) else ()
         return tuple(
-            Set(name + one.suffix, (one.type, *ports), self._members.numbers[members], one.prefix, describe(members))
-            for one in self._compiler.families
+            Set(name + family.suffix, (family.type, *ports), self._members.numbers[members], family.prefix, describe(members))
+            for family in self._compiler.families
         )

@@ -56,19 +56,19 @@ class Selector(Struct, frozen=True):
     def of(cls, *requirements: Requirement) -> Self:
         """A selector with these requirements, in any order."""
         usable = set(map(_abbreviated, requirements))
-        return cls(tuple(sorted(usable, key=lambda one: (one.key, one.operator, one.values))))
+        return cls(tuple(sorted(usable, key=lambda requirement: (requirement.key, requirement.operator, requirement.values))))
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read what `kubectl -l` reads. An empty text selects everything. Raises ValueError with a remedy."""
+        """Read what `kubectl -l` reads. An empty text selects everything. Raises ValueError."""
         requirements = []
         position = 0
         while position < len(text):
-            found = _REQUIREMENT.match(text, position)
-            if found is None or (found["absent"] and (found["equal"] or found["among"])):
-                raise ValueError(f"{text!r} selects no labels; write it like app=web or 'app in (web, api),!test'")
-            requirements.append(_requirement(found))
-            position = found.end()
+            parts = _REQUIREMENT.match(text, position)
+            if parts is None or (parts["absent"] and (parts["equal"] or parts["among"])):
+                raise ValueError(f"{text!r} selects no labels")
+            requirements.append(_requirement(parts))
+            position = parts.end()
         return cls.of(*requirements)
 
     def matches(self, labels: Mapping[str, str]) -> bool:
@@ -87,13 +87,13 @@ def _abbreviated(requirement: Requirement) -> Requirement:
     return Requirement(key, requirement.operator, tuple(sorted(values)))
 
 
-def _requirement(found: re.Match[str]) -> Requirement:
-    if found["equal"]:
-        return Requirement(found["key"], "NotIn" if found["equal"] == "!=" else "In", (found["value"].strip(),))
-    if found["among"]:
-        values = {value.strip() for value in found["values"].split(",")}
-        return Requirement(found["key"], "In" if found["among"] == "in" else "NotIn", tuple(sorted(values)))
-    return Requirement(found["key"], "DoesNotExist" if found["absent"] else "Exists")
+def _requirement(parts: re.Match[str]) -> Requirement:
+    if parts["equal"]:
+        return Requirement(parts["key"], "NotIn" if parts["equal"] == "!=" else "In", (parts["value"].strip(),))
+    if parts["among"]:
+        values = {value.strip() for value in parts["values"].split(",")}
+        return Requirement(parts["key"], "In" if parts["among"] == "in" else "NotIn", tuple(sorted(values)))
+    return Requirement(parts["key"], "DoesNotExist" if parts["absent"] else "Exists")
 
 
 EVERYTHING: Final = Selector()

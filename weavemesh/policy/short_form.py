@@ -20,6 +20,7 @@ from msgspec import UNSET, Struct, UnsetType, field
 from weavemesh.policy.fields import convert, is_part, network
 from weavemesh.policy.model import Network, Pods, Policy, PortRange, Protocol, Rule
 from weavemesh.policy.selector import EVERYTHING, Selector
+from weavemesh.policy.fields import InvalidValue
 
 ANY: Final = "any"
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
@@ -60,7 +61,7 @@ class _Policy(_Fields, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         _pods(self.subject)
         if self.ingress is UNSET and self.egress is UNSET:
-            raise ValueError("it has no rules; add `in` or `out`")
+            raise InvalidValue("it has no rules", remedy="add `in` or `out`")
 
 
 class _Document(_Fields, frozen=True):
@@ -89,30 +90,33 @@ def _list(given: _Texts) -> tuple[str, ...]:
 
 
 def _pods(text: str) -> Pods:
-    return Pods(EVERYTHING if text == ANY else Selector.parse(text), namespace="")
+    try:
+        return Pods(EVERYTHING if text == ANY else Selector.parse(text), namespace="")
+    except ValueError as error:
+        raise InvalidValue(str(error), remedy="write it like app=web or 'app in (web, api),!test'") from error
 
 
 def _peers(texts: Sequence[str]) -> tuple[Pods | Network, ...] | None:
-    """None for anybody. Raises ValueError with a remedy."""
+    """None for anybody. Raises InvalidValue."""
     blocks = [network(text) for text in texts if _NETWORK.fullmatch(text)]
     exceptions = [network(text[1:]) for text in texts if text.startswith("!") and _NETWORK.fullmatch(text[1:])]
     if ANY in texts:
         if not exceptions:
             return None
         blocks += _ALL_NETWORKS
-    for one in exceptions:
-        if not any(is_part(one, block) for block in blocks):
-            raise ValueError(f"!{one} excepts nothing; add the larger network to the same list")
+    for excepted in exceptions:
+        if not any(is_part(excepted, block) for block in blocks):
+            raise InvalidValue(f"!{excepted} excepts nothing", remedy="add the larger network to the same list")
     return (
         *(_pods(text) for text in texts if text != ANY and not _NETWORK.fullmatch(text.removeprefix("!"))),
-        *(Network(block, tuple(one for one in exceptions if is_part(one, block))) for block in blocks),
+        *(Network(block, tuple(excepted for excepted in exceptions if is_part(excepted, block))) for block in blocks),
     )
 
 
 def _ports(text: str) -> PortRange:
-    """Raises ValueError with a remedy."""
-    found = _PORTS.fullmatch(text)
-    first, last = (int(found[2] or 0), int(found[3] or found[2] or 65535)) if found else (1, 0)
-    if found is None or not first <= last <= 65535:
-        raise ValueError(f"{text!r} is no port; write it like tcp/80, udp/53 or tcp/5000-5999")
-    return PortRange(cast("Protocol", found[1]), first, last)
+    """Raises InvalidValue."""
+    parts = _PORTS.fullmatch(text)
+    first, last = (int(parts[2] or 0), int(parts[3] or parts[2] or 65535)) if parts else (1, 0)
+    if parts is None or not first <= last <= 65535:
+        raise InvalidValue(f"{text!r} is no port", remedy="write it like tcp/80, udp/53 or tcp/5000-5999")
+    return PortRange(cast("Protocol", parts[1]), first, last)

@@ -76,7 +76,7 @@ def view(report: StatusReport, names: Iterable[NameStatus], flows: Flows) -> Vie
             containers[name.peer].append(Container(title, name.addresses[0]))
     return View(
         host=titles[report.agent.name],
-        problems=tuple("; ".join(filter(None, (one.sentence, one.remedy))) for one in report.problems),
+        problems=tuple(map(str, report.problems)),
         hosts=tuple(_host(peer, titles, tuple(containers[peer.name])) for peer in report.peers),
         indirect=_indirect(report, titles),
         flows=_flows(flows.flows),
@@ -91,10 +91,10 @@ def _indirect(report: StatusReport, titles: dict[str, str]) -> tuple[Indirect, .
     relays: dict[tuple[int, int], str | None] = {}
     for path in report.router.indirect:
         if path.origin in index and path.peer in index:
-            one, other = sorted((index[path.origin], index[path.peer]))
-            if relays.get((one, other), "") is not None:
-                relays[one, other] = titles.get(path.relay or "", path.relay)
-    return tuple(Indirect(one, other, relay) for (one, other), relay in relays.items())
+            first, second = sorted((index[path.origin], index[path.peer]))
+            if relays.get((first, second), "") is not None:
+                relays[first, second] = titles.get(path.relay or "", path.relay)
+    return tuple(Indirect(first, second, relay) for (first, second), relay in relays.items())
 
 
 def _titles(peers: Sequence[PeerStatus]) -> dict[str, str]:

@@ -3,18 +3,7 @@
 from typing import Any
 
 from weavemesh.base.request import Changed
-from weavemesh.policy.requests import (
-    Applied,
-    ApplyRequest,
-    ClusterFailuresRequest,
-    ClusterPoliciesRequest,
-    ConnectionRequest,
-    Decision,
-    DeleteRequest,
-    Judgement,
-    PolicySummary,
-    RecentDenials,
-)
+from weavemesh.policy import requests
 from weavemesh.policy.service import PolicyService
 
 
@@ -23,34 +12,34 @@ class SamplePolicyApi:
 
     def __init__(self) -> None:
         self.documents: tuple[dict[str, Any], ...] = ()
-        self.asked: list[ConnectionRequest] = []
+        self.asked: list[requests.ConnectionRequest] = []
 
-    async def set_cluster_failures(self, request: ClusterFailuresRequest) -> Changed:
+    async def set_cluster_failures(self, request: requests.ClusterFailuresRequest) -> Changed:
         return Changed(sentences=request.sentences)
 
-    async def set_cluster_policies(self, request: ClusterPoliciesRequest) -> Changed:
+    async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
         return Changed(sentences=(f"{len(request.objects)} policies, {len(request.namespaces)} namespace",))
 
-    async def apply(self, request: ApplyRequest) -> Applied:
+    async def apply(self, request: requests.ApplyRequest) -> requests.Applied:
         self.documents = request.documents
-        return Applied(policies={str(number): "created" for number in range(len(request.documents))})
+        return requests.Applied(policies={str(number): "created" for number in range(len(request.documents))})
 
-    async def delete(self, request: DeleteRequest) -> Changed:
+    async def delete(self, request: requests.DeleteRequest) -> Changed:
         return Changed(sentences=tuple(f"policy/{name} deleted" for name in request.names))
 
-    async def policies(self, _) -> tuple[PolicySummary, ...]:
-        return (PolicySummary(name="database", source="local", selects="app=db", pods=2),)
+    async def policies(self, _) -> tuple[requests.PolicySummary, ...]:
+        return (requests.PolicySummary(name="database", source="local", selects="app=db", pods=2),)
 
     answers = PolicyService.answers
 
     async def denials(self, poll):
-        return RecentDenials(denials=(), known=poll.known)
+        return requests.RecentDenials(denials=(), known=poll.known)
 
-    async def judge(self, request: ConnectionRequest) -> Judgement:
+    async def judge(self, request: requests.ConnectionRequest) -> requests.Judgement:
         """Egress is allowed. Who decides about ingress is unknown."""
         self.asked.append(request)
-        return Judgement(
-            egress=Decision(True, (), "no policy restricts it"),
-            ingress=Decision(None, (), "n2 decides", "run the same command on n2"),
+        return requests.Judgement(
+            egress=requests.Decision(True, (), "no policy restricts it"),
+            ingress=requests.Decision(None, (), "n2 decides", "run the same command on n2"),
             in_mesh=request.server != "198.51.100.7",
         )

@@ -174,7 +174,7 @@ def test_resolver_that_does_not_answer(host: Machine, client: Pod) -> None:
     add_chain(host, "ip strict out", "output", f"ip daddr {UPSTREAM} udp dport 53 drop")
     assert checked(host) == ([True, None], []), "no container has needed it yet"
     assert not finds(client, "other.example.com")
-    assert f"no answer from {UPSTREAM}" in problem_of(host)["sentence"]
+    assert problem_of(host)["code"] == "resolver-silent"
     assert checked(host) == ([True, False], [problem_of(host)])
     host.nft("delete table ip strict")
     wait_until_well(host)
@@ -186,7 +186,7 @@ def test_dnsmasq_that_passes_all_questions_back(host: Machine, client: Pod) -> N
     with running(host.start(*dnsmasq, f"--server={AGENT}")):
         wait_until(lambda: "dnsmasq" in host.run("ss", "-Hltnp", "sport = :53").stdout, what="dnsmasq")
         set_resolv_conf(host, b"nameserver 127.0.0.1\n")
-        assert "127.0.0.1 passes their questions back to the agent" in problem_of(host)["sentence"]
+        assert problem_of(host)["code"] == "resolver-loop"
     with running(host.start(*dnsmasq, f"--server=/mesh.internal/{AGENT}", f"--server={UPSTREAM}")):
         wait_until_well(host)
         assert finds(client, "example.com")
@@ -213,6 +213,7 @@ def test_programs_of_a_host_with_systemd_resolved_find_names(pair: tuple[Machine
             assert "yes" in one.run("resolvectl", "dnsovertls").stdout.splitlines()[0], "for all other names"
         with resolved(one, f"DNS={AGENT}"):
             set_resolv_conf(one, b"nameserver 127.0.0.53\n")
-            assert "127.0.0.53 passes their questions back" in problem_of(one)["sentence"]
+            one.add_pod("client")
+            assert problem_of(one)["code"] == "resolver-loop"
             one.weavemesh("stop")
             assert "mesh.internal" not in one.run("resolvectl", "domain", "wm0").stdout

@@ -5,6 +5,7 @@ were sent, and a denied packet needs no time-out: it has not arrived when a late
 """
 
 import os
+import socket
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
@@ -14,7 +15,6 @@ from errno import ECONNRESET
 from functools import partial
 from itertools import count, product
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
-import socket
 from typing import Final
 
 from tests.toolkit.lab import Lab, Machine
@@ -209,7 +209,9 @@ class PolicyLab:
         ) as eth0:
             with self._in_order():
                 for name, (protocol, content) in packets.items():
-                    with self._machines[client].call(partial(socket.socket, _family(client), socket.SOCK_RAW, protocol)) as raw:
+                    with self._machines[client].call(
+                        partial(socket.socket, _family(client), socket.SOCK_RAW, protocol)
+                    ) as raw:
                         raw.bind((client, 0))
                         raw.sendto(content + names[name], (server, 0))
             arrived = b""
@@ -273,7 +275,10 @@ class PolicyLab:
                     ping.sendto(bytes([_ECHO_REQUEST[ping.family], *bytes(7)]) + number.to_bytes(4), (server, 0))
 
     def _finish_tcp(self, number: int, client: socket.socket) -> None:
-        if client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in {0, ECONNRESET}:  # the server resets each connection
+        if client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in {
+            0,
+            ECONNRESET,
+        }:  # the server resets each connection
             self._answered.add(number)
         self._close(client)
 

@@ -189,7 +189,10 @@ def checked_groups(content: bytes) -> tuple[Group, ...]:
     if sum(_length(group.members) for group in outlines) > ENTRIES_MAX:
         raise DocumentInvalid(f"it has more than {ENTRIES_MAX} entries")
     decoded = _read(_decoder, unpacked)
-    details = (len(group.members) * sum(map(len, (group.labels, group.more_labels, group.ports, group.more_ports))) for group in decoded)
+    details = (
+        len(group.members) * sum(map(len, (group.labels, group.more_labels, group.ports, group.more_ports)))
+        for group in decoded
+    )
     if sum(details) > DETAILS_MAX:
         raise DocumentInvalid(f"it has more than {DETAILS_MAX} labels and ports")
     return decoded

@@ -44,8 +44,10 @@ class HostNames:
 
     def shared(self) -> dict[str, tuple[PeerName, ...]]:
         """The names that several hosts have."""
-        found = ((name, self.find(name)) for name, named in self._by_name.items() if len(named) > 1 and "." not in name)
-        return {name: tuple(sorted(hosts)) for name, hosts in found if len(hosts) > 1}
+        by_name = (
+            (name, self.find(name)) for name, named in self._by_name.items() if len(named) > 1 and "." not in name
+        )
+        return {name: tuple(sorted(hosts)) for name, hosts in by_name if len(hosts) > 1}
 
     def _counting(self, hosts: Collection[PeerName]) -> dict[PeerName, str]:
         counting = islice(hosts, NAMESAKES_MAX) if len(hosts) > NAMESAKES_MAX else filter(self._counts, hosts)

@@ -32,7 +32,7 @@ _Address = tuple[int, bool]
 """An IPv4 address, and whether it has its IPv6 address."""
 
 
-class _Found(NamedTuple):
+class _Holding(NamedTuple):
     addresses: list[_Address]
     holder: PeerName | None
     """A host on which something has the name, even if it is stopped or the host is silent."""
@@ -46,16 +46,21 @@ class Lookup:
     ) -> None:
         self._index, self._hosts, self._presence, self._peers = index, hosts, presence, peers
         self._domain = (domain or "").lower().rstrip(".")
-        self._kept: dict[int, _Found] = {}
+        self._kept: dict[int, _Holding] = {}
         """By key. There are at most as many as the names of the mesh divided by MANY_HOSTS."""
 
     def resolve(self, name: str) -> list[Entry]:
         """What has this name, which is in lower case and without the domain. The entries have only addresses."""
-        return [Entry(IPv4Address(address), name, "container", has_ipv6=has_ipv6) for address, has_ipv6 in self._resolve(name)]
+        return [
+            Entry(IPv4Address(address), name, "container", has_ipv6=has_ipv6)
+            for address, has_ipv6 in self._resolve(name)
+        ]
 
     def _resolve(self, name: str) -> list[_Address]:
         rest, _, last = name.rpartition(".")
-        hosts = {peer: nickname for peer, nickname in self._hosts.find(last).items() if self._presence.keeps_names(peer)}
+        hosts = {
+            peer: nickname for peer, nickname in self._hosts.find(last).items() if self._presence.keeps_names(peer)
+        }
         if rest and hosts:
             if len(hosts) > 1:
                 return []
@@ -65,7 +70,9 @@ class Lookup:
                 return [*islice(addresses, ADDRESSES_MAX)]
             return [*islice(chain(addresses, self._on(peer, key_of(rest, is_outside=True))), ADDRESSES_MAX)]
         # The nickname of a host may have a domain of its own.
-        own = (islice(self._on(peer, key_of(nickname)), 1) for peer, nickname in hosts.items() if nickname.lower() != name)
+        own = (
+            islice(self._on(peer, key_of(nickname)), 1) for peer, nickname in hosts.items() if nickname.lower() != name
+        )
         inside = [*chain(*own), *self._find(key_of(name)).addresses][:ADDRESSES_MAX]
         return inside or (self._find(key_of(name, is_outside=True)).addresses if self._is_free(name) else [])
 
@@ -102,7 +109,7 @@ class Lookup:
             index.set_blocks(blocks)
         return index
 
-    def _find(self, key: int) -> _Found:
+    def _find(self, key: int) -> _Holding:
         if (holding := self._kept.get(key)) is not None:
             return holding
         hosts, lineages = self._index.candidates(key), self._peers.lineages
@@ -120,7 +127,7 @@ class Lookup:
             for peer in chain(answered, hosts)
             if self._presence.keeps_names(peer) and (index := self.host(peer)) and index.has(key)
         )
-        holding = _Found(chosen, next(holders, None))
+        holding = _Holding(chosen, next(holders, None))
         if len(hosts) > MANY_HOSTS:
             if not self._kept:
                 asyncio.get_running_loop().call_later(KEPT_S, self.forget)

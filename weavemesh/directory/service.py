@@ -158,7 +158,10 @@ class Directory(Service):
         hosts = [] if address is None else [self.owner(address), *self.hosts_with_custom_names()]
         name = relative(text, self.domain)
         for spelling in {text, text.partition("/")[2], name, name.partition("/")[2]} - {""}:
-            hosts += (*self._index.candidates(key_of(spelling)), *self._index.candidates(key_of(spelling, is_outside=True)))
+            hosts += (
+                *self._index.candidates(key_of(spelling)),
+                *self._index.candidates(key_of(spelling, is_outside=True)),
+            )
         labels = name.split(".")
         hosts += (peer for start in range(len(labels)) for peer in self.host_names.find(".".join(labels[start:])))
         return [peer for peer in dict.fromkeys(hosts) if peer is not None]
@@ -387,7 +390,9 @@ class Directory(Service):
     def _own_changed(self) -> None:
         self._file.changed()
         self._published = self._own_entries()
-        self._own_groups = document.grouped(self._published, [(int(entry.address), entry.name) for entry in self._stopped()])
+        self._own_groups = document.grouped(
+            self._published, [(int(entry.address), entry.name) for entry in self._stopped()]
+        )
         self._lookup.forget()
         self._set_groups(self._peers.own_name, self._own_groups)
         self._publication.trigger()

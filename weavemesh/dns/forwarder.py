@@ -1,11 +1,9 @@
 """Passes questions that are not about the mesh on to the resolvers of the host, and keeps the answers for their TTL."""
 
-import asyncio
 import copy
 import io
-import os
 import time
-from collections.abc import Callable, Collection
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -20,21 +18,16 @@ import dns.resolver
 import dns.rrset
 from dns.message import Message, make_response
 
-from weavemesh.base.types import IPAddress
-from weavemesh.dns.resolver_problem import Outcome, State
-from weavemesh.dns.zone import is_short
+from weavemesh.dns.resolvers import DEFAULT, Resolvers, State
+from weavemesh.dns.zone import PAYLOAD_BYTES, is_short, refusal
 from weavemesh.linux import resolv_conf
 
 CACHED_MAX: Final = 1000
 """An answer has some KiB in memory."""
-PAYLOAD_BYTES: Final = 1232
-"""The largest answer over UDP that needs no fragments on usual paths (DNS flag day 2020). Others come over TCP."""
 DEADLINE_S: Final = 4.5
 """Clients ask again after 5 s (resolv.conf(5))."""
 
 _TESTS: Final = dns.name.from_text(resolv_conf.TEST_DOMAIN)
-_DEFAULT: Final = ip_address("127.0.0.1")
-"""The C library asks this server if the file names none."""
 _PRIVATE: Final = tuple(
     map(
         ip_network, ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
@@ -45,27 +38,15 @@ _PRIVATE: Final = tuple(
 class Forwarder:
     """Asks the servers in resolv.conf."""
 
-    def __init__(
-        self, own: Callable[[], Collection[IPAddress]], *, path: str = resolv_conf.PATH, port: int = 53
-    ) -> None:
-        """`own` are the addresses of this server, which must not ask itself."""
-        self._own, self._path, self._port = own, path, port
+    def __init__(self, resolvers: Resolvers, *, port: int = 53) -> None:
+        self._resolvers, self._port = resolvers, port
         self._cache = dns.resolver.LRUCache(CACHED_MAX)
-        self._resolver: dns.asyncresolver.Resolver | None = None
-        self._read_from: object = None
-        self._file = resolv_conf.ResolvConf()
-        self._outcome: Outcome | None = None
-        self._failed_at: float | None = None
+        self._state = resolvers.current()
+        self._resolver = self._make_resolver()
+        """For `_state`."""
         self._test_name: dns.name.Name | None = None
         self._is_loop = False
         """The question of the last test has come back to this server."""
-        self.test_due = asyncio.Event()
-        """Set if the resolvers may not work."""
-
-    @property
-    def servers(self) -> tuple[str, ...]:
-        """The addresses of the host's resolvers."""
-        return tuple(map(str, self._current().nameservers))
 
     def knows(self, query: Message) -> bool:
         """Whether the answer is in the cache."""
@@ -80,8 +61,9 @@ class Forwarder:
             self._is_loop = True
             return refusal(query, dns.rcode.REFUSED)
         response = make_response(query, recursion_available=True)
+        state, resolver = self._current()
         try:
-            answer = await self._current().resolve(
+            answer = await resolver.resolve(
                 question.name, question.rdtype, question.rdclass, raise_on_no_answer=False, lifetime=DEADLINE_S
             )
             upstream, ttl_s = answer.response, max(0, int(answer.expiration - time.time()))
@@ -89,8 +71,8 @@ class Forwarder:
             upstream, ttl_s = error.response(question.name), 0  # type: ignore[no-untyped-call]
         except (dns.exception.DNSException, OSError):
             if not question.name.is_subdomain(_TESTS):
-                self._failed_at = time.monotonic()
-            self.test_due.set()  # the cause may be this one name
+                state.failed_at = time.monotonic()
+            self._resolvers.test_due.set()  # the cause may be this one name
             return refusal(query, dns.rcode.SERVFAIL)
         # Some top-level domains have addresses. A client that asks for the stopped container `ai` must not get them.
         if is_short(query) and not _is_private(upstream):
@@ -103,50 +85,31 @@ class Forwarder:
 
     async def test(self) -> None:
         """Ask the resolvers for a name that does not exist, and remember whether they answer."""
-        resolver = self._current()
+        state, resolver = self._current()
         name = self._test_name = dns.name.from_text(resolv_conf.unknown_name())
         self._is_loop = False
-        self.test_due.clear()
+        self._resolvers.test_due.clear()
         # Each server gets its turn.
         tester = copy.copy(resolver)
         tester.timeout, tester.cache = DEADLINE_S / max(2, len(resolver.nameservers)), None
-        outcome: Outcome = "answers"
         try:
-            await tester.resolve(name, raise_on_no_answer=False, lifetime=DEADLINE_S)
-        except dns.resolver.NXDOMAIN:
-            pass
+            with suppress(dns.resolver.NXDOMAIN):
+                await tester.resolve(name, raise_on_no_answer=False, lifetime=DEADLINE_S)
+            state.outcome = "answers"
         except (dns.exception.DNSException, OSError):
-            outcome = "loop" if self._is_loop else "fails"
-        if resolver is self._resolver:  # otherwise the file has changed meanwhile
-            self._outcome = outcome
+            state.outcome = "loop" if self._is_loop else "fails"
 
-    def state(self) -> State:
-        """What is known about the present resolvers."""
-        self._current()
-        return State(self._file, self.servers, self._outcome, self._failed_at)
-
-    def _current(self) -> dns.asyncresolver.Resolver:
-        """A resolver for the current content of the file."""
-        try:
-            status = os.stat(self._path)
-            file: object = (status.st_ino, status.st_mtime_ns, status.st_size)
-        except OSError:
-            file = os.path.islink(self._path)
-        version = (file, frozenset(self._own()))
-        if self._resolver is None or version != self._read_from:
-            self._read_from = version
-            self._file, self._outcome, self._failed_at = resolv_conf.read(self._path), None, None
+    def _current(self) -> tuple[State, dns.asyncresolver.Resolver]:
+        """For the current content of the file."""
+        if (state := self._resolvers.current()) is not self._state:
+            self._state = state
             self._resolver = self._make_resolver()
-            # A resolver on this host may pass its questions on to the agent.
-            if any(server.is_loopback for server in self._file.servers or (_DEFAULT,)):
-                self.test_due.set()
-        return self._resolver
+        return state, self._resolver
 
     def _make_resolver(self) -> dns.asyncresolver.Resolver:
         resolver = dns.asyncresolver.Resolver(configure=False)
-        resolver.read_resolv_conf(io.StringIO(f"nameserver {_DEFAULT}\noptions {' '.join(self._file.options)}"))
-        own = self._own()
-        resolver.nameservers = [str(server) for server in self._file.servers or (_DEFAULT,) if server not in own]
+        resolver.read_resolv_conf(io.StringIO(f"nameserver {DEFAULT}\noptions {' '.join(self._state.file.options)}"))
+        resolver.nameservers = list(self._state.servers)
         resolver.port = self._port
         resolver.cache = self._cache
         resolver.use_edns(0, 0, PAYLOAD_BYTES)
@@ -161,10 +124,3 @@ def _is_private(response: Message) -> bool:
         if rrset.rdclass == dns.rdataclass.IN and rrset.rdtype in (dns.rdatatype.A, dns.rdatatype.AAAA)
         for record in rrset
     )
-
-
-def refusal(query: Message, rcode: dns.rcode.Rcode) -> Message:
-    """A response without records."""
-    response = make_response(query, recursion_available=True)
-    response.set_rcode(rcode)
-    return response

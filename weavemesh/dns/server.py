@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from ipaddress import ip_address
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import dns.exception
 import dns.flags
@@ -23,11 +23,14 @@ from dns.message import Message
 
 from gossip import Lineage
 from weavemesh.base import supervision
+from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
-from weavemesh.dns.forwarder import PAYLOAD_BYTES, Forwarder, refusal
 from weavemesh.dns.other_hosts import OtherHosts
-from weavemesh.dns.zone import Zone
+from weavemesh.dns.zone import PAYLOAD_BYTES, Zone, refusal
+
+if TYPE_CHECKING:
+    from weavemesh.dns.forwarder import Forwarder
 
 BUSY_S: Final = 0.3
 """Processor time in each second for all clients together. It is enough for some 2,000 questions."""
@@ -61,7 +64,7 @@ class Server:
     """Answers on sockets that `serve` gets."""
 
     def __init__(
-        self, zone: Zone, forwarder: Forwarder, others: OtherHosts, *, serves: Callable[[IPAddress], bool]
+        self, zone: Zone, forwarder: OnDemand["Forwarder"], others: OtherHosts, *, serves: Callable[[IPAddress], bool]
     ) -> None:
         """`serves` says whether a client with this address gets answers."""
         self._zone, self._forwarder, self._others, self._serves = zone, forwarder, others, serves
@@ -72,28 +75,22 @@ class Server:
         self.answered = 0
 
     @property
-    def upstream(self) -> tuple[str, ...]:
-        """The addresses of the host's resolvers."""
-        return self._forwarder.servers
-
-    @property
     def dropped(self) -> int:
         """How many questions got no answer because there were too many."""
         return self._budget.dropped + sum(map(_drops, self._sockets))
 
     async def serve(self, datagrams: socket.socket, listener: socket.socket) -> None:
-        """Answer on these sockets until cancelled, and close them."""
+        """Answer on these sockets until cancelled."""
         self._sockets.add(datagrams)
         try:
-            with datagrams, listener:
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(self._read_datagrams(datagrams, group))
-                    while True:
-                        await self._rest()
-                        connection = await accept_connection(listener)
-                        self._budget.spend(0)
-                        group.create_task(self._converse(connection))
-                        await asyncio.sleep(0)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._read_datagrams(datagrams, group))
+                while True:
+                    await self._rest()
+                    connection = await accept_connection(listener)
+                    self._budget.spend(0)
+                    group.create_task(self._converse(connection))
+                    await asyncio.sleep(0)
         finally:
             self._sockets.remove(datagrams)
 
@@ -204,13 +201,13 @@ class Server:
     async def _forward(self, query: Message, user: Lineage | None) -> Message:
         if user is None and self._forwarded >= FORWARDED_MAX:
             return refusal(query, dns.rcode.SERVFAIL)
-        if not self._forwarder.knows(query):
+        if not self._forwarder.get().knows(query):
             self._spend(user, _FORWARD_S)
         if user is not None:
-            return await self._forwarder.answer(query)
+            return await self._forwarder.get().answer(query)
         self._forwarded += 1
         try:
-            return await self._forwarder.answer(query)
+            return await self._forwarder.get().answer(query)
         finally:
             self._forwarded -= 1
 

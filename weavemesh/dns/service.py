@@ -1,9 +1,13 @@
-"""Runs the DNS server of this host: at the gateway of the pods, and at the host's own address in the mesh."""
+"""Runs the DNS server of this host: at the gateway of the pods, and at the host's own address in the mesh.
+
+The server is built for the first question, and the forwarder for the first name outside the mesh. They need dnspython,
+which takes 2 MiB and 1 MiB more. On a node of Kubernetes, usually nobody asks.
+"""
 
 import asyncio
 import socket
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from ipaddress import IPv4Address
 from logging import WARNING
 from typing import TYPE_CHECKING, Final
@@ -11,20 +15,21 @@ from typing import TYPE_CHECKING, Final
 from gossip import Lineage
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.on_demand import OnDemand
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.model import Entry
 from weavemesh.directory.names import is_dns_name
-from weavemesh.dns import redirect
+from weavemesh.dns import redirect, systemd_resolved
 from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, DnsStatus, NameRequest
-from weavemesh.dns.resolver_problem import problem_of
-from weavemesh.dns.sockets import PORT, open_first_free
-from weavemesh.dns.systemd_resolved import Resolved
+from weavemesh.dns.resolvers import Resolvers
+from weavemesh.dns.sockets import PORT, open_first_free, wait_for_client
 from weavemesh.host import Host
 from weavemesh.linux import nftables
+from weavemesh.linux.host_monitor import HostWatch
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.linux.nftables import NftablesError
 from weavemesh.pods import exposed_address
@@ -36,7 +41,11 @@ if TYPE_CHECKING:
     from weavemesh.dns.server import Server
 
 CHECK_INTERVAL_S: Final = 5.0
-"""In case another program has released the port, removed the gateway's address, or replaced the tunnel device."""
+"""While something has failed, and where systemd-resolved may start or forget its settings."""
+IDLE_INTERVAL_S: Final = 120.0
+"""Otherwise, for changes that nothing reports."""
+GATEWAY_SETTLE_S: Final = 2.0
+"""After a change of addresses or routes. A host that joins a mesh has many."""
 TEST_PAUSE_S: Final = 1.0
 """At least between two tests of the host's resolvers."""
 
@@ -48,31 +57,41 @@ class DnsService(Service):
 
     def __init__(self, host: Host) -> None:
         self._directory, self._pods, self._peers = host.directory, host.service(PodService).addresses, host.peers
-        self.domain, self._interface = host.config.dns_domain, host.config.interface
-        self._server: Server | None = None
-        self._failures: dict[IPv4Address, str] = {}
+        self._domain, self._interface = host.config.dns_domain, host.config.interface
+        self._server, self._forwarder = OnDemand(self._build_server), OnDemand(self._build_forwarder)
+        self._resolvers = Resolvers(self._addresses)
+        self._socket_problems: dict[IPv4Address, Problem] = {}
         self._table = NftTableGuard(redirect.NAME)
         self._can_redirect: bool | None = None
         """Whether the kernel accepts the table. None until that is tried."""
         self._served: dict[IPv4Address, tuple[int, asyncio.Task[None]]] = {}
         """The port of the sockets at each address, and the task that answers there."""
-        self._forwarder: Forwarder | None = None
-        self._resolved = Resolved(self._interface)
+        self._resolved = systemd_resolved.Resolved(self._interface)
         self._device: tuple[IPv4Address | None, int] | None = None
         """The address and the device at the last change of the peers. Most changes leave them as they are."""
         self._changed = asyncio.Event()
         host.peers.watch(self._on_peers_changed)
+        host.directory.own_changed.watch(self._review_resolvers)
 
-    async def problems(self) -> Iterable[Problem]:
-        failures = plain((*self._failures.values(), *self._table.problems))
-        return (*filter(None, (self._resolver_problem(), self._resolved.problem)), *failures)
+    def _build_server(self) -> "Server":
+        from weavemesh.dns.server import Server
+        from weavemesh.dns.zone import Zone
+
+        assert self._domain is not None, "otherwise there are no sockets"
+        zone = Zone(self._directory, domain=self._domain, mesh=self._pods.mesh)
+        return Server(zone, self._forwarder, OtherHosts(self._lineage, self._peers.excess), serves=self._serves)
+
+    def _build_forwarder(self) -> "Forwarder":
+        from weavemesh.dns.forwarder import Forwarder
+
+        return Forwarder(self._resolvers)
 
     def answers(self) -> Answers:
         return {ADD_NAME: self.add_name, REMOVE_NAME: self.remove_name}
 
     async def add_name(self, request: NameRequest) -> Changed:
         """Add a name for an address. On disk when it returns."""
-        name, address = self.relative(request.name), _ipv4(request.address)
+        name, address = self._relative(request.name), _ipv4(request.address)
         if address is None:
             raise UserError("the address is missing", remedy="see `weavemesh dns add --help`", exit_status=2)
         entry = Entry(address, name, "custom")
@@ -85,31 +104,33 @@ class DnsService(Service):
 
     async def remove_name(self, request: NameRequest) -> Changed:
         """Remove a name that was added on this host. On disk when it returns."""
-        name = self.relative(request.name)
+        name = self._relative(request.name)
         await self._directory.remove(name, _ipv4(request.address))
         return Changed(sentences=(f"{name} is removed",))
 
-    def _resolver_problem(self) -> Problem | None:
-        # In Kubernetes, pods ask the DNS server of the cluster.
-        return None if self._forwarder is None or self._directory.is_node else problem_of(self._forwarder.state())
-
     async def status(self) -> Mapping[str, object]:
-        if self.domain is None or self._server is None:
+        if self._domain is None:
             return {"dns": None}
+        server = self._server.built
         status = DnsStatus(
-            domain=self.domain,
-            upstream=self._server.upstream,
+            domain=self._domain,
+            upstream=self._resolvers.current().servers,
             entries=self._directory.count(),
-            answered=self._server.answered,
-            dropped=self._server.dropped,
+            answered=server.answered if server else 0,
+            dropped=server.dropped if server else 0,
             shared_names=self._directory.host_names.shared(),
             problem=self._resolver_problem(),
         )
         return {"dns": status}
 
-    def relative(self, name: str) -> str:
+    async def problems(self) -> Iterable[Problem]:
+        self._review_resolvers()
+        of_resolvers = filter(None, (self._resolver_problem(), self._resolved.problem))
+        return (*of_resolvers, *self._socket_problems.values(), *self._table.problems)
+
+    def _relative(self, name: str) -> str:
         """A name that a user has written, without the domain. UserError if it cannot be in the domain."""
-        domain = self.domain or ""
+        domain = self._domain or ""
         short = name.rstrip(".").lower().removesuffix(f".{domain}")
         if not is_dns_name(short) or len(short) + 1 + len(domain) > _NAME_CHARACTERS_MAX:
             raise UserError(f"{name!r} is not a DNS name", remedy="write it like web, or web.shop", exit_status=2)
@@ -117,39 +138,63 @@ class DnsService(Service):
 
     async def run(self) -> None:
         """Answer until cancelled, as soon as this host has an address in the mesh: a start can still fail before."""
-        if self.domain is None:
+        if self._domain is None:
             self._table.declare(None)
             await self._table.run()
             return
-        server, forwarder = self._server, self._forwarder = self._open_server(self.domain)
         self._served = {}
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._table.run())
-                group.create_task(self._test_resolvers(forwarder))
+                group.create_task(self._test_resolvers())
+                group.create_task(self._watch_gateway())
                 while True:
                     self._changed.clear()
-                    await self._listen(server, group)
+                    await self._listen(group)
+                    self._review_resolvers()
                     if (own := self._peers.own_address) is not None and (index := self._device_index()):
-                        await self._resolved.update(index, own, self.domain)
+                        await self._resolved.update(index, own, self._domain)
+                    is_idle = not self._socket_problems and not systemd_resolved.is_installed()
                     with suppress(TimeoutError):
-                        async with asyncio.timeout(CHECK_INTERVAL_S):
+                        async with asyncio.timeout(IDLE_INTERVAL_S if is_idle else CHECK_INTERVAL_S):
                             await self._changed.wait()
         finally:
-            self._server = self._forwarder = None
             await self._resolved.withdraw()
 
-    async def _test_resolvers(self, forwarder: "Forwarder") -> None:
-        """Test the host's resolvers if they may not work, and again and again while that is a problem."""
-        while True:
-            if self._served and (self._resolver_problem() is not None or forwarder.test_due.is_set()):
-                await forwarder.test()
-            await asyncio.sleep(TEST_PAUSE_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL_S):
-                    await forwarder.test_due.wait()
+    # The resolvers of the host
 
-    async def _listen(self, server: "Server", group: asyncio.TaskGroup) -> None:
+    def _resolver_problem(self) -> Problem | None:
+        # In Kubernetes, pods ask the DNS server of the cluster.
+        return None if self._domain is None or self._directory.is_node else self._resolvers.current().problem()
+
+    def _review_resolvers(self) -> None:
+        """Ask for a test if they are a problem, or if containers would meet a resolver that may loop."""
+        if not self._served or self._directory.is_node:
+            return
+        state = self._resolvers.current()
+        if state.problem() or (state.may_loop and self._directory.pods()):
+            self._resolvers.test_due.set()
+
+    async def _test_resolvers(self) -> None:
+        """Test them if they may not work, and again and again while that is a problem."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL_S if self._resolver_problem() else None):
+                    await self._resolvers.test_due.wait()
+            if self._served:
+                await self._forwarder.get().test()
+            await asyncio.sleep(TEST_PAUSE_S)
+
+    # Sockets
+
+    async def _watch_gateway(self) -> None:
+        """Another program may remove the route for the gateway's address."""
+        with closing(HostWatch.open(self._interface, "addresses")) as watch:
+            while True:
+                await watch.changed(settle_s=GATEWAY_SETTLE_S)
+                self._changed.set()
+
+    async def _listen(self, group: asyncio.TaskGroup) -> None:
         """Answer at the present addresses, and at no others."""
         if self._addresses():
             await self._take_gateway()
@@ -159,20 +204,16 @@ class DnsService(Service):
             self._served.pop(address)[1].cancel()
         for address in self._addresses() - self._served.keys():
             if (sockets := await self._open(address)) is not None:
-                self._served[address] = sockets[0].getsockname()[1], group.create_task(server.serve(*sockets))
+                self._served[address] = sockets[0].getsockname()[1], group.create_task(self._serve(*sockets))
         if self._can_redirect:
             self._table.declare(
                 redirect.table({address: port for address, (port, _) in self._served.items()}, tunnel=self._interface)
             )
 
-    def _open_server(self, domain: str) -> tuple["Server", "Forwarder"]:
-        from weavemesh.dns.forwarder import Forwarder  # not at the top: they load dnspython
-        from weavemesh.dns.server import Server
-        from weavemesh.dns.zone import Zone
-
-        zone = Zone(self._directory, domain=domain, mesh=self._pods.mesh)
-        forwarder = Forwarder(self._addresses)
-        return Server(zone, forwarder, OtherHosts(self._lineage, self._peers.excess), serves=self._serves), forwarder
+    async def _serve(self, datagrams: socket.socket, listener: socket.socket) -> None:
+        with datagrams, listener:
+            await wait_for_client((datagrams, listener))
+            await self._server.get().serve(datagrams, listener)
 
     def _addresses(self) -> set[IPv4Address]:
         own = self._peers.own_address
@@ -199,12 +240,11 @@ class DnsService(Service):
         try:
             sockets = await asyncio.to_thread(open_first_free, address, ports)
         except UserError as error:
-            failure = f"{error.sentence}; {error.remedy}"
-            if self._failures.get(address) != failure:
-                log(WARNING, Event.KERNEL_FAILED, reason=failure)
-            self._failures[address] = failure
+            if self._socket_problems.get(address) != error.problem:
+                log(WARNING, Event.KERNEL_FAILED, reason=str(error))
+            self._socket_problems[address] = error.problem
             return None
-        self._failures.pop(address, None)
+        self._socket_problems.pop(address, None)
         return sockets
 
     def _device_index(self) -> int:

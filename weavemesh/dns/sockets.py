@@ -1,5 +1,6 @@
 """Opens the sockets of the DNS server, and finds the program that has its port."""
 
+import asyncio
 import errno
 import os
 import socket
@@ -10,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from weavemesh.base.errors import UserError
+from weavemesh.dns import codes
 
 PORT: Final = 53
 _BACKLOG: Final = 64
@@ -33,10 +35,13 @@ def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.sock
         for server in opened:
             server.close()
         if error.errno != errno.EADDRINUSE:
-            raise UserError(f"DNS cannot be served at {address}: {error.strerror}", remedy="see the log") from error
+            sentence = f"DNS cannot be served at {address}: {error.strerror}"
+            raise UserError(sentence, remedy="see the log", code=codes.DNS_PORT_TAKEN, subject=str(address)) from error
         raise UserError(
             f"containers cannot look up names: {program_at(port) or 'another program'} has port {port} at {address}",
             remedy="let it listen only at its own addresses, or start the agent with --no-dns",
+            code=codes.DNS_PORT_TAKEN,
+            subject=str(address),
         ) from error
     return opened[0], opened[1]
 
@@ -47,6 +52,18 @@ def open_first_free(address: IPv4Address, ports: Sequence[int]) -> tuple[socket.
         with suppress(UserError):
             return open_sockets(address, port=port)
     return open_sockets(address, port=ports[-1])
+
+
+async def wait_for_client(sockets: Sequence[socket.socket]) -> None:
+    """Return when one of them has a datagram or a connection."""
+    loop, has_client = asyncio.get_running_loop(), asyncio.Event()
+    for server in sockets:
+        loop.add_reader(server, has_client.set)
+    try:
+        await has_client.wait()
+    finally:
+        for server in sockets:
+            loop.remove_reader(server)
 
 
 def program_at(port: int) -> str | None:

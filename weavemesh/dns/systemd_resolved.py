@@ -16,6 +16,7 @@ from typing import Final
 
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
+from weavemesh.dns import codes
 
 _RUNS: Final = Path("/run/systemd/resolve")
 _SOCKET: Final = _RUNS / "io.systemd.Resolve"
@@ -60,15 +61,20 @@ class Resolved:
         settings = {"dnsovertls": "no", "dnssec": "no", "domain": f"~{domain}", "default-route": "no", "dns": server}
         for name, value in settings.items():
             if failure := _failure(name, self._interface, str(value)):
-                return Problem(
-                    sentence=f"programs of this host find no names of the mesh: {failure}",
+                return codes.RESOLVECTL_FAILED(
+                    f"programs of this host find no names of the mesh: {failure}",
                     remedy="check that `resolvectl status` works as root, which needs D-Bus",
                 )
         return None
 
 
+def is_installed() -> bool:
+    """Whether systemd-resolved may start at any time."""
+    return shutil.which(_PROGRAM) is not None
+
+
 def _is_running() -> bool:
-    if not _RUNS.exists() or shutil.which(_PROGRAM) is None:
+    if not _RUNS.exists() or not is_installed():
         return False
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
         try:

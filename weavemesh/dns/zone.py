@@ -6,7 +6,7 @@
 
 from collections.abc import Callable
 from ipaddress import ip_address
-from typing import Final, Protocol
+from typing import Final
 
 import dns.exception
 import dns.flags
@@ -19,37 +19,27 @@ import dns.rrset
 from dns.message import Message, make_response
 from dns.rdatatype import RdataType
 
-from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.directory.model import Entry
+from weavemesh.directory.service import Directory
 
 TTL_S: Final = 1
 """Clients learn soon that a container has ended. Weave Net has the same value."""
+PAYLOAD_BYTES: Final = 1232
+"""The largest answer over UDP that needs no fragments on usual paths (DNS flag day 2020). Others come over TCP."""
 
 _VERSIONS: Final = {RdataType.A: 4, RdataType.AAAA: 6}
 """The version of IP for which a type of records is."""
 _LOCALHOST: Final = dns.name.from_text("localhost")
 """Some hosts have this as their name."""
 
-Found = tuple[PeerName, Entry]
-
-
-class Names(Protocol):
-    """The part of the directory that answers questions."""
-
-    def resolve(self, name: str) -> list[Entry]: ...
-
-    def at(self, address: IPAddress) -> Found | None: ...
-
-    def addresses(self, entry: Entry) -> tuple[IPAddress, ...]: ...
-
 
 class Zone:
     """The domain of the mesh, and the reverse names of its addresses."""
 
-    def __init__(self, names: Names, *, domain: str, mesh: Callable[[], tuple[IPNetwork, ...]]) -> None:
+    def __init__(self, directory: Directory, *, domain: str, mesh: Callable[[], tuple[IPNetwork, ...]]) -> None:
         """`mesh` returns the address ranges of the mesh."""
-        self._names, self._mesh = names, mesh
+        self._directory, self._mesh = directory, mesh
         self._domain = dns.name.from_text(domain)
         # Without this record, some resolvers keep for minutes that there is no such name (RFC 2308, §5).
         self._authority = dns.rrset.from_text(
@@ -74,7 +64,7 @@ class Zone:
             address = _address_of(question.name)
             if address is None:
                 return None
-            user = self._names.at(address)
+            user = self._directory.at(address)
             if user is None and not any(address in network for network in self._mesh()):
                 return None
             name = None if user is None else self._full_name(user[1].name)
@@ -91,11 +81,16 @@ class Zone:
 
     def _entries(self, relative: dns.name.Name) -> list[Entry]:
         """What has this name in the domain."""
-        return self._names.resolve(relative.to_text().lower())
+        return self._directory.resolve(relative.to_text().lower())
 
     def _addresses(self, entries: list[Entry], kind: RdataType) -> list[str]:
         version = _VERSIONS.get(kind)
-        return [str(address) for entry in entries for address in self._names.addresses(entry) if address.version == version]
+        return [
+            str(address)
+            for entry in entries
+            for address in self._directory.addresses(entry)
+            if address.version == version
+        ]
 
     def _full_name(self, name: str) -> dns.name.Name | None:
         """None if it is too long for DNS."""
@@ -109,6 +104,13 @@ def is_short(query: Message) -> bool:
     """Whether the query asks for the addresses of a name without a dot."""
     question = query.question[0]
     return question.rdtype in _VERSIONS and len(question.name.relativize(dns.name.root)) == 1
+
+
+def refusal(query: Message, rcode: dns.rcode.Rcode) -> Message:
+    """A response without records."""
+    response = make_response(query, recursion_available=True)
+    response.set_rcode(rcode)
+    return response
 
 
 def _address_of(name: dns.name.Name) -> IPAddress | None:

@@ -22,8 +22,8 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import Entry
 from weavemesh.linux import nft_rules as nft
 from weavemesh.linux.nft_rules import Chain
-from weavemesh.policy.members import Known, Members, PortMembers
 from weavemesh.policy import model
+from weavemesh.policy.members import Known, Members, PortMembers
 from weavemesh.policy.names import hashed, name_of, unique_names
 
 LOG_GROUP: Final = 6783
@@ -248,7 +248,8 @@ class Compiler:
             return []
         selecting.sort(key=lambda compiled: (compiled.policy.priority, compiled.policy.name))
         admin, isolating, baseline = (
-            [compiled for compiled in selecting if compiled.policy.tier == tier] for tier in ("admin", "namespace", "baseline")
+            [compiled for compiled in selecting if compiled.policy.tier == tier]
+            for tier in ("admin", "namespace", "baseline")
         )
         later = isolating or baseline
         policies += [*admin, *later]
@@ -358,7 +359,9 @@ class Compiler:
             known = nft.ct_saddr_in(side.peer, family.version, self._sets[_KNOWN] + family.suffix)
             verdicts.append((family.version, (nft.ct_saddr(side.peer, family.network), nft.no(known), side.deny)))
         has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
-        possible = model.Rule("deny", None if has_selector else rule.peers, tuple(map(model.PortRange, rule.named_protocols)))
+        possible = model.Rule(
+            "deny", None if has_selector else rule.peers, tuple(map(model.PortRange, rule.named_protocols))
+        )
         yield from self._matching(possible, side, verdicts, name, others)
 
 

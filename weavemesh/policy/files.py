@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.policy.fields import PolicyInvalid
 from weavemesh.policy import file_syntax
+from weavemesh.policy.fields import PolicyInvalid
 from weavemesh.policy.read import read, split, title
 
 _KINDS: Final = ("NetworkPolicy", "ClusterNetworkPolicy")
@@ -179,7 +179,11 @@ class PolicyFiles:
         if not is_free and file_syntax.TEMPLATE.search(text):
             raise self._error(f"{text[:80]!r} is a placeholder of a template", file_syntax.TEMPLATE_REMEDY, line)
         # Within plain quotes, such characters are meant: a label of Docker can have any value.
-        if not is_free and isinstance(text, file_syntax.Unquoted) and (character := file_syntax.TYPOGRAPHIC.search(text)):
+        if (
+            not is_free
+            and isinstance(text, file_syntax.Unquoted)
+            and (character := file_syntax.TYPOGRAPHIC.search(text))
+        ):
             raise self._error(f"{text[:80]!r} has the character {character[0]}", file_syntax.TYPOGRAPHIC_REMEDY, line)
         if re.search(r"[\ud800-\udfff]", text):
             raise self._error(f"{text[:80]!r} has half of a character", "correct its \\u", line)

@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.policy.ends import End
 from weavemesh.policy import model
+from weavemesh.policy.ends import End
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
@@ -57,7 +57,9 @@ class _Connection(Struct, frozen=True):
         """The policies of this tier that select the subject, with their rules for this direction."""
         selecting = [] if self.subject.entry is None else self.policies.selecting(self.subject.entry)
         return [
-            (policy, rules) for policy in selecting if policy.tier == tier and (rules := policy.rules(self.direction)) is not None
+            (policy, rules)
+            for policy in selecting
+            if policy.tier == tier and (rules := policy.rules(self.direction)) is not None
         ]
 
     def matches(self, rule: model.Rule) -> bool:
@@ -84,7 +86,9 @@ class _Connection(Struct, frozen=True):
     def _is_peer(self, peer: model.Pods | model.Network) -> bool:
         if isinstance(peer, model.Network):
             address = self.peer.address
-            return address in ip_network(peer.block) and not any(address in ip_network(block) for block in peer.excepted)
+            return address in ip_network(peer.block) and not any(
+                address in ip_network(block) for block in peer.excepted
+            )
         entry = None if self.peer.is_unknown else self.peer.entry
         return entry is not None and peer.matches(entry, self.policies.namespaces)
 
@@ -95,7 +99,8 @@ class _Connection(Struct, frozen=True):
             return port.first <= self.port <= port.last
         ports = () if self.server.entry is None else self.server.entry.ports
         return any(
-            (port.name, self.protocol, self.port) == (named.name, named.protocol.lower(), named.number) for named in ports
+            (port.name, self.protocol, self.port) == (named.name, named.protocol.lower(), named.number)
+            for named in ports
         )
 
 

@@ -8,10 +8,9 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 
 from msgspec import Meta, Struct, field
 
-from weavemesh.policy.fields import PolicyInvalid, convert, is_part, network
+from weavemesh.policy.fields import InvalidValue, PolicyInvalid, convert, is_part, network
 from weavemesh.policy.model import Action, Network, Pods, Policy, PortName, PortRange, Protocol, Rule
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
-from weavemesh.policy.fields import InvalidValue
 
 _PortNumber = Annotated[int, Meta(ge=1, le=65535)]
 _ACTIONS: Final[dict[str, Action]] = {"Accept": "accept", "Deny": "deny", "Pass": "pass"}
@@ -82,7 +81,9 @@ class _Peer(_Object, frozen=True):
     def __post_init__(self) -> None:
         selects = self.pod_selector is not None or self.namespace_selector is not None
         if selects == (self.ip_block is not None):
-            raise InvalidValue("it must have either selectors or an ipBlock", remedy="write podSelector: {} for all pods")
+            raise InvalidValue(
+                "it must have either selectors or an ipBlock", remedy="write podSelector: {} for all pods"
+            )
 
     def read(self, namespace: str) -> Pods | Network:
         if self.ip_block is not None:
@@ -200,7 +201,9 @@ class _ClusterEgressPeer(_ClusterPods, frozen=True):
         self.read_peers()
 
     def read_peers(self) -> tuple[Pods | Network, ...]:
-        return super().read_peers() if self.networks is None else tuple(Network(network(block)) for block in self.networks)
+        return (
+            super().read_peers() if self.networks is None else tuple(Network(network(block)) for block in self.networks)
+        )
 
 
 class _Range(_Object, frozen=True):
@@ -340,6 +343,8 @@ class _Reader(Struct):
 
         ingress, egress = kinds
         return (
-            tuple(read_rule(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())),
+            tuple(
+                read_rule(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())
+            ),
             tuple(read_rule(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
         )

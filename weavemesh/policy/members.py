@@ -116,7 +116,10 @@ def _required(pods: Pods) -> Iterator[list[_Label]]:
     for is_of_namespace, selector in selectors.items():
         for requirement in selector.requirements:
             if requirement.operator in ("In", "Exists"):
-                yield [(is_of_namespace, requirement.key, value) for value in (requirement.values if requirement.operator == "In" else [None])]
+                yield [
+                    (is_of_namespace, requirement.key, value)
+                    for value in (requirement.values if requirement.operator == "In" else [None])
+                ]
 
 
 class _Host(Struct, frozen=True):
@@ -218,7 +221,12 @@ class MemberSets:
             kept = [index for index, address in enumerate(host.addresses) if address not in addresses]
             elements = [member for member in host.elements if address_of(member) not in addresses] if kept else []
             self._shrunk.update(map(set_of, set(host.elements).difference(elements)))
-            self._store(peer, [host.addresses[index] for index in kept], [host.hashes[index] for index in kept], group_of(elements))
+            self._store(
+                peer,
+                [host.addresses[index] for index in kept],
+                [host.hashes[index] for index in kept],
+                group_of(elements),
+            )
         return self._hosts.get(peer, _NO_PODS)
 
     def _store(self, peer: PeerName, addresses: list[int], hashes: list[int], elements: Group) -> None:

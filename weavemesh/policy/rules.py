@@ -120,6 +120,12 @@ class PolicyRules:
         members = self._host.sets[name]
         ports = (INET_SERVICE,) if isinstance(members, PortMembers) else ()
         return tuple(
-            Set(name + family.suffix, (family.type, *ports), self._members.numbers[members], family.prefix, describe(members))
+            Set(
+                name + family.suffix,
+                (family.type, *ports),
+                self._members.numbers[members],
+                family.prefix,
+                describe(members),
+            )
             for family in self._compiler.families
         )

@@ -56,7 +56,9 @@ class Selector(Struct, frozen=True):
     def of(cls, *requirements: Requirement) -> Self:
         """A selector with these requirements, in any order."""
         usable = set(map(_abbreviated, requirements))
-        return cls(tuple(sorted(usable, key=lambda requirement: (requirement.key, requirement.operator, requirement.values))))
+        return cls(
+            tuple(sorted(usable, key=lambda requirement: (requirement.key, requirement.operator, requirement.values)))
+        )
 
     @classmethod
     def parse(cls, text: str) -> Self:

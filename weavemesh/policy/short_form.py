@@ -17,10 +17,9 @@ from typing import Any, Final, Literal, cast
 
 from msgspec import UNSET, Struct, UnsetType, field
 
-from weavemesh.policy.fields import convert, is_part, network
+from weavemesh.policy.fields import InvalidValue, convert, is_part, network
 from weavemesh.policy.model import Network, Pods, Policy, PortRange, Protocol, Rule
 from weavemesh.policy.selector import EVERYTHING, Selector
-from weavemesh.policy.fields import InvalidValue
 
 ANY: Final = "any"
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")

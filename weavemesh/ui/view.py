@@ -44,9 +44,9 @@ class Host(Struct, frozen=True, kw_only=True):
 class Indirect(Struct, frozen=True, array_like=True):
     """A path between two other hosts that is not direct, as one of them reports it."""
 
-    one: int
-    """An index of `View.hosts`, less than `other`."""
-    other: int
+    first: int
+    """An index of `View.hosts`, less than `second`."""
+    second: int
     relay: str | None
     """The name of the relay, for people. None if there is no path."""
 

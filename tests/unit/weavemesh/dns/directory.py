@@ -6,7 +6,8 @@ from typing import Literal
 from gossip import PeerName
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.model import Entry
-from weavemesh.dns.zone import Found, Zone
+from weavemesh.directory.service import Found
+from weavemesh.dns.zone import Zone
 from weavemesh.peers.ipv6 import embedded_address
 
 HOSTS = {PeerName("aaaaaaaaaaaaaaaa"): "web1", PeerName("bbbbbbbbbbbbbbbb"): "web2.example.com"}
@@ -16,7 +17,7 @@ ULA = IPv6Network("fd00::/96")
 
 
 class FakeNames:
-    """Implements `weavemesh.dns.zone.Names`."""
+    """The queries of the directory that a zone uses."""
 
     def __init__(self) -> None:
         self.entries: list[Found] = []

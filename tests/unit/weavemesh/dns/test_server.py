@@ -23,12 +23,14 @@ from dns.message import Message, make_query, make_response
 from gossip import Lineage
 from tests.unit.weavemesh.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
+from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.supervision import InternalErrors
 from weavemesh.base.types import IPAddress
 from weavemesh.dns import other_hosts
 from weavemesh.dns import server as limits
 from weavemesh.dns.forwarder import Forwarder
 from weavemesh.dns.other_hosts import OtherHosts
+from weavemesh.dns.resolvers import Resolvers
 from weavemesh.dns.server import Budget, Server
 from weavemesh.dns.sockets import open_sockets
 from weavemesh.peers.excess import Excess
@@ -98,9 +100,8 @@ def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, clien
         )
         resolv_conf = tmp_path / "resolv.conf"
         resolv_conf.write_text(f"nameserver {SERVER}\nnameserver {UPSTREAM}\n")
-        forwarder = Forwarder(
-            lambda: (IPv4Address(SERVER),), path=str(resolv_conf), port=transport.get_extra_info("sockname")[1]
-        )
+        resolvers = Resolvers(lambda: (IPv4Address(SERVER),), path=str(resolv_conf))
+        forwarder = OnDemand(lambda: Forwarder(resolvers, port=transport.get_extra_info("sockname")[1]))
         names = FakeNames()
         names.add("db", "10.32.0.10")
         excess = Excess(Lineages(), lambda _: None, review=lambda: None)
@@ -117,7 +118,8 @@ def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, clien
                 await scenario(Client(server, datagrams.getsockname()[1], names, upstream))
                 serving.cancel()
         finally:
-            transport.close()
+            for opened in (transport, datagrams, listener):
+                opened.close()
             await asyncio.sleep(0)
 
     asyncio.run(main())

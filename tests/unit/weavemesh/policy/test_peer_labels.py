@@ -33,7 +33,7 @@ class Scene:
     def __init__(self, host: Host, directory: Directory) -> None:
         self.host, self.rules = host, PolicyRules(is_enforced=True)
         self.labels = PeerLabels(directory, host.table, self.rules, wake=lambda: None)
-        directory.watch_each(self.labels.changed)
+        directory.host_changed.watch(self.labels.changed)
         self.rules.set_mesh((MESH,))
         self.rules.set_own({DB.address: DB})
 

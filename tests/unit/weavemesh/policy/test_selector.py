@@ -18,7 +18,7 @@ def test_conditions_can_have_blanks_and_any_order() -> None:
 
 @pytest.mark.parametrize("text", ["a b", "a,,b", "!a=b", "a in web", "=b", "a in (b"])
 def test_other_text_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="; write it like app=web"):
+    with pytest.raises(ValueError, match="selects no labels"):
         Selector.parse(text)
 
 

@@ -1,0 +1,72 @@
+"""An agent loads a capability when it is first needed, and misses nothing because of that."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.toolkit.agent import file_of, share_secret
+from tests.toolkit.lab import BIN, wait_until
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+POLICIES = {"weavemesh.policy.read", "weavemesh.policy.compiler", "weavemesh.policy.judge", "weavemesh.policy.denials"}
+OTHERS = {"yaml", "dns.message", "dns.resolver", "weavemesh.flows.collector", "weavemesh.mirror.mirrors"}
+CLOSED = "policies: {closed: {for: app=db, in: none}}"
+
+
+@pytest.fixture
+def host(lab):
+    """Its agent logs each import."""
+    (host,) = lab.lan("one")
+    share_secret(host)
+    host.write_file("/etc/closed.yaml", CLOSED)
+    host.run("rm", "-f", "/etc/resolv.conf")
+    host.write_file("/etc/resolv.conf", "nameserver 192.0.2.53\n")
+    host.run("env", "PYTHONPROFILEIMPORTTIME=1", str(BIN / "weavemesh"), "up")
+    return host
+
+
+def loaded(host):
+    log = file_of(host, "/run/weavemesh/agent.log").read_text()
+    modules = set(re.findall(r"(?m)^import time:.*\| +(\S+)$", log))
+    assert "weavemesh.agent.agent" in modules, "the log has all imports of the agent"
+    return modules & (POLICIES | OTHERS)
+
+
+@pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils")
+def test_each_capability_is_loaded_when_it_is_first_used(host):
+    web, _ = host.add_container("web")
+    _, (address, *_) = host.add_container("db")
+    host.weavemesh("status")
+    assert not loaded(host)
+    answer = web.run("dig", "+short", "+tries=1", "+time=50", "@169.254.1.1", "db.mesh.internal")
+    assert answer.stdout.split() == [address]
+    assert loaded(host) == {"dns.message"}
+    host.weavemesh("flows")
+    assert loaded(host) == {"dns.message", "weavemesh.flows.collector"}
+
+    host.weavemesh("policy", "apply", "/etc/closed.yaml")
+    assert not web.answers(address, seconds=1)
+    assert loaded(host) >= POLICIES
+    wait_until(lambda: "denied" in host.weavemesh("flows").stdout, what="the first denied packet")
+
+
+def test_rules_and_interfaces_of_an_earlier_agent_are_removed(host):
+    host.weavemesh("policy", "apply", "/etc/closed.yaml")
+    host.weavemesh("policy", "delete", "closed")
+    host.weavemesh("stop")
+    host.nft("add table inet weavemesh-policy-a")
+    host.ip("link", "add", "wmm0a200046", "type", "bridge")
+    host.weavemesh("up")
+    wait_until(lambda: "weavemesh-policy" not in host.nft("list tables"), what="no table")
+    wait_until(lambda: "wmm0a200046" not in host.ip("link"), what="no interface")
+
+
+def test_address_of_the_dns_server_is_restored(host):
+    def has_route():
+        return "169.254.1.1" in host.ip("route", "show", "table", "local")
+
+    wait_until(has_route, what="the route")
+    host.ip("route", "delete", "table", "local", "169.254.1.1")
+    wait_until(has_route, what="the route, before the agent looks for it by the clock", seconds=100)

@@ -12,7 +12,7 @@ from tests.simulation.path_liars import LiarSimulator, Lies
 from tests.simulation.path_simulator import PathHost, PathsAndProbes
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
-from weavemesh.connectivity import observed_endpoints, path_finder, relay_selection, timing
+from weavemesh.connectivity import observed_endpoints, relay_selection, timing
 from weavemesh.connectivity.events import AddressesChanged
 from weavemesh.connectivity.fairness import FairQueue, SharedTimeouts
 from weavemesh.connectivity.relay import Relay
@@ -116,7 +116,7 @@ BUGS: dict[str, tuple[str, Bug]] = {
     "a relay need never forward": ("false relays", replaced(timing, "FIRST_ANSWER_TIMEOUT_S", 1000.0)),
     "one rate of signals": ("signals", one_user("paths._outbox._signals")),
     "one rate of allocations": ("signals", one_user("paths._new_allocations")),
-    "ports are kept": ("all ports of a relay", replaced(path_finder, "displaced_peer", lambda *_, **__: None)),
+    "ports are kept": ("all ports of a relay", replaced(relay_selection, "displaced_peer", lambda *_, **__: None)),
     "places are kept": ("a full relay", lambda patch, cores: patch.setattr(cores.relay, "lineage_of", lambda _: ())),
     "the last request gets an end": ("forged ends", replaced(Relay, "_is_held", lambda *_: False)),
     "the first request keeps an end": ("forged ends", replaced(Relay, "_is_held", lambda *_: True)),

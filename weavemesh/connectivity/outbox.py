@@ -57,9 +57,8 @@ class Outbox:
             return
         self._forget_old_checks(now)
         self._nonce += 1
-        if (
-            allocate_for is not None
-        ):  # relays accept only growing nonces, and a copy of this machine may use the same ones
+        if allocate_for is not None:
+            # Relays accept only growing nonces, and a copy of this machine may use the same ones.
             self._nonce = max(self._nonce, self._first_nonce + int(now * 1e9))
         nonce = self._rng.getrandbits(64) if self._rng and allocate_for is None else self._nonce
         self._checks[nonce] = (peer, endpoint, allocate_for, now)
@@ -100,12 +99,12 @@ class Outbox:
         Each signal names our allocations again: the peer may have missed them, or restarted.
         """
         path = paths[peer]
-        if not path.peer.reachable or (not at_once and now - path.signalled_at < timing.SIGNAL_INTERVAL_S):
+        if not path.peer.reachable or (not at_once and now - path.contact.signalled_at < timing.SIGNAL_INTERVAL_S):
             return
         if not self._signals.take(self._lineage_of(peer), now):
             return
-        path.signalled_at = now
-        has_no_path = not (path.is_direct or path.is_relayed)
+        path.contact.signalled_at = now
+        has_no_path = not path.works
         allocations = path.allocated_relays()[: timing.RELAYS_AT_ONCE]
         relays = direct_relays(paths, exclude=peer, lineage_of=self._lineage_of)
         signal = SignalMessage(self._observed_endpoints(), relays, allocations, has_no_path, wants_reply)

@@ -1,7 +1,9 @@
-"""State of the path to one peer, as `path_finder` keeps it."""
+"""State of the path to one peer, as `path_finder` keeps it. `TRANSITIONS` has its phases and how they change."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from enum import Enum, auto
 from math import inf
+from typing import Final
 
 from msgspec import Struct, field
 
@@ -18,6 +20,96 @@ LEARNED_MAX = 6
 FAILED_RELAYS_MAX = 8
 
 
+class Phase(Enum):
+    """Which path is in use, and whether it works. The device keeps a path in doubt until another one is proven."""
+
+    SEARCHING = auto()
+    DIRECT = auto()
+    RELAYED = auto()
+    SEARCHING_IN_DOUBT = auto()
+    """No path is in use, and whatever the device uses by itself may have failed."""
+    DIRECT_IN_DOUBT = auto()
+    RELAYED_IN_DOUBT = auto()
+
+
+class Trigger(Enum):
+    """What changes the phase."""
+
+    DIRECT_PROVEN = auto()
+    """The peer has answered a connectivity check."""
+    RELAY_PROVEN = auto()
+    """Both ends have an allocation at a relay, and it was chosen."""
+    DEVICE_FOUND = auto()
+    """The tunnel works with an endpoint that the device has found, or that it has from before a restart."""
+    TUNNEL_ANSWERED = auto()
+    SUSPECTED = auto()
+    """The tunnel is silent, the peer or the relay reports a failure, or the addresses of this host have changed."""
+    PORT_LOST = auto()
+    """Our port at the relay was given to another peer."""
+
+
+TRANSITIONS: Final[Mapping[Phase, Mapping[Trigger, Phase]]] = {
+    Phase.SEARCHING: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.DEVICE_FOUND: Phase.DIRECT,
+        Trigger.TUNNEL_ANSWERED: Phase.SEARCHING,
+        Trigger.SUSPECTED: Phase.SEARCHING_IN_DOUBT,
+    },
+    Phase.DIRECT: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.TUNNEL_ANSWERED: Phase.DIRECT,
+        Trigger.SUSPECTED: Phase.DIRECT_IN_DOUBT,
+    },
+    Phase.RELAYED: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.TUNNEL_ANSWERED: Phase.RELAYED,
+        Trigger.SUSPECTED: Phase.RELAYED_IN_DOUBT,
+    },
+    Phase.SEARCHING_IN_DOUBT: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.DEVICE_FOUND: Phase.DIRECT_IN_DOUBT,
+        Trigger.TUNNEL_ANSWERED: Phase.SEARCHING,
+    },
+    # An answer through the tunnel does not end this doubt: it may be late, or come over a relay that the peer uses.
+    Phase.DIRECT_IN_DOUBT: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+    },
+    Phase.RELAYED_IN_DOUBT: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.TUNNEL_ANSWERED: Phase.RELAYED,
+        Trigger.PORT_LOST: Phase.SEARCHING_IN_DOUBT,
+    },
+}
+"""For each phase, the triggers that count in it, and the next phase."""
+
+
+class Search(Struct):
+    """The rounds of checks that look for a direct path, and what happens if they find none. A new one does nothing."""
+
+    round: int | None = None
+    """The number of the next round; None between two searches."""
+    next_at: float = inf
+    """When the next round is due, or the next search."""
+    is_waiting: bool = False
+    """The next round waits for its turn."""
+    backoff_s: float = 0.0
+    since: float = inf
+    signal_at: float = inf
+    """When to signal the peer."""
+    relay_at: float = inf
+    """When to choose a relay."""
+
+    def start_rounds(self, now: float) -> None:
+        """Begin with the first round, unless that has just happened."""
+        if self.round is None or self.round > 1:
+            self.round, self.next_at, self.since = 0, now, min(self.since, now)
+
+
 class RelayAllocation(Struct):
     """Our allocation at a relay, for packets to and from one peer."""
 
@@ -28,147 +120,185 @@ class RelayAllocation(Struct):
     both_allocated: bool = False
 
 
-class PeerPath(Struct):
-    """The path to one peer, and the search for a better one."""
+class Relays(Struct):
+    """What is known about relays to one peer."""
 
-    peer: PathPeer
-    via: str | None = None
-    endpoint: Endpoint | None = None
-    since: float | None = None
-    silent_since: float | None = None
-    """Since when the path is in doubt; None while it works, and before it was used."""
-    proven_at: float = -inf
-    """When the path in use last carried packets in both directions."""
-    learned: dict[Endpoint, float] = field(default_factory=dict)
-    """Endpoints that were learned from checks and signals, with their time; the newest last."""
-    rtt: dict[Endpoint, float] = field(default_factory=dict)
-    """Round-trip times in seconds of endpoints that have answered."""
-    checked: tuple[Endpoint, ...] = ()
-    """The last endpoints that have answered a check: the peer receives packets there."""
-    has_answered: bool = False
-    """The tunnel has answered a probe."""
-    round: int = 0
-    is_waiting: bool = False
-    """The next round waits for its turn. Before the first path, the signal and the relay wait with it."""
-    next_round_at: float = inf
-    next_search_at: float = inf
-    searching_since: float = inf
-    backoff_s: float = 0.0
-    refresh_at: float = inf
-    """When to check the endpoint in use again, so that NATs keep their mappings."""
-    has_nat: bool = True
-    """There may be a NAT in front of one of the two ends."""
-    reapply_at: tuple[float, ...] = ()
-    """When to set the endpoint again: late packets from the old path may have changed it."""
-    triggered_check_at: float = -inf
-    """The next check from a known endpoint triggers a check in return only after this time."""
-    signal_at: float = inf
-    """When to signal the peer, if no path was found by then."""
-    signalled_at: float = -inf
-    announced_relays: dict[PeerName, float] | None = None
-    """Relays that the peer reaches directly, with round-trip times in seconds; None before its first signal."""
+    announced: dict[PeerName, float] | None = None
+    """Those that the peer reaches directly, with round-trip times in seconds; None before its first signal."""
     allocations: dict[PeerName, RelayAllocation] = field(default_factory=dict)
     avoided_until: dict[PeerName, float] = field(default_factory=dict)
-    """Relays that did not work for this peer, and until when they are not tried again."""
-    failed_relays: tuple[tuple[PeerName, float], ...] = ()
-    """The last relays that have failed, with the time."""
-    relay_at: float = inf
-    """When to choose a relay, if there is no direct path by then."""
+    """Those that did not work, and until when they are not tried again."""
+    failed_at: dict[PeerName, float] = field(default_factory=dict)
+    """The last ones that have failed; the newest last."""
+
+    def note_failure(self, relay: PeerName, now: float, *, avoid_s: float) -> None:
+        """This relay has not forwarded. End its allocation, and do not try it for some time."""
+        self.allocations.pop(relay, None)
+        self.avoided_until = {name: until for name, until in self.avoided_until.items() if until > now}
+        self.avoided_until[relay] = now + avoid_s
+        self.failed_at.pop(relay, None)
+        self.failed_at[relay] = now
+        if len(self.failed_at) > FAILED_RELAYS_MAX:
+            del self.failed_at[next(iter(self.failed_at))]
+
+    def note_recovery(self, relay: PeerName, endpoint: Endpoint, now: float) -> None:
+        """This relay forwards after all. Keep the allocation at this endpoint."""
+        self.avoided_until.pop(relay, None)
+        self.failed_at.pop(relay, None)
+        self.allocations.setdefault(relay, RelayAllocation(endpoint, started_at=now, next_at=now))
+
+
+class Contact(Struct):
+    """What checks and signals have shown about a peer, and when we may send the next ones."""
+
+    learned: tuple[Endpoint, ...] = ()
+    """Endpoints from which it has sent checks, or which it has signalled; the newest first."""
+    checked: tuple[Endpoint, ...] = ()
+    """Endpoints that have answered a check, so the peer receives packets there; the newest first."""
+    has_nat: bool = True
+    """There may be a NAT in front of one of the two ends."""
+    triggered_check_at: float = -inf
+    """The next check from a known endpoint triggers a check in return only after this time."""
+    signalled_at: float = -inf
+
+
+class PeerPath(Struct):
+    """The path to one peer, and the search for a better one. Only its methods change `phase`, `via` and `endpoint`."""
+
+    peer: PathPeer
+    phase: Phase = Phase.SEARCHING
+    via: str | None = None
+    """DIRECT, or the name of the relay."""
+    endpoint: Endpoint | None = None
+    since: float | None = None
+    """When the path came into use."""
+    suspected_at: float = -inf
+    proven_at: float = -inf
+    """When the path in use last carried packets in both directions."""
+    rtt_s: float | None = None
+    """Of the direct path, if that is in use and was measured."""
+    has_answered: bool = False
+    """The tunnel has answered a probe."""
+    refresh_at: float = inf
+    """When to check the endpoint in use again, so that NATs keep their mappings."""
+    reapply_at: tuple[float, ...] = ()
+    """When to set the endpoint again: late packets from the old path may have changed it."""
+    contact: Contact = field(default_factory=Contact)
+    search: Search = field(default_factory=Search)
+    relays: Relays = field(default_factory=Relays)
+
+    # -- phases ---------------------------------------------------------------------------------------
+
+    def accepts(self, trigger: Trigger) -> bool:
+        """Whether this trigger counts in the present phase. The methods below require that."""
+        return trigger in TRANSITIONS[self.phase]
+
+    def use(self, trigger: Trigger, via: str, endpoint: Endpoint, now: float) -> None:
+        """Send over this path from now on. A direct one ends the search."""
+        self.phase = TRANSITIONS[self.phase][trigger]
+        if (self.via, self.endpoint) != (via, endpoint):
+            self.via, self.endpoint, self.since, self.rtt_s = via, endpoint, now, None
+        if via == DIRECT:
+            self.search = Search()
+            self.refresh_at = now + self.refresh_interval_s
+
+    def suspect(self, now: float) -> None:
+        """Treat the path in use as failed until it is proven again."""
+        self.phase, self.suspected_at = TRANSITIONS[self.phase][Trigger.SUSPECTED], now
+
+    def tunnel_answered(self, rtt_s: float, now: float) -> None:
+        """The path in use works, or works again."""
+        if self.is_in_doubt and self.relay is not None and self.endpoint is not None:
+            self.relays.note_recovery(self.relay, self.endpoint, now)
+        self.phase, self.proven_at = TRANSITIONS[self.phase][Trigger.TUNNEL_ANSWERED], now
+        if self.is_direct:
+            self.rtt_s = rtt_s
+            self.postpone_refresh(self.endpoint, now)
+
+    def lose_port(self) -> None:
+        """The endpoint at the relay leads to another peer from now on."""
+        self.phase = TRANSITIONS[self.phase][Trigger.PORT_LOST]
+        self.via = self.endpoint = None
 
     @property
     def is_direct(self) -> bool:
-        """A direct path is in use and not in doubt."""
-        return self.via == DIRECT and self.silent_since is None
+        return self.phase is Phase.DIRECT
 
     @property
     def is_relayed(self) -> bool:
-        """A relay is in use and not in doubt."""
-        return self.via is not None and self.via != DIRECT and self.silent_since is None
+        return self.phase is Phase.RELAYED
+
+    @property
+    def works(self) -> bool:
+        return self.phase in (Phase.DIRECT, Phase.RELAYED)
+
+    @property
+    def is_in_doubt(self) -> bool:
+        return self.phase in (Phase.SEARCHING_IN_DOUBT, Phase.DIRECT_IN_DOUBT, Phase.RELAYED_IN_DOUBT)
+
+    @property
+    def relay(self) -> PeerName | None:
+        """The relay in use, also if it is in doubt."""
+        return None if self.via is None or self.via == DIRECT else PeerName(self.via)
+
+    # -- timers ---------------------------------------------------------------------------------------
 
     @property
     def is_held(self) -> bool:
-        """No signal is sent and no relay is chosen, because the endpoints of the peer come first."""
-        return self.is_waiting and self.via is None and self.round == 0
+        """No signal is sent and no relay is chosen, because the first round to the peer's endpoints still waits."""
+        return self.search.is_waiting and self.via is None and self.search.round == 0
 
     def is_urgent(self, now: float) -> bool:
         """A path is in use, or failed a moment ago."""
-        return self.via is not None and (self.silent_since is None or now - self.silent_since < URGENT_S)
+        return self.works or (self.via is not None and now - self.suspected_at < URGENT_S)
 
     @property
     def refresh_interval_s(self) -> float:
         """Between two checks of the direct path in use."""
-        return REFRESH_INTERVAL_S if self.has_nat else REFRESH_WITHOUT_NAT_S
+        return REFRESH_INTERVAL_S if self.contact.has_nat else REFRESH_WITHOUT_NAT_S
 
-    def candidates(self) -> list[Endpoint]:
-        """Endpoints to check, the most likely first: the one in use, the learned ones, then those that the peer
-        publishes.
-        """
-        used = [self.endpoint] if self.via == DIRECT and self.endpoint else []
-        newest = list(reversed(self.learned))
-        return list(dict.fromkeys((*used, *newest, *self.peer.endpoints[:CANDIDATES_MAX])))[:CANDIDATES_MAX]
-
-    def adopt(self, endpoint: Endpoint, now: float) -> None:
-        """Use this direct path, and end the search."""
-        if (self.via, self.endpoint) != (DIRECT, endpoint):
-            self.via, self.endpoint, self.since = DIRECT, endpoint, now
-        self.end_search()
-        self.refresh_at = now + self.refresh_interval_s
-
-    def end_search(self) -> None:
-        """Send no more checks and signals, and choose no relay."""
-        self.next_round_at = self.next_search_at = self.relay_at = self.signal_at = self.searching_since = inf
-        self.backoff_s, self.is_waiting = 0.0, False
-
-    def postpone_refresh(self, endpoint: Endpoint, now: float) -> None:
+    def postpone_refresh(self, endpoint: Endpoint | None, now: float) -> None:
         """Packets went both ways, so firewalls keep the flow of the path in use without a check.
 
         Behind a NAT the check is still needed: it shows whether the NAT still gives us the same address.
         """
-        if self.is_direct and endpoint == self.endpoint and not self.has_nat:
+        if self.is_direct and endpoint == self.endpoint and not self.contact.has_nat:
             self.refresh_at = max(self.refresh_at, now + REFRESH_WITHOUT_NAT_S)
 
-    def recover(self, now: float) -> None:
-        """The path in use works again. Keep the allocation at its relay."""
-        self.silent_since = None
-        if self.via is not None and self.via != DIRECT and self.endpoint is not None:
-            relay = PeerName(self.via)
-            self.avoided_until.pop(relay, None)
-            self.failed_relays = tuple(failure for failure in self.failed_relays if failure[0] != relay)
-            self.allocations.setdefault(relay, RelayAllocation(self.endpoint, started_at=now, next_at=now))
+    def deadline(self) -> float:
+        """When to act next."""
+        search = self.search
+        soonest = min(self.refresh_at, inf if search.is_waiting else search.next_at)
+        if not self.is_held:
+            soonest = min(soonest, search.relay_at, search.signal_at)
+        if self.reapply_at:
+            soonest = min(soonest, self.reapply_at[0])
+        for allocation in self.relays.allocations.values():
+            soonest = min(soonest, allocation.next_at)
+        return soonest
 
-    def learn(self, endpoint: Endpoint, now: float) -> bool:
+    # -- endpoints ------------------------------------------------------------------------------------
+
+    def candidates(self) -> list[Endpoint]:
+        """Endpoints to check, the most likely first: the one in use, the learned ones, then the published ones."""
+        used = [self.endpoint] if self.via == DIRECT and self.endpoint else []
+        published = self.peer.endpoints[:CANDIDATES_MAX]
+        return list(dict.fromkeys((*used, *self.contact.learned, *published)))[:CANDIDATES_MAX]
+
+    def learn(self, endpoint: Endpoint) -> bool:
         """Remember an endpoint at which the peer may be reached; True if it was unknown."""
-        is_new = endpoint not in self.learned and endpoint not in self.peer.endpoints
-        self.learned.pop(endpoint, None)
-        self.learned[endpoint] = now
-        while len(self.learned) > LEARNED_MAX:
-            del self.learned[next(iter(self.learned))]
+        is_new = endpoint not in self.contact.learned and endpoint not in self.peer.endpoints
+        self.contact.learned = _with_newest(endpoint, self.contact.learned)
         return is_new
 
-    def note_answer(self, endpoint: Endpoint, rtt_s: float) -> None:
+    def note_answer(self, endpoint: Endpoint, *, has_nat: bool) -> None:
         """A check to this endpoint was answered."""
-        self.checked = (endpoint, *(other for other in self.checked if other != endpoint))[:LEARNED_MAX]
-        self.rtt = {other: rtt for other, rtt in self.rtt.items() if other in self.checked or other == self.endpoint}
-        self.rtt[endpoint] = rtt_s
-
-    def avoid(self, relay: PeerName, now: float, *, for_s: float) -> None:
-        """Do not try this relay for some time."""
-        self.avoided_until = {other: until for other, until in self.avoided_until.items() if until > now}
-        self.avoided_until[relay] = now + for_s
-
-    def note_failure(self, relay: PeerName, now: float) -> None:
-        """This relay has not forwarded."""
-        others = (failure for failure in self.failed_relays if failure[0] != relay)
-        self.failed_relays = ((relay, now), *others)[:FAILED_RELAYS_MAX]
+        self.contact.checked, self.contact.has_nat = _with_newest(endpoint, self.contact.checked), has_nat
 
     def allocated_relays(self) -> tuple[PeerName, ...]:
         """Relays at which we have an allocation for this peer: the one in use, then the newest."""
-        newest_first = reversed(self.allocations)
+        newest_first = reversed(self.relays.allocations)
         return tuple(sorted(newest_first, key=lambda relay: relay != self.via))
-
-    def direct_rtt(self) -> float | None:
-        """Round-trip time in seconds of the direct path in use; None without one."""
-        return self.rtt.get(self.endpoint) if self.endpoint is not None and self.is_direct else None
 
     def view(self, own: Collection[IPAddress]) -> PathView:
         """What `status` shows of it. `own` are the addresses of this host; empty while they are unknown."""
@@ -178,7 +308,7 @@ class PeerPath(Struct):
         return PathView(self.via, self.endpoint, self.since, tried, self._why_not_direct(tried, own))
 
     def _why_not_direct(self, tried: tuple[Endpoint, ...], own: Collection[IPAddress]) -> str:
-        if self.via == DIRECT:
+        if self.phase is Phase.DIRECT_IN_DOUBT:
             return "the direct path no longer answers"
         if not tried:
             return "it announces no endpoint, and has not reached this host"
@@ -189,13 +319,6 @@ class PeerPath(Struct):
         shown = ", ".join(endpoint.text() for endpoint in tried[:4])
         return f"no answer from {shown}{' and others' if len(tried) > 4 else ''}"
 
-    def deadline(self) -> float:
-        """When to act next."""
-        soonest = min(self.next_search_at, self.refresh_at, inf if self.is_waiting else self.next_round_at)
-        if not self.is_held:
-            soonest = min(soonest, self.relay_at, self.signal_at)
-        if self.reapply_at:
-            soonest = min(soonest, self.reapply_at[0])
-        for allocation in self.allocations.values():
-            soonest = min(soonest, allocation.next_at)
-        return soonest
+
+def _with_newest(endpoint: Endpoint, endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
+    return (endpoint, *(older for older in endpoints if older != endpoint))[:LEARNED_MAX]

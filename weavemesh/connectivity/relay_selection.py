@@ -26,18 +26,20 @@ def common_relays(
     offer one invented relay after the other.
     """
     path = paths[peer]
-    announced = path.announced_relays or {}
+    announced = path.relays.announced or {}
     reached = _reached({relay: paths[relay] for relay in announced if relay in paths} if announced else paths)
-    found = {
+    rtts = {
         relay: rtt + announced.get(relay, rtt)
         for relay, rtt in reached.items()
-        if relay != peer and path.avoided_until.get(relay, -inf) <= now
+        if relay != peer and path.relays.avoided_until.get(relay, -inf) <= now
     }
-    failed = [lineage_of(relay) for relay, failed_at in path.failed_relays if now < failed_at + FAILURE_KEPT_S]
-    related = {relay: sum(kinship(lineage_of(relay), other) for other in failed) for relay in found}
+    failed = [
+        lineage_of(relay) for relay, failed_at in path.relays.failed_at.items() if now < failed_at + FAILURE_KEPT_S
+    ]
+    related = {relay: sum(kinship(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
     least = min(related.values(), default=0)
-    kept = (relay for relay in found if related[relay] == least or (relay == path.via and path.is_relayed))
-    return {relay: found[relay] for relay in sorted(kept, key=lambda relay: (found[relay], relay))}
+    kept = (relay for relay in rtts if related[relay] == least or (relay == path.via and path.is_relayed))
+    return {relay: rtts[relay] for relay in sorted(kept, key=lambda relay: (rtts[relay], relay))}
 
 
 def is_better_relay(
@@ -68,9 +70,9 @@ def direct_relays(
 
 def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
     return {
-        relay: rtt
+        relay: path.rtt_s
         for relay, path in paths.items()
-        if path.rtt and path.peer.relay_ports and (rtt := path.direct_rtt()) is not None
+        if path.rtt_s is not None and path.peer.relay_ports and path.is_direct
     }
 
 
@@ -89,7 +91,7 @@ def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer
     free = [
         endpoint
         for endpoint, holder in holders.items()
-        if holder is None or (holder == peer and relay not in paths[peer].allocations)
+        if holder is None or (holder == peer and relay not in paths[peer].relays.allocations)
     ]
     return paths[peer].endpoint if paths[peer].endpoint in free else next(iter(free), None)
 
@@ -110,6 +112,10 @@ def _port_holders(paths: Mapping[PeerName, PeerPath], relay: PeerName) -> dict[E
     if to_relay is None or to_relay.via != DIRECT or to_relay.endpoint is None:
         return {}
     taken = {path.endpoint: name for name, path in paths.items() if path.via == relay}
-    taken |= {path.allocations[relay].endpoint: name for name, path in paths.items() if relay in path.allocations}
+    taken |= {
+        path.relays.allocations[relay].endpoint: name
+        for name, path in paths.items()
+        if relay in path.relays.allocations
+    }
     ports = (Endpoint(to_relay.endpoint.address, port) for port in to_relay.peer.relay_ports[: len(RELAY_PORTS)])
     return {endpoint: taken.get(endpoint) for endpoint in ports}

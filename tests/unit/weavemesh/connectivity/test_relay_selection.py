@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.events import DIRECT
-from weavemesh.connectivity.peer_path import PeerPath, RelayAllocation
+from weavemesh.connectivity.peer_path import PeerPath, RelayAllocation, Trigger
 from weavemesh.connectivity.relay_selection import (
     common_relays,
     direct_relays,
@@ -24,8 +24,9 @@ def at(number: int, port: int = 6783) -> Endpoint:
 
 
 def direct(number: int, rtt_s: float, *, ports: range = PORTS) -> PeerPath:
-    path = PeerPath(PathPeer((at(number),), ports, reachable=True), via=DIRECT, endpoint=at(number))
-    path.rtt[at(number)] = rtt_s
+    path = PeerPath(PathPeer((at(number),), ports, reachable=True))
+    path.use(Trigger.DIRECT_PROVEN, DIRECT, at(number), 0.0)
+    path.rtt_s = rtt_s
     return path
 
 
@@ -41,15 +42,15 @@ def paths() -> dict[PeerName, PeerPath]:
 def test_the_relay_with_the_shortest_round_trip_time_comes_first() -> None:
     known = paths()
     assert list(common_relays(known, A, 0.0)) == [S, T, R]
-    known[A].announced_relays = {R: 0.001, S: 0.5}
+    known[A].relays.announced = {R: 0.001, S: 0.5}
     assert list(common_relays(known, A, 0.0)) == [R, S]
 
 
 def test_unusable_relays_are_left_out() -> None:
     known = paths()
     known[R] = direct(1, 0.01, ports=range(0))
-    known[S].silent_since = 1.0
-    known[A].avoided_until[T] = 10.0
+    known[S].suspect(1.0)
+    known[A].relays.avoided_until[T] = 10.0
     assert common_relays(known, A, 5.0) == {}
     assert list(common_relays(known, A, 11.0)) == [T]
 
@@ -74,7 +75,7 @@ def test_each_allocation_has_its_own_port() -> None:
         endpoint = free_relay_port(known, R, peer=S)
         assert endpoint == at(1, port)
         known[PeerName(f"x{port}")] = other = PeerPath(PathPeer((), range(0), reachable=True))
-        other.allocations[R] = RelayAllocation(at(1, port), started_at=0.0, next_at=0.0)
+        other.relays.allocations[R] = RelayAllocation(at(1, port), started_at=0.0, next_at=0.0)
     assert free_relay_port(known, R, peer=S) is None
     assert free_relay_port(known, A, peer=S) is None
 
@@ -90,8 +91,9 @@ def test_a_relay_behind_a_relay_is_not_direct() -> None:
 
 def test_the_port_of_a_silent_path_stays_reserved() -> None:
     known = paths()
-    known[A].via, known[A].endpoint, known[A].silent_since = R, at(1, PORTS[0]), 5.0
+    known[A].use(Trigger.RELAY_PROVEN, R, at(1, PORTS[0]), 0.0)
+    known[A].suspect(5.0)
     assert free_relay_port(known, R, peer=S) == at(1, PORTS[1])
     assert free_relay_port(known, R, peer=A) == at(1, PORTS[0])
-    known[A].recover(6.0)
-    assert known[A].allocations[R].endpoint == at(1, PORTS[0]), "the port is still ours"
+    known[A].tunnel_answered(0.01, 6.0)
+    assert known[A].relays.allocations[R].endpoint == at(1, PORTS[0]), "the port is still ours"

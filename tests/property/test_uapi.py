@@ -7,15 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey, PublicKey
+from weavemesh.linux.wireguard import uapi
 from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceState, ObservedPeer, SetPeer
-from weavemesh.linux.wireguard.uapi import (
-    StateReader,
-    UapiViolation,
-    decode_errno,
-    encode_device,
-    encode_discard,
-    encode_peers,
-)
 
 WORDS = (
     "private_key",
@@ -100,8 +93,8 @@ def answer(device: DeviceState) -> str:
 @given(device=devices)
 def test_device_state_round_trip(device: DeviceState) -> None:
     text = answer(device)
-    assert StateReader().read(text) == device
-    assert decode_errno(text) == 0
+    assert uapi.StateReader().read(text) == device
+    assert uapi.decode_errno(text) == 0
 
 
 @given(
@@ -115,8 +108,8 @@ def test_device_state_round_trip(device: DeviceState) -> None:
     )
 )
 def test_request_for_a_peer_contains_the_whole_change(change: SetPeer) -> None:
-    text = encode_peers([change])
-    (peer,) = StateReader().read(text).peers
+    text = uapi.encode_peers([change])
+    (peer,) = uapi.StateReader().read(text).peers
     said = SetPeer(
         peer.public_key,
         exists="\nupdate_only=true\n" in text,
@@ -132,8 +125,8 @@ def test_request_for_a_peer_contains_the_whole_change(change: SetPeer) -> None:
 def test_request_for_the_device_contains_the_given_values(
     private_key: PrivateKey | None, listen_port: int | None
 ) -> None:
-    text = encode_device(private_key=private_key, listen_port=listen_port)
-    assert StateReader().read(text) == DeviceState(private_key, listen_port or 0, ())
+    text = uapi.encode_device(private_key=private_key, listen_port=listen_port)
+    assert uapi.StateReader().read(text) == DeviceState(private_key, listen_port or 0, ())
     assert text.index("\n\n") == len(text) - 2
 
 
@@ -141,17 +134,17 @@ def test_request_for_the_device_contains_the_given_values(
 def test_discarded_allowed_ips_go_to_a_peer_that_does_not_exist(
     allowed_ips: tuple[IPv4Network | IPv6Network, ...],
 ) -> None:
-    taker, gone = StateReader().read(encode_discard(allowed_ips)).peers
+    taker, gone = uapi.StateReader().read(uapi.encode_discard(allowed_ips)).peers
     assert taker.public_key == gone.public_key == DISCARD_KEY
     assert (taker.allowed_ips, gone.allowed_ips) == (allowed_ips, ())
 
 
 @given(text=st.one_of(st.text(), st.lists(lines, max_size=12).map("\n".join)))
 def test_random_text_raises_only_violations(text: str) -> None:
-    for decode in (StateReader().read, decode_errno):
+    for decode in (uapi.StateReader().read, uapi.decode_errno):
         try:
             decode(text)
-        except UapiViolation as violation:
+        except uapi.UapiViolation as violation:
             assert str(violation) == "an answer that is not in WireGuard's configuration protocol"
 
 
@@ -160,5 +153,5 @@ def test_damaged_answer_raises_only_violations(device: DeviceState, cut: int, li
     text = answer(device)
     at = cut % (len(text) + 1)
     for broken in (text[:at], f"{text[:at]}\n{line}\n{text[at:]}"):
-        with suppress(UapiViolation):
-            StateReader().read(broken)
+        with suppress(uapi.UapiViolation):
+            uapi.StateReader().read(broken)

@@ -4,15 +4,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
 from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
-from weavemesh.connectivity.path_mtu import (
-    FILL_BYTES,
-    MtuChanged,
-    PathChanged,
-    PathMtus,
-    ProbeSent,
-    SendSizedProbe,
-    common_sizes,
-)
+from weavemesh.connectivity import path_mtu
 from weavemesh.connectivity.tunnel_prober import ProbeAnswered, Prober, ProbeTargets, SendProbe, TunnelsInUse
 from weavemesh.peers.peer import ProbeName
 from weavemesh.tunnel.mtu import unproven_mtu
@@ -23,15 +15,15 @@ SHORT_BYTES = 41
 class ProberAndMtus(CoreSet):
     """The cores of one agent. The size of the probes depends on the assumed MTU."""
 
-    def __init__(self, prober: Prober, mtus: PathMtus) -> None:
+    def __init__(self, prober: Prober, mtus: path_mtu.PathMtus) -> None:
         self.prober, self.mtus = prober, mtus
 
     def cores(self) -> tuple[Core, ...]:
         return (self.prober, self.mtus)
 
-    def receive(self, event: ProbeTargets | TunnelsInUse | ProbeAnswered | PathChanged, now: float) -> None:
+    def receive(self, event: ProbeTargets | TunnelsInUse | ProbeAnswered | path_mtu.PathChanged, now: float) -> None:
         self.mtus.receive(event, now)
-        if not isinstance(event, PathChanged):
+        if not isinstance(event, path_mtu.PathChanged):
             self.prober.receive(event, now)
 
 
@@ -104,13 +96,13 @@ class MtuSimulator(Simulator[MtuHost]):
     def largest_common_size(self, one: MtuHost, other: MtuHost) -> int:
         """The largest common size that passes."""
         capacity = self.capacity[one.index, other.index]
-        return next(size for size in common_sizes(one.device_mtu) if size <= capacity)
+        return next(size for size in path_mtu.common_sizes(one.device_mtu) if size <= capacity)
 
     # -- hosts ---------------------------------------------------------------------------------------------------------
 
     def build(self, host: MtuHost) -> ProberAndMtus:
         unproven = unproven_mtu(host.device_mtu)
-        mtus = PathMtus(device_mtu=host.device_mtu, unproven=unproven, adopted=host.routes, rng=self.rng)
+        mtus = path_mtu.PathMtus(device_mtu=host.device_mtu, unproven=unproven, adopted=host.routes, rng=self.rng)
         core = ProberAndMtus(Prober(rng=self.rng), mtus)
         core.receive(ProbeTargets({other.name: other.address for other in self.hosts if other is not host}), self.now)
         core.receive(self._in_use(host), self.now)
@@ -128,12 +120,12 @@ class MtuSimulator(Simulator[MtuHost]):
             case SendProbe(peer=peer, address=address, nonce=nonce, is_short=is_short):
                 # The same as `weavemesh.connectivity.probe_service` does.
                 packet_bytes = 0 if is_short else host.core.mtus.probe_bytes(peer)
-                host.core.mtus.receive(ProbeSent(peer, nonce, packet_bytes), self.now)
+                host.core.mtus.receive(path_mtu.ProbeSent(peer, nonce, packet_bytes), self.now)
                 self._send(host, self._by_address[address], packet_bytes, Probe(host, nonce))
-            case SendSizedProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
+            case path_mtu.SendSizedProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
                 self._send(host, self._by_address[address], packet_bytes, Probe(host, nonce))
-            case MtuChanged(peer=peer, packet_bytes=packet_bytes):
-                assert common_sizes(host.device_mtu)[-1] <= packet_bytes <= host.device_mtu
+            case path_mtu.MtuChanged(peer=peer, packet_bytes=packet_bytes):
+                assert path_mtu.common_sizes(host.device_mtu)[-1] <= packet_bytes <= host.device_mtu
                 host.changes.append((self.now, peer, packet_bytes))
 
     # -- packets -------------------------------------------------------------------------------------------------------
@@ -146,6 +138,6 @@ class MtuSimulator(Simulator[MtuHost]):
 
     def _send(self, host: MtuHost, other: MtuHost, packet_bytes: int, event: object) -> None:
         host.sent.append(self.now)
-        filled = -(-max(packet_bytes, SHORT_BYTES) // FILL_BYTES) * FILL_BYTES
+        filled = -(-max(packet_bytes, SHORT_BYTES) // path_mtu.FILL_BYTES) * path_mtu.FILL_BYTES
         if min(filled, host.device_mtu) <= self.capacity[host.index, other.index]:
             self.post(host, other, event)

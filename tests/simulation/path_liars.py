@@ -10,14 +10,7 @@ from gossip import UNPROVEN, Lineage, PeerName
 from tests.simulation.path_simulator import PORT, RELAY_PORTS, PathHost, PathsAndProbes, PathSimulator, Tunnel
 from tests.toolkit.nat import NatKind
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.events import (
-    CheckAnswered,
-    ConnectivityCheck,
-    SendSignal,
-    SetEndpoint,
-    SignalMessage,
-    SignalReceived,
-)
+from weavemesh.connectivity import events
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End, Relay
 from weavemesh.connectivity.tunnel_prober import ProbeAnswered, ProbeAtOnce, Prober, SendProbe
@@ -87,36 +80,36 @@ class LiarSimulator(PathSimulator):
 
     def perform(self, host: PathHost, output: object) -> None:
         match output:
-            case ConnectivityCheck(peer=peer) if is_ghost(peer):
+            case events.ConnectivityCheck(peer=peer) if is_ghost(peer):
                 host.checks.append(self.now)
                 self._answer(host, output)
-            case ConnectivityCheck(allocate_for=str(ghost)) if is_ghost(ghost) and self._lies.use_relay:
+            case events.ConnectivityCheck(allocate_for=str(ghost)) if is_ghost(ghost) and self._lies.use_relay:
                 super().perform(host, output)
                 self._allocate(ghost, host.name, Endpoint(MALLORY + 10_000 + host.index, int(ghost[1:]) + 1), 0)
             case SendProbe(peer=name, address=address, nonce=nonce) if is_ghost(name):
                 if self._lies.answer_probes:
                     after_s = self._lies.answer_after_s or 0.01
                     self.at(self.now + after_s, partial(self.feed, host, ProbeAnswered(nonce, address)))
-            case SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive) if is_ghost(peer):
+            case events.SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive) if is_ghost(peer):
                 host.device[peer] = Tunnel(endpoint)
                 if send_keepalive:
                     host.core.prober.receive(ProbeAtOnce(ProbeName(peer)), self.now)
-            case SendSignal(peer=peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
+            case events.SendSignal(peer=peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
                 pass
             case _:
                 super().perform(host, output)
 
-    def _answer(self, host: PathHost, check: ConnectivityCheck) -> None:
+    def _answer(self, host: PathHost, check: events.ConnectivityCheck) -> None:
         if self._lies.answer_after_s is not None:
             seen = host.nat.translate_source(check.endpoint, self.now)
             seen = Endpoint(MALLORY, 1 + int(check.peer[1:]) % 4) if self._lies.misreport else seen
             is_relay = check.allocate_for is not None
-            answer = CheckAnswered(check.peer, check.nonce, seen, is_relay, is_relay)
+            answer = events.CheckAnswered(check.peer, check.nonce, seen, is_relay, is_relay)
             self.at(self.now + self._lies.answer_after_s, partial(self.feed, host, answer))
 
     def _signal(self, host: PathHost) -> None:
-        signal = SignalMessage((), ((self.hosts[0].name, 0.001),), (), has_no_path=True, wants_reply=True)
-        self.feed(host, SignalReceived(self.rng.choice(self._ghosts), signal))
+        signal = events.SignalMessage((), ((self.hosts[0].name, 0.001),), (), has_no_path=True, wants_reply=True)
+        self.feed(host, events.SignalReceived(self.rng.choice(self._ghosts), signal))
 
     def _request_allocations(self, relay: PathHost) -> None:
         for number in range(2 * PAIRS_MAX + 10 if self._lies.fill_relay else 0):

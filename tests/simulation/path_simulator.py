@@ -16,40 +16,10 @@ from gossip import PeerName
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.connectivity.events import (
-    DIRECT,
-    CheckAnswered,
-    CheckReceived,
-    ConnectivityCheck,
-    DeviceEndpoints,
-    ObservedEndpointsChanged,
-    PathInput,
-    PathPeers,
-    SendSignal,
-    SetEndpoint,
-    SignalReceived,
-    TunnelAnswered,
-    TunnelSilent,
-)
+from weavemesh.connectivity import events, tunnel_prober
+from weavemesh.connectivity import relay as relaying
+from weavemesh.connectivity.events import DIRECT
 from weavemesh.connectivity.path_finder import PathFinder
-from weavemesh.connectivity.relay import (
-    AllocationAnswer,
-    AllocationRequested,
-    End,
-    Forwarding,
-    ForwardingsChanged,
-    Relay,
-)
-from weavemesh.connectivity.tunnel_prober import (
-    ProbeAnswered,
-    ProbeAtOnce,
-    Prober,
-    ProbeTargets,
-    SendProbe,
-    TunnelAlive,
-    TunnelDead,
-    TunnelsInUse,
-)
 from weavemesh.peers.peer import PathPeer, ProbeName
 
 PORT = 6783
@@ -109,16 +79,18 @@ class Tunnel:
 class PathsAndProbes(CoreSet):
     """The cores of one agent: path finder, prober and relay."""
 
-    def __init__(self, paths: PathFinder, prober: Prober, relay: Relay) -> None:
+    def __init__(self, paths: PathFinder, prober: tunnel_prober.Prober, relay: relaying.Relay) -> None:
         self.paths, self.prober, self.relay = paths, prober, relay
 
     def cores(self) -> tuple[Core, ...]:
         return (self.paths, self.prober, self.relay)
 
-    def receive(self, event: PathInput | ProbeAnswered | AllocationRequested, now: float) -> None:
-        if isinstance(event, ProbeAnswered):
+    def receive(
+        self, event: events.PathInput | tunnel_prober.ProbeAnswered | relaying.AllocationRequested, now: float
+    ) -> None:
+        if isinstance(event, tunnel_prober.ProbeAnswered):
             self.prober.receive(event, now)
-        elif isinstance(event, AllocationRequested):
+        elif isinstance(event, relaying.AllocationRequested):
             self.relay.receive(event, now)
         else:
             self.paths.receive(event, now)
@@ -135,7 +107,7 @@ class PathHost(Host[PathsAndProbes]):
     """The device works, with or without an agent."""
     last_nonces: dict[PeerName, int] = field(default_factory=dict)
     """The nonces that the relay has kept over a restart."""
-    forwardings: tuple[Forwarding, ...] = ()
+    forwardings: tuple[relaying.Forwarding, ...] = ()
     device: dict[PeerName, Tunnel] = field(default_factory=dict)
     checks: list[float] = field(default_factory=list)
     changes: dict[PeerName, list[float]] = field(default_factory=dict)
@@ -194,8 +166,8 @@ class PathSimulator(Simulator[PathHost]):
     def build(self, host: PathHost) -> PathsAndProbes:
         return PathsAndProbes(
             PathFinder(name=host.name, nonce=host.life << 40),
-            Prober(rng=self.rng),
-            Relay(enabled=host.forwards, last_nonces=host.last_nonces),
+            tunnel_prober.Prober(rng=self.rng),
+            relaying.Relay(enabled=host.forwards, last_nonces=host.last_nonces),
         )
 
     def join(self, host: PathHost) -> None:
@@ -250,16 +222,16 @@ class PathSimulator(Simulator[PathHost]):
             ports = RELAY_PORTS if other.forwards else range(0)
             peers[other.name] = PathPeer(endpoints, ports, self._has_control_path(host, other))
             host.device.setdefault(other.name, Tunnel())
-        self.feed(host, PathPeers(peers))
+        self.feed(host, events.PathPeers(peers))
         addresses = {ProbeName(name): self.by_name[name].overlay_address for name in peers if name in self.by_name}
         invented = {ProbeName(name): address for name, (_, address) in self.invented.items()}
-        host.core.prober.receive(ProbeTargets(invented | addresses), self.now)
-        host.core.prober.receive(TunnelsInUse(frozenset(addresses)), self.now)
+        host.core.prober.receive(tunnel_prober.ProbeTargets(invented | addresses), self.now)
+        host.core.prober.receive(tunnel_prober.TunnelsInUse(frozenset(addresses)), self.now)
         self.advance(host)
 
     def _poll_device(self, host: PathHost) -> None:
         endpoints = {name: tunnel.endpoint for name, tunnel in host.device.items() if tunnel.endpoint}
-        self.feed(host, DeviceEndpoints(endpoints))
+        self.feed(host, events.DeviceEndpoints(endpoints))
         self.at(self.now + DEVICE_POLL_INTERVAL_S, partial(self._poll_device, host), host=host)
 
     def _has_control_path(self, one: PathHost, other: PathHost) -> bool:
@@ -293,25 +265,25 @@ class PathSimulator(Simulator[PathHost]):
 
     def perform(self, host: PathHost, output: object) -> None:
         match output:
-            case ConnectivityCheck(
+            case events.ConnectivityCheck(
                 peer=peer, endpoint=endpoint, nonce=nonce, allocate_for=allocate_for, uses_relay=uses_relay
             ):
                 host.checks.append(self.now)
                 self._send(host, endpoint, Packet("check", host.name, peer, (nonce, allocate_for, uses_relay)))
-            case SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive):
+            case events.SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive):
                 tunnel = host.device[peer]
                 tunnel.endpoint = endpoint
                 if send_keepalive:
                     if not tunnel.has_session:
                         tunnel.handshake_at = -1e9
                     self._send_inside(host, peer, "keepalive", 0)
-                    host.core.prober.receive(ProbeAtOnce(ProbeName(peer)), self.now)
+                    host.core.prober.receive(tunnel_prober.ProbeAtOnce(ProbeName(peer)), self.now)
                     host.changes.setdefault(peer, []).append(self.now)
-            case SendSignal(peer=peer, signal=signal):
+            case events.SendSignal(peer=peer, signal=signal):
                 if self._has_control_path(host, self.by_name[peer]):
                     when = self.now + self.rng.uniform(*self.delay_s) * 2
-                    self.at(when, partial(self.feed, self.by_name[peer], SignalReceived(host.name, signal)))
-            case ObservedEndpointsChanged():
+                    self.at(when, partial(self.feed, self.by_name[peer], events.SignalReceived(host.name, signal)))
+            case events.ObservedEndpointsChanged():
                 for other in self.hosts:
                     self.at(self.now + self.rng.uniform(0.02, 0.2), partial(self.update_peers, other), host=other)
             case _:
@@ -320,14 +292,14 @@ class PathSimulator(Simulator[PathHost]):
     def _perform_probe_or_relay(self, host: PathHost, output: object) -> None:
         """Perform an output of the prober or the relay."""
         match output:
-            case SendProbe(address=address, nonce=nonce):
+            case tunnel_prober.SendProbe(address=address, nonce=nonce):
                 other = next(h for h in self.hosts if h.overlay_address == address)
                 self._send_inside(host, other.name, "probe", nonce)
-            case TunnelAlive(peer=peer, rtt_s=rtt_s):
-                self.at(self.now, partial(self.feed, host, TunnelAnswered(PeerName(peer), rtt_s)))
-            case TunnelDead(peer=peer):
-                self.at(self.now, partial(self.feed, host, TunnelSilent(PeerName(peer))))
-            case AllocationAnswer():
+            case tunnel_prober.TunnelAlive(peer=peer, rtt_s=rtt_s):
+                self.at(self.now, partial(self.feed, host, events.TunnelAnswered(PeerName(peer), rtt_s)))
+            case tunnel_prober.TunnelDead(peer=peer):
+                self.at(self.now, partial(self.feed, host, events.TunnelSilent(PeerName(peer))))
+            case relaying.AllocationAnswer():
                 content = (
                     output.nonce,
                     output.end.source,
@@ -337,7 +309,7 @@ class PathSimulator(Simulator[PathHost]):
                 )
                 packet = Packet("answer", host.name, output.peer, content)
                 self._send(host, output.end.source, packet, port=output.end.local.port)
-            case ForwardingsChanged():
+            case relaying.ForwardingsChanged():
                 host.forwardings = host.core.relay.forwardings()
 
     # -- packets --------------------------------------------------------------------------------------
@@ -393,18 +365,19 @@ class PathSimulator(Simulator[PathHost]):
             return
         if packet.kind == "answer":
             nonce, observed_endpoint, *rest = packet.content
-            self.feed(host, CheckAnswered(packet.sender, nonce, observed_endpoint, *rest))  # type: ignore[arg-type]  # as sent
+            self.feed(host, events.CheckAnswered(packet.sender, nonce, observed_endpoint, *rest))  # type: ignore[arg-type]  # as sent
             return
         nonce, allocate_for, uses_relay = packet.content
         assert isinstance(nonce, int) and isinstance(uses_relay, bool)
         if allocate_for is None:
             self._send(host, source, Packet("answer", host.name, packet.sender, (nonce, source)))
-            self.feed(host, CheckReceived(packet.sender, source))
+            self.feed(host, events.CheckReceived(packet.sender, source))
             return
-        end = End(source, Endpoint(host.nat.outside, to.port))
+        end = relaying.End(source, Endpoint(host.nat.outside, to.port))
         checked = host.core.paths.checked(packet.sender)
         self.feed(
-            host, AllocationRequested(packet.sender, PeerName(str(allocate_for)), end, nonce, uses_relay, checked)
+            host,
+            relaying.AllocationRequested(packet.sender, PeerName(str(allocate_for)), end, nonce, uses_relay, checked),
         )
 
     def _receive_in_tunnel(self, host: PathHost, source: Endpoint, packet: Packet) -> None:
@@ -431,7 +404,7 @@ class PathSimulator(Simulator[PathHost]):
             self._send_inside(host, packet.sender, "reply", nonce)
         elif packet.kind == "reply":
             address = self.by_name[packet.sender].overlay_address
-            self.feed(host, ProbeAnswered(nonce, address))
+            self.feed(host, tunnel_prober.ProbeAnswered(nonce, address))
 
     # -- queries -----------------------------------------------------------------------------------------
 

@@ -12,24 +12,8 @@ from msgspec.structs import replace
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, PublicKey, overlap
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.wireguard.device import ObservedPeer, SetPeer
+from weavemesh.tunnel import diff
 from weavemesh.tunnel.describe import describe
-from weavemesh.tunnel.diff import (
-    NO_PRESHARED_KEY,
-    Action,
-    AddAddress,
-    AddRoute,
-    BringUp,
-    ConfigureDevice,
-    CreateDevice,
-    DiscardAllowedIps,
-    RemoveAddress,
-    RemovePeer,
-    RemoveRoute,
-    ReplaceRoute,
-    SetMtu,
-    absent,
-    diff,
-)
 from weavemesh.tunnel.interface import ApplyReport
 from weavemesh.tunnel.state import DesiredState, ObservedState, render
 
@@ -42,14 +26,14 @@ class FakeKernel:
     datapath: Literal["fake"] = "fake"
 
     def __init__(self, *, interface: str, clock: Callable[[], float], underlay_mtu: int = 1500) -> None:
-        self._state = absent(interface, ())
+        self._state = diff.absent(interface, ())
         self._clock = clock
         self._underlay_mtu = underlay_mtu
         self.foreign_routes: dict[IPNetwork, str] = {}
         """Routes of other programs, and their interface."""
         self.addresses: tuple[IPAddress, ...] = ()
         """The result of `host_addresses`."""
-        self.refusals: dict[type[Action], str] = {}
+        self.refusals: dict[type[diff.Action], str] = {}
         """Actions that this kernel refuses, with the reason."""
 
     def render(self) -> str:
@@ -64,20 +48,20 @@ class FakeKernel:
     def lose_device(self) -> None:
         """Another program deletes the device, or its process ends. Its routes are deleted, too."""
         routes = tuple(route for route in self._state.routes if route.kind != "device")
-        self._state = absent(self._state.interface, routes)
+        self._state = diff.absent(self._state.interface, routes)
 
     async def apply(self, desired: DesiredState) -> ApplyReport:
         """See Tunnel."""
-        done: list[Action] = []
+        done: list[diff.Action] = []
         problems = []
-        for action in diff(desired, self._state, now=self._clock()):
+        for action in diff.diff(desired, self._state, now=self._clock()):
             reason = self.refusals.get(type(action))
             if reason is None:
                 self._perform(action)
                 done.append(action)
                 continue
             problems.append(TUNNEL_DEVICE_FAILED(f"{describe(action)} failed: {reason}", remedy="wait"))
-            if isinstance(action, CreateDevice | ConfigureDevice | BringUp):
+            if isinstance(action, diff.CreateDevice | diff.ConfigureDevice | diff.BringUp):
                 break
         return ApplyReport(tuple(done), (), tuple(problems))
 
@@ -107,49 +91,51 @@ class FakeKernel:
     async def close(self) -> None:
         """See Tunnel."""
 
-    def _perform(self, action: Action) -> None:
+    def _perform(self, action: diff.Action) -> None:
         state = self._state
         match action:
-            case CreateDevice():
+            case diff.CreateDevice():
                 self._state = replace(state, mtu=_NEW_DEVICE_MTU)
-            case ConfigureDevice() | SetMtu() | BringUp() | AddAddress() | RemoveAddress():
+            case diff.ConfigureDevice() | diff.SetMtu() | diff.BringUp() | diff.AddAddress() | diff.RemoveAddress():
                 self._perform_on_device(action)
-            case SetPeer() | DiscardAllowedIps() | RemovePeer():
+            case SetPeer() | diff.DiscardAllowedIps() | diff.RemovePeer():
                 self._perform_on_peers(action)
-            case AddRoute(route=route):
+            case diff.AddRoute(route=route):
                 self._state = replace(state, routes=(*state.routes, route))
-            case ReplaceRoute(route=new):
+            case diff.ReplaceRoute(route=new):
                 routes = (
                     new if (route.destination, route.kind) == (new.destination, new.kind) else route
                     for route in state.routes
                 )
                 self._state = replace(state, routes=tuple(routes))
-            case RemoveRoute(route=gone):
+            case diff.RemoveRoute(route=gone):
                 self._state = replace(state, routes=tuple(route for route in state.routes if route != gone))
             case _:
                 assert_never(action)
 
-    def _perform_on_device(self, action: ConfigureDevice | SetMtu | BringUp | AddAddress | RemoveAddress) -> None:
+    def _perform_on_device(
+        self, action: diff.ConfigureDevice | diff.SetMtu | diff.BringUp | diff.AddAddress | diff.RemoveAddress
+    ) -> None:
         state = self._state
         match action:
-            case ConfigureDevice(private_key=private_key, listen_port=listen_port):
+            case diff.ConfigureDevice(private_key=private_key, listen_port=listen_port):
                 self._state = replace(
                     state,
                     private_key=private_key or state.private_key,
                     listen_port=state.listen_port if listen_port is None else listen_port,
                 )
-            case SetMtu(mtu=mtu):
+            case diff.SetMtu(mtu=mtu):
                 self._state = replace(state, mtu=mtu)
-            case BringUp():
+            case diff.BringUp():
                 self._state = replace(state, up=True)
-            case AddAddress(address=address):
+            case diff.AddAddress(address=address):
                 self._state = replace(state, addresses=(*state.addresses, address))
-            case RemoveAddress(address=address):
+            case diff.RemoveAddress(address=address):
                 self._state = replace(state, addresses=tuple(have for have in state.addresses if have != address))
             case _:
                 assert_never(action)
 
-    def _perform_on_peers(self, action: SetPeer | DiscardAllowedIps | RemovePeer) -> None:
+    def _perform_on_peers(self, action: SetPeer | diff.DiscardAllowedIps | diff.RemovePeer) -> None:
         match action:
             case SetPeer(public_key=key, allowed_ips=allowed_ips):
                 self._take(allowed_ips)
@@ -160,14 +146,14 @@ class FakeKernel:
                 self._put(
                     replace(
                         before,
-                        preshared_key=None if secret == NO_PRESHARED_KEY else secret,
+                        preshared_key=None if secret == diff.NO_PRESHARED_KEY else secret,
                         endpoint=action.endpoint or before.endpoint,
                         allowed_ips=(*before.allowed_ips, *allowed_ips),
                     )
                 )
-            case DiscardAllowedIps(allowed_ips=allowed_ips):
+            case diff.DiscardAllowedIps(allowed_ips=allowed_ips):
                 self._take(allowed_ips)
-            case RemovePeer(public_key=key):
+            case diff.RemovePeer(public_key=key):
                 peers = tuple(peer for peer in self._state.peers if peer.public_key != key)
                 self._state = replace(self._state, peers=peers)
             case _:

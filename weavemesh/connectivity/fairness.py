@@ -40,13 +40,13 @@ def shares(peers: Iterable[Name], lineage_of: LineageOf) -> dict[Name, float]:
     return {peer: weights[path] for peer, path in paths.items()}
 
 
-def kinship(one: Lineage, other: Lineage) -> int:
+def kinship(first: Lineage, second: Lineage) -> int:
     """The number of groups that two peers are both in, whether or not their tunnels have answered.
 
     >>> kinship(("first", "mallory", "ghost"), (UNPROVEN, "first", "anne"))
     1
     """
-    pairs = [*zip(one[is_unproven(one) :], other[is_unproven(other) :], strict=False)]
+    pairs = [*zip(first[is_unproven(first) :], second[is_unproven(second) :], strict=False)]
     return next((index for index, (ours, theirs) in enumerate(pairs) if ours != theirs), len(pairs))
 
 

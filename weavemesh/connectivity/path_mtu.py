@@ -231,8 +231,8 @@ class PathMtus:
             path = self._paths.get(name)
             if path is None or path.address != address:
                 around = (IPv4Network((int(address), length), strict=False) for length in self._adopted_lengths)
-                found = (self._adopted[network] for network in around if network in self._adopted)
-                path = _Path(address, next(found, self._unproven))
+                adopted = (self._adopted[network] for network in around if network in self._adopted)
+                path = _Path(address, next(adopted, self._unproven))
                 self._rounds.pop(name, None)
             paths[name] = path
         for name in self._paths.keys() - paths.keys():

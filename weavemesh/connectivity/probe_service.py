@@ -21,30 +21,9 @@ from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
+from weavemesh.connectivity import path_mtu, tunnel_prober
 from weavemesh.connectivity.fairness import LineageOf
-from weavemesh.connectivity.path_mtu import (
-    MtuChanged,
-    MtuInput,
-    MtuOutput,
-    PathChanged,
-    PathMtus,
-    ProbeSent,
-    SendSizedProbe,
-)
-from weavemesh.connectivity.tunnel_prober import (
-    ProbeAnswered,
-    ProbeAtOnce,
-    ProbeInput,
-    ProbeOutput,
-    Prober,
-    ProbeTargets,
-    SendProbe,
-    TunnelAlive,
-    TunnelDead,
-    TunnelHealth,
-    TunnelsInUse,
-    Watched,
-)
+from weavemesh.connectivity.tunnel_prober import Prober, TunnelAlive, TunnelDead, TunnelHealth
 from weavemesh.connectivity.tunnel_usage import counted_bytes
 from weavemesh.connectivity.udp_socket import DatagramSocket
 from weavemesh.peers.peer import ProbeName
@@ -54,7 +33,7 @@ HEADERS_BYTES = 28
 PROBE_PORT = 6784
 """UDP, on the address of this host in the mesh, and only on the tunnel device."""
 
-TunnelNews = TunnelAlive | TunnelDead | MtuChanged
+TunnelNews = TunnelAlive | TunnelDead | path_mtu.MtuChanged
 
 _DATAGRAM = struct.Struct(">4sBQ")
 _MAGIC = b"WMP1"
@@ -87,7 +66,7 @@ def _nonce(content: bytes, wanted: int) -> int | None:
 class TunnelProbes:
     """Runs the prober and the path MTU discovery. Before `run`, probes are not sent and count as lost."""
 
-    def __init__(self, prober: Prober, mtus: PathMtus) -> None:
+    def __init__(self, prober: Prober, mtus: path_mtu.PathMtus) -> None:
         self._prober = prober
         self.mtus = mtus
         """Read-only."""
@@ -98,8 +77,10 @@ class TunnelProbes:
         self._known: set[int] = set()
         """The same addresses as numbers."""
         self._unsent: asyncio.Queue[tuple[bytes, str]] = asyncio.Queue()
-        self._runner: CoreRunner[ProbeInput, ProbeOutput] = CoreRunner(prober, self._perform)
-        self._mtu_runner: CoreRunner[MtuInput, MtuOutput] = CoreRunner(mtus, self._perform_mtu)
+        self._runner: CoreRunner[tunnel_prober.ProbeInput, tunnel_prober.ProbeOutput] = CoreRunner(
+            prober, self._perform
+        )
+        self._mtu_runner: CoreRunner[path_mtu.MtuInput, path_mtu.MtuOutput] = CoreRunner(mtus, self._perform_mtu)
 
     def listen(self, hear: Callable[[TunnelNews], None]) -> None:
         """Call `hear` with each answer, with each silent tunnel, and when the MTU of a path changes."""
@@ -118,17 +99,17 @@ class TunnelProbes:
         self._known = {int(address) for address in addresses.values()}
         for address in self._packet_bytes.keys() - self._known:
             del self._packet_bytes[address]
-        self._mtu_runner.feed(ProbeTargets(addresses))
-        self._runner.feed(ProbeTargets(addresses))
+        self._mtu_runner.feed(tunnel_prober.ProbeTargets(addresses))
+        self._runner.feed(tunnel_prober.ProbeTargets(addresses))
 
     def use(self, peers: frozenset[ProbeName]) -> None:
         """These tunnels are in use now, and are probed more often."""
-        self._mtu_runner.feed(TunnelsInUse(peers))
-        self._runner.feed(TunnelsInUse(peers))
+        self._mtu_runner.feed(tunnel_prober.TunnelsInUse(peers))
+        self._runner.feed(tunnel_prober.TunnelsInUse(peers))
 
     def probe_often(self) -> None:
         """Somebody watches the state of all tunnels: probe them more often for some seconds."""
-        self._runner.feed(Watched())
+        self._runner.feed(tunnel_prober.Watched())
 
     def probe_traffic_bytes(self, peer: ProbeName) -> int:
         """What WireGuard has counted for probes and answers to and from this peer."""
@@ -137,12 +118,12 @@ class TunnelProbes:
     def probe_now(self, peer: ProbeName) -> None:
         """Probe this tunnel at once: the peer may be dead. A tunnel that has never answered cannot show that."""
         if (health := self.health(peer)) is not None and health.last_answer is not None:
-            self._runner.feed(ProbeAtOnce(peer))
+            self._runner.feed(tunnel_prober.ProbeAtOnce(peer))
 
     def path_changed(self, peer: ProbeName) -> None:
         """The path to this peer has changed: probe it at once, and measure its MTU again."""
-        self._mtu_runner.feed(PathChanged(peer))
-        self._runner.feed(ProbeAtOnce(peer))
+        self._mtu_runner.feed(path_mtu.PathChanged(peer))
+        self._runner.feed(tunnel_prober.ProbeAtOnce(peer))
 
     def health(self, name: str) -> TunnelHealth | None:
         """State of the tunnel to this peer; None if it is not probed."""
@@ -168,25 +149,25 @@ class TunnelProbes:
             if address.packed == packed:
                 self._excess(self._prober.lineage_of(name), "probes")
 
-    def _perform(self, output: ProbeOutput) -> None:
+    def _perform(self, output: tunnel_prober.ProbeOutput) -> None:
         match output:
-            case SendProbe(peer=peer, address=address, nonce=nonce):
+            case tunnel_prober.SendProbe(peer=peer, address=address, nonce=nonce):
                 packet_bytes = 0 if output.is_short else self.mtus.probe_bytes(peer)
-                self._mtu_runner.feed(ProbeSent(peer, nonce, packet_bytes))
+                self._mtu_runner.feed(path_mtu.ProbeSent(peer, nonce, packet_bytes))
                 self._unsent.put_nowait((encode_question(nonce, packet_bytes=packet_bytes), str(address)))
             case TunnelAlive() | TunnelDead():
                 self._tell(output)
 
-    def _perform_mtu(self, output: MtuOutput) -> None:
+    def _perform_mtu(self, output: path_mtu.MtuOutput) -> None:
         match output:
-            case SendSizedProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
+            case path_mtu.SendSizedProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
                 self._unsent.put_nowait((encode_question(nonce, packet_bytes=packet_bytes), str(address)))
-            case MtuChanged():
+            case path_mtu.MtuChanged():
                 self._tell(output)
 
     def _tell(self, news: TunnelNews) -> None:
         match news:
-            case MtuChanged(peer=peer, packet_bytes=packet_bytes):
+            case path_mtu.MtuChanged(peer=peer, packet_bytes=packet_bytes):
                 log(INFO, Event.PATH_CHANGED, peer=peer, mtu=packet_bytes)
             case TunnelDead(peer=peer) | TunnelAlive(peer=peer, is_first=True):
                 log(INFO, Event.PATH_CHANGED, peer=peer, answers=isinstance(news, TunnelAlive))
@@ -213,7 +194,7 @@ class TunnelProbes:
                 self._count(answer, address)
                 await endpoint.send(answer, (address, port))
             elif kind == _ANSWER and port == PROBE_PORT:
-                answered = ProbeAnswered(nonce, IPv4Address(address))
+                answered = tunnel_prober.ProbeAnswered(nonce, IPv4Address(address))
                 with supervision.contained("a probe"):
                     self._mtu_runner.feed(answered)
                     self._runner.feed(answered)

@@ -39,16 +39,16 @@ class RawPort:
     def __init__(self, sockets: dict[int, socket.socket], *, port: int, others: range, magic: bytes) -> None:
         self._sockets = sockets
         self._guards = {
-            version: FloodGuard(one, first=_filter(version, port, others, magic), tag_offset=_SENDER.start)
-            for version, one in sockets.items()
+            version: FloodGuard(raw, first=_filter(version, port, others, magic), tag_offset=_SENDER.start)
+            for version, raw in sockets.items()
         }
         self._port = port
         self._arrived: asyncio.Queue[tuple[bytes, Endpoint, Endpoint]] = asyncio.Queue(QUEUE_MAX)
         self.lost = 0
         """Datagrams that the kernel refused to send, or that were not read in time."""
         loop = asyncio.get_running_loop()
-        for version, one in sockets.items():
-            loop.add_reader(one, self._receive, version, one)
+        for version, raw in sockets.items():
+            loop.add_reader(raw, self._receive, version, raw)
 
     @classmethod
     def open(cls, *, port: int, others: range, magic: bytes) -> Self:
@@ -61,8 +61,8 @@ class RawPort:
                 with suppress(_NoFamily):
                     sockets[version] = _open(version, family)
         except PermissionError as error:
-            for one in sockets.values():
-                one.close()
+            for raw in sockets.values():
+                raw.close()
             raise UserError(
                 "raw sockets are not allowed here, and without them no path to other peers can be found",
                 remedy="run weavemesh as root, or with the capability CAP_NET_RAW",
@@ -74,8 +74,8 @@ class RawPort:
         """Send from our port, or from `local`, which has an address of this host and one of the other ports. Never
         waits.
         """
-        one = self._sockets.get(to.address.version)
-        if one is None:
+        raw = self._sockets.get(to.address.version)
+        if raw is None:
             self.lost += 1
             return
         source = self._port if local is None else local.port
@@ -83,7 +83,7 @@ class RawPort:
         # knows. For IPv6, the kernel computes it.
         datagram = _UDP.pack(source, to.port, _UDP.size + len(content), 0) + content
         try:
-            one.sendmsg([datagram], _from(local), 0, (str(to.address), 0))
+            raw.sendmsg([datagram], _from(local), 0, (str(to.address), 0))
         except OSError:
             self.lost += 1
 
@@ -95,16 +95,16 @@ class RawPort:
     def close(self) -> None:
         """Close the sockets. A second call does nothing."""
         loop = asyncio.get_running_loop()
-        for one in self._sockets.values():
-            loop.remove_reader(one)
-            one.close()
+        for raw in self._sockets.values():
+            loop.remove_reader(raw)
+            raw.close()
         self._sockets = {}
 
-    def _receive(self, version: int, one: socket.socket) -> None:
+    def _receive(self, version: int, raw: socket.socket) -> None:
         """Read all datagrams that wait. On a busy host the next turn comes late, and late answers do not count."""
         for _ in range(_RECEIVED_AT_ONCE_MAX):
             try:
-                content, ancillary, _, address = one.recvmsg(_RECEIVE_BYTES, 128)
+                content, ancillary, _, address = raw.recvmsg(_RECEIVE_BYTES, 128)
             except BlockingIOError:
                 return
             except OSError:
@@ -140,18 +140,18 @@ class _NoFamily(Exception):
 
 def _open(version: int, family: int) -> socket.socket:
     try:
-        one = socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_UDP)
+        raw = socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_UDP)
     except OSError as error:
         if error.errno == errno.EAFNOSUPPORT:
             raise _NoFamily from error
         raise
-    one.setblocking(False)
+    raw.setblocking(False)
     if version == 4:
-        one.setsockopt(socket.IPPROTO_IP, 10, _DONT_FRAGMENT)  # IP_MTU_DISCOVER
+        raw.setsockopt(socket.IPPROTO_IP, 10, _DONT_FRAGMENT)  # IP_MTU_DISCOVER
     else:
-        one.setsockopt(socket.IPPROTO_IPV6, _IPV6_CHECKSUM, 6)
-        one.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO, 1)
-    return one
+        raw.setsockopt(socket.IPPROTO_IPV6, _IPV6_CHECKSUM, 6)
+        raw.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO, 1)
+    return raw
 
 
 def _filter(version: int, port: int, others: range, magic: bytes) -> list[Step]:

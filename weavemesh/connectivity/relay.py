@@ -79,7 +79,10 @@ class AllocationRequested(Struct, frozen=True):
     def proof(self) -> int:
         """2 if the peer receives packets at the source of the request; 1 if at another port of that address."""
         source = self.end.source
-        return max((1 + (it.port == source.port) for it in self.checked if it.address == source.address), default=0)
+        return max(
+            (1 + (endpoint.port == source.port) for endpoint in self.checked if endpoint.address == source.address),
+            default=0,
+        )
 
 
 class AllocationAnswer(Struct, frozen=True):
@@ -211,14 +214,14 @@ class Relay:
     def _remember(self, peer: PeerName, nonce: int) -> None:
         self._old_nonces[peer] = max(self._old_nonces.pop(peer, 0), nonce)
         if len(self._old_nonces) > NONCES_MAX:
-            gone = (other for other in self._old_nonces if NO_ADDRESSES in self.lineage_of(other))
+            gone = (name for name in self._old_nonces if NO_ADDRESSES in self.lineage_of(name))
             del self._old_nonces[next(gone, next(iter(self._old_nonces)))]
 
     def _update_forwarding(self, key: _Key) -> None:
         pair = min(key), max(key)
-        one, other = self._allocations.get(pair), self._allocations.get((pair[1], pair[0]))
+        forward, backward = self._allocations.get(pair), self._allocations.get((pair[1], pair[0]))
         before = self._forwardings.pop(pair, None)
-        if one is not None and other is not None:
-            self._forwardings[pair] = Forwarding(*pair, one.end, other.end)
+        if forward is not None and backward is not None:
+            self._forwardings[pair] = Forwarding(*pair, forward.end, backward.end)
         if self._forwardings.get(pair) != before:
             self._outputs.append(ForwardingsChanged())

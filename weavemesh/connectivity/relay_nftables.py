@@ -24,19 +24,6 @@ from weavemesh.connectivity.check_packet import MAGIC
 from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
 from weavemesh.linux import nft_rules as nft
 from weavemesh.linux import nftables
-from weavemesh.linux.nft_rules import (
-    INET_SERVICE,
-    IPV4_ADDR,
-    IPV6_ADDR,
-    MARK,
-    Chain,
-    DataType,
-    Field,
-    Map,
-    Rule,
-    Table,
-    Value,
-)
 from weavemesh.linux.nftables import NftablesError
 from weavemesh.linux.sysctl import PROC_SYS
 
@@ -48,9 +35,9 @@ ALLOCATIONS_REFRESHED_S: Final = 6.0
 _MARKS: Final = range(0x67000001, 0x67004000)
 """Without the bits 0x4000 and 0x8000, which kube-proxy uses."""
 _RESERVED: Final = PROC_SYS / "net/ipv4/ip_local_reserved_ports"
-_FAMILIES: Final[tuple[tuple[int, DataType, Field, Field], ...]] = (
-    (4, IPV4_ADDR, "ip saddr", "ip daddr"),
-    (6, IPV6_ADDR, "ip6 saddr", "ip6 daddr"),
+_FAMILIES: Final[tuple[tuple[int, nft.DataType, nft.Field, nft.Field], ...]] = (
+    (4, nft.IPV4_ADDR, "ip saddr", "ip daddr"),
+    (6, nft.IPV6_ADDR, "ip6 saddr", "ip6 daddr"),
 )
 
 Direction = tuple[PeerName, PeerName]
@@ -72,7 +59,7 @@ class KernelRelay:
     def __init__(self) -> None:
         self._ends: dict[Direction, tuple[End, End]] = {}
         self._marks: dict[Direction, int] = {}
-        self._table: Table | None = None
+        self._table: nft.Table | None = None
         """The table as it was last applied."""
         self._has_old_table = False
         """The table from before a restart of the agent is still there."""
@@ -111,7 +98,7 @@ class KernelRelay:
             await self._apply(table)
             self._ends, self._marks, self._table, self._has_old_table = ends, marks, table, False
 
-    async def _apply(self, table: Table) -> None:
+    async def _apply(self, table: nft.Table) -> None:
         if self._table is not None:
             with suppress(NftablesError):  # another program has removed the table
                 await nftables.apply(table, self._table)
@@ -125,34 +112,44 @@ class KernelRelay:
             return {}
         counted = await nftables.counters(self._table, "from4") | await nftables.counters(self._table, "from6")
         totals: dict[Direction, Traffic] = {}
-        for (one, other), (end, _) in self._ends.items():
-            pair = (min(one, other), max(one, other))
+        for (sender, receiver), (end, _) in self._ends.items():
+            pair = (min(sender, receiver), max(sender, receiver))
             before, (packets, byte_count) = totals.get(pair, Traffic(0, 0)), counted[_source(end)]
             totals[pair] = Traffic(before.packets + packets, before.byte_count + byte_count)
         return totals
 
 
-def _source(end: End) -> tuple[Value, ...]:
+def _source(end: End) -> tuple[nft.Value, ...]:
     """The key by which the rules recognise packets from this end."""
     return end.source.address, end.source.port, end.local.port
 
 
-def _table(directions: Mapping[int, tuple[End, End]]) -> Table:
+def _table(directions: Mapping[int, tuple[End, End]]) -> nft.Table:
     """The table that forwards packets from the first end to the second, by mark."""
     connectivity_check = nft.match("@th,64,32", int.from_bytes(MAGIC)), nft.NOTRACK, nft.ACCEPT
-    arriving: list[Rule] = [connectivity_check]
-    leaving: list[Rule] = []
+    arriving: list[nft.Rule] = [connectivity_check]
+    leaving: list[nft.Rule] = []
     maps = [
-        Map("to_port", (MARK,), INET_SERVICE, {(mark,): to.source.port for mark, (_, to) in directions.items()}),
-        Map("as_port", (MARK,), INET_SERVICE, {(mark,): to.local.port for mark, (_, to) in directions.items()}),
+        nft.Map(
+            "to_port", (nft.MARK,), nft.INET_SERVICE, {(mark,): to.source.port for mark, (_, to) in directions.items()}
+        ),
+        nft.Map(
+            "as_port", (nft.MARK,), nft.INET_SERVICE, {(mark,): to.local.port for mark, (_, to) in directions.items()}
+        ),
     ]
     for version, address, saddr, daddr in _FAMILIES:
         ours = {mark: ends for mark, ends in directions.items() if ends[0].source.address.version == version}
         sources = {_source(end): mark for mark, (end, _) in ours.items()}
         maps += [
-            Map(f"from{version}", (address, INET_SERVICE, INET_SERVICE), MARK, sources, has_counters=True),
-            Map(f"to{version}", (MARK,), address, {(mark,): to.source.address for mark, (_, to) in ours.items()}),
-            Map(f"as{version}", (MARK,), address, {(mark,): to.local.address for mark, (_, to) in ours.items()}),
+            nft.Map(
+                f"from{version}", (address, nft.INET_SERVICE, nft.INET_SERVICE), nft.MARK, sources, has_counters=True
+            ),
+            nft.Map(
+                f"to{version}", (nft.MARK,), address, {(mark,): to.source.address for mark, (_, to) in ours.items()}
+            ),
+            nft.Map(
+                f"as{version}", (nft.MARK,), address, {(mark,): to.local.address for mark, (_, to) in ours.items()}
+            ),
         ]
         known = nft.set_mark_by(f"from{version}", saddr, "udp sport", "udp dport"), nft.NOTRACK
         onwards = nft.set_by_mark(daddr, f"to{version}"), nft.set_by_mark("udp dport", "to_port")
@@ -161,12 +158,12 @@ def _table(directions: Mapping[int, tuple[End, End]]) -> Table:
     to_relay = nft.match("udp dport", RELAY_PORTS), nft.FIB_DADDR_TYPE_LOCAL, nft.goto("arriving")
     answer = nft.match("udp sport", RELAY_PORTS), nft.NOTRACK
     chains = (
-        Chain("arriving", tuple(arriving)),
-        Chain("prerouting", (to_relay,), "prerouting", nft.RAW - 10),
-        Chain("postrouting", tuple(leaving), "postrouting", nft.SRCNAT + 10),
-        Chain("output", (answer,), "output", nft.RAW - 10),
+        nft.Chain("arriving", tuple(arriving)),
+        nft.Chain("prerouting", (to_relay,), "prerouting", nft.RAW - 10),
+        nft.Chain("postrouting", tuple(leaving), "postrouting", nft.SRCNAT + 10),
+        nft.Chain("output", (answer,), "output", nft.RAW - 10),
     )
-    return Table(TABLE, chains, tuple(maps))
+    return nft.Table(TABLE, chains, tuple(maps))
 
 
 def _reserve_ports() -> None:

@@ -93,15 +93,15 @@ class UserspaceRelay:
         self.forward(())
 
     def _open(self, pair: Forwarding) -> _ForwardedPair:
-        one = _connected(pair.one)
+        first = _connected(pair.one)
         try:
-            other = _connected(pair.other)
+            second = _connected(pair.other)
         except OSError:
-            one.close()
+            first.close()
             raise
-        entry = _ForwardedPair(pair, (one, other))
-        self._read(one, other, entry)
-        self._read(other, one, entry)
+        entry = _ForwardedPair(pair, (first, second))
+        self._read(first, second, entry)
+        self._read(second, first, entry)
         return entry
 
     def _read(self, source: socket.socket, target: socket.socket, entry: _ForwardedPair) -> None:
@@ -109,9 +109,9 @@ class UserspaceRelay:
             self._loop.add_reader(source, partial(self._forward_packets, source, target, entry))
 
     def _close_pair(self, entry: _ForwardedPair) -> None:
-        for one in entry.sockets:
-            self._loop.remove_reader(one)
-            one.close()
+        for opened in entry.sockets:
+            self._loop.remove_reader(opened)
+            opened.close()
 
     def _forward_packets(self, source: socket.socket, target: socket.socket, entry: _ForwardedPair) -> None:
         now = self._loop.time()

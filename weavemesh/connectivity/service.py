@@ -26,6 +26,7 @@ from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import events
+from weavemesh.connectivity import relay as relaying
 from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
 from weavemesh.connectivity.endpoint_update import EndpointUpdate, EndpointUpdater
 from weavemesh.connectivity.events import DIRECT, PathInput, PathOutput, PathView
@@ -34,15 +35,7 @@ from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
-from weavemesh.connectivity.relay import (
-    AllocationAnswer,
-    AllocationRequested,
-    End,
-    ForwardingsChanged,
-    Relay,
-    RelayFull,
-    RelayOutput,
-)
+from weavemesh.connectivity.relay import Relay
 from weavemesh.connectivity.relay_nftables import RELAY_PORTS, TABLE, KernelRelay
 from weavemesh.connectivity.relay_userspace import UserspaceRelay
 from weavemesh.connectivity.requests import WATCH_TUNNELS
@@ -133,7 +126,9 @@ class ConnectivityService(Service):
         self.kernel_relay = KernelRelay()
         self.userspace_relay = UserspaceRelay(self._lineage_of, peers.excess.note)
         self._runner: CoreRunner[PathInput, PathOutput] = CoreRunner(self.paths, self._perform)
-        self._relay_runner: CoreRunner[AllocationRequested, RelayOutput] = CoreRunner(self.relay, self._perform_relay)
+        self._relay_runner: CoreRunner[relaying.AllocationRequested, relaying.RelayOutput] = CoreRunner(
+            self.relay, self._perform_relay
+        )
         self._checks = FairBucket(burst=CHECKS_BURST, per_second=CHECKS_PER_SECOND)
         self._signals = FairBucket(burst=SIGNALS_BURST, per_second=SIGNALS_PER_SECOND)
         self._usage = TunnelUsage()
@@ -252,14 +247,14 @@ class ConnectivityService(Service):
             self._endpoints_pace.note(self._lineage_of(peer))
             self._endpoints_changed.set()
 
-    def _perform_relay(self, output: RelayOutput) -> None:
+    def _perform_relay(self, output: relaying.RelayOutput) -> None:
         match output:
-            case ForwardingsChanged():
+            case relaying.ForwardingsChanged():
                 self._forwardings_changed.set()
                 self._relay_autosave.changed()
-            case RelayFull(largest=largest):
+            case relaying.RelayFull(largest=largest):
                 self._peers.excess.note(largest, "requests to relay packets")
-            case AllocationAnswer(peer=peer, other=other, end=end, nonce=nonce):
+            case relaying.AllocationAnswer(peer=peer, other=other, end=end, nonce=nonce):
                 # Report the pair only after the kernel forwards for it: earlier packets would be lost.
                 both = output.both_allocated and (min(peer, other), max(peer, other)) in self._forwarded
                 if output.both_allocated and not both:
@@ -310,8 +305,8 @@ class ConnectivityService(Service):
             )
         elif local.port != self._port:
             if message.allocate_for is not None:
-                end, checked = End(source, local), self.paths.checked(message.sender)
-                request = AllocationRequested(
+                end, checked = relaying.End(source, local), self.paths.checked(message.sender)
+                request = relaying.AllocationRequested(
                     message.sender, message.allocate_for, end, message.nonce, message.uses_relay, checked
                 )
                 self._relay_runner.feed(request)
@@ -475,4 +470,4 @@ class ConnectivityService(Service):
                 assert view is not None
                 relay = None if view.via in (None, DIRECT) else PeerName(str(view.via))
                 reports.append(PathReport(name, relay, view.reason[:REPORT_CHARACTERS_MAX]))
-            self._mesh.feed(ReportPaths(tuple(sorted(reports, key=lambda one: one.relay is not None))))
+            self._mesh.feed(ReportPaths(tuple(sorted(reports, key=lambda report: report.relay is not None))))

@@ -34,7 +34,7 @@ class Timers(Generic[Name]):
             self._times[name] = when
             heapq.heappush(self._heap, (when, name))
         if len(self._heap) > 2 * len(self._times) + 16:
-            self._heap = sorted((at, its) for its, at in self._times.items())
+            self._heap = sorted((at, owner) for owner, at in self._times.items())
 
     def next_at(self) -> float:
         """The earliest time; `inf` without timers."""

@@ -12,23 +12,9 @@ from typing import Final, Self
 from msgspec import Struct
 from pyroute2.netlink import NETLINK_NETFILTER, NLM_F_REQUEST, SOL_NETLINK
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_CTNETLINK
-from pyroute2.netlink.nfnetlink.nfctsocket import (
-    IPCTNL_MSG_CT_DELETE,
-    IPCTNL_MSG_CT_GET,
-    IPCTNL_MSG_CT_NEW,
-    nfct_msg,
-)
+from pyroute2.netlink.nfnetlink import nfctsocket as nfct
 
-from weavemesh.linux.netlink import (
-    NetlinkSocket,
-    RawMessage,
-    open_socket,
-    pack_attribute,
-    pack_message,
-    raw_attribute,
-    raw_messages,
-    request,
-)
+from weavemesh.linux import netlink
 
 # linux/netfilter/nfnetlink_conntrack.h
 _NESTED: Final = 0x8000
@@ -51,9 +37,9 @@ _TUPLES: Final[Mapping[int, struct.Struct]] = {
 To search for the attributes would take 7 µs in place of 0.4 µs, and there may be 20,000 events a second.
 """
 
-_LIST: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_GET
-_CHANGE: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_NEW
-_ENDED: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE
+_LIST: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_GET
+_CHANGE: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_NEW
+_ENDED: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_DELETE
 _GROUPS: Final = 1 << 0 | 1 << 2
 """NFNLGRP_CONNTRACK_NEW and NFNLGRP_CONNTRACK_DESTROY (linux/netfilter/nfnetlink_compat.h)"""
 _BUFFER_BYTES: Final = 1 << 20
@@ -80,10 +66,10 @@ class Connection(Struct, frozen=True):
     port: int
     """That of the server. Meaningless if the protocol has no ports."""
     protocol: int
-    message: RawMessage
+    message: netlink.RawMessage
 
     @classmethod
-    def decode(cls, message: RawMessage) -> Self:
+    def decode(cls, message: netlink.RawMessage) -> Self:
         """Read a message about a connection."""
         content = message.content
         parts = _TUPLES[content[0]]
@@ -100,28 +86,30 @@ class Connection(Struct, frozen=True):
     @property
     def is_answered(self) -> bool:
         """Whether the server has sent a packet."""
-        status = raw_attribute(self.message.content, _HEADER_BYTES, _STATUS) or b""
+        status = netlink.raw_attribute(self.message.content, _HEADER_BYTES, _STATUS) or b""
         return bool(int.from_bytes(status) & _SEEN_REPLY)
 
     def traffic(self) -> Traffic | None:
         """None if the kernel has not counted it, or if the message is the event of a new connection."""
         content = self.message.content
-        counters = [memoryview(raw_attribute(content, _HEADER_BYTES, kind) or b"") for kind in _COUNTERS]
+        counters = [memoryview(netlink.raw_attribute(content, _HEADER_BYTES, kind) or b"") for kind in _COUNTERS]
         if not all(counters):
             return None
         packets, octets = (
-            sum(int.from_bytes(raw_attribute(one, 0, kind) or b"") for one in counters) for kind in (_PACKETS, _BYTES)
+            sum(int.from_bytes(netlink.raw_attribute(counter, 0, kind) or b"") for counter in counters)
+            for kind in (_PACKETS, _BYTES)
         )
         return packets, octets
 
 
 def connections(wanted: Callable[[Connection], bool]) -> list[Connection]:
     """The connections that the kernel holds now, as far as they are wanted. OSError."""
-    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
-        found = kernel.dump_raw(
-            request("list connections", nfct_msg(), _LIST), wanted=lambda message: wanted(Connection.decode(message))
+    with netlink.NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        messages = kernel.dump_raw(
+            netlink.request("list connections", nfct.nfct_msg(), _LIST),
+            wanted=lambda message: wanted(Connection.decode(message)),
         )
-    return [Connection.decode(one) for one in found]
+    return [Connection.decode(message) for message in messages]
 
 
 class ConnectionEvents:
@@ -146,7 +134,7 @@ class ConnectionEvents:
     def receive(self) -> Connection | None:
         """The next event. None if there is none now."""
         with suppress(BlockingIOError):
-            return Connection.decode(next(raw_messages(self._socket.recv(_EVENT_BYTES_MAX))))
+            return Connection.decode(next(netlink.raw_messages(self._socket.recv(_EVENT_BYTES_MAX))))
         return None
 
     def lost(self) -> int:
@@ -157,21 +145,21 @@ class ConnectionEvents:
 
 def clear_marks(mask: int, flag: int) -> int:
     """Clear the bits of `mask` in the mark of each connection with the bit `flag`. Returns their number. OSError."""
-    wanted = nfct_msg()
+    wanted = nfct.nfct_msg()
     wanted["attrs"] = [("CTA_MARK", flag), ("CTA_MARK_MASK", flag)]
-    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
-        found = kernel.dump_raw(request("list connections", wanted, _LIST))
-    with open_socket(NETLINK_NETFILTER) as sender:
-        for start in range(0, len(found), _AT_ONCE):
+    with netlink.NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        messages = kernel.dump_raw(netlink.request("list connections", wanted, _LIST))
+    with netlink.open_socket(NETLINK_NETFILTER) as sender:
+        for start in range(0, len(messages), _AT_ONCE):
             # Nobody reads the answers: the kernel refuses only if a connection has ended meanwhile.
-            sender.send(b"".join(_cleared(one, mask) for one in found[start : start + _AT_ONCE]))
-    return len(found)
+            sender.send(b"".join(_cleared(message, mask) for message in messages[start : start + _AT_ONCE]))
+    return len(messages)
 
 
-def _cleared(connection: RawMessage, mask: int) -> bytes:
+def _cleared(connection: netlink.RawMessage, mask: int) -> bytes:
     """The request for one connection. There may be 100,000."""
     content = connection.content
-    attributes = [(kind, raw_attribute(content, _HEADER_BYTES, kind)) for kind in (_TUPLE_ORIG, _ZONE)]
+    attributes = [(kind, netlink.raw_attribute(content, _HEADER_BYTES, kind)) for kind in (_TUPLE_ORIG, _ZONE)]
     attributes += [(_MARK, bytes(4)), (_MARK_MASK, mask.to_bytes(4))]
-    packed = b"".join(pack_attribute(kind, value) for kind, value in attributes if value)
-    return pack_message(_CHANGE, NLM_F_REQUEST, 0, bytes(content[:_HEADER_BYTES]) + packed)
+    packed = b"".join(netlink.pack_attribute(kind, value) for kind, value in attributes if value)
+    return netlink.pack_message(_CHANGE, NLM_F_REQUEST, 0, bytes(content[:_HEADER_BYTES]) + packed)

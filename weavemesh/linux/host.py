@@ -46,7 +46,7 @@ def routes_overlapping(
     own = {entry.address.ip.packed for entry in netlink.addresses(tunnel.index)} if tunnel else set()
     own.update(gateways)
     ours = {entry.index for entry in netlink.addresses(wanted=lambda raw: raw.packed in own)} if own else set()
-    found: dict[str, KernelRoute] = {}
+    routes: dict[str, KernelRoute] = {}
     for route in netlink.routes(protocol=None):
         name = names.get(route.index or 0, "")
         if route.kind not in ("unicast", "local") or route.protocol == PROTOCOL:
@@ -59,13 +59,13 @@ def routes_overlapping(
         ):
             continue
         if overlap(route.destination, network):
-            found[f"{route.destination} dev {name or 'none'}"] = route
+            routes[f"{route.destination} dev {name or 'none'}"] = route
     # If the route to a network is listed, the routes to this host's own addresses in it add nothing.
-    networks = [route for route in found.values() if route.protocol == _CONNECTED and route.kind == "unicast"]
+    networks = [route for route in routes.values() if route.protocol == _CONNECTED and route.kind == "unicast"]
     return tuple(
         sorted(
             text
-            for text, route in found.items()
+            for text, route in routes.items()
             if route.kind == "unicast"
             or not any(
                 network.index == route.index and overlap(network.destination, route.destination) for network in networks
@@ -102,17 +102,17 @@ def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...
             entry.index,
         )
     )
-    found: dict[IPAddress, None] = {}
+    addresses: dict[IPAddress, None] = {}
     has_others: dict[int, bool] = {index: True for index in defaults if index is not None}
     for entry in entries:
-        if len(found) == ADDRESSES_MAX:
+        if len(addresses) == ADDRESSES_MAX:
             break
         if entry.index not in has_others:
             link = netlink.link(names.get(entry.index, ""))
             has_others[entry.index] = link is not None and link.kind != "dummy" and link.name != _IPVS
         if has_others[entry.index]:
-            found[entry.address.ip] = None
-    return tuple(found)
+            addresses[entry.address.ip] = None
+    return tuple(addresses)
 
 
 def bridges(netlink: RouteSocket, interface: str, networks: Collection[IPNetwork]) -> tuple[str, ...]:
@@ -124,18 +124,18 @@ def bridges(netlink: RouteSocket, interface: str, networks: Collection[IPNetwork
     names = dict(socket.if_nameindex())
     defaults = {route.index for route in netlink.default_routes()}
     is_inside = inside(networks)
-    found = {
+    descriptions = {
         names[entry.index]
         for entry in netlink.addresses(wanted=lambda raw: is_inside(raw.packed))
         if entry.index in names and entry.index not in defaults
     }
-    links = [netlink.link(name) for name in sorted(found) if not _is_ours(name, interface)]
+    links = [netlink.link(name) for name in sorted(descriptions) if not _is_ours(name, interface)]
     return tuple(link.name for link in links if link is not None and link.kind in ("bridge", "veth"))
 
 
 def inside(networks: Collection[IPNetwork]) -> Callable[[bytes], bool]:
     """Return a function that tells whether a packed address is in one of these networks."""
-    masks = [(one.max_prefixlen // 8, int(one.netmask), int(one.network_address)) for one in networks]
+    masks = [(network.max_prefixlen // 8, int(network.netmask), int(network.network_address)) for network in networks]
 
     def is_inside(packed: bytes) -> bool:
         number = int.from_bytes(packed, "big")

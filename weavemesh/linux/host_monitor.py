@@ -12,24 +12,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, Literal, Self
 
-from pyroute2.netlink.rtnl import (
-    RTM_DELADDR,
-    RTM_DELLINK,
-    RTM_DELNEIGH,
-    RTM_DELROUTE,
-    RTM_NEWADDR,
-    RTM_NEWLINK,
-    RTM_NEWNETCONF,
-    RTM_NEWROUTE,
-    RTNLGRP_IPV4_IFADDR,
-    RTNLGRP_IPV4_NETCONF,
-    RTNLGRP_IPV4_ROUTE,
-    RTNLGRP_IPV6_IFADDR,
-    RTNLGRP_IPV6_NETCONF,
-    RTNLGRP_IPV6_ROUTE,
-    RTNLGRP_LINK,
-    RTNLGRP_NEIGH,
-)
+from pyroute2.netlink import rtnl
 
 from weavemesh.base.debounce import interval_after
 from weavemesh.linux.interface_names import HOST_PREFIX
@@ -45,11 +28,11 @@ SETTLE_S: Final = 0.05
 
 _GROUPS: Final[Mapping[Kind, tuple[int, ...]]] = {
     "tunnel": (
-        *(RTNLGRP_LINK, RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV6_NETCONF),
-        *(RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE),
+        *(rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_IPV4_NETCONF, rtnl.RTNLGRP_IPV6_NETCONF),
+        *(rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
     ),
-    "pods": (RTNLGRP_LINK, RTNLGRP_NEIGH, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE),
-    "addresses": (RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE),
+    "pods": (rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_NEIGH, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
+    "addresses": (rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
 }
 _RECEIVE_BYTES: Final = 1 << 16
 _UP: Final = 0x1  # IFF_UP
@@ -109,33 +92,33 @@ class HostWatch:
     def _has_changed(self) -> bool:
         """Read all waiting messages. True if one of them is about a change of this kind."""
         before, self._index = self._index, _index_of(self._interface)
-        self.by, found = None, False
+        self.by, has_changed = None, False
         try:
             while True:
                 for message in raw_messages(self._socket.recv(_RECEIVE_BYTES)):
-                    if not found and not is_ours(message.port) and self._kind in self._kinds(message, before):
-                        self.by, found = _program_at(message.port), True
+                    if not has_changed and not is_ours(message.port) and self._kind in self._kinds(message, before):
+                        self.by, has_changed = _program_at(message.port), True
         except BlockingIOError:
-            return found
+            return has_changed
         except OSError:  # ENOBUFS: the kernel dropped messages, so anything may have changed
             return True
 
     def _kinds(self, message: RawMessage, index_before: int) -> Iterator[Kind]:
         match message.kind:
-            case kind if kind in (RTM_NEWLINK, RTM_DELLINK):
+            case kind if kind in (rtnl.RTM_NEWLINK, rtnl.RTM_DELLINK):
                 index, flags = _LINK.unpack_from(message.content)
                 if index in (self._index, index_before):
                     yield "tunnel"
                 elif not flags & _UP:
                     yield from self._of_pod(index)
-            case kind if kind in (RTM_NEWADDR, RTM_DELADDR):
+            case kind if kind in (rtnl.RTM_NEWADDR, rtnl.RTM_DELADDR):
                 (index,) = _ADDRESS.unpack_from(message.content)
                 yield "tunnel" if index in (self._index, index_before) else "addresses"
-            case kind if kind in (RTM_NEWROUTE, RTM_DELROUTE):
+            case kind if kind in (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE):
                 yield from self._of_route(message)
-            case kind if kind == RTM_DELNEIGH:
+            case kind if kind == rtnl.RTM_DELNEIGH:
                 yield from self._of_pod(*_NEIGHBOUR.unpack_from(message.content))
-            case kind if kind == RTM_NEWNETCONF:
+            case kind if kind == rtnl.RTM_NEWNETCONF:
                 index = _number(raw_attribute(message.content, 4, _NETCONFA_IFINDEX))
                 if index in (_ALL_INTERFACES, self._index):
                     yield "tunnel"
@@ -146,7 +129,7 @@ class HostWatch:
             yield "addresses"
         if message.flags & _REPLACE and protocol != PROTOCOL:  # the replaced route may have been ours
             yield from ("tunnel", "pods")
-        elif message.kind == RTM_DELROUTE and protocol == PROTOCOL:
+        elif message.kind == rtnl.RTM_DELROUTE and protocol == PROTOCOL:
             index = _number(raw_attribute(message.content, _ROUTE.size, _RTA_OIF))
             if index in (0, self._index):
                 yield "tunnel"

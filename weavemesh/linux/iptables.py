@@ -104,8 +104,8 @@ def _drops_all(rule: str, table: Sequence[str]) -> bool:
     jump = _JUMP.fullmatch(rule)
     if jump is None:
         return False
-    rules = (other for other in table if other.startswith(f"-A {jump['chain']} "))
-    return any(_drops_all(other, table) for other in takewhile(lambda other: not other.endswith(" -j RETURN"), rules))
+    rules = (line for line in table if line.startswith(f"-A {jump['chain']} "))
+    return any(_drops_all(line, table) for line in takewhile(lambda line: not line.endswith(" -j RETURN"), rules))
 
 
 def legacy_versions() -> list[Version]:

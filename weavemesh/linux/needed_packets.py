@@ -42,14 +42,20 @@ class Traffic(Struct, frozen=True, kw_only=True):
     def needs(self, hook: str) -> tuple[Need, ...]:
         """What the chains at this hook must accept."""
         if hook == "forward":
-            matches = tuple(f'{end} "{one}*"' for one in prefixes(self.interface) for end in ("iifname", "oifname"))
+            matches = tuple(
+                f'{end} "{prefix}*"' for prefix in prefixes(self.interface) for end in ("iifname", "oifname")
+            )
             return (Need("packets of pods", tuple(self._forwarded()), matches),)
         return (*([self._names(hook)] if self.has_dns else []), self._probes(hook))
 
     def _forwarded(self) -> Iterator[Packet]:
         for network in self.mesh:
-            pod, other = network[self._pod_number()], network[-2]
-            for destination, interface in ((other, _POD), (other, self.interface), (_OUTSIDE[network.version], None)):
+            pod, remote_pod = network[self._pod_number()], network[-2]
+            for destination, interface in (
+                (remote_pod, _POD),
+                (remote_pod, self.interface),
+                (_OUTSIDE[network.version], None),
+            ):
                 ports = (_CLIENT_PORT, PROBE_PORT)
                 yield Packet(source=pod, destination=destination, ports=ports, interfaces=(_POD, interface))
                 yield Packet(

@@ -20,18 +20,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from msgspec import Struct
-from pyroute2.netlink import (
-    NETLINK_EXT_ACK,
-    NETLINK_GET_STRICT_CHK,
-    NLM_F_ACK,
-    NLM_F_DUMP,
-    NLM_F_DUMP_INTR,
-    NLM_F_REQUEST,
-    NLMSG_DONE,
-    NLMSG_ERROR,
-    SOL_NETLINK,
-    nlmsgerr,
-)
+from pyroute2 import netlink as nl
 
 Message = Any
 """A message of pyroute2, which has no type hints: a mapping of its fields. `attrs` has the attributes, as pairs."""
@@ -121,8 +110,8 @@ def raw_messages(datagram: bytes) -> Iterator[RawMessage]:
 def raw_attribute(content: memoryview, offset: int, kind: int) -> bytes | None:
     """The first attribute of this kind, without decoding the others. The attributes begin at `offset`."""
     while offset + _ATTRIBUTE.size <= len(content):
-        length, found = _ATTRIBUTE.unpack_from(content, offset)
-        if found == kind:
+        length, attribute_kind = _ATTRIBUTE.unpack_from(content, offset)
+        if attribute_kind == kind:
             return bytes(content[offset + _ATTRIBUTE.size : offset + length])
         offset += max(length, _ATTRIBUTE.size) + 3 & ~3
     return None
@@ -186,9 +175,9 @@ class NetlinkSocket:
         self._socket = open_socket(protocol)
         self._socket.settimeout(TIMEOUT_S)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
-        self._socket.setsockopt(SOL_NETLINK, NETLINK_EXT_ACK, 1)
+        self._socket.setsockopt(nl.SOL_NETLINK, nl.NETLINK_EXT_ACK, 1)
         with suppress(OSError):  # before Linux 4.20
-            self._socket.setsockopt(SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1)  # the kernel filters dumps
+            self._socket.setsockopt(nl.SOL_NETLINK, nl.NETLINK_GET_STRICT_CHK, 1)  # the kernel filters dumps
         self._sequence = 0
 
     def __enter__(self) -> Self:
@@ -228,9 +217,9 @@ class NetlinkSocket:
 
     def ask_raw(self, kind: int, content: bytes) -> RawMessage:
         """Like `ask`, but without encoding and decoding. KernelError."""
-        self._socket.send(pack_message(kind, NLM_F_REQUEST, 0, content))
+        self._socket.send(pack_message(kind, nl.NLM_F_REQUEST, 0, content))
         (answer,) = self._receive()
-        if answer.kind == NLMSG_ERROR:
+        if answer.kind == nl.NLMSG_ERROR:
             (code,) = struct.unpack_from("=i", answer.content)
             raise KernelError(-code, os.strerror(-code))
         return answer
@@ -241,23 +230,26 @@ class NetlinkSocket:
         `wanted` selects messages by the bytes after the header. The others are not decoded, which saves 0.1 to 1 ms
         for each.
         """
-        return [_decode(request, one) for one in self.dump_raw(request, wanted=lambda one: wanted(one.content))]
+        return [
+            _decode(request, message)
+            for message in self.dump_raw(request, wanted=lambda message: wanted(message.content))
+        ]
 
     def dump_raw(self, request: Request, *, wanted: Callable[[RawMessage], bool] = lambda _: True) -> list[RawMessage]:
         """Like `dump`, but return the messages without decoding them."""
-        packed = self._pack(request, NLM_F_DUMP)
+        packed = self._pack(request, nl.NLM_F_DUMP)
         for _ in range(DUMP_ATTEMPTS):
             self._socket.send(packed)
             answers: list[RawMessage] = []
             is_interrupted = False
             end: RawMessage | None = None
             while end is None:
-                for one in self._receive():
-                    is_interrupted |= bool(one.flags & NLM_F_DUMP_INTR)  # something has changed during the dump
-                    if one.kind in (NLMSG_DONE, NLMSG_ERROR):
-                        end = one
-                    elif wanted(one):
-                        answers.append(one)
+                for message in self._receive():
+                    is_interrupted |= bool(message.flags & nl.NLM_F_DUMP_INTR)  # something has changed during the dump
+                    if message.kind in (nl.NLMSG_DONE, nl.NLMSG_ERROR):
+                        end = message
+                    elif wanted(message):
+                        answers.append(message)
             if failure := _failure(request, end):
                 raise failure
             if not is_interrupted:
@@ -276,28 +268,28 @@ class NetlinkSocket:
         """Send the requests. Return the answers, and for each request why it failed."""
         first = self._sequence + 1
         # The kernel always reports failures, in order. So only the last request needs an acknowledgement.
-        packed = [self._pack(one, NLM_F_ACK if one is requests[-1] else 0) for one in requests]
+        packed = [self._pack(request, nl.NLM_F_ACK if request is requests[-1] else 0) for request in requests]
         self._socket.send(b"".join(packed))
         answers: list[RawMessage] = []
         failures: list[KernelError | None] = [None] * len(requests)
         is_done = False
         while not is_done:
-            for one in self._receive():
-                if one.kind == NLMSG_ERROR:
-                    failures[one.sequence - first] = _failure(requests[one.sequence - first], one)
-                    is_done = one.sequence == self._sequence
+            for message in self._receive():
+                if message.kind == nl.NLMSG_ERROR:
+                    failures[message.sequence - first] = _failure(requests[message.sequence - first], message)
+                    is_done = message.sequence == self._sequence
                 else:
-                    answers.append(one)
+                    answers.append(message)
         return answers, failures
 
     def _pack(self, request: Request, flags: int) -> bytes:
         self._sequence += 1
         if isinstance(request.message, tuple):
             kind, own_flags, content = request.message
-            return pack_message(kind, own_flags | NLM_F_REQUEST | flags, self._sequence, content)
+            return pack_message(kind, own_flags | nl.NLM_F_REQUEST | flags, self._sequence, content)
         header = request.message["header"]
         header["sequence_number"] = self._sequence
-        header["flags"] |= NLM_F_REQUEST | flags
+        header["flags"] |= nl.NLM_F_REQUEST | flags
         request.message.encode()
         return bytes(request.message.data)
 
@@ -319,6 +311,6 @@ def _failure(request: Request, received: RawMessage) -> KernelError | None:
     (code,) = struct.unpack_from("=i", received.data, received.offset + _HEADER.size)
     if code == 0:
         return None
-    message = nlmsgerr(received.data, offset=received.offset)
+    message = nl.nlmsgerr(received.data, offset=received.offset)
     message.decode()
     return KernelError(-code, message.get_attr("NLMSGERR_ATTR_MSG") or os.strerror(-code), request.what)

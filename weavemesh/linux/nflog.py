@@ -61,7 +61,7 @@ class PacketLog:
         while True:
             with suppress(OSError):  # ENOBUFS
                 messages = await self._kernel.receive()
-                if packets := [_decode(one) for one in messages if one.kind == _PACKET]:
+                if packets := [_decode(message) for message in messages if message.kind == _PACKET]:
                     return packets
 
 

@@ -23,14 +23,14 @@ def element(number: int, address: int = 0, *, port: int = 0) -> int:
     return number << _SET_SHIFT | address << _ADDRESS_SHIFT | port
 
 
-def set_of(one: int) -> int:
+def set_of(element: int) -> int:
     """The number of an element's set."""
-    return one >> _SET_SHIFT
+    return element >> _SET_SHIFT
 
 
-def address_of(one: int) -> int:
+def address_of(element: int) -> int:
     """The address of an element."""
-    return (one & _KEY_MASK) >> _ADDRESS_SHIFT
+    return (element & _KEY_MASK) >> _ADDRESS_SHIFT
 
 
 def group_of(elements: Iterable[int]) -> Group:
@@ -52,12 +52,12 @@ def keys_of(groups: Mapping[Any, Group], numbers: Iterable[int]) -> dict[int, Se
     for group in groups.values() if keys else ():
         if 8 * len(keys) > len(group):  # two searches for each set would take longer
             for one in group:
-                if (found := keys.get(one >> _SET_SHIFT)) is not None:
-                    found.append(one & _KEY_MASK)
+                if (set_keys := keys.get(one >> _SET_SHIFT)) is not None:
+                    set_keys.append(one & _KEY_MASK)
             continue
-        for number, found in keys.items():
+        for number, set_keys in keys.items():
             part = group[bisect_left(group, element(number)) : bisect_left(group, element(number + 1))]
-            found.extend(map(_KEY_MASK.__and__, part))
+            set_keys.extend(map(_KEY_MASK.__and__, part))
     return dict(keys)
 
 
@@ -75,14 +75,18 @@ def missing(
     for name in wanted.keys() | present.keys():
         new, old = wanted.get(name, ()), present.get(name, ())
         if is_renumbered:
-            old = [numbers[set_of(one)] << _SET_SHIFT | one & _KEY_MASK for one in old if set_of(one) in numbers]
+            old = [
+                numbers[set_of(element)] << _SET_SHIFT | element & _KEY_MASK
+                for element in old
+                if set_of(element) in numbers
+            ]
         elif new is old or new == old:
             continue
         new_ones, old_ones = set(new), set(old)
         for keys, elements in ((added, new_ones - old_ones), (removed, old_ones - new_ones)):
-            for one in elements:
-                if (number := one >> _SET_SHIFT) in compared:
-                    keys[number].append(one & _KEY_MASK)
+            for element in elements:
+                if (number := element >> _SET_SHIFT) in compared:
+                    keys[number].append(element & _KEY_MASK)
     # An element can have moved to another group.
     moved = {number: array("Q", set(added[number]).difference(removed[number])) for number in added.keys() & removed}
     return {**added, **moved}

@@ -13,28 +13,13 @@ from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_at
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
-from weavemesh.linux import nft_elements
+from weavemesh.linux import nft_elements, nft_rules
 from weavemesh.linux.netlink import pack_attribute, pack_message
-from weavemesh.linux.nft_rules import (
-    COMMENT,
-    COUNTER,
-    FAMILIES,
-    HOOKS,
-    Chain,
-    DataType,
-    Expression,
-    Family,
-    Map,
-    Part,
-    Set,
-    Table,
-    Value,
-)
 
 _COMMENT_BYTES_MAX: Final = 127
 _ELEMENTS_MAX: Final = 500
 """In one message: an attribute of netlink has at most 64 KiB."""
-_Named = TypeVar("_Named", Chain, Set, Map)
+_Named = TypeVar("_Named", nft_rules.Chain, nft_rules.Set, nft_rules.Map)
 
 
 class Message(Struct):
@@ -45,9 +30,9 @@ class Message(Struct):
     kind: int
     content: bytes = b""
 
-    def encode(self, number: int, family: Family) -> bytes:
+    def encode(self, number: int, family: nft_rules.Family) -> bytes:
         kind, flags = NFNL_SUBSYS_NFTABLES << 8 | self.kind, NLM_F_REQUEST | NLM_F_CREATE | NLM_F_APPEND
-        return pack_message(kind, flags, number, bytes([FAMILIES[family], 0, 0, 0]) + self.content)
+        return pack_message(kind, flags, number, bytes([nft_rules.FAMILIES[family], 0, 0, 0]) + self.content)
 
 
 def _message(of: Any, kind: int, **attributes: Any) -> Message:
@@ -63,8 +48,10 @@ def _attributes(of: Any, values: Iterable[tuple[str, Any]]) -> bytes:
 @cache
 def _types(of: Any) -> dict[str, tuple[int, Any]]:
     """The number and the type of each attribute."""
-    found = ((number, name, kind.lstrip("*")) for number, (name, kind) in enumerate(of.nla_map))
-    return {name: (number, getattr(of, kind, None) or getattr(nlmsg_atoms, kind, None)) for number, name, kind in found}
+    attributes = ((number, name, kind.lstrip("*")) for number, (name, kind) in enumerate(of.nla_map))
+    return {
+        name: (number, getattr(of, kind, None) or getattr(nlmsg_atoms, kind, None)) for number, name, kind in attributes
+    }
 
 
 def _content(of: Any, value: Any) -> bytes:
@@ -81,11 +68,11 @@ def _content(of: Any, value: Any) -> bytes:
 
 
 @lru_cache(maxsize=1 << 12)
-def _part(part: Part) -> bytes:
-    return b"".join(_expression(one) for one in part if one.name != COMMENT)
+def _part(part: nft_rules.Part) -> bytes:
+    return b"".join(_expression(expression) for expression in part if expression.name != nft_rules.COMMENT)
 
 
-def _expression(expression: Expression) -> bytes:
+def _expression(expression: nft_rules.Expression) -> bytes:
     """An element of a list of expressions."""
     of = getattr(nft.nft_rule_msg.nft_expr, f"nft_{expression.name}", None)
     prefix = f"NFTA_{expression.name.upper()}_"
@@ -106,7 +93,7 @@ def delete_table(name: str) -> Iterator[Message]:
     yield _message(nft.nft_table_msg, nft.NFT_MSG_DELTABLE, NAME=name)
 
 
-def additions(before: Table, after: Table) -> Iterator[Message]:
+def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Message]:
     """Everything new, changed rules, and all changes of maps."""
     name = after.name
     chains = _changed(before.chains, after.chains)
@@ -116,9 +103,9 @@ def additions(before: Table, after: Table) -> Iterator[Message]:
     yield from (_set_message(name, new) for old, new in maps if old is None)
     yield from (_chain_message(name, new) for old, new in chains if old is None)
     new_sets = [new for old, new in sets if old is None]
-    keys = nft_elements.keys_of(after.groups, {one.number for one in new_sets})
-    for one in new_sets:
-        yield from _set_elements(nft.NFT_MSG_NEWSETELEM, name, one, keys[one.number])
+    keys = nft_elements.keys_of(after.groups, {nft_set.number for nft_set in new_sets})
+    for nft_set in new_sets:
+        yield from _set_elements(nft.NFT_MSG_NEWSETELEM, name, nft_set, keys[nft_set.number])
     yield from _missing(nft.NFT_MSG_NEWSETELEM, name, after, before)
     for old_map, new_map in maps:
         # Elements that go do so now: one of a verdict map leads to old rules, which may jump to changed ones.
@@ -133,7 +120,7 @@ def additions(before: Table, after: Table) -> Iterator[Message]:
             yield from _rules(name, new_chain, old_chain)
 
 
-def removals(before: Table, after: Table) -> Iterator[Message]:
+def removals(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Message]:
     """What is no longer needed, and the rules that change last."""
     name = after.name
     chains = _changed(after.chains, before.chains)
@@ -141,7 +128,7 @@ def removals(before: Table, after: Table) -> Iterator[Message]:
     for new_chain, old_chain in chains:
         if new_chain is not None and new_chain.changes_last:
             yield from _rules(name, new_chain, old_chain)
-    yield from (_message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=name, CHAIN=one) for one in gone)
+    yield from (_message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=name, CHAIN=chain_name) for chain_name in gone)
     for new_map, old_map in _changed(after.maps, before.maps):
         if new_map is None:
             yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_map.name)
@@ -149,28 +136,30 @@ def removals(before: Table, after: Table) -> Iterator[Message]:
         if new_set is None:
             yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_set.name)
     yield from _missing(nft.NFT_MSG_DELSETELEM, name, before, after)
-    yield from (_message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=name, NAME=one) for one in gone)
+    yield from (_message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=name, NAME=chain_name) for chain_name in gone)
 
 
 def _changed(before: Sequence[_Named], after: Sequence[_Named]) -> list[tuple[_Named | None, _Named]]:
     """What is not the same object as before, and the one of the same name before."""
-    if [one.name for one in before] == [one.name for one in after]:
+    if [part.name for part in before] == [part.name for part in after]:
         return [(old, new) for old, new in zip(before, after, strict=True) if old is not new]
-    named = {one.name: one for one in before}
-    return [(named.get(one.name), one) for one in after if named.get(one.name) is not one]
+    named = {part.name: part for part in before}
+    return [(named.get(part.name), part) for part in after if named.get(part.name) is not part]
 
 
-def _missing(kind: int, table: str, wanted: Table, present: Table) -> Iterator[Message]:
+def _missing(kind: int, table: str, wanted: nft_rules.Table, present: nft_rules.Table) -> Iterator[Message]:
     """Messages about the elements that one table has and the other one lacks, in the sets that both have."""
-    numbers = {one.name: one.number for one in present.sets}
-    both = [one for one in wanted.sets if one.name in numbers]
-    keys = nft_elements.missing(wanted.groups, present.groups, {numbers[one.name]: one.number for one in both})
-    for one in both:
-        if one.number in keys:
-            yield from _set_elements(kind, table, one, keys[one.number])
+    numbers = {nft_set.name: nft_set.number for nft_set in present.sets}
+    both = [nft_set for nft_set in wanted.sets if nft_set.name in numbers]
+    keys = nft_elements.missing(
+        wanted.groups, present.groups, {numbers[nft_set.name]: nft_set.number for nft_set in both}
+    )
+    for nft_set in both:
+        if nft_set.number in keys:
+            yield from _set_elements(kind, table, nft_set, keys[nft_set.number])
 
 
-def _rules(table: str, chain: Chain, before: Chain | None) -> Iterator[Message]:
+def _rules(table: str, chain: nft_rules.Chain, before: nft_rules.Chain | None) -> Iterator[Message]:
     """Exchange all rules of a chain, if some have changed."""
     if before is not None:
         if before is chain or before.rules == chain.rules:
@@ -178,16 +167,16 @@ def _rules(table: str, chain: Chain, before: Chain | None) -> Iterator[Message]:
         yield _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=chain.name)
     for rule in chain.rules:
         attributes: dict[str, Any] = {"EXPRESSIONS": b"".join(map(_part, rule))}
-        if rule[-1][0].name == COMMENT:
+        if rule[-1][0].name == nft_rules.COMMENT:
             attributes["USERDATA"] = _userdata({0: _comment(rule[-1][0].attributes["TEXT"])})
         yield _message(nft.nft_rule_msg, nft.NFT_MSG_NEWRULE, TABLE=table, CHAIN=chain.name, **attributes)
 
 
-def _chain_message(table: str, chain: Chain) -> Message:
+def _chain_message(table: str, chain: nft_rules.Chain) -> Message:
     attributes: dict[str, Any] = {}
     if chain.hook is not None:
         hook: list[tuple[str, int | str]] = [
-            ("NFTA_HOOK_HOOKNUM", HOOKS[chain.hook]),
+            ("NFTA_HOOK_HOOKNUM", nft_rules.HOOKS[chain.hook]),
             ("NFTA_HOOK_PRIORITY", chain.priority),
         ]
         if chain.device is not None:
@@ -196,26 +185,26 @@ def _chain_message(table: str, chain: Chain) -> Message:
     return _message(nft.nft_chain_msg, nft.NFT_MSG_NEWCHAIN, TABLE=table, NAME=chain.name, **attributes)
 
 
-def _set_message(table: str, one: Set | Map) -> Message:
+def _set_message(table: str, nft_set: nft_rules.Set | nft_rules.Map) -> Message:
     kind = 0
-    for part in one.key:
+    for part in nft_set.key:
         kind = kind << 6 | part.number
     attributes: dict[str, Any] = {}
-    userdata = {0: _byte_order(one.key[0])}
-    if isinstance(one, Map):
-        userdata[1] = _byte_order(one.value)
-        attributes = {"FLAGS": ["NFT_SET_MAP"], "DATA_TYPE": one.value.number, "DATA_LEN": one.value.size}
-        if one.has_counters:
-            attributes["EXPR"] = _part(COUNTER)[4:]  # not as an element of a list
-    elif one.comment:
-        userdata[7] = _comment(one.comment)
+    userdata = {0: _byte_order(nft_set.key[0])}
+    if isinstance(nft_set, nft_rules.Map):
+        userdata[1] = _byte_order(nft_set.value)
+        attributes = {"FLAGS": ["NFT_SET_MAP"], "DATA_TYPE": nft_set.value.number, "DATA_LEN": nft_set.value.size}
+        if nft_set.has_counters:
+            attributes["EXPR"] = _part(nft_rules.COUNTER)[4:]  # not as an element of a list
+    elif nft_set.comment:
+        userdata[7] = _comment(nft_set.comment)
     return _message(
         nft.nft_set_msg,
         nft.NFT_MSG_NEWSET,
         TABLE=table,
-        NAME=one.name,
+        NAME=nft_set.name,
         KEY_TYPE=kind,
-        KEY_LEN=sum(_padded(part.size) for part in one.key),
+        KEY_LEN=sum(_padded(part.size) for part in nft_set.key),
         ID=1,  # required, but everything names sets by their names
         USERDATA=_userdata(userdata),
         **attributes,
@@ -232,34 +221,41 @@ def _comment(text: str) -> bytes:
     return re.sub(r'[^ -~]|"', "?", text).encode()[:_COMMENT_BYTES_MAX] + b"\0"
 
 
-def _byte_order(of: DataType) -> bytes:
+def _byte_order(of: nft_rules.DataType) -> bytes:
     return (2 if of.order == "big" else 1).to_bytes(4, sys.byteorder)
 
 
-def _map_elements(kind: int, table: str, one: Map, keys: Iterable[tuple[Value, ...]]) -> Iterator[Message]:
+def _map_elements(
+    kind: int, table: str, nft_map: nft_rules.Map, keys: Iterable[tuple[nft_rules.Value, ...]]
+) -> Iterator[Message]:
     return _elements(
-        kind, table, one.name, (_element(map_key(one, key), _data(one, one.elements[key])) for key in keys)
+        kind,
+        table,
+        nft_map.name,
+        (_element(map_key(nft_map, key), _data(nft_map, nft_map.elements[key])) for key in keys),
     )
 
 
 def _elements(kind: int, table: str, name: str, elements: Iterable[bytes]) -> Iterator[Message]:
     remaining = iter(elements)
-    while some := b"".join(islice(remaining, _ELEMENTS_MAX)):
-        yield _message(nft.nft_set_elem_list_msg, kind, TABLE=table, SET=name, ELEMENTS=some)
+    while portion := b"".join(islice(remaining, _ELEMENTS_MAX)):
+        yield _message(nft.nft_set_elem_list_msg, kind, TABLE=table, SET=name, ELEMENTS=portion)
 
 
 def _element(key: bytes, data: bytes = b"") -> bytes:
     return pack_attribute(1, pack_attribute(1, pack_attribute(1, key)) + (pack_attribute(2, data) if data else b""))
 
 
-def _set_elements(kind: int, table: str, one: Set, keys: Iterable[int]) -> Iterator[Message]:
+def _set_elements(kind: int, table: str, nft_set: nft_rules.Set, keys: Iterable[int]) -> Iterator[Message]:
     """All elements have the same header. For 50,000 this needs 10 ms, and `_element` for each of them 50 ms."""
-    size = sum(_padded(part.size) for part in one.key)
-    header = _element(bytes(size))[:-size] + one.prefix
-    return _elements(kind, table, one.name, map(header.__add__, nft_elements.packed(keys, has_port=len(one.key) > 1)))
+    size = sum(_padded(part.size) for part in nft_set.key)
+    header = _element(bytes(size))[:-size] + nft_set.prefix
+    return _elements(
+        kind, table, nft_set.name, map(header.__add__, nft_elements.packed(keys, has_port=len(nft_set.key) > 1))
+    )
 
 
-def _data(of: Map, value: Value) -> bytes:
+def _data(of: nft_rules.Map, value: nft_rules.Value) -> bytes:
     if isinstance(value, tuple):  # a verdict
         return _attributes(nft.nft_data.nfta_data, value[0].attributes["DATA"]["attrs"])
     return pack_attribute(1, _packed(value, of.value))
@@ -269,14 +265,14 @@ def _padded(size: int) -> int:
     return size + -size % 4
 
 
-def _packed(value: Value, of: DataType) -> bytes:
+def _packed(value: nft_rules.Value, of: nft_rules.DataType) -> bytes:
     assert not isinstance(value, tuple), "only values of maps can be verdicts"
     if isinstance(value, int):
         return value.to_bytes(of.size, of.order)
     return value if isinstance(value, bytes) else value.packed
 
 
-def map_key(of: Map, key: tuple[Value, ...]) -> bytes:
+def map_key(of: nft_rules.Map, key: tuple[nft_rules.Value, ...]) -> bytes:
     return b"".join(
         _packed(value, part).ljust(_padded(part.size), b"\0") for value, part in zip(key, of.key, strict=True)
     )

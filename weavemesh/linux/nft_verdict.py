@@ -69,7 +69,7 @@ class Rule(Struct, frozen=True):
     @property
     def is_of_iptables(self) -> bool:
         """Whether it has a part that only iptables writes."""
-        return any(one.name in ("match", "target") for one in self.expressions)
+        return any(expression.name in ("match", "target") for expression in self.expressions)
 
 
 class _Verdict(Struct, frozen=True):
@@ -95,8 +95,8 @@ class Table:
             message = nft.nft_rule_msg()
             message["nfgen_family"] = self._family
             message["attrs"] = [("NFTA_RULE_TABLE", self._name), ("NFTA_RULE_CHAIN", chain)]
-            found = self._kernel.dump_raw(request("list", message, NFNL_SUBSYS_NFTABLES << 8 | nft.NFT_MSG_GETRULE))
-            self._rules[chain] = [_rule(_nested(one.content[_HEADER_BYTES:])) for one in found]
+            answers = self._kernel.dump_raw(request("list", message, NFNL_SUBSYS_NFTABLES << 8 | nft.NFT_MSG_GETRULE))
+            self._rules[chain] = [_rule(_nested(answer.content[_HEADER_BYTES:])) for answer in answers]
         return self._rules[chain]
 
     def drops(self, chain: str, packet: Packet, *, policy_drops: bool) -> Drop | None:
@@ -110,12 +110,12 @@ class Table:
         key = pack_attribute(1, pack_attribute(1, registers[: self.key_bytes(name)]))
         for element in (key, _CATCH_ALL):
             try:
-                found = self._ask(nft.NFT_MSG_GETSETELEM, which + pack_attribute(3, pack_attribute(1, element)))
+                answer = self._ask(nft.NFT_MSG_GETSETELEM, which + pack_attribute(3, pack_attribute(1, element)))
             except KernelError as error:
                 if error.errno != errno.ENOENT and element is key:
                     raise
             else:
-                return _nested(_nested(found[3])[1]).get(2, b"")
+                return _nested(_nested(answer[3])[1]).get(2, b"")
         return None
 
     def key_bytes(self, name: str) -> int:
@@ -167,73 +167,80 @@ class _Match:
 
     def verdict(self, rule: Rule) -> _Verdict | None:
         """None if a condition is false, or if the rule has no verdict."""
-        for one in rule.expressions:
-            if (final := _verdict_of(one)) is not None:
+        for expression in rule.expressions:
+            if (final := _verdict_of(expression)) is not None:
                 return final
-            if one.name == "lookup" and one.attributes.get(3) == bytes(4):
-                return self._look_up_verdict(one)
-            self.has_conditions |= one.name in ("meta", "payload", "fib")
-            if one.name in ("cmp", "range", "lookup", "match"):
-                holds = self._holds(one)
+            if expression.name == "lookup" and expression.attributes.get(3) == bytes(4):
+                return self._look_up_verdict(expression)
+            self.has_conditions |= expression.name in ("meta", "payload", "fib")
+            if expression.name in ("cmp", "range", "lookup", "match"):
+                holds = self._holds(expression)
                 self.is_certain &= holds is not None
                 if holds is False:
                     return None
-            elif not (self._load(one) or one.name in _WITHOUT_EFFECT):
+            elif not (self._load(expression) or expression.name in _WITHOUT_EFFECT):
                 self.is_certain = False
                 self._unknown = set(range(len(self._registers)))
         return None
 
-    def _load(self, one: _Expression) -> bool:
+    def _load(self, expression: _Expression) -> bool:
         """Perform an expression that writes a register. False if it is none."""
-        match one.name:
-            case "meta" | "ct" | "payload" if 1 not in one.attributes:
+        match expression.name:
+            case "meta" | "ct" | "payload" if 1 not in expression.attributes:
                 pass  # it changes the packet or its marks
             case "meta":
-                self._write(one.number(1), _meta(self._packet, one.number(2)))
+                self._write(expression.number(1), _meta(self._packet, expression.number(2)))
             case "ct":
-                self._write(one.number(1), _conntrack(self._packet, one.number(2)))
+                self._write(expression.number(1), _conntrack(self._packet, expression.number(2)))
             case "payload":
-                header = _headers(self._packet).get(one.number(2))
-                size, offset = one.number(4), one.number(3)
-                self._write(one.number(1), header and header[offset : offset + size].ljust(size, b"\0"))
+                header = _headers(self._packet).get(expression.number(2))
+                size, offset = expression.number(4), expression.number(3)
+                self._write(expression.number(1), header and header[offset : offset + size].ljust(size, b"\0"))
             case "fib":
-                self._write(one.number(1), _address_type(self._packet, one.number(3)) if one.number(2) == 3 else None)
+                self._write(
+                    expression.number(1),
+                    _address_type(self._packet, expression.number(3)) if expression.number(2) == 3 else None,
+                )
             case "immediate":
-                self._write(one.number(1), one.value(2))
+                self._write(expression.number(1), expression.value(2))
             case "bitwise":
-                value, mask, flip = self._read(one.number(1), one.number(3)), one.value(4), one.value(5)
+                value, mask, flip = (
+                    self._read(expression.number(1), expression.number(3)),
+                    expression.value(4),
+                    expression.value(5),
+                )
                 result = bytes(a & b ^ c for a, b, c in zip(value, mask, flip, strict=True)) if value and mask else None
-                self._write(one.number(2), result)
+                self._write(expression.number(2), result)
             case _:
                 return False
         return True
 
-    def _holds(self, one: _Expression) -> bool | None:
+    def _holds(self, expression: _Expression) -> bool | None:
         """None if that is unknown."""
-        if one.name == "match":
-            return _iptables_match(one, self._packet)
-        if one.name == "lookup":
-            key = self._key(one)
-            if 3 in one.attributes:  # a map, whose value goes to a register
-                self._write(one.number(3), None)
+        if expression.name == "match":
+            return _iptables_match(expression, self._packet)
+        if expression.name == "lookup":
+            key = self._key(expression)
+            if 3 in expression.attributes:  # a map, whose value goes to a register
+                self._write(expression.number(3), None)
                 return None
             if key is None:
                 return None
-            return (self._table.element(_name(one.attributes[1]), key) is None) == bool(one.number(5) & 1)
-        wanted = one.value(3)
-        value = self._read(one.number(1), len(wanted))
+            return (self._table.element(_name(expression.attributes[1]), key) is None) == bool(expression.number(5) & 1)
+        wanted = expression.value(3)
+        value = self._read(expression.number(1), len(wanted))
         if value is None:
             return None
-        if one.name == "range":
-            return (wanted <= value <= one.value(4)) != bool(one.number(2))
+        if expression.name == "range":
+            return (wanted <= value <= expression.value(4)) != bool(expression.number(2))
         outcomes = (value == wanted, value != wanted, value < wanted, value <= wanted, value > wanted, value >= wanted)
-        return outcomes[one.number(2)]
+        return outcomes[expression.number(2)]
 
-    def _look_up_verdict(self, one: _Expression) -> _Verdict | None:
-        key = self._key(one)
+    def _look_up_verdict(self, expression: _Expression) -> _Verdict | None:
+        key = self._key(expression)
         if key is None:
             return _Verdict(_ACCEPT)
-        data = self._table.element(_name(one.attributes[1]), key)
+        data = self._table.element(_name(expression.attributes[1]), key)
         return None if data is None else _verdict_in(data)
 
     def _key(self, lookup: _Expression) -> bytes | None:
@@ -259,12 +266,12 @@ def _offset(register: int) -> int:
     return register * 16 if register < 8 else (register - 4) * 4
 
 
-def _verdict_of(one: _Expression) -> _Verdict | None:
-    if one.name == "immediate" and one.number(1) == 0:
-        return _verdict_in(one.attributes[2])
-    if one.name == "reject" or (one.name == "target" and one.attributes.get(1) == _text("REJECT")):
+def _verdict_of(expression: _Expression) -> _Verdict | None:
+    if expression.name == "immediate" and expression.number(1) == 0:
+        return _verdict_in(expression.attributes[2])
+    if expression.name == "reject" or (expression.name == "target" and expression.attributes.get(1) == _text("REJECT")):
         return _Verdict(_DROP)
-    return _Verdict(_ACCEPT) if one.name == "queue" else None
+    return _Verdict(_ACCEPT) if expression.name == "queue" else None
 
 
 def _verdict_in(data: bytes) -> _Verdict:
@@ -304,12 +311,14 @@ def _conntrack(packet: Packet, key: int) -> bytes | None:
     }.get(key)
 
 
-def _iptables_match(one: _Expression, packet: Packet) -> bool | None:
+def _iptables_match(expression: _Expression, packet: Packet) -> bool | None:
     """None if that is unknown."""
-    name = _name(one.attributes[1])
+    name = _name(expression.attributes[1])
     state = _ESTABLISHED if packet.is_answer else _NEW
-    if name == "conntrack" and one.number(2) >= 2:
-        tested, inverted, states = struct.unpack_from("=HHH", one.attributes[3], 146)  # struct xt_conntrack_mtinfo2
+    if name == "conntrack" and expression.number(2) >= 2:
+        tested, inverted, states = struct.unpack_from(
+            "=HHH", expression.attributes[3], 146
+        )  # struct xt_conntrack_mtinfo2
         if tested & ~_WRITTEN_AS_STATE == 1:  # only the state
             return bool(states & state) != bool(inverted)
     return name == "comment" or None

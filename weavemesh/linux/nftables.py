@@ -13,33 +13,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
-from pyroute2.netlink import (
-    NETLINK_NETFILTER,
-    NLM_F_REQUEST,
-)
+from pyroute2.netlink import NETLINK_NETFILTER, NLM_F_REQUEST
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, NFNLGRP_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.linux import codes
-from weavemesh.linux.netlink import (
-    NetlinkSocket,
-    ignore_ours,
-    open_socket,
-    pack_message,
-    raw_attribute,
-    raw_messages,
-    request,
-)
+from weavemesh.linux import codes, netlink, nft_rules
 from weavemesh.linux.nft_messages import Message, additions, delete_table, flush_table, map_key, removals
-from weavemesh.linux.nft_rules import (
-    FAMILIES,
-    PREFIX,
-    Chain,
-    Family,
-    Table,
-    Value,
-)
+from weavemesh.linux.nft_rules import Family, Table
 
 _REMEDY: Final = "see that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
 
@@ -80,8 +61,8 @@ def _apply(table: Table, before: Table | None) -> None:
         _commit([*delete_table(table.name), *additions(Table(table.name), table)], table.family)
         return
     for messages in (additions(before, table), removals(before, table)):
-        if some := list(messages):
-            _commit(some, table.family)
+        if transaction := list(messages):
+            _commit(transaction, table.family)
 
 
 async def remove(*names: str, family: Family = "inet") -> None:
@@ -96,8 +77,8 @@ async def remove_all() -> list[str]:
     if not is_available():
         return []
     removed: list[str] = []
-    for family in FAMILIES:
-        names = [name for name in tables(family) if name.startswith(PREFIX)]
+    for family in nft_rules.FAMILIES:
+        names = [name for name in tables(family) if name.startswith(nft_rules.PREFIX)]
         await remove(*names, family=family)
         removed += names
     return removed
@@ -105,7 +86,7 @@ async def remove_all() -> list[str]:
 
 async def has_egress() -> bool:
     """Whether this kernel has the hook `egress` of the family `netdev`, as Linux 5.16 and newer."""
-    probe = Table(f"{PREFIX}probe", (Chain("egress", (), "egress", device="lo"),), family="netdev")
+    probe = Table(f"{nft_rules.PREFIX}probe", (nft_rules.Chain("egress", (), "egress", device="lo"),), family="netdev")
     try:
         await apply(probe)
         await remove(probe.name, family=probe.family)
@@ -125,8 +106,8 @@ def is_available() -> bool:
 
 def tables(family: Family = "inet") -> list[str]:
     """The names of all tables of this family. NftablesError."""
-    found = dump(nft.nft_table_msg, nft.NFT_MSG_GETTABLE, family=FAMILIES[family])
-    return [message.get_attr("NFTA_TABLE_NAME") for message in found]
+    messages = dump(nft.nft_table_msg, nft.NFT_MSG_GETTABLE, family=nft_rules.FAMILIES[family])
+    return [message.get_attr("NFTA_TABLE_NAME") for message in messages]
 
 
 def dump(
@@ -142,27 +123,27 @@ def dump(
     message["nfgen_family"] = family
     message["attrs"] = [(of.prefix + name, value) for name, value in attributes.items()]
     try:
-        with NetlinkSocket(NETLINK_NETFILTER) as kernel:
-            return kernel.dump(request("list", message, NFNL_SUBSYS_NFTABLES << 8 | kind), wanted=wanted)
+        with netlink.NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            return kernel.dump(netlink.request("list", message, NFNL_SUBSYS_NFTABLES << 8 | kind), wanted=wanted)
     except OSError as error:
         raise _refusal(of, error) from error
 
 
-async def counters(table: Table, name: str) -> dict[tuple[Value, ...], tuple[int, int]]:
+async def counters(table: Table, name: str) -> dict[tuple[nft_rules.Value, ...], tuple[int, int]]:
     """The packets and bytes that matched each element of this map. NftablesError.
 
     All are 0 before Linux 5.7, which accepts a map with counters but makes it without them.
     """
-    wanted = next(one for one in table.maps if one.name == name)
-    found: dict[bytes, tuple[int, int]] = {}
+    wanted = next(nft_map for nft_map in table.maps if nft_map.name == name)
+    by_key: dict[bytes, tuple[int, int]] = {}
     which = {"TABLE": table.name, "SET": name}
     for message in await asyncio.to_thread(dump, nft.nft_set_elem_list_msg, nft.NFT_MSG_GETSETELEM, which):
         for element in message.get_attr("NFTA_SET_ELEM_LIST_ELEMENTS") or ():
             counter = element.get_nested("NFTA_SET_ELEM_EXPR", "NFTA_EXPR_DATA")
             key = element.get_nested("NFTA_SET_ELEM_KEY", "NFTA_DATA_VALUE")
             if counter is not None:
-                found[key] = (counter.get_attr("NFTA_COUNTER_PACKETS"), counter.get_attr("NFTA_COUNTER_BYTES"))
-    return {key: found.get(map_key(wanted, key), (0, 0)) for key in wanted.elements}
+                by_key[key] = (counter.get_attr("NFTA_COUNTER_PACKETS"), counter.get_attr("NFTA_COUNTER_BYTES"))
+    return {key: by_key.get(map_key(wanted, key), (0, 0)) for key in wanted.elements}
 
 
 async def counted(table: str, chain: str) -> int:
@@ -170,10 +151,10 @@ async def counted(table: str, chain: str) -> int:
     which = {"TABLE": table, "CHAIN": chain}
     rules = await asyncio.to_thread(dump, nft.nft_rule_msg, nft.NFT_MSG_GETRULE, which)
     return sum(
-        one.get_nested("NFTA_EXPR_DATA", "NFTA_COUNTER_PACKETS")
+        expression.get_nested("NFTA_EXPR_DATA", "NFTA_COUNTER_PACKETS")
         for rule in rules
-        for one in rule.get_attr("NFTA_RULE_EXPRESSIONS")
-        if one.get_attr("NFTA_EXPR_NAME") == "counter"
+        for expression in rule.get_attr("NFTA_RULE_EXPRESSIONS")
+        if expression.get_attr("NFTA_EXPR_NAME") == "counter"
     )
 
 
@@ -201,7 +182,7 @@ def watch(name: str | None, changed: Callable[[], None]) -> Iterator[None]:
     loop = asyncio.get_running_loop()
     with _open() as kernel:
         kernel.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _EVENT_BUFFER_BYTES)
-        ignore_ours(kernel)
+        netlink.ignore_ours(kernel)
         kernel.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, NFNLGRP_NFTABLES)
         loop.add_reader(kernel, receive)
         try:
@@ -213,14 +194,14 @@ def watch(name: str | None, changed: Callable[[], None]) -> Iterator[None]:
 def _is_about(datagram: bytes, name: bytes) -> bool:
     """Whether a message is about a table whose name begins so."""
     return name in datagram and any(
-        (raw_attribute(message.content, _HEADER_BYTES, _TABLE_NAME) or b"").startswith(name)
-        for message in raw_messages(datagram)
+        (netlink.raw_attribute(message.content, _HEADER_BYTES, _TABLE_NAME) or b"").startswith(name)
+        for message in netlink.raw_messages(datagram)
     )
 
 
 def _open() -> socket.socket:
     try:
-        return open_socket(NETLINK_NETFILTER)
+        return netlink.open_socket(NETLINK_NETFILTER)
     except OSError as error:
         raise NftablesError(f"nftables cannot be used ({error.strerror})", remedy=_REMEDY) from error
 
@@ -228,7 +209,7 @@ def _open() -> socket.socket:
 def _commit(messages: Sequence[Message], family: Family) -> None:
     """Perform the messages in one transaction."""
     header = bytes(2) + NFNL_SUBSYS_NFTABLES.to_bytes(2)
-    boundaries = (pack_message(kind, NLM_F_REQUEST, 0, header) for kind in _BATCH)
+    boundaries = (netlink.pack_message(kind, NLM_F_REQUEST, 0, header) for kind in _BATCH)
     content = b"".join(message.encode(number, family) for number, message in enumerate(messages)).join(boundaries)
     with _open() as kernel:
         kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 2 * len(content))

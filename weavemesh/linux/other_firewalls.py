@@ -135,8 +135,10 @@ class _Chain(Struct, frozen=True):
 def _check(traffic: Traffic) -> Iterator[Problem]:
     chains, names = _chains(), prefixes(traffic.interface)
     for version, variant in _iptables_chains(chains):
-        its = [chain for chain in chains if chain.is_of_iptables and chain.family == _FAMILY_OF_VERSION[version]]
-        yield from _update_iptables(version, variant, its if variant == "nft" else [], traffic)
+        filter_chains = [
+            chain for chain in chains if chain.is_of_iptables and chain.family == _FAMILY_OF_VERSION[version]
+        ]
+        yield from _update_iptables(version, variant, filter_chains if variant == "nft" else [], traffic)
     for chain in chains:
         if chain.table != firewalld.TABLE and not chain.is_of_iptables:
             yield from _problems_of(chain, traffic)
@@ -178,10 +180,10 @@ def _remove(prefixes: Sequence[str]) -> Iterator[str]:
 
 def _iptables_chains(chains: Sequence[_Chain]) -> list[tuple[Version, Variant]]:
     """Each existing table `filter`."""
-    found: set[tuple[Version, Variant]] = {
+    tables: set[tuple[Version, Variant]] = {
         (4 if chain.family == nft.NFPROTO_IPV4 else 6, "nft") for chain in chains if chain.is_of_iptables
     }
-    return sorted(found) + [(version, "legacy") for version in iptables.legacy_versions()]
+    return sorted(tables) + [(version, "legacy") for version in iptables.legacy_versions()]
 
 
 def _is_native(chain: _Chain) -> bool:
@@ -236,10 +238,10 @@ def _losses(chain: _Chain, table: Table, needs: Sequence[Need]) -> list[str]:
 def _names_all(chain: _Chain, prefixes: Sequence[str]) -> bool:
     """True if rules of this table match interfaces with each of these name prefixes."""
     compared = {
-        one.get_nested("NFTA_EXPR_DATA", "NFTA_CMP_DATA", "NFTA_DATA_VALUE")
+        expression.get_nested("NFTA_EXPR_DATA", "NFTA_CMP_DATA", "NFTA_DATA_VALUE")
         for rule in nftables.dump(_RuleMessage, nft.NFT_MSG_GETRULE, {"TABLE": chain.table}, family=chain.family)
-        for one in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ()
-        if one.get_attr("NFTA_EXPR_NAME") == "cmp"
+        for expression in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ()
+        if expression.get_attr("NFTA_EXPR_NAME") == "cmp"
     }
     return compared >= {prefix.encode() for prefix in prefixes}
 
@@ -252,7 +254,7 @@ class _RuleMessage(nft.nft_rule_msg):  # type: ignore[misc]
 
 def _chains() -> list[_Chain]:
     """The base chains of all other programs for forwarded packets, and for those to and from this host."""
-    found = nftables.dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN, family=socket.AF_UNSPEC, wanted=_has_hook)
+    messages = nftables.dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN, family=socket.AF_UNSPEC, wanted=_has_hook)
     return [
         _Chain(
             message["nfgen_family"],
@@ -261,7 +263,7 @@ def _chains() -> list[_Chain]:
             policy_drops=message.get_attr("NFTA_CHAIN_POLICY") == 0,
             hook=hook,
         )
-        for message in found
+        for message in messages
         if message["nfgen_family"] in _FAMILIES
         and (hook := _HOOKS.get(message.get_nested("NFTA_CHAIN_HOOK", "NFTA_HOOK_HOOKNUM")))
         and not message.get_attr("NFTA_CHAIN_TABLE").startswith(PREFIX)

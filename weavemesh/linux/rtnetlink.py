@@ -13,22 +13,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_inte
 from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
-from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, nlmsg
-from pyroute2.netlink.rtnl import (
-    RTM_DELADDR,
-    RTM_DELLINK,
-    RTM_DELROUTE,
-    RTM_DELRULE,
-    RTM_GETADDR,
-    RTM_GETLINK,
-    RTM_GETNEIGH,
-    RTM_GETROUTE,
-    RTM_NEWADDR,
-    RTM_NEWLINK,
-    RTM_NEWNEIGH,
-    RTM_NEWROUTE,
-    RTM_NEWRULE,
-)
+from pyroute2.netlink import NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, nlmsg, rtnl
 from pyroute2.netlink.rtnl.fibmsg import FR_ACT_TO_TBL, fibmsg
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
@@ -135,8 +120,8 @@ class RawAddress(Struct, frozen=True):
     def packed(self) -> bytes:
         """The address as 4 or 16 bytes."""
         for kind in (_IFA_LOCAL, _IFA_ADDRESS):
-            if found := raw_attribute(self.message, _ADDRESS_HEADER.size, kind):
-                return found
+            if packed := raw_attribute(self.message, _ADDRESS_HEADER.size, kind):
+                return packed
         return b""
 
 
@@ -201,7 +186,7 @@ class RouteSocket(NetlinkSocket):
         netns = [] if link.peer_netns is None else [("IFLA_IF_NETNSID", link.peer_netns)]
         question = _link(link.peer_index or 0, attrs=[*netns, ("IFLA_EXT_MASK", _SKIP_STATISTICS)])
         try:
-            answer = self.ask(request(f"look up the other end of {link.name}", question, RTM_GETLINK))
+            answer = self.ask(request(f"look up the other end of {link.name}", question, rtnl.RTM_GETLINK))
         except KernelError as error:
             if error.errno in (errno.ENODEV, errno.EINVAL):
                 return None
@@ -217,12 +202,14 @@ class RouteSocket(NetlinkSocket):
         question["family"], question["index"] = _family(address), link.peer_index
         question["attrs"] = [("IFA_TARGET_NETNSID", link.peer_netns)]
         try:
-            held = self._dump_if_any(request(f"list the addresses behind {link.name}", question, RTM_GETADDR))
+            held = self._dump_if_any(request(f"list the addresses behind {link.name}", question, rtnl.RTM_GETADDR))
         except KernelError as error:
             if error.errno in (errno.ENODEV, errno.EINVAL):
                 return None
             raise
-        return any(raw_attribute(one.content, _ADDRESS_HEADER.size, _IFA_ADDRESS) == address.packed for one in held)
+        return any(
+            raw_attribute(message.content, _ADDRESS_HEADER.size, _IFA_ADDRESS) == address.packed for message in held
+        )
 
     def pod_routes_and_neighbours(self) -> tuple[set[tuple[int, bytes]], set[tuple[int, bytes]]]:
         """Our routes through interfaces, and all permanent neighbour entries, each as interface index and destination.
@@ -233,15 +220,15 @@ class RouteSocket(NetlinkSocket):
         for family in (socket.AF_INET, socket.AF_INET6):
             route_filter, neighbour_filter = rtmsg(), ndmsg()
             route_filter["family"], route_filter["proto"], neighbour_filter["family"] = family, PROTOCOL, family
-            for one in self._dump_if_any(request("list routes", route_filter, RTM_GETROUTE)):
-                content = one.content
+            for entry in self._dump_if_any(request("list routes", route_filter, rtnl.RTM_GETROUTE)):
+                content = entry.content
                 if content[5] == PROTOCOL and (out := raw_attribute(content, _RTMSG.size, _RTA_OIF)):
                     destination = raw_attribute(content, _RTMSG.size, _RTA_DST) or b""
                     routes.add((int.from_bytes(out, sys.byteorder), destination))
-            for one in self._dump_if_any(request("list neighbours", neighbour_filter, RTM_GETNEIGH)):
-                index, state = _NEIGHBOUR_HEADER.unpack_from(one.content)
+            for entry in self._dump_if_any(request("list neighbours", neighbour_filter, rtnl.RTM_GETNEIGH)):
+                index, state = _NEIGHBOUR_HEADER.unpack_from(entry.content)
                 if state & _PERMANENT:
-                    neighbours.add((index, raw_attribute(one.content, _NEIGHBOUR_HEADER.size, _NDA_DST) or b""))
+                    neighbours.add((index, raw_attribute(entry.content, _NEIGHBOUR_HEADER.size, _NDA_DST) or b""))
         return routes, neighbours
 
     def _dump_if_any(self, question: Request) -> list[RawMessage]:
@@ -269,23 +256,23 @@ class RouteSocket(NetlinkSocket):
 
         question = ifaddrmsg()
         question["index"] = index or 0  # the kernel filters by it since Linux 5.0
-        found = self.dump(request("list addresses", question, RTM_GETADDR), wanted=choose)
-        return tuple(map(_decode_address, found))
+        messages = self.dump(request("list addresses", question, rtnl.RTM_GETADDR), wanted=choose)
+        return tuple(map(_decode_address, messages))
 
     def routes(self, *, protocol: int | None = PROTOCOL) -> tuple[KernelRoute, ...]:
         """The routes with this protocol number, or all (None), in all tables and both address families."""
         # The kernel filters by protocol only since Linux 4.20.
-        return tuple(one for one in self._routes(protocol or 0) if protocol in (None, one.protocol))
+        return tuple(route for route in self._routes(protocol or 0) if protocol in (None, route.protocol))
 
     def own_routes_to(self, destinations: Collection[IPNetwork]) -> tuple[KernelRoute, ...]:
         """Our routes to these networks. The others are not decoded."""
         packed = {network.network_address.packed for network in destinations}
-        found = self._routes(PROTOCOL, wanted=lambda message: raw_attribute(message, _RTMSG.size, _RTA_DST) in packed)
-        return tuple(one for one in found if one.protocol == PROTOCOL)
+        routes = self._routes(PROTOCOL, wanted=lambda message: raw_attribute(message, _RTMSG.size, _RTA_DST) in packed)
+        return tuple(route for route in routes if route.protocol == PROTOCOL)
 
     def default_routes(self) -> tuple[KernelRoute, ...]:
         """The default routes through interfaces, in all tables."""
-        return tuple(one for one in self._routes(0, is_unicast=True, wanted=_is_default) if one.kind == "unicast")
+        return tuple(route for route in self._routes(0, is_unicast=True, wanted=_is_default) if route.kind == "unicast")
 
     def foreign_routes(self, wanted: Callable[[bytes], bool]) -> tuple[KernelRoute, ...]:
         """The routes of other programs through interfaces, in all tables.
@@ -296,7 +283,7 @@ class RouteSocket(NetlinkSocket):
         def choose(message: memoryview) -> bool:
             return message[5] != PROTOCOL and wanted(raw_attribute(message, _RTMSG.size, _RTA_DST) or b"")
 
-        return tuple(one for one in self._routes(0, is_unicast=True, wanted=choose) if one.kind == "unicast")
+        return tuple(route for route in self._routes(0, is_unicast=True, wanted=choose) if route.kind == "unicast")
 
     def _routes(
         self, protocol: int, *, is_unicast: bool = False, wanted: Callable[[memoryview], bool] = lambda _: True
@@ -306,8 +293,8 @@ class RouteSocket(NetlinkSocket):
             question["family"], question["proto"] = family, protocol
             question["type"] = _NUMBERS["unicast"] if is_unicast else 0
             try:
-                found = self.dump_raw(
-                    request("list routes", question, RTM_GETROUTE), wanted=lambda one: wanted(one.content)
+                messages = self.dump_raw(
+                    request("list routes", question, rtnl.RTM_GETROUTE), wanted=lambda message: wanted(message.content)
                 )
             except KernelError as error:
                 # The kernel lacks the address family, or no route matches.
@@ -315,7 +302,9 @@ class RouteSocket(NetlinkSocket):
                     raise
                 continue
             yield from (
-                _decode_route(one.content) for one in found if not _RTMSG.unpack_from(one.content)[-1] & _CLONED
+                _decode_route(message.content)
+                for message in messages
+                if not _RTMSG.unpack_from(message.content)[-1] & _CLONED
             )
 
     def index_towards(self, destination: IPAddress) -> int | None:
@@ -324,7 +313,7 @@ class RouteSocket(NetlinkSocket):
         question["family"], question["dst_len"] = _family(destination), destination.max_prefixlen
         question["attrs"] = [("RTA_DST", str(destination))]
         try:
-            answer = self.ask(request(f"look up the route to {destination}", question, RTM_GETROUTE))
+            answer = self.ask(request(f"look up the route to {destination}", question, rtnl.RTM_GETROUTE))
         except KernelError:
             return None
         index: int | None = attributes(answer, "RTA_OIF").get("RTA_OIF")
@@ -337,13 +326,13 @@ class RouteSocket(NetlinkSocket):
 def get_link(name: str) -> Request:
     """Ask for an interface. The kernel first processes pending changes of the carrier."""
     question = _link(attrs=[("IFLA_IFNAME", name), ("IFLA_EXT_MASK", _SKIP_STATISTICS)])
-    return request(f"look up {name}", question, RTM_GETLINK)
+    return request(f"look up {name}", question, rtnl.RTM_GETLINK)
 
 
 def add_link(name: str, kind: str) -> Request:
     """Create an interface, which is down. EEXIST; EOPNOTSUPP if the kernel lacks this kind."""
     message = _link(attrs=[("IFLA_IFNAME", name), ("IFLA_LINKINFO", {"attrs": [("IFLA_INFO_KIND", kind)]})])
-    return request(f"create {name}", message, RTM_NEWLINK, flags=_NEW)
+    return request(f"create {name}", message, rtnl.RTM_NEWLINK, flags=_NEW)
 
 
 def add_veth(name: str, *, mac: str, mtu: int, peer: VethPeer) -> Request:
@@ -359,7 +348,7 @@ def add_veth(name: str, *, mac: str, mtu: int, peer: VethPeer) -> Request:
     message = _link(
         up=True, attrs=[("IFLA_IFNAME", name), ("IFLA_ADDRESS", mac), *queues, ("IFLA_LINKINFO", information)]
     )
-    return request(f"create the veth pair {name} and {peer.name}", message, RTM_NEWLINK, flags=_NEW)
+    return request(f"create the veth pair {name} and {peer.name}", message, rtnl.RTM_NEWLINK, flags=_NEW)
 
 
 def add_vxlan(name: str, vni: int, local: IPv4Address, remote: IPv4Address, port: int) -> Request:
@@ -374,34 +363,36 @@ def add_vxlan(name: str, vni: int, local: IPv4Address, remote: IPv4Address, port
     ]
     information = {"attrs": [("IFLA_INFO_KIND", "vxlan"), ("IFLA_INFO_DATA", {"attrs": data})]}
     message = _link(attrs=[("IFLA_IFNAME", name), ("IFLA_LINKINFO", information)])
-    return request(f"create the VXLAN device {name}", message, RTM_NEWLINK, flags=_NEW)
+    return request(f"create the VXLAN device {name}", message, rtnl.RTM_NEWLINK, flags=_NEW)
 
 
 def bring_up(index: int) -> Request:
     """Bring an interface up."""
-    return request(f"bring interface {index} up", _link(index, up=True), RTM_NEWLINK)
+    return request(f"bring interface {index} up", _link(index, up=True), rtnl.RTM_NEWLINK)
 
 
 def take_down(index: int) -> Request:
     """Bring an interface down. Its routes are removed; the other end of a veth keeps its routes, without carrier."""
     message = _link(index)
     message["change"] = _UP
-    return request(f"bring interface {index} down", message, RTM_NEWLINK)
+    return request(f"bring interface {index} down", message, rtnl.RTM_NEWLINK)
 
 
 def rename(index: int, name: str) -> Request:
     """Rename an interface."""
-    return request(f"rename interface {index} to {name}", _link(index, attrs=[("IFLA_IFNAME", name)]), RTM_NEWLINK)
+    return request(f"rename interface {index} to {name}", _link(index, attrs=[("IFLA_IFNAME", name)]), rtnl.RTM_NEWLINK)
 
 
 def set_mtu(index: int, mtu: int) -> Request:
     """Set the MTU in bytes."""
-    return request(f"set the MTU of interface {index}", _link(index, attrs=[("IFLA_MTU", mtu)]), RTM_NEWLINK)
+    return request(f"set the MTU of interface {index}", _link(index, attrs=[("IFLA_MTU", mtu)]), rtnl.RTM_NEWLINK)
 
 
 def set_alias(index: int, alias: str) -> Request:
     """Write up to 254 bytes of text on the interface; `ip link` shows it."""
-    return request(f"set the alias of interface {index}", _link(index, attrs=[("IFLA_IFALIAS", alias)]), RTM_NEWLINK)
+    return request(
+        f"set the alias of interface {index}", _link(index, attrs=[("IFLA_IFALIAS", alias)]), rtnl.RTM_NEWLINK
+    )
 
 
 def disable_link_local(index: int) -> Request:
@@ -411,12 +402,12 @@ def disable_link_local(index: int) -> Request:
     """
     family = ("AF_INET6", {"attrs": [("IFLA_INET6_ADDR_GEN_MODE", _NO_LINK_LOCAL)]})
     message = _link(index, attrs=[("IFLA_AF_SPEC", {"attrs": [family]})])
-    return request(f"disable link-local addresses of interface {index}", message, RTM_NEWLINK)
+    return request(f"disable link-local addresses of interface {index}", message, rtnl.RTM_NEWLINK)
 
 
 def delete_link(name: str) -> Request:
     """Delete an interface, and the other end of a veth. ENODEV if there is none. Takes about 15 ms."""
-    return request(f"delete {name}", _link(attrs=[("IFLA_IFNAME", name)]), RTM_DELLINK)
+    return request(f"delete {name}", _link(attrs=[("IFLA_IFNAME", name)]), rtnl.RTM_DELLINK)
 
 
 # -- addresses, neighbours ----------------------------------------------------------------------------
@@ -426,12 +417,12 @@ def add_address(index: int, address: IPInterface) -> Request:
     """Add an address to an interface, without duplicate address detection. No error if it has the address."""
     message = _address(index, address)
     message["flags"] = _NODAD
-    return request(f"add the address {address}", message, RTM_NEWADDR, flags=_SET)
+    return request(f"add the address {address}", message, rtnl.RTM_NEWADDR, flags=_SET)
 
 
 def remove_address(index: int, address: IPInterface) -> Request:
     """Remove an address from an interface. EADDRNOTAVAIL if it does not have it."""
-    return request(f"remove the address {address}", _address(index, address), RTM_DELADDR)
+    return request(f"remove the address {address}", _address(index, address), rtnl.RTM_DELADDR)
 
 
 def add_neighbour(index: int, address: IPAddress, mac: str) -> Request:
@@ -439,7 +430,7 @@ def add_neighbour(index: int, address: IPAddress, mac: str) -> Request:
     message = ndmsg()
     message["family"], message["ifindex"], message["state"] = _family(address), index, _PERMANENT
     message["attrs"] = [("NDA_DST", str(address)), ("NDA_LLADDR", mac)]
-    return request(f"add the neighbour {address}", message, RTM_NEWNEIGH, flags=_SET)
+    return request(f"add the neighbour {address}", message, rtnl.RTM_NEWNEIGH, flags=_SET)
 
 
 # -- routes -------------------------------------------------------------------------------------------
@@ -447,12 +438,14 @@ def add_neighbour(index: int, address: IPAddress, mac: str) -> Request:
 
 def add_route(route: KernelRoute, *, replace: bool = False) -> Request:
     """Add a route. EEXIST if one with the same destination and metric exists, unless `replace` is True."""
-    return Request(f"add the route to {route.destination}", (RTM_NEWROUTE, _SET if replace else _NEW, _route(route)))
+    return Request(
+        f"add the route to {route.destination}", (rtnl.RTM_NEWROUTE, _SET if replace else _NEW, _route(route))
+    )
 
 
 def remove_route(route: KernelRoute) -> Request:
     """Remove a route that was read before. ESRCH if it does not exist."""
-    return Request(f"remove the route to {route.destination}", (RTM_DELROUTE, 0, _route(route, is_search=True)))
+    return Request(f"remove the route to {route.destination}", (rtnl.RTM_DELROUTE, 0, _route(route, is_search=True)))
 
 
 def add_source_rule(source: IPAddress, table: int) -> Request:
@@ -465,7 +458,7 @@ def add_source_rule(source: IPAddress, table: int) -> Request:
         ("FRA_PRIORITY", _SOURCE_RULE_PRIORITY),
         ("FRA_PROTOCOL", PROTOCOL),
     ]
-    return request(f"add the rule for packets from {source}", message, RTM_NEWRULE, flags=_NEW)
+    return request(f"add the rule for packets from {source}", message, rtnl.RTM_NEWRULE, flags=_NEW)
 
 
 def add_first_udp_rule(destination: IPAddress, table: int) -> tuple[Request, ...]:
@@ -480,9 +473,9 @@ def add_first_udp_rule(destination: IPAddress, table: int) -> tuple[Request, ...
 
     udp = rule(0, table, ("FRA_DST", str(destination)), ("FRA_IP_PROTO", socket.IPPROTO_UDP))
     return (
-        request(f"add the rule for UDP to {destination}", udp, RTM_NEWRULE, flags=_NEW),
-        request("add the rule for the local table", rule(1, _LOCAL_TABLE), RTM_NEWRULE, flags=_NEW),
-        request("remove the first rule for the local table", rule(0, _LOCAL_TABLE), RTM_DELRULE),
+        request(f"add the rule for UDP to {destination}", udp, rtnl.RTM_NEWRULE, flags=_NEW),
+        request("add the rule for the local table", rule(1, _LOCAL_TABLE), rtnl.RTM_NEWRULE, flags=_NEW),
+        request("remove the first rule for the local table", rule(0, _LOCAL_TABLE), rtnl.RTM_DELRULE),
     )
 
 

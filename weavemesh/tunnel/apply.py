@@ -33,24 +33,8 @@ from weavemesh.linux.sysctl import Change, Recorder, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.tunnel import diff
 from weavemesh.tunnel.describe import describe
-from weavemesh.tunnel.diff import (
-    Action,
-    AddAddress,
-    AddRoute,
-    BringUp,
-    ConfigureDevice,
-    CreateDevice,
-    DiscardAllowedIps,
-    RemoveAddress,
-    RemovePeer,
-    RemoveRoute,
-    ReplaceRoute,
-    SetMtu,
-    absent,
-    diff,
-    incremental_diff,
-)
 from weavemesh.tunnel.interface import ApplyReport
 from weavemesh.tunnel.state import DesiredState, ObservedState, Route
 
@@ -191,7 +175,7 @@ class Kernel:
                 and not self._is_invalid
                 and time.monotonic() < self._read_at + read_interval_s(self._read_took_s, peers=len(desired.peers))
             ):
-                actions = incremental_diff(applied, desired)
+                actions = diff.incremental_diff(applied, desired)
                 if actions is not None:
                     done, problems = await self._perform_all(actions)
                     self._applied = None if problems else desired
@@ -206,7 +190,7 @@ class Kernel:
         settings = Settings(record=self._record_settings)
         settings.prepare_host()
         settings.enable_ipv6(self._interface)
-        done: list[Action] = []
+        done: list[diff.Action] = []
         problems = [] if settings.has_ipv6() else [_NO_IPV6]
         possible = desired if settings.has_ipv6() else _without_ipv6(desired)
         try:
@@ -217,7 +201,7 @@ class Kernel:
             self._read_took_s = time.monotonic() - self._read_at
             if self._index not in (None, self._adopted):
                 await self._adopt(is_new=observed.private_key is None)
-            done, failed = await self._perform_all(diff(possible, observed, now=time.time()))
+            done, failed = await self._perform_all(diff.diff(possible, observed, now=time.time()))
             problems += failed
         except FAILURES as error:
             problems.append(self._unreadable(error))
@@ -225,15 +209,15 @@ class Kernel:
         is_handover = adopted != self._adopted and (was_held or self._was_held)
         return ApplyReport(tuple(done), tuple(settings.changed), (*settings.problems, *_bounded(problems)), is_handover)
 
-    async def _perform_all(self, actions: Sequence[Action]) -> tuple[list[Action], list[Problem]]:
+    async def _perform_all(self, actions: Sequence[diff.Action]) -> tuple[list[diff.Action], list[Problem]]:
         """Perform the actions in order. Return those that succeeded, and why the others failed."""
-        done: list[Action] = []
+        done: list[diff.Action] = []
         problems: list[Problem] = []
         for batch in _batches(actions):
             outcomes = await self._attempt(batch)
             problems += [problem for problem in outcomes if problem]
             done += [action for action, problem in zip(batch, outcomes, strict=True) if not problem]
-            if problems and isinstance(batch[0], CreateDevice | ConfigureDevice | BringUp):
+            if problems and isinstance(batch[0], diff.CreateDevice | diff.ConfigureDevice | diff.BringUp):
                 break  # the remaining actions need the device
         return done, problems
 
@@ -245,7 +229,7 @@ class Kernel:
         held = await in_thread(lambda netlink: netlink.routes()) if with_routes else ()
         routes = tuple(_routes(held, link.index if link else None))
         if link is None:
-            return absent(self._interface, routes), None
+            return diff.absent(self._interface, routes), None
         state = await self._device.read()
         addresses = await in_thread(lambda netlink: netlink.addresses(link.index))
         observed = ObservedState(
@@ -280,16 +264,16 @@ class Kernel:
 
     # -- performing -----------------------------------------------------------------------------------
 
-    async def _attempt(self, batch: Sequence[Action]) -> list[Problem | None]:
+    async def _attempt(self, batch: Sequence[diff.Action]) -> list[Problem | None]:
         """Perform actions of one kind. Return for each why it failed, or None."""
         if isinstance(batch[0], SetPeer) and len(batch) > 1:
             # If this fails, set the peers one by one to find out which ones fail. Setting a peer twice does no harm.
             with suppress(*FAILURES):
                 await self._set_peers([action for action in batch if isinstance(action, SetPeer)])
                 return [None] * len(batch)
-        if isinstance(batch[0], AddRoute | ReplaceRoute | RemoveRoute):
+        if isinstance(batch[0], diff.AddRoute | diff.ReplaceRoute | diff.RemoveRoute):
             return await self._change_routes(
-                [action for action in batch if isinstance(action, AddRoute | ReplaceRoute | RemoveRoute)]
+                [action for action in batch if isinstance(action, diff.AddRoute | diff.ReplaceRoute | diff.RemoveRoute)]
             )
         outcomes: list[Problem | None] = []
         for action in batch:
@@ -306,13 +290,15 @@ class Kernel:
             [replace(change, handshake=change.handshake or self._replacing) for change in changes]
         )
 
-    async def _change_routes(self, actions: Sequence[AddRoute | ReplaceRoute | RemoveRoute]) -> list[Problem | None]:
+    async def _change_routes(
+        self, actions: Sequence[diff.AddRoute | diff.ReplaceRoute | diff.RemoveRoute]
+    ) -> list[Problem | None]:
         try:
             routes = [self._kernel_route(action.route) for action in actions]
-            if isinstance(actions[0], RemoveRoute):
+            if isinstance(actions[0], diff.RemoveRoute):
                 requests = [rtnetlink.remove_route(route) for route in routes]
             else:
-                is_replaced = isinstance(actions[0], ReplaceRoute)
+                is_replaced = isinstance(actions[0], diff.ReplaceRoute)
                 requests = [rtnetlink.add_route(route, replace=is_replaced) for route in routes]
             outcomes = await in_thread(lambda netlink: netlink.attempt(requests))
         except FAILURES as error:
@@ -323,44 +309,46 @@ class Kernel:
             for action, error in zip(actions, outcomes, strict=True)
         ]
 
-    async def _perform(self, action: Action) -> None:
+    async def _perform(self, action: diff.Action) -> None:
         match action:
-            case CreateDevice():
+            case diff.CreateDevice():
                 await self._create()
-            case ConfigureDevice() | SetPeer() | DiscardAllowedIps() | RemovePeer():
+            case diff.ConfigureDevice() | SetPeer() | diff.DiscardAllowedIps() | diff.RemovePeer():
                 await self._perform_on_device(action)
-            case SetMtu() | BringUp() | AddAddress() | RemoveAddress():
+            case diff.SetMtu() | diff.BringUp() | diff.AddAddress() | diff.RemoveAddress():
                 await self._perform_on_link(action)
-            case AddRoute() | ReplaceRoute() | RemoveRoute():
+            case diff.AddRoute() | diff.ReplaceRoute() | diff.RemoveRoute():
                 raise AssertionError("_change_routes performs these")
             case _:
                 assert_never(action)
 
-    async def _perform_on_device(self, action: ConfigureDevice | SetPeer | DiscardAllowedIps | RemovePeer) -> None:
+    async def _perform_on_device(
+        self, action: diff.ConfigureDevice | SetPeer | diff.DiscardAllowedIps | diff.RemovePeer
+    ) -> None:
         match action:
-            case ConfigureDevice(private_key=private_key, listen_port=listen_port):
+            case diff.ConfigureDevice(private_key=private_key, listen_port=listen_port):
                 if listen_port is not None:
                     await _wait_for_port(listen_port)
                 await self._device.configure(private_key=private_key, listen_port=listen_port)
             case SetPeer():
                 await self._set_peers([action])
-            case DiscardAllowedIps(allowed_ips=allowed_ips):
+            case diff.DiscardAllowedIps(allowed_ips=allowed_ips):
                 await self._device.discard_allowed_ips(allowed_ips)
-            case RemovePeer(public_key=public_key):
+            case diff.RemovePeer(public_key=public_key):
                 await self._device.remove_peer(public_key)
             case _:
                 assert_never(action)
 
-    async def _perform_on_link(self, action: SetMtu | BringUp | AddAddress | RemoveAddress) -> None:
+    async def _perform_on_link(self, action: diff.SetMtu | diff.BringUp | diff.AddAddress | diff.RemoveAddress) -> None:
         index = self._require_index()
         match action:
-            case SetMtu(mtu=mtu):
+            case diff.SetMtu(mtu=mtu):
                 await _perform(rtnetlink.set_mtu(index, mtu))
-            case BringUp():
+            case diff.BringUp():
                 await _perform(rtnetlink.bring_up(index))
-            case AddAddress(address=address):
+            case diff.AddAddress(address=address):
                 await _perform(rtnetlink.add_address(index, address))
-            case RemoveAddress(address=address):
+            case diff.RemoveAddress(address=address):
                 await _perform(rtnetlink.remove_address(index, address), allowed=errno.EADDRNOTAVAIL)
             case _:
                 assert_never(action)
@@ -420,8 +408,8 @@ def _restore_name(netlink: RouteSocket, interface: str) -> list[Change]:
     return [Change(f"the name of {interface}", device.name, interface)]
 
 
-def _problem(action: Action, error: UserError | OSError) -> Problem:
-    if isinstance(action, AddRoute | ReplaceRoute | RemoveRoute):
+def _problem(action: diff.Action, error: UserError | OSError) -> Problem:
+    if isinstance(action, diff.AddRoute | diff.ReplaceRoute | diff.RemoveRoute):
         return problem_of(codes.ROUTE_FAILED, describe(action), error, subject=str(action.route.destination))
     return problem_of(codes.TUNNEL_DEVICE_FAILED, describe(action), error)
 
@@ -438,11 +426,11 @@ async def _perform(request: Request, *, allowed: int = 0) -> None:
     await in_thread(lambda netlink: netlink.perform(request, allowed=(allowed,)))
 
 
-def _batches(actions: Iterable[Action]) -> Iterator[list[Action]]:
+def _batches(actions: Iterable[diff.Action]) -> Iterator[list[diff.Action]]:
     """Group successive actions of the same kind."""
     for _, batch in groupby(actions, type):
-        while some := list(islice(batch, BATCH_MAX)):
-            yield some
+        while portion := list(islice(batch, BATCH_MAX)):
+            yield portion
 
 
 async def _wait_for_port(port: int) -> None:
@@ -454,9 +442,9 @@ async def _wait_for_port(port: int) -> None:
         await asyncio.sleep(0.02)
 
 
-def _routes(found: Iterable[KernelRoute], index: int | None) -> Iterable[Route]:
+def _routes(routes: Iterable[KernelRoute], index: int | None) -> Iterable[Route]:
     """The routes to peers, and the unreachable ones. Our routes to pods use other interfaces."""
-    for route in found:
+    for route in routes:
         if route.table != MAIN_TABLE:
             continue
         if route.kind == "unicast" and index is not None and route.index == index:

@@ -3,59 +3,51 @@
 from typing import assert_never
 
 from weavemesh.linux.wireguard.device import SetPeer
-from weavemesh.tunnel.diff import (
-    Action,
-    AddAddress,
-    AddRoute,
-    BringUp,
-    ConfigureDevice,
-    CreateDevice,
-    DiscardAllowedIps,
-    RemoveAddress,
-    RemovePeer,
-    RemoveRoute,
-    ReplaceRoute,
-    SetMtu,
-)
+from weavemesh.tunnel import diff
 from weavemesh.tunnel.interface import ApplyReport
 
 
-def describe(action: Action) -> str:
+def describe(action: diff.Action) -> str:
     """What an action does, as the subject of a sentence."""
     match action:
         case SetPeer(public_key=key):
             return f"setting up the tunnel to {key.text()}"
-        case DiscardAllowedIps(allowed_ips=networks):
+        case diff.DiscardAllowedIps(allowed_ips=networks):
             return f"removing {len(networks)} allowed IPs"
-        case RemovePeer(public_key=key):
+        case diff.RemovePeer(public_key=key):
             return f"removing the tunnel to {key.text()}"
-        case AddRoute(route=route):
+        case diff.AddRoute(route=route):
             return f"adding the route to {route.destination}"
-        case ReplaceRoute(route=route):
+        case diff.ReplaceRoute(route=route):
             return f"changing the route to {route.destination}"
-        case RemoveRoute(route=route):
+        case diff.RemoveRoute(route=route):
             return f"removing the route to {route.destination}"
         case _:
             return _describe_device_change(action)
 
 
 def _describe_device_change(
-    action: CreateDevice | ConfigureDevice | SetMtu | BringUp | AddAddress | RemoveAddress,
+    action: diff.CreateDevice
+    | diff.ConfigureDevice
+    | diff.SetMtu
+    | diff.BringUp
+    | diff.AddAddress
+    | diff.RemoveAddress,
 ) -> str:
     match action:
-        case CreateDevice(interface=interface):
+        case diff.CreateDevice(interface=interface):
             return f"creating the tunnel device {interface}"
-        case ConfigureDevice(listen_port=None):
+        case diff.ConfigureDevice(listen_port=None):
             return "setting the tunnel device's key"
-        case ConfigureDevice(listen_port=port):
+        case diff.ConfigureDevice(listen_port=port):
             return f"setting the tunnel device's UDP port to {port}"
-        case SetMtu(mtu=mtu):
+        case diff.SetMtu(mtu=mtu):
             return f"setting the tunnel device's MTU to {mtu}"
-        case BringUp():
+        case diff.BringUp():
             return "bringing the tunnel device up"
-        case AddAddress(address=address):
+        case diff.AddAddress(address=address):
             return f"adding the address {address} to the tunnel device"
-        case RemoveAddress(address=address):
+        case diff.RemoveAddress(address=address):
             return f"removing the address {address} from the tunnel device"
         case _:
             assert_never(action)
@@ -67,13 +59,13 @@ def changed_by_others(report: ApplyReport, interface: str) -> dict[str, str]:
     Each thing comes with the subject of its problem.
     """
     for kind, thing in (
-        (CreateDevice, "the tunnel device (deleted)"),
-        (BringUp, "the tunnel device (brought down)"),
-        (ConfigureDevice | SetMtu, "the settings of the tunnel device"),
-        (AddAddress, "the addresses of the tunnel device"),
+        (diff.CreateDevice, "the tunnel device (deleted)"),
+        (diff.BringUp, "the tunnel device (brought down)"),
+        (diff.ConfigureDevice | diff.SetMtu, "the settings of the tunnel device"),
+        (diff.AddAddress, "the addresses of the tunnel device"),
     ):
         if any(isinstance(action, kind) for action in report.actions):
             return {thing: interface}
-    if any(isinstance(action, AddRoute | ReplaceRoute) for action in report.actions):
+    if any(isinstance(action, diff.AddRoute | diff.ReplaceRoute) for action in report.actions):
         return {"the routes of the mesh": "routes"}
     return {change.name: change.name for change in report.settings}

@@ -188,15 +188,15 @@ def incremental_diff(applied: DesiredState, desired: DesiredState) -> tuple[Acti
     return diff(changes, observed, now=0.0)
 
 
-def _without_common_ends(one: tuple[T, ...], other: tuple[T, ...]) -> tuple[tuple[T, ...], tuple[T, ...]]:
+def _without_common_ends(first: tuple[T, ...], second: tuple[T, ...]) -> tuple[tuple[T, ...], tuple[T, ...]]:
     """Both tuples without the identical objects at their beginnings and at their ends."""
-    length = min(len(one), len(other))
+    length = min(len(first), len(second))
     start = end = 0
-    while start < length and one[start] is other[start]:
+    while start < length and first[start] is second[start]:
         start += 1
-    while end < length - start and one[-1 - end] is other[-1 - end]:
+    while end < length - start and first[-1 - end] is second[-1 - end]:
         end += 1
-    return one[start : len(one) - end], other[start : len(other) - end]
+    return first[start : len(first) - end], second[start : len(second) - end]
 
 
 def absent(interface: str, routes: tuple[Route, ...]) -> ObservedState:

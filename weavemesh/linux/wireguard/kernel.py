@@ -14,15 +14,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from pyroute2.netlink import CTRL_CMD_GETFAMILY, GENL_ID_CTRL, NETLINK_GENERIC, ctrlmsg
-from pyroute2.netlink.generic.wireguard import (
-    WG_CMD_GET_DEVICE,
-    WG_CMD_SET_DEVICE,
-    WG_GENL_NAME,
-    WG_GENL_VERSION,
-    WGPEER_F_REMOVE_ME,
-    WGPEER_F_UPDATE_ONLY,
-    wgmsg,
-)
+from pyroute2.netlink.generic import wireguard
 
 from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.linux import rtnetlink
@@ -97,7 +89,7 @@ class KernelWireGuard:
 
     async def renew_peer(self, peer: SetPeer) -> None:
         """See Device."""
-        await self._send_peers([_peer(peer.public_key, WGPEER_F_REMOVE_ME), *_encode_peer(peer)])
+        await self._send_peers([_peer(peer.public_key, wireguard.WGPEER_F_REMOVE_ME), *_encode_peer(peer)])
 
     async def discard_allowed_ips(self, allowed_ips: tuple[IPNetwork, ...]) -> None:
         """See Device."""
@@ -107,7 +99,7 @@ class KernelWireGuard:
 
     async def remove_peer(self, public_key: PublicKey) -> None:
         """See Device."""
-        await self._send_peers([_peer(public_key, WGPEER_F_REMOVE_ME)])
+        await self._send_peers([_peer(public_key, wireguard.WGPEER_F_REMOVE_ME)])
 
     async def close(self) -> None:
         """See Device: there is nothing to release."""
@@ -116,29 +108,29 @@ class KernelWireGuard:
         """Send changes of peers to the kernel, in order, in as few requests as possible."""
 
         def change(netlink: NetlinkSocket) -> None:
-            for some in _split(peers):
-                self._change(netlink, [("WGDEVICE_A_PEERS", [{"attrs": peer} for peer in some])])
+            for portion in _split(peers):
+                self._change(netlink, [("WGDEVICE_A_PEERS", [{"attrs": peer} for peer in portion])])
 
         await self._in_thread(change)
 
     def _change(self, netlink: NetlinkSocket, settings: Attributes) -> None:
         self.requests += 1
-        message = self._message(netlink, WG_CMD_SET_DEVICE, settings)
+        message = self._message(netlink, wireguard.WG_CMD_SET_DEVICE, settings)
         netlink.perform(request(f"change {self._interface}", message, self._family))
 
     def _read(self, netlink: NetlinkSocket) -> DeviceState:
-        question = self._message(netlink, WG_CMD_GET_DEVICE, [])
+        question = self._message(netlink, wireguard.WG_CMD_GET_DEVICE, [])
         return _decode(netlink.dump(request(f"read {self._interface}", question, self._family)))
 
     def _message(self, netlink: NetlinkSocket, command: int, settings: Attributes) -> Message:
         if not self._family:  # the kernel chooses this number when it loads the module
             question = ctrlmsg()
             question["cmd"], question["version"] = CTRL_CMD_GETFAMILY, 1
-            question["attrs"] = [("CTRL_ATTR_FAMILY_NAME", WG_GENL_NAME)]
+            question["attrs"] = [("CTRL_ATTR_FAMILY_NAME", wireguard.WG_GENL_NAME)]
             answer = netlink.ask(request("look up WireGuard", question, GENL_ID_CTRL))
             self._family = attributes(answer)["CTRL_ATTR_FAMILY_ID"]
-        message = wgmsg()
-        message["cmd"], message["version"] = command, WG_GENL_VERSION
+        message = wireguard.wgmsg()
+        message["cmd"], message["version"] = command, wireguard.WG_GENL_VERSION
         message["attrs"] = [("WGDEVICE_A_IFNAME", self._interface), *settings]
         return message
 
@@ -186,15 +178,17 @@ def _encode_peer(change: SetPeer) -> Iterator[Attributes]:
     if change.endpoint is not None:
         endpoint = {"addr": str(change.endpoint.address), "port": change.endpoint.port}
         settings.append(("WGPEER_A_ENDPOINT", endpoint))
-    flags = WGPEER_F_UPDATE_ONLY if change.exists else 0
+    flags = wireguard.WGPEER_F_UPDATE_ONLY if change.exists else 0
     for start in range(0, max(1, len(change.allowed_ips)), ALLOWED_IPS_MAX):
-        portion = [_allowed_ip(one) for one in change.allowed_ips[start : start + ALLOWED_IPS_MAX]]
+        portion = [_allowed_ip(network) for network in change.allowed_ips[start : start + ALLOWED_IPS_MAX]]
         yield _peer(change.public_key, flags, *settings, ("WGPEER_A_ALLOWEDIPS", portion))
-        settings, flags = [], WGPEER_F_UPDATE_ONLY
+        settings, flags = [], wireguard.WGPEER_F_UPDATE_ONLY
     if change.handshake:
         # Enabling keepalives sends one at once, which starts a handshake. Then they are disabled again.
         for seconds in (1, 0):
-            yield _peer(change.public_key, WGPEER_F_UPDATE_ONLY, ("WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL", seconds))
+            yield _peer(
+                change.public_key, wireguard.WGPEER_F_UPDATE_ONLY, ("WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL", seconds)
+            )
 
 
 def _allowed_ip(network: IPNetwork) -> dict[str, Attributes]:
@@ -236,7 +230,7 @@ def _decode(messages: Iterable[Message]) -> DeviceState:
         listen_port = device.get("WGDEVICE_A_LISTEN_PORT", listen_port)
         for peer in map(attributes, device.get("WGDEVICE_A_PEERS", ())):
             parts.setdefault(peer["WGPEER_A_PUBLIC_KEY"].decode(), []).append(peer)
-    return DeviceState(private_key, listen_port, tuple(_observed(key, found) for key, found in parts.items()))
+    return DeviceState(private_key, listen_port, tuple(_observed(key, peer_parts) for key, peer_parts in parts.items()))
 
 
 def _observed(key: str, parts: Sequence[dict[str, Any]]) -> ObservedPeer:
@@ -249,7 +243,9 @@ def _observed(key: str, parts: Sequence[dict[str, Any]]) -> ObservedPeer:
         public_key=PublicKey.from_text(key),
         preshared_key=secret if any(bytes(secret)) else None,
         endpoint=Endpoint(ip_address(endpoint["addr"]), endpoint["port"]) if endpoint else None,
-        allowed_ips=tuple(ip_network(one["addr"]) for part in parts for one in part.get("WGPEER_A_ALLOWEDIPS", ())),
+        allowed_ips=tuple(
+            ip_network(allowed["addr"]) for part in parts for allowed in part.get("WGPEER_A_ALLOWEDIPS", ())
+        ),
         last_handshake=handshake["tv_sec"] + handshake["tv_nsec"] / 1e9 if handshake["tv_sec"] else None,
         rx_bytes=first["WGPEER_A_RX_BYTES"],
         tx_bytes=first["WGPEER_A_TX_BYTES"],

@@ -27,18 +27,8 @@ from weavemesh.base.errors import permission_remedy
 from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork, PrivateKey, PublicKey
 from weavemesh.linux import codes, rtnetlink
+from weavemesh.linux.wireguard import uapi
 from weavemesh.linux.wireguard.device import DeviceError, DeviceState, SetPeer, port_is_taken
-from weavemesh.linux.wireguard.uapi import (
-    GET,
-    StateReader,
-    UapiViolation,
-    decode_errno,
-    encode_device,
-    encode_discard,
-    encode_peers,
-    encode_removal,
-    encode_renewal,
-)
 
 PROGRAM: Final = "wireguard-go"
 SOCKET_FOLDER: Final = Path("/var/run/wireguard")
@@ -67,7 +57,7 @@ class Userspace:
         self._was_served = False
         self._path = SOCKET_FOLDER / f"{interface}.sock"
         self._socket_lock = asyncio.Lock()
-        self._reader = StateReader()
+        self._reader = uapi.StateReader()
 
     def is_held(self) -> bool:
         """See Device."""
@@ -195,32 +185,32 @@ class Userspace:
 
     async def read(self) -> DeviceState:
         """See Device."""
-        answer = await self._request(GET)
+        answer = await self._request(uapi.GET)
         self._was_served = True
         try:
             return self._reader.read(answer)
-        except UapiViolation as error:
+        except uapi.UapiViolation as error:
             raise DeviceError(f"{PROGRAM} gave {error}") from error
 
     async def configure(self, *, private_key: PrivateKey | None, listen_port: int | None) -> None:
         """See Device."""
-        await self._request(encode_device(private_key=private_key, listen_port=listen_port))
+        await self._request(uapi.encode_device(private_key=private_key, listen_port=listen_port))
 
     async def set_peers(self, changes: Sequence[SetPeer]) -> None:
         """See Device."""
-        await self._request(encode_peers(changes))
+        await self._request(uapi.encode_peers(changes))
 
     async def renew_peer(self, peer: SetPeer) -> None:
         """See Device."""
-        await self._request(encode_renewal(peer))
+        await self._request(uapi.encode_renewal(peer))
 
     async def discard_allowed_ips(self, allowed_ips: tuple[IPNetwork, ...]) -> None:
         """See Device."""
-        await self._request(encode_discard(allowed_ips))
+        await self._request(uapi.encode_discard(allowed_ips))
 
     async def remove_peer(self, public_key: PublicKey) -> None:
         """See Device."""
-        await self._request(encode_removal(public_key))
+        await self._request(uapi.encode_removal(public_key))
 
     async def wait_until_gone(self) -> bool:
         """Wait until the process of the deleted interface has ended. True if it left its socket, which is removed.
@@ -257,8 +247,8 @@ class Userspace:
             raise DeviceError(f"{PROGRAM} answered with more than {_ANSWER_BYTES_MAX} bytes") from error
         try:
             text = answer.decode("ascii")
-            number = decode_errno(text)
-        except (UnicodeDecodeError, UapiViolation) as error:
+            number = uapi.decode_errno(text)
+        except (UnicodeDecodeError, uapi.UapiViolation) as error:
             raise DeviceError(f"{PROGRAM} gave an answer that is not in WireGuard's configuration protocol") from error
         if number == errno.EADDRINUSE:
             raise port_is_taken()

@@ -8,33 +8,10 @@ import pytest
 
 from gossip import UNPROVEN, PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.events import (
-    DIRECT,
-    AddressesChanged,
-    CheckAnswered,
-    CheckReceived,
-    ConnectivityCheck,
-    DeviceEndpoints,
-    ObservedEndpointsChanged,
-    PathOutput,
-    PathPeers,
-    PathsChanged,
-    SendSignal,
-    SetEndpoint,
-    SignalMessage,
-    SignalReceived,
-    TunnelAnswered,
-    TunnelSilent,
-)
+from weavemesh.connectivity import events, timing
+from weavemesh.connectivity.events import DIRECT
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.peer_path import PeerPath
-from weavemesh.connectivity.timing import (
-    REAPPLY_AFTER_S,
-    REFRESH_INTERVAL_S,
-    REFRESH_WITHOUT_NAT_S,
-    RELAY_AFTER_S,
-    SIGNAL_AFTER_S,
-)
 from weavemesh.peers.peer import PathPeer
 
 US, PEER, LATER = PeerName("a"), PeerName("b"), PeerName("c")
@@ -44,15 +21,15 @@ OURS = Endpoint(IPv4Address("203.0.113.1"), 20000)
 
 def path_finder(*endpoints: Endpoint) -> PathFinder:
     paths = PathFinder(name=US, nonce=100)
-    paths.receive(PathPeers({PEER: PathPeer(endpoints, range(0), reachable=True)}), 0.0)
+    paths.receive(events.PathPeers({PEER: PathPeer(endpoints, range(0), reachable=True)}), 0.0)
     return paths
 
 
-def checks_at(output: PathOutput, endpoint: Endpoint) -> TypeGuard[ConnectivityCheck]:
-    return isinstance(output, ConnectivityCheck) and output.endpoint == endpoint
+def checks_at(output: events.PathOutput, endpoint: Endpoint) -> TypeGuard[events.ConnectivityCheck]:
+    return isinstance(output, events.ConnectivityCheck) and output.endpoint == endpoint
 
 
-def run(paths: PathFinder, *, until: float) -> list[PathOutput]:
+def run(paths: PathFinder, *, until: float) -> list[events.PathOutput]:
     outputs = []
     while (now := paths.deadline()) is not None and now <= until:
         paths.tick(now)
@@ -62,43 +39,43 @@ def run(paths: PathFinder, *, until: float) -> list[PathOutput]:
 
 def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled() -> None:
     paths = path_finder(FIRST, SECOND)
-    assert run(paths, until=SIGNAL_AFTER_S / 2) == [
-        ConnectivityCheck(PEER, FIRST, 101),
-        ConnectivityCheck(PEER, SECOND, 102),
+    assert run(paths, until=timing.SIGNAL_AFTER_S / 2) == [
+        events.ConnectivityCheck(PEER, FIRST, 101),
+        events.ConnectivityCheck(PEER, SECOND, 102),
     ]
-    assert SendSignal(PEER, SignalMessage((), (), (), has_no_path=True, wants_reply=True)) in run(
-        paths, until=SIGNAL_AFTER_S
+    assert events.SendSignal(PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True)) in run(
+        paths, until=timing.SIGNAL_AFTER_S
     )
 
 
 def test_a_peer_that_answers_at_once_is_not_signalled() -> None:
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 101, OURS), SIGNAL_AFTER_S / 2)
-    assert not [output for output in run(paths, until=10.0) if isinstance(output, SendSignal)]
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), timing.SIGNAL_AFTER_S / 2)
+    assert not [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
 
 
 def test_signals_are_delayed_when_processor_time_is_short() -> None:
     paths = path_finder(FIRST)
     paths.tick(1.0)  # was due at 0
     paths.outputs()
-    paths.receive(PathPeers({LATER: PathPeer((SECOND,), range(0), reachable=True)}), 1.0)
-    soon = run(paths, until=1.0 + 5 * SIGNAL_AFTER_S)
-    assert ConnectivityCheck(LATER, SECOND, 102) in soon
-    assert not [output for output in soon if isinstance(output, SendSignal)]
-    assert [output for output in run(paths, until=10.0) if isinstance(output, SendSignal)]
+    paths.receive(events.PathPeers({LATER: PathPeer((SECOND,), range(0), reachable=True)}), 1.0)
+    soon = run(paths, until=1.0 + 5 * timing.SIGNAL_AFTER_S)
+    assert events.ConnectivityCheck(LATER, SECOND, 102) in soon
+    assert not [output for output in soon if isinstance(output, events.SendSignal)]
+    assert [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
 
 
 def test_the_first_endpoint_that_answers_is_set_on_the_device() -> None:
     paths = path_finder(FIRST, SECOND)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 102, OURS), 0.02)
+    paths.receive(events.CheckAnswered(PEER, 102, OURS), 0.02)
     assert paths.outputs()[-3:] == [
-        ObservedEndpointsChanged(),
-        SetEndpoint(PEER, SECOND, send_keepalive=True),
-        PathsChanged(),
+        events.ObservedEndpointsChanged(),
+        events.SetEndpoint(PEER, SECOND, send_keepalive=True),
+        events.PathsChanged(),
     ]
-    paths.receive(CheckAnswered(PEER, 101, OURS), 0.03)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.03)
     assert paths.outputs() == []
     view = paths.view(PEER)
     assert view is not None and (view.via, view.endpoint, view.reason) == (DIRECT, SECOND, "")
@@ -109,94 +86,104 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device() -> None:
 def test_the_endpoint_of_a_first_path_is_set_again_once() -> None:
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 101, OURS), 0.02)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
     paths.outputs()
-    outputs = run(paths, until=REFRESH_INTERVAL_S + 1)
-    assert outputs == [SetEndpoint(PEER, FIRST, send_keepalive=False), ConnectivityCheck(PEER, FIRST, 102)]
+    outputs = run(paths, until=timing.REFRESH_INTERVAL_S + 1)
+    assert outputs == [
+        events.SetEndpoint(PEER, FIRST, send_keepalive=False),
+        events.ConnectivityCheck(PEER, FIRST, 102),
+    ]
 
 
 def test_the_endpoint_of_a_new_path_is_set_again_several_times() -> None:
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 101, OURS), 0.02)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
     run(paths, until=3.0)
-    paths.receive(TunnelSilent(PEER), 4.0)
-    paths.receive(CheckReceived(PEER, ELSEWHERE), 4.0)
+    paths.receive(events.TunnelSilent(PEER), 4.0)
+    paths.receive(events.CheckReceived(PEER, ELSEWHERE), 4.0)
     nonce = next(output.nonce for output in run(paths, until=4.0) if checks_at(output, ELSEWHERE))
-    paths.receive(CheckAnswered(PEER, nonce, OURS), 4.1)
+    paths.receive(events.CheckAnswered(PEER, nonce, OURS), 4.1)
     paths.outputs()
-    again = [output for output in run(paths, until=8.0) if isinstance(output, SetEndpoint)]
-    assert again == [SetEndpoint(PEER, ELSEWHERE, send_keepalive=False)] * len(REAPPLY_AFTER_S)
+    again = [output for output in run(paths, until=8.0) if isinstance(output, events.SetEndpoint)]
+    assert again == [events.SetEndpoint(PEER, ELSEWHERE, send_keepalive=False)] * len(timing.REAPPLY_AFTER_S)
 
 
 def test_a_path_without_nat_is_rarely_refreshed() -> None:
     paths = PathFinder(name=US, nonce=100)
-    paths.receive(AddressesChanged((OURS.address,)), 0.0)
-    paths.receive(PathPeers({PEER: PathPeer((FIRST,), range(0), reachable=True, own=(FIRST,))}), 0.0)
+    paths.receive(events.AddressesChanged((OURS.address,)), 0.0)
+    paths.receive(events.PathPeers({PEER: PathPeer((FIRST,), range(0), reachable=True, own=(FIRST,))}), 0.0)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 101, OURS), 0.02)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
     paths.outputs()
-    checks = [output for output in run(paths, until=4 * REFRESH_INTERVAL_S) if isinstance(output, ConnectivityCheck)]
+    checks = [
+        output
+        for output in run(paths, until=4 * timing.REFRESH_INTERVAL_S)
+        if isinstance(output, events.ConnectivityCheck)
+    ]
     assert checks == []
-    assert ConnectivityCheck(PEER, FIRST, 102) in run(paths, until=REFRESH_WITHOUT_NAT_S + 1)
+    assert events.ConnectivityCheck(PEER, FIRST, 102) in run(paths, until=timing.REFRESH_WITHOUT_NAT_S + 1)
 
 
 def test_a_check_from_an_unknown_endpoint_triggers_a_check_to_it() -> None:
     paths = path_finder(FIRST)
     paths.outputs()
-    paths.receive(CheckReceived(PEER, ELSEWHERE), 0.01)
-    assert paths.outputs() == [ConnectivityCheck(PEER, ELSEWHERE, 101)]
+    paths.receive(events.CheckReceived(PEER, ELSEWHERE), 0.01)
+    assert paths.outputs() == [events.ConnectivityCheck(PEER, ELSEWHERE, 101)]
 
 
 def test_triggered_checks_are_limited() -> None:
     paths = path_finder(FIRST)
     paths.outputs()
     for moment_s in (0.01, 0.02, 0.03, 0.07):
-        paths.receive(CheckReceived(PEER, FIRST), moment_s)
-    assert paths.outputs() == [ConnectivityCheck(PEER, FIRST, 101), ConnectivityCheck(PEER, FIRST, 102)]
+        paths.receive(events.CheckReceived(PEER, FIRST), moment_s)
+    assert paths.outputs() == [events.ConnectivityCheck(PEER, FIRST, 101), events.ConnectivityCheck(PEER, FIRST, 102)]
     paths.tick(1.0)  # a second late
     paths.outputs()
     for moment_s in (1.0, 1.5, 2.0):
-        paths.receive(CheckReceived(PEER, FIRST), moment_s)
-    assert [output for output in paths.outputs() if isinstance(output, ConnectivityCheck)] == [
-        ConnectivityCheck(PEER, FIRST, 104)
+        paths.receive(events.CheckReceived(PEER, FIRST), moment_s)
+    assert [output for output in paths.outputs() if isinstance(output, events.ConnectivityCheck)] == [
+        events.ConnectivityCheck(PEER, FIRST, 104)
     ]
 
 
 def test_an_unexpected_answer_is_ignored() -> None:
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 999, OURS), 0.01)
-    paths.receive(CheckAnswered(LATER, 101, OURS), 0.01)
+    paths.receive(events.CheckAnswered(PEER, 999, OURS), 0.01)
+    paths.receive(events.CheckAnswered(LATER, 101, OURS), 0.01)
     assert paths.outputs() == [] and paths.via(PEER) is None
 
 
 def test_an_endpoint_found_by_the_device_is_adopted() -> None:
     paths = path_finder(FIRST)
     paths.outputs()
-    paths.receive(TunnelAnswered(PEER, 0.01), 0.1)
-    paths.receive(DeviceEndpoints({PEER: ELSEWHERE}), 0.2)
+    paths.receive(events.TunnelAnswered(PEER, 0.01), 0.1)
+    paths.receive(events.DeviceEndpoints({PEER: ELSEWHERE}), 0.2)
     assert paths.via(PEER) == DIRECT
-    assert not [output for output in paths.outputs() if isinstance(output, SetEndpoint)]
+    assert not [output for output in paths.outputs() if isinstance(output, events.SetEndpoint)]
 
 
 def test_a_new_endpoint_of_the_device_is_checked_before_use() -> None:
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 101, OURS), 0.02)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
     run(paths, until=4.0)
-    paths.receive(DeviceEndpoints({PEER: ELSEWHERE}), 5.0)
-    (check,) = (output for output in paths.outputs() if isinstance(output, ConnectivityCheck))
-    assert check == ConnectivityCheck(PEER, ELSEWHERE, 102)
-    paths.receive(CheckAnswered(PEER, 102, OURS), 5.1)
-    assert SetEndpoint(PEER, ELSEWHERE, send_keepalive=True) in paths.outputs()
+    paths.receive(events.DeviceEndpoints({PEER: ELSEWHERE}), 5.0)
+    (check,) = (output for output in paths.outputs() if isinstance(output, events.ConnectivityCheck))
+    assert check == events.ConnectivityCheck(PEER, ELSEWHERE, 102)
+    paths.receive(events.CheckAnswered(PEER, 102, OURS), 5.1)
+    assert events.SetEndpoint(PEER, ELSEWHERE, send_keepalive=True) in paths.outputs()
 
 
 def test_endpoints_from_a_signal_are_checked() -> None:
     paths = path_finder()
     run(paths, until=0.0)
-    paths.receive(SignalReceived(PEER, SignalMessage((ELSEWHERE,), (), (), has_no_path=True, wants_reply=False)), 3.0)
-    assert ConnectivityCheck(PEER, ELSEWHERE, 101) in run(paths, until=3.0)
+    paths.receive(
+        events.SignalReceived(PEER, events.SignalMessage((ELSEWHERE,), (), (), has_no_path=True, wants_reply=False)),
+        3.0,
+    )
+    assert events.ConnectivityCheck(PEER, ELSEWHERE, 101) in run(paths, until=3.0)
 
 
 def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path() -> None:
@@ -204,41 +191,44 @@ def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path() -> No
     for is_answered in (True, False):
         paths = path_finder(FIRST)
         run(paths, until=0.0)
-        paths.receive(CheckAnswered(PEER, 101, OURS), 0.02)
-        paths.receive(SignalReceived(PEER, SignalMessage((), (), (LATER,), has_no_path=False, wants_reply=False)), 5.0)
-        assert [output for output in paths.outputs() if isinstance(output, ConnectivityCheck)] == [
-            ConnectivityCheck(PEER, FIRST, 102)
+        paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+        paths.receive(
+            events.SignalReceived(PEER, events.SignalMessage((), (), (LATER,), has_no_path=False, wants_reply=False)),
+            5.0,
+        )
+        assert [output for output in paths.outputs() if isinstance(output, events.ConnectivityCheck)] == [
+            events.ConnectivityCheck(PEER, FIRST, 102)
         ]
-        paths.receive(TunnelAnswered(PEER, 0.01), 5.1)
+        paths.receive(events.TunnelAnswered(PEER, 0.01), 5.1)
         if is_answered:
-            paths.receive(CheckAnswered(PEER, 102, OURS), 5.2)
-        run(paths, until=5.0 + RELAY_AFTER_S)
+            paths.receive(events.CheckAnswered(PEER, 102, OURS), 5.2)
+        run(paths, until=5.0 + timing.RELAY_AFTER_S)
         assert paths.via(PEER) == (DIRECT if is_answered else None)
 
 
 def test_a_silent_direct_path_is_used_again_after_a_direct_answer() -> None:
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(CheckAnswered(PEER, 101, OURS), 0.02)
-    paths.receive(TunnelSilent(PEER), 5.0)
-    paths.receive(TunnelAnswered(PEER, 0.01), 5.1)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+    paths.receive(events.TunnelSilent(PEER), 5.0)
+    paths.receive(events.TunnelAnswered(PEER, 0.01), 5.1)
     assert paths.via(PEER) is None
     (check,) = (output for output in run(paths, until=5.0) if checks_at(output, FIRST))
-    paths.receive(CheckAnswered(PEER, check.nonce, OURS), 5.2)
+    paths.receive(events.CheckAnswered(PEER, check.nonce, OURS), 5.2)
     assert paths.via(PEER) == DIRECT
 
 
 def test_a_removed_peer_is_forgotten() -> None:
     paths = path_finder(FIRST)
-    paths.receive(PathPeers({}), 1.0)
+    paths.receive(events.PathPeers({}), 1.0)
     assert paths.view(PEER) is None and paths.via(PEER) is None
     assert paths.deadline() is None
 
 
-def with_ghosts(*, reachable: bool) -> tuple[PathFinder, PathPeers]:
+def with_ghosts(*, reachable: bool) -> tuple[PathFinder, events.PathPeers]:
     paths = PathFinder(name=US, nonce=100, lineage_of=lambda peer: (UNPROVEN, "mallory", peer))
     ghosts = {PeerName(f"ghost{number}"): PathPeer((FIRST,), range(0), reachable) for number in range(1000)}
-    return paths, PathPeers(ghosts)
+    return paths, events.PathPeers(ghosts)
 
 
 def test_silent_peers_cause_no_pass_over_all_peers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -270,8 +260,8 @@ def test_a_peer_that_has_never_answered_is_searched_only_while_the_mesh_reaches_
 
 def test_a_peer_cannot_answer_a_check_to_the_endpoint_of_another_host() -> None:
     paths = PathFinder(name=US, nonce=100, rng=Random(1))
-    paths.receive(PathPeers({PEER: PathPeer((FIRST, SECOND), range(0), reachable=True)}), 0.0)
+    paths.receive(events.PathPeers({PEER: PathPeer((FIRST, SECOND), range(0), reachable=True)}), 0.0)
     received = next(output for output in run(paths, until=0.0) if checks_at(output, FIRST))
     for guess in (received.nonce, received.nonce + 1, 102):
-        paths.receive(CheckAnswered(PEER, guess, OURS), 0.01)
+        paths.receive(events.CheckAnswered(PEER, guess, OURS), 0.01)
     assert paths.checked(PEER) == (FIRST,)

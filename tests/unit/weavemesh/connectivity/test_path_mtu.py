@@ -3,27 +3,16 @@
 from ipaddress import IPv4Address, IPv4Network
 from random import Random
 
-from weavemesh.connectivity.path_mtu import (
-    COPIES,
-    RAISE_INTERVAL_S,
-    RAISES_MAX,
-    SHORT_PROBES_BETWEEN,
-    MtuChanged,
-    PathChanged,
-    PathMtus,
-    ProbeSent,
-    SendSizedProbe,
-    common_sizes,
-)
+from weavemesh.connectivity import path_mtu
 from weavemesh.connectivity.tunnel_prober import ProbeAnswered, ProbeTargets, TunnelsInUse
 from weavemesh.peers.peer import ProbeName
 
 PEER, THERE, NETWORK = ProbeName("peer"), IPv4Address("10.33.0.1"), IPv4Network("10.33.0.0/24")
 
 
-def path_mtus(*, device_mtu: int = 1420, adopted: int | None = None, used: bool = True) -> PathMtus:
+def path_mtus(*, device_mtu: int = 1420, adopted: int | None = None, used: bool = True) -> path_mtu.PathMtus:
     found = {} if adopted is None else {NETWORK: adopted}
-    mtus = PathMtus(
+    mtus = path_mtu.PathMtus(
         device_mtu=device_mtu,
         unproven=min(device_mtu, 1408 if device_mtu > 1420 else 1420),
         adopted=found,
@@ -34,28 +23,28 @@ def path_mtus(*, device_mtu: int = 1420, adopted: int | None = None, used: bool 
     return mtus
 
 
-def probe(mtus: PathMtus, nonce: int, now: float, *, short: bool = False) -> int:
+def probe(mtus: path_mtu.PathMtus, nonce: int, now: float, *, short: bool = False) -> int:
     """Let the prober send a probe; return its size."""
     packet_bytes = 0 if short else mtus.probe_bytes(PEER)
-    mtus.receive(ProbeSent(PEER, nonce, packet_bytes), now)
+    mtus.receive(path_mtu.ProbeSent(PEER, nonce, packet_bytes), now)
     return packet_bytes
 
 
-def answer(mtus: PathMtus, nonce: int, now: float, *, source: IPv4Address = THERE) -> None:
+def answer(mtus: path_mtu.PathMtus, nonce: int, now: float, *, source: IPv4Address = THERE) -> None:
     mtus.receive(ProbeAnswered(nonce, source), now)
 
 
-def run_rounds(mtus: PathMtus, now: float, *, passes: int) -> tuple[list[list[int]], list[int]]:
+def run_rounds(mtus: path_mtu.PathMtus, now: float, *, passes: int) -> tuple[list[list[int]], list[int]]:
     """Answer all probes that fit until no more are sent. Return the sizes of each round, and the MTUs in their
     order.
     """
     rounds, changes = [], []
     while outputs := mtus.outputs():
-        asked = [output for output in outputs if isinstance(output, SendSizedProbe)]
-        changes += [output.packet_bytes for output in outputs if isinstance(output, MtuChanged)]
+        asked = [output for output in outputs if isinstance(output, path_mtu.SendSizedProbe)]
+        changes += [output.packet_bytes for output in outputs if isinstance(output, path_mtu.MtuChanged)]
         if asked:
             rounds.append(list(dict.fromkeys(output.packet_bytes for output in asked)))
-            assert len(asked) == COPIES * len(rounds[-1])
+            assert len(asked) == path_mtu.COPIES * len(rounds[-1])
         for output in asked:
             if output.packet_bytes <= passes:
                 answer(mtus, output.nonce, now + 0.01)
@@ -65,7 +54,7 @@ def run_rounds(mtus: PathMtus, now: float, *, passes: int) -> tuple[list[list[in
     return rounds, changes
 
 
-def lose_a_probe(mtus: PathMtus, now: float) -> None:
+def lose_a_probe(mtus: path_mtu.PathMtus, now: float) -> None:
     """A long probe has no answer, and the prober repeats it as a short one."""
     assert probe(mtus, 1, now) > 0
     probe(mtus, 2, now + 0.3, short=True)
@@ -83,7 +72,10 @@ def test_after_a_lost_probe_all_common_sizes_are_probed() -> None:
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     rounds, changes = run_rounds(mtus, 1.3, passes=1239)
-    assert rounds == [list(common_sizes(1420)), *[[size for size in common_sizes(1420) if size >= 1216]] * RAISES_MAX]
+    assert rounds == [
+        list(path_mtu.common_sizes(1420)),
+        *[[size for size in path_mtu.common_sizes(1420) if size >= 1216]] * path_mtu.RAISES_MAX,
+    ]
     assert changes == [1216] and mtus.proven(PEER) == 1216
 
 
@@ -91,19 +83,19 @@ def test_larger_sizes_are_probed_again_after_the_raise_interval() -> None:
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     run_rounds(mtus, 1.3, passes=1239)
-    for number, now in enumerate((100.0, 0.8 * RAISE_INTERVAL_S)):
+    for number, now in enumerate((100.0, 0.8 * path_mtu.RAISE_INTERVAL_S)):
         probe(mtus, 10 + number, now)
         answer(mtus, 10 + number, now)
         assert mtus.outputs() == []
-    probe(mtus, 20, 1.2 * RAISE_INTERVAL_S)
-    answer(mtus, 20, 1.2 * RAISE_INTERVAL_S)
-    assert run_rounds(mtus, 1.2 * RAISE_INTERVAL_S, passes=1420)[1] == [1420]
+    probe(mtus, 20, 1.2 * path_mtu.RAISE_INTERVAL_S)
+    answer(mtus, 20, 1.2 * path_mtu.RAISE_INTERVAL_S)
+    assert run_rounds(mtus, 1.2 * path_mtu.RAISE_INTERVAL_S, passes=1420)[1] == [1420]
 
 
 def test_a_probe_lost_by_chance_changes_nothing() -> None:
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
-    assert run_rounds(mtus, 1.3, passes=1420) == ([list(common_sizes(1420))], [])
+    assert run_rounds(mtus, 1.3, passes=1420) == ([list(path_mtu.common_sizes(1420))], [])
     assert mtus.proven(PEER) == 1420
 
 
@@ -134,7 +126,7 @@ def test_jumbo_frames_are_found_after_the_first_confirmation() -> None:
 
 def test_larger_sizes_are_probed_on_a_new_path() -> None:
     mtus = path_mtus(adopted=1216)
-    mtus.receive(PathChanged(PEER), 20.0)
+    mtus.receive(path_mtu.PathChanged(PEER), 20.0)
     assert mtus.proven(PEER) is None
     assert probe(mtus, 1, 20.0) == 1216
     answer(mtus, 1, 20.01)
@@ -157,21 +149,21 @@ def test_unexpected_answers_are_ignored() -> None:
     assert mtus.proven(PEER) is None
     unknown = ProbeName("unknown")
     assert mtus.probe_bytes(unknown) == 0
-    mtus.receive(ProbeSent(unknown, 3, 0), 1.0)
-    mtus.receive(PathChanged(unknown), 1.0)
+    mtus.receive(path_mtu.ProbeSent(unknown, 3, 0), 1.0)
+    mtus.receive(path_mtu.PathChanged(unknown), 1.0)
     assert mtus.mtu(unknown) == 1420
 
 
 def test_probes_through_idle_tunnels_are_limited() -> None:
     peers = {ProbeName(f"p{number:03}"): IPv4Address(f"10.33.{number}.1") for number in range(200)}
-    mtus = PathMtus(device_mtu=8921, unproven=1408, adopted={}, rng=Random(1))
+    mtus = path_mtu.PathMtus(device_mtu=8921, unproven=1408, adopted={}, rng=Random(1))
     mtus.receive(ProbeTargets(peers), 0.0)
 
     def confirm_all(now: float) -> set[IPv4Address]:
         for number, (name, address) in enumerate(peers.items()):
-            mtus.receive(ProbeSent(name, number, 1408), now)
+            mtus.receive(path_mtu.ProbeSent(name, number, 1408), now)
             mtus.receive(ProbeAnswered(number, address), now)
-        return {output.address for output in mtus.outputs() if isinstance(output, SendSizedProbe)}
+        return {output.address for output in mtus.outputs() if isinstance(output, path_mtu.SendSizedProbe)}
 
     assert 1 <= len(confirm_all(1.0)) <= 10
     last = list(peers)[-1]
@@ -194,9 +186,9 @@ def test_removed_and_moved_peers_are_forgotten() -> None:
 def test_most_probes_through_an_idle_tunnel_are_short() -> None:
     mtus = path_mtus(used=False)
     lengths = []
-    for nonce in range(2 * (SHORT_PROBES_BETWEEN + 1)):
+    for nonce in range(2 * (path_mtu.SHORT_PROBES_BETWEEN + 1)):
         lengths.append(probe(mtus, nonce, float(nonce)))
         answer(mtus, nonce, nonce + 0.01)
-    assert lengths == [1420, *[0] * SHORT_PROBES_BETWEEN] * 2
+    assert lengths == [1420, *[0] * path_mtu.SHORT_PROBES_BETWEEN] * 2
     mtus.receive(TunnelsInUse(frozenset({PEER})), 20.0)
     assert mtus.probe_bytes(PEER) == 1420

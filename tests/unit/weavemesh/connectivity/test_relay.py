@@ -4,21 +4,8 @@ from ipaddress import IPv4Address, IPv6Address
 
 from gossip import NO_ADDRESSES, PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.relay import (
-    ALLOCATION_LIFETIME_S,
-    END_HELD_S,
-    NONCES_MAX,
-    PAIRS_MAX,
-    USE_VALID_S,
-    AllocationAnswer,
-    AllocationRequested,
-    End,
-    Forwarding,
-    ForwardingsChanged,
-    Relay,
-    RelayFull,
-    RelayOutput,
-)
+from weavemesh.connectivity import relay as relaying
+from weavemesh.connectivity.relay import End, Relay
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 LOCAL = Endpoint(IPv4Address("192.0.2.1"), 26783)
@@ -30,20 +17,20 @@ def end(number: int, *, port: int = 6783) -> End:
 
 def allocate(
     relay: Relay, peer: PeerName, other: PeerName, where: End, *, nonce: int, now: float = 0.0, uses_relay: bool = False
-) -> list[RelayOutput]:
-    relay.receive(AllocationRequested(peer, other, where, nonce, uses_relay), now)
+) -> list[relaying.RelayOutput]:
+    relay.receive(relaying.AllocationRequested(peer, other, where, nonce, uses_relay), now)
     return relay.outputs()
 
 
 def test_two_peers_that_name_each_other_are_forwarded() -> None:
     relay = Relay(enabled=True, last_nonces={})
-    assert allocate(relay, A, B, end(1), nonce=1) == [AllocationAnswer(A, B, end(1), 1, False, False, False)]
+    assert allocate(relay, A, B, end(1), nonce=1) == [relaying.AllocationAnswer(A, B, end(1), 1, False, False, False)]
     assert relay.forwardings() == ()
     assert allocate(relay, B, A, end(2), nonce=1) == [
-        ForwardingsChanged(),
-        AllocationAnswer(B, A, end(2), 1, True, False, False),
+        relaying.ForwardingsChanged(),
+        relaying.AllocationAnswer(B, A, end(2), 1, True, False, False),
     ]
-    assert relay.forwardings() == (Forwarding(A, B, end(1), end(2)),)
+    assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
 def test_a_peer_that_names_another_one_is_not_forwarded() -> None:
@@ -60,16 +47,16 @@ def test_an_end_belongs_to_its_last_allocation() -> None:
     allocate(relay, B, A, end(2), nonce=1)
     allocate(relay, C, A, end(3), nonce=1)
     allocate(relay, A, C, end(1), nonce=2)
-    assert relay.forwardings() == (Forwarding(A, C, end(1), end(3)),)
+    assert relay.forwardings() == (relaying.Forwarding(A, C, end(1), end(3)),)
 
 
 def test_each_end_learns_whether_the_other_uses_the_relay() -> None:
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1, uses_relay=True)
     *_, answer = allocate(relay, B, A, end(2), nonce=1)
-    assert isinstance(answer, AllocationAnswer) and answer.both_allocated and answer.other_uses_relay
-    (later,) = allocate(relay, B, A, end(2), nonce=2, now=USE_VALID_S)
-    assert isinstance(later, AllocationAnswer) and later.both_allocated and not later.other_uses_relay, (
+    assert isinstance(answer, relaying.AllocationAnswer) and answer.both_allocated and answer.other_uses_relay
+    (later,) = allocate(relay, B, A, end(2), nonce=2, now=relaying.USE_VALID_S)
+    assert isinstance(later, relaying.AllocationAnswer) and later.both_allocated and not later.other_uses_relay, (
         "the peer may have switched to another relay"
     )
 
@@ -79,31 +66,31 @@ def test_a_moved_end_is_followed_and_a_replay_is_ignored() -> None:
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, B, A, end(2), nonce=1)
     allocate(relay, A, B, end(1, port=7), nonce=2)
-    assert relay.forwardings() == (Forwarding(A, B, end(1, port=7), end(2)),)
+    assert relay.forwardings() == (relaying.Forwarding(A, B, end(1, port=7), end(2)),)
     assert allocate(relay, A, B, end(9), nonce=2) == []
-    assert relay.forwardings() == (Forwarding(A, B, end(1, port=7), end(2)),)
+    assert relay.forwardings() == (relaying.Forwarding(A, B, end(1, port=7), end(2)),)
 
 
 def test_allocations_expire() -> None:
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, B, A, end(2), nonce=1, now=10.0)
-    assert relay.deadline() == ALLOCATION_LIFETIME_S
-    relay.tick(ALLOCATION_LIFETIME_S)
-    assert relay.outputs() == [ForwardingsChanged()]
+    assert relay.deadline() == relaying.ALLOCATION_LIFETIME_S
+    relay.tick(relaying.ALLOCATION_LIFETIME_S)
+    assert relay.outputs() == [relaying.ForwardingsChanged()]
     assert relay.forwardings() == ()
-    relay.tick(ALLOCATION_LIFETIME_S + 10.0)
+    relay.tick(relaying.ALLOCATION_LIFETIME_S + 10.0)
     assert relay.deadline() is None
 
 
 def test_a_disabled_relay_refuses() -> None:
     relay = Relay(enabled=False, last_nonces={})
-    assert allocate(relay, A, B, end(1), nonce=1) == [AllocationAnswer(A, B, end(1), 1, False, False, True)]
+    assert allocate(relay, A, B, end(1), nonce=1) == [relaying.AllocationAnswer(A, B, end(1), 1, False, False, True)]
     assert relay.deadline() is None
 
 
-def is_refused(outputs: list[RelayOutput]) -> bool:
-    assert isinstance(outputs[-1], AllocationAnswer)
+def is_refused(outputs: list[relaying.RelayOutput]) -> bool:
+    assert isinstance(outputs[-1], relaying.AllocationAnswer)
     return outputs[-1].refused
 
 
@@ -115,14 +102,14 @@ def with_ghosts() -> Relay:
 
 def test_a_full_relay_ends_allocations_of_the_largest_group() -> None:
     relay = with_ghosts()
-    for number in range(2 * PAIRS_MAX):
+    for number in range(2 * relaying.PAIRS_MAX):
         assert not is_refused(allocate(relay, PeerName(f"ghost{number}"), A, end(9, port=1000 + number), nonce=1))
     outputs = allocate(relay, PeerName("ghost"), A, end(9), nonce=1)
-    assert is_refused(outputs) and RelayFull(("mallory",)) in outputs
+    assert is_refused(outputs) and relaying.RelayFull(("mallory",)) in outputs
     assert not is_refused(allocate(relay, A, B, end(1), nonce=1)), "the allocations that name it do not count for it"
     assert not is_refused(allocate(relay, B, A, end(2), nonce=1))
     assert is_refused(allocate(relay, PeerName("ghost"), A, end(9), nonce=2))
-    assert relay.forwardings() == (Forwarding(A, B, end(1), end(2)),)
+    assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
 def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it() -> None:
@@ -132,23 +119,23 @@ def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it() -> None:
     other_address = End(end(1).source, Endpoint(IPv4Address("192.0.2.2"), LOCAL.port))
     assert is_refused(allocate(relay, C, B, end(1), nonce=1))
     assert is_refused(allocate(relay, C, B, other_address, nonce=2))
-    assert relay.forwardings() == (Forwarding(A, B, end(1), end(2)),)
-    assert not is_refused(allocate(relay, C, B, end(1), nonce=3, now=END_HELD_S))
+    assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
+    assert not is_refused(allocate(relay, C, B, end(1), nonce=3, now=relaying.END_HELD_S))
 
 
 def test_an_end_belongs_to_the_peer_that_receives_packets_there() -> None:
     for checked in (end(1).source, end(1, port=7).source):
         relay = Relay(enabled=True, last_nonces={})
         assert not is_refused(allocate(relay, C, B, end(1), nonce=1))
-        relay.receive(AllocationRequested(A, B, end(1), 1, False, (checked,)), 0.0)
+        relay.receive(relaying.AllocationRequested(A, B, end(1), 1, False, (checked,)), 0.0)
         assert not is_refused(relay.outputs())
-        assert is_refused(allocate(relay, C, B, end(1), nonce=2, now=END_HELD_S))
+        assert is_refused(allocate(relay, C, B, end(1), nonce=2, now=relaying.END_HELD_S))
 
 
 def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner() -> None:
     relay = Relay(enabled=False, last_nonces={A: 5})
     relay.lineage_of = lambda peer: (peer,) if peer == A else (NO_ADDRESSES,)
-    for number in range(NONCES_MAX + 10):
+    for number in range(relaying.NONCES_MAX + 10):
         allocate(relay, PeerName(f"p{number}"), B, end(1), nonce=1)
     assert relay.last_nonces()[A] == 5
 
@@ -165,20 +152,20 @@ def test_pairs_of_ipv4_and_ipv6_are_recognised() -> None:
 
 def test_an_allocation_for_oneself_is_refused() -> None:
     (answer,) = allocate(Relay(enabled=True, last_nonces={}), A, A, end(1), nonce=1)
-    assert isinstance(answer, AllocationAnswer) and answer.refused
+    assert isinstance(answer, relaying.AllocationAnswer) and answer.refused
 
 
 def test_replays_are_ignored_after_an_allocation_has_expired() -> None:
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=5)
     allocate(relay, B, A, end(2), nonce=7)
-    relay.tick(ALLOCATION_LIFETIME_S)
+    relay.tick(relaying.ALLOCATION_LIFETIME_S)
     relay.outputs()
-    assert allocate(relay, A, B, end(9), nonce=5, now=ALLOCATION_LIFETIME_S) == []
-    assert allocate(relay, B, A, end(9), nonce=7, now=ALLOCATION_LIFETIME_S) == []
+    assert allocate(relay, A, B, end(9), nonce=5, now=relaying.ALLOCATION_LIFETIME_S) == []
+    assert allocate(relay, B, A, end(9), nonce=7, now=relaying.ALLOCATION_LIFETIME_S) == []
     assert relay.deadline() is None
-    allocate(relay, A, B, end(1), nonce=6, now=ALLOCATION_LIFETIME_S)
-    assert relay.deadline() == 2 * ALLOCATION_LIFETIME_S, "a new request counts"
+    allocate(relay, A, B, end(1), nonce=6, now=relaying.ALLOCATION_LIFETIME_S)
+    assert relay.deadline() == 2 * relaying.ALLOCATION_LIFETIME_S, "a new request counts"
 
 
 def test_replays_are_ignored_after_a_restart() -> None:
@@ -198,7 +185,7 @@ def test_a_replay_does_not_restore_a_replaced_allocation() -> None:
     allocate(relay, A, B, end(1), nonce=2)
     allocate(relay, B, A, end(2), nonce=1)
     assert allocate(relay, A, C, end(1), nonce=1) == []
-    assert relay.forwardings() == (Forwarding(A, B, end(1), end(2)),)
+    assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
 def test_a_replay_of_a_refused_request_is_ignored() -> None:
@@ -209,7 +196,7 @@ def test_a_replay_of_a_refused_request_is_ignored() -> None:
 
 def test_remembered_nonces_are_limited() -> None:
     relay = Relay(enabled=False, last_nonces={})
-    for number in range(NONCES_MAX + 10):
+    for number in range(relaying.NONCES_MAX + 10):
         allocate(relay, PeerName(f"p{number}"), B, end(1), nonce=1)
-    assert len(relay.last_nonces()) == NONCES_MAX
+    assert len(relay.last_nonces()) == relaying.NONCES_MAX
     assert PeerName("p0") not in relay.last_nonces()

@@ -4,15 +4,9 @@ from ipaddress import IPv4Address
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.connectivity import relay_selection
 from weavemesh.connectivity.events import DIRECT
 from weavemesh.connectivity.peer_path import PeerPath, RelayAllocation, Trigger
-from weavemesh.connectivity.relay_selection import (
-    common_relays,
-    direct_relays,
-    free_relay_port,
-    is_better_relay,
-    is_relay_direct,
-)
 from weavemesh.peers.peer import PathPeer
 
 A, R, S, T = (PeerName(name) for name in "arst")
@@ -41,9 +35,9 @@ def paths() -> dict[PeerName, PeerPath]:
 
 def test_the_relay_with_the_shortest_round_trip_time_comes_first() -> None:
     known = paths()
-    assert list(common_relays(known, A, 0.0)) == [S, T, R]
+    assert list(relay_selection.common_relays(known, A, 0.0)) == [S, T, R]
     known[A].relays.announced = {R: 0.001, S: 0.5}
-    assert list(common_relays(known, A, 0.0)) == [R, S]
+    assert list(relay_selection.common_relays(known, A, 0.0)) == [R, S]
 
 
 def test_unusable_relays_are_left_out() -> None:
@@ -51,49 +45,49 @@ def test_unusable_relays_are_left_out() -> None:
     known[R] = direct(1, 0.01, ports=range(0))
     known[S].suspect(1.0)
     known[A].relays.avoided_until[T] = 10.0
-    assert common_relays(known, A, 5.0) == {}
-    assert list(common_relays(known, A, 11.0)) == [T]
+    assert relay_selection.common_relays(known, A, 5.0) == {}
+    assert list(relay_selection.common_relays(known, A, 11.0)) == [T]
 
 
 def test_a_relay_is_replaced_only_by_a_much_faster_one() -> None:
     known = paths()
     known[A].via = T
-    assert is_better_relay(known, A, S, 0.0)
+    assert relay_selection.is_better_relay(known, A, S, 0.0)
     known[S] = direct(2, 0.018)
-    assert not is_better_relay(known, A, S, 0.0)
+    assert not relay_selection.is_better_relay(known, A, S, 0.0)
 
 
 def test_announced_relays_are_limited_and_exclude_the_receiver() -> None:
     known = {PeerName(f"p{n:02}"): direct(n, n / 1000) for n in range(1, 30)}
-    told = direct_relays(known, exclude=PeerName("p01"))
+    told = relay_selection.direct_relays(known, exclude=PeerName("p01"))
     assert told[0] == (PeerName("p02"), 0.002) and len(told) == 8
 
 
 def test_each_allocation_has_its_own_port() -> None:
     known = paths()
     for port in PORTS:
-        endpoint = free_relay_port(known, R, peer=S)
+        endpoint = relay_selection.free_relay_port(known, R, peer=S)
         assert endpoint == at(1, port)
         known[PeerName(f"x{port}")] = other = PeerPath(PathPeer((), range(0), reachable=True))
         other.relays.allocations[R] = RelayAllocation(at(1, port), started_at=0.0, next_at=0.0)
-    assert free_relay_port(known, R, peer=S) is None
-    assert free_relay_port(known, A, peer=S) is None
+    assert relay_selection.free_relay_port(known, R, peer=S) is None
+    assert relay_selection.free_relay_port(known, A, peer=S) is None
 
 
 def test_a_relay_behind_a_relay_is_not_direct() -> None:
     known = paths()
-    assert is_relay_direct(known, known[A])
+    assert relay_selection.is_relay_direct(known, known[A])
     known[A].via = R
-    assert is_relay_direct(known, known[A])
+    assert relay_selection.is_relay_direct(known, known[A])
     known[R].via = S
-    assert not is_relay_direct(known, known[A])
+    assert not relay_selection.is_relay_direct(known, known[A])
 
 
 def test_the_port_of_a_silent_path_stays_reserved() -> None:
     known = paths()
     known[A].use(Trigger.RELAY_PROVEN, R, at(1, PORTS[0]), 0.0)
     known[A].suspect(5.0)
-    assert free_relay_port(known, R, peer=S) == at(1, PORTS[1])
-    assert free_relay_port(known, R, peer=A) == at(1, PORTS[0])
+    assert relay_selection.free_relay_port(known, R, peer=S) == at(1, PORTS[1])
+    assert relay_selection.free_relay_port(known, R, peer=A) == at(1, PORTS[0])
     known[A].tunnel_answered(0.01, 6.0)
     assert known[A].relays.allocations[R].endpoint == at(1, PORTS[0]), "the port is still ours"

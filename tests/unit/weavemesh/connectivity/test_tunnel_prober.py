@@ -6,24 +6,8 @@ from random import Random
 
 from gossip import UNPROVEN
 from gossip.fair_share import RESERVE
-from weavemesh.connectivity.tunnel_prober import (
-    ANSWER_TIMEOUT_S,
-    BURST,
-    IDLE_PROBES_PER_SECOND,
-    LOSS_WINDOW,
-    PROBES_PER_SECOND_MAX,
-    SETTLE_S,
-    SILENT_AFTER_S,
-    ProbeAnswered,
-    ProbeAtOnce,
-    Prober,
-    ProbeTargets,
-    SendProbe,
-    TunnelAlive,
-    TunnelDead,
-    TunnelsInUse,
-    Watched,
-)
+from weavemesh.connectivity import tunnel_prober as probing
+from weavemesh.connectivity.tunnel_prober import Prober
 from weavemesh.peers.peer import ProbeName
 
 A, B = ProbeName("a"), ProbeName("b")
@@ -32,18 +16,18 @@ ADDRESS_A, ADDRESS_B = IPv4Address("10.32.0.1"), IPv4Address("10.40.0.1")
 
 def prober(**addresses: str) -> Prober:
     machine = Prober(rng=Random(1))
-    machine.receive(ProbeTargets({ProbeName(name): IPv4Address(text) for name, text in addresses.items()}), 0.0)
+    machine.receive(probing.ProbeTargets({ProbeName(name): IPv4Address(text) for name, text in addresses.items()}), 0.0)
     return machine
 
 
-def next_probe(machine: Prober) -> tuple[SendProbe, float]:
+def next_probe(machine: Prober) -> tuple[probing.SendProbe, float]:
     """Advance to the next probe that is sent."""
     for _ in range(100):
         now = machine.deadline()
         assert now is not None
         machine.tick(now)
         for output in machine.outputs():
-            if isinstance(output, SendProbe):
+            if isinstance(output, probing.SendProbe):
                 return output, now
     raise AssertionError("no probe was sent")
 
@@ -54,7 +38,7 @@ def test_without_peers_there_is_no_timer() -> None:
 
 def test_a_new_peer_is_first_probed_after_the_settle_time() -> None:
     machine = prober(a="10.32.0.1")
-    assert machine.deadline() == SETTLE_S
+    assert machine.deadline() == probing.SETTLE_S
     probe, _ = next_probe(machine)
     assert probe.address == ADDRESS_A
 
@@ -63,24 +47,24 @@ def test_the_next_timer_is_the_next_probe() -> None:
     machine = prober(a="10.32.0.1", b="10.40.0.1")
     for _ in range(10):
         probe, now = next_probe(machine)
-        machine.receive(ProbeAnswered(probe.nonce, probe.address), now + 0.001)
+        machine.receive(probing.ProbeAnswered(probe.nonce, probe.address), now + 0.001)
     machine.outputs()
     for _ in range(10):
         due = machine.deadline()
         assert due is not None
         machine.tick(due)
         (output,) = machine.outputs()
-        assert isinstance(output, SendProbe)
-        machine.receive(ProbeAnswered(output.nonce, output.address), due + 0.001)
+        assert isinstance(output, probing.SendProbe)
+        machine.receive(probing.ProbeAnswered(output.nonce, output.address), due + 0.001)
         machine.outputs()
 
 
 def test_an_answer_gives_the_round_trip_time() -> None:
     machine = prober(a="10.32.0.1")
     probe, now = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
     (alive,) = machine.outputs()
-    assert isinstance(alive, TunnelAlive) and alive.is_first
+    assert isinstance(alive, probing.TunnelAlive) and alive.is_first
     assert abs(alive.rtt_s - 0.02) < 1e-9
     health = machine.health(A)
     assert health is not None and health.rtt_s is not None
@@ -88,56 +72,56 @@ def test_an_answer_gives_the_round_trip_time() -> None:
     assert health.is_alive(now + 0.02)
     assert health.loss == 0
     probe, now = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
     (alive,) = machine.outputs()
-    assert isinstance(alive, TunnelAlive) and not alive.is_first
+    assert isinstance(alive, probing.TunnelAlive) and not alive.is_first
 
 
 def test_an_answer_through_another_tunnel_is_ignored() -> None:
     machine = prober(a="10.32.0.1", b="10.40.0.1")
     probe, now = next_probe(machine)
     other = ADDRESS_B if probe.address == ADDRESS_A else ADDRESS_A
-    machine.receive(ProbeAnswered(probe.nonce, other), now)
-    assert not [output for output in machine.outputs() if isinstance(output, TunnelAlive)]
+    machine.receive(probing.ProbeAnswered(probe.nonce, other), now)
+    assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelAlive)]
 
 
 def test_forged_and_duplicated_answers_are_ignored() -> None:
     machine = prober(a="10.32.0.1")
     probe, now = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce ^ 1, ADDRESS_A), now)
+    machine.receive(probing.ProbeAnswered(probe.nonce ^ 1, ADDRESS_A), now)
     assert machine.health(A) is not None and machine.outputs() == []
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.01)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.01)
     first = machine.health(A)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), now + 5)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 5)
     assert machine.health(A) == first
 
 
 def test_a_silent_tunnel_is_dead_until_it_answers() -> None:
     machine = prober(a="10.32.0.1")
     probe, answered = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), answered)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
     machine.outputs()
     now = answered
-    while now < answered + SILENT_AFTER_S + ANSWER_TIMEOUT_S:
+    while now < answered + probing.SILENT_AFTER_S + probing.ANSWER_TIMEOUT_S:
         probe, now = next_probe(machine)
     health = machine.health(A)
     assert health is not None and health.loss > 0.5
     assert not health.is_alive(now)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), now)
-    assert machine.outputs() == [TunnelAlive(A, 0.0, is_first=True)]
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now)
+    assert machine.outputs() == [probing.TunnelAlive(A, 0.0, is_first=True)]
 
 
 def test_late_timers_of_this_host_do_not_make_a_tunnel_silent() -> None:
     machine = prober(a="10.32.0.1")
     probe, answered = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), answered)
-    machine.receive(TunnelsInUse(frozenset({A})), answered)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
+    machine.receive(probing.TunnelsInUse(frozenset({A})), answered)
     machine.outputs()
     for _ in range(20):  # this host does nothing in between, so it reads no answer
         due = machine.deadline()
         assert due is not None
         machine.tick(due + 1.0)
-        assert not [output for output in machine.outputs() if isinstance(output, TunnelDead)]
+        assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
     health = machine.health(A)
     assert health is not None and not health.silent
 
@@ -145,24 +129,24 @@ def test_late_timers_of_this_host_do_not_make_a_tunnel_silent() -> None:
 def test_after_a_late_timer_answers_may_come_later() -> None:
     machine = prober(a="10.32.0.1")
     probe, answered = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), answered)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
     sent_at: list[float] = []
     due = machine.deadline()
     assert due is not None
     machine.tick(due + 1.0)
-    (probe,) = [output for output in machine.outputs() if isinstance(output, SendProbe)]
-    while (now := machine.deadline()) is not None and now < due + ANSWER_TIMEOUT_S + 2.0:
+    (probe,) = [output for output in machine.outputs() if isinstance(output, probing.SendProbe)]
+    while (now := machine.deadline()) is not None and now < due + probing.ANSWER_TIMEOUT_S + 2.0:
         machine.tick(now)
-        sent_at += [now for output in machine.outputs() if isinstance(output, SendProbe)]
+        sent_at += [now for output in machine.outputs() if isinstance(output, probing.SendProbe)]
     assert len(sent_at) <= 3, sent_at
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), due + ANSWER_TIMEOUT_S + 2.0)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), due + probing.ANSWER_TIMEOUT_S + 2.0)
     (alive,) = machine.outputs()
-    assert isinstance(alive, TunnelAlive)
+    assert isinstance(alive, probing.TunnelAlive)
 
 
 def test_loss_is_computed_over_a_limited_window() -> None:
     machine = prober(a="10.32.0.1")
-    for _ in range(3 * LOSS_WINDOW):
+    for _ in range(3 * probing.LOSS_WINDOW):
         next_probe(machine)
     health = machine.health(A)
     assert health is not None and health.loss == 1.0
@@ -171,41 +155,43 @@ def test_loss_is_computed_over_a_limited_window() -> None:
 def test_removed_and_moved_peers_are_forgotten() -> None:
     machine = prober(a="10.32.0.1")
     probe, now = next_probe(machine)
-    machine.receive(ProbeAnswered(probe.nonce, ADDRESS_A), now)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now)
     machine.outputs()
-    machine.receive(ProbeTargets({A: ADDRESS_B}), now)
+    machine.receive(probing.ProbeTargets({A: ADDRESS_B}), now)
     health = machine.health(A)
     assert health is not None and health.last_answer is None
-    machine.receive(ProbeTargets({}), now)
+    machine.receive(probing.ProbeTargets({}), now)
     machine.tick(now + 60)
     assert machine.health(A) is None
     assert machine.outputs() == []
     assert machine.deadline() is None
 
 
-def sent_until(machine: Prober, horizon_s: float) -> list[tuple[float, SendProbe]]:
+def sent_until(machine: Prober, horizon_s: float) -> list[tuple[float, probing.SendProbe]]:
     sent = []
     while (now := machine.deadline()) is not None and now < horizon_s:
         machine.tick(now)
-        sent += [(now, output) for output in machine.outputs() if isinstance(output, SendProbe)]
+        sent += [(now, output) for output in machine.outputs() if isinstance(output, probing.SendProbe)]
     return sent
 
 
 def test_the_cost_of_probing_does_not_grow_with_the_mesh() -> None:
     peers = {f"p{i:04}": str(IPv4Address(0x0A200000 + i)) for i in range(1000)}
     sent = sent_until(prober(**peers), 1500.0)
-    first_round_s = len(peers) / PROBES_PER_SECOND_MAX
+    first_round_s = len(peers) / probing.PROBES_PER_SECOND_MAX
     assert len({probe.address for when, probe in sent if when <= first_round_s + 1}) == len(peers)
     later = [when for when, _ in sent if when > first_round_s + 1]
-    assert len(later) <= IDLE_PROBES_PER_SECOND * 1.1 * (1500.0 - first_round_s)
-    assert len(later) >= IDLE_PROBES_PER_SECOND * 0.8 * (1500.0 - first_round_s - len(peers) / IDLE_PROBES_PER_SECOND)
+    assert len(later) <= probing.IDLE_PROBES_PER_SECOND * 1.1 * (1500.0 - first_round_s)
+    assert len(later) >= probing.IDLE_PROBES_PER_SECOND * 0.8 * (
+        1500.0 - first_round_s - len(peers) / probing.IDLE_PROBES_PER_SECOND
+    )
 
 
 def test_first_probes_are_limited() -> None:
     sent = sent_until(prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 51)}), 3.0)
-    assert max(when for when, _ in sent[:BURST]) < SETTLE_S + 0.001
-    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(sent[int(BURST * (1 + RESERVE)) : 50])]
-    assert min(gaps) > 0.99 / PROBES_PER_SECOND_MAX
+    assert max(when for when, _ in sent[: probing.BURST]) < probing.SETTLE_S + 0.001
+    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(sent[int(probing.BURST * (1 + RESERVE)) : 50])]
+    assert min(gaps) > 0.99 / probing.PROBES_PER_SECOND_MAX
 
 
 def test_a_rarely_probed_tunnel_counts_as_alive_for_longer() -> None:
@@ -213,7 +199,7 @@ def test_a_rarely_probed_tunnel_counts_as_alive_for_longer() -> None:
     answer_all_probes(machine, until=10.0)
     health = machine.health(ProbeName("p01"))
     assert health is not None and health.last_answer is not None
-    now, turn_s = health.last_answer, 100 / IDLE_PROBES_PER_SECOND
+    now, turn_s = health.last_answer, 100 / probing.IDLE_PROBES_PER_SECOND
     assert health.is_alive(now + 2 * turn_s) and not health.is_alive(now + 3 * turn_s)
 
 
@@ -223,9 +209,9 @@ def answer_all_probes(machine: Prober, *, until: float) -> int:
     while (now := machine.deadline()) is not None and now < until:
         machine.tick(now)
         for output in machine.outputs():
-            if isinstance(output, SendProbe):
+            if isinstance(output, probing.SendProbe):
                 probe_count += 1
-                machine.receive(ProbeAnswered(output.nonce, output.address), now)
+                machine.receive(probing.ProbeAnswered(output.nonce, output.address), now)
         machine.outputs()
     return probe_count
 
@@ -233,9 +219,9 @@ def answer_all_probes(machine: Prober, *, until: float) -> int:
 def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely() -> None:
     peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(200)}
     machine = Prober(rng=Random(1))
-    machine.receive(ProbeTargets(peers), 0.0)
+    machine.receive(probing.ProbeTargets(peers), 0.0)
     answer_all_probes(machine, until=300.0)
-    machine.receive(TunnelsInUse(frozenset(list(peers)[:10])), 300.0)
+    machine.receive(probing.TunnelsInUse(frozenset(list(peers)[:10])), 300.0)
     answer_all_probes(machine, until=400.0)
     probe_count = answer_all_probes(machine, until=500.0)
     assert 1050 <= probe_count <= 1150  # 100 s with 10 / 0.94 + 0.5 a second
@@ -244,16 +230,16 @@ def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely()
 def test_probes_of_peers_that_joined_together_are_spread_over_time() -> None:
     peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(100)}
     machine = Prober(rng=Random(1))
-    machine.receive(ProbeTargets(peers), 0.0)
+    machine.receive(probing.ProbeTargets(peers), 0.0)
     answer_all_probes(machine, until=200.0)
     counts = [answer_all_probes(machine, until=until) for until in range(220, 600, 20)]
-    assert max(counts) <= 2 * 20 * IDLE_PROBES_PER_SECOND and min(counts) >= 3
+    assert max(counts) <= 2 * 20 * probing.IDLE_PROBES_PER_SECOND and min(counts) >= 3
 
 
 def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval() -> None:
     machine = Prober(rng=Random(1))
     machine.receive(
-        ProbeTargets({ProbeName("a"): IPv4Address("10.32.0.1"), ProbeName("b"): IPv4Address("10.36.0.1")}), 0.0
+        probing.ProbeTargets({ProbeName("a"): IPv4Address("10.32.0.1"), ProbeName("b"): IPv4Address("10.36.0.1")}), 0.0
     )
     answer_all_probes(machine, until=100.0)
     probe_count = answer_all_probes(machine, until=200.0)
@@ -262,12 +248,12 @@ def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval() -> None:
 
 def test_silence_of_a_used_tunnel_is_reported_once_within_two_seconds() -> None:
     machine = prober(a="10.32.0.1")
-    machine.receive(TunnelsInUse(frozenset({A})), 0.0)
+    machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
     dead_at: list[float] = []
     while (now := machine.deadline()) is not None and now < 30.0:
         machine.tick(now)
-        dead_at += [now for output in machine.outputs() if isinstance(output, TunnelDead)]
+        dead_at += [now for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
     assert len(dead_at) == 1 and dead_at[0] - 10.0 <= 2.3
 
 
@@ -275,19 +261,19 @@ def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_wa
     names = {f"peer{number}": f"10.32.0.{number}" for number in range(1, 31)}
     machine = prober(**names)
     now = 0.0
-    while now < 2 * len(names) / IDLE_PROBES_PER_SECOND:  # all have answered, and are idle
+    while now < 2 * len(names) / probing.IDLE_PROBES_PER_SECOND:  # all have answered, and are idle
         now = machine.deadline() or 0
         machine.tick(now)
         for probe in machine.outputs():
-            if isinstance(probe, SendProbe):
-                machine.receive(ProbeAnswered(probe.nonce, probe.address), now)
-    machine.receive(Watched(), now)
+            if isinstance(probe, probing.SendProbe):
+                machine.receive(probing.ProbeAnswered(probe.nonce, probe.address), now)
+    machine.receive(probing.Watched(), now)
     watched_at = now
     dead: set[ProbeName] = set()
     while len(dead) < len(names):  # no answer comes any more
         now = (machine.deadline() or 0) + 0.001
         machine.tick(now)
-        dead |= {output.peer for output in machine.outputs() if isinstance(output, TunnelDead)}
+        dead |= {output.peer for output in machine.outputs() if isinstance(output, probing.TunnelDead)}
     assert now - watched_at < 2.0
 
 
@@ -295,44 +281,44 @@ def test_watching_does_not_make_a_rarely_probed_tunnel_dead() -> None:
     machine = prober(**{f"peer{number}": f"10.32.0.{number}" for number in range(1, 101)})
     answer_all_probes(machine, until=10.0)
     later = 100.0
-    machine.receive(Watched(), later)
+    machine.receive(probing.Watched(), later)
     health = machine.health(ProbeName("peer1"))
     assert health is not None and health.is_alive(later)
 
 
 def test_silence_on_a_new_path_is_reported_again() -> None:
     machine = prober(a="10.32.0.1")
-    machine.receive(TunnelsInUse(frozenset({A})), 0.0)
+    machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
     dead_at: list[float] = []
     is_changed = False
     while (now := machine.deadline()) is not None and now < 40.0:
         if now > 20.0 and not is_changed:
-            machine.receive(ProbeAtOnce(A), now)
+            machine.receive(probing.ProbeAtOnce(A), now)
             is_changed = True
         machine.tick(now)
-        dead_at += [now for output in machine.outputs() if isinstance(output, TunnelDead)]
+        dead_at += [now for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
     assert len(dead_at) == 2 and 20.0 < dead_at[1] < 26.0
 
 
 def test_one_lost_probe_does_not_make_a_tunnel_silent() -> None:
     machine = prober(a="10.32.0.1")
-    machine.receive(TunnelsInUse(frozenset({A})), 0.0)
+    machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
     next_probe(machine)
     now = machine.deadline()
     assert now is not None
     machine.tick(now)
     (again,) = machine.outputs()
-    assert isinstance(again, SendProbe)
-    machine.receive(ProbeAnswered(again.nonce, ADDRESS_A), now)
-    assert not [output for output in machine.outputs() if isinstance(output, TunnelDead)]
+    assert isinstance(again, probing.SendProbe)
+    machine.receive(probing.ProbeAnswered(again.nonce, ADDRESS_A), now)
+    assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
 
 
 def test_a_peer_with_a_new_path_is_probed_at_once() -> None:
     machine = prober(a="10.32.0.1")
     answer_all_probes(machine, until=10.0)
-    machine.receive(ProbeAtOnce(A), 10.1)
+    machine.receive(probing.ProbeAtOnce(A), 10.1)
     assert machine.deadline() == 10.1
 
 
@@ -340,9 +326,9 @@ def test_invented_hosts_are_hardly_probed_and_delay_no_other_probe() -> None:
     machine = Prober(rng=Random(1))
     machine.lineage_of = lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer)
     ghosts = {ProbeName(f"ghost{number}"): IPv4Address(0x0A300000 + number) for number in range(1100)}
-    machine.receive(ProbeTargets({A: ADDRESS_A, **ghosts}), 0.0)
+    machine.receive(probing.ProbeTargets({A: ADDRESS_A, **ghosts}), 0.0)
     assert len(sent_until(machine, 100.0)) < 20
     for name in (*[*ghosts][:500], A, *[*ghosts][500:]):
-        machine.receive(ProbeAtOnce(name), 100.0)
+        machine.receive(probing.ProbeAtOnce(name), 100.0)
     times = [when for when, probe in sent_until(machine, 102.0) if probe.peer == A]
     assert times[0] < 100.1 and len(times) >= 3, "it is also repeated as in a small mesh"

@@ -11,20 +11,7 @@ from tests.toolkit.fake_tunnel import FakeKernel
 from tests.unit.weavemesh.tunnel.overlay_sample import endpoint, peer, plan_input, public_key
 from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey
 from weavemesh.linux.wireguard.device import DISCARD_KEY, ObservedPeer, SetPeer
-from weavemesh.tunnel.diff import (
-    HANDSHAKE_LIVE_S,
-    NO_PRESHARED_KEY,
-    AddRoute,
-    ConfigureDevice,
-    CreateDevice,
-    DiscardAllowedIps,
-    RemovePeer,
-    RemoveRoute,
-    ReplaceRoute,
-    absent,
-    diff,
-    incremental_diff,
-)
+from weavemesh.tunnel import diff
 from weavemesh.tunnel.plan import PlanInput, plan
 from weavemesh.tunnel.state import DesiredState, ObservedState
 
@@ -55,20 +42,20 @@ ONE_PEER = plan(plan_input({2: "10.33.0.0/24"}, peer(2)))
 
 
 def test_the_desired_state_needs_no_action() -> None:
-    assert diff(ONE_PEER, observed(ONE_PEER), now=NOW) == ()
+    assert diff.diff(ONE_PEER, observed(ONE_PEER), now=NOW) == ()
 
 
 def test_a_new_mtu_replaces_the_routes() -> None:
     narrow = plan(replace(plan_input({2: "10.33.0.0/24"}, peer(2)), mtus={peer(2).name: 1232}))
-    changes = tuple(ReplaceRoute(route) for route in narrow.routes if route.kind == "device")
-    assert diff(narrow, observed(ONE_PEER), now=NOW) == incremental_diff(ONE_PEER, narrow) == changes
-    assert diff(narrow, observed(narrow), now=NOW) == ()
+    changes = tuple(diff.ReplaceRoute(route) for route in narrow.routes if route.kind == "device")
+    assert diff.diff(narrow, observed(ONE_PEER), now=NOW) == diff.incremental_diff(ONE_PEER, narrow) == changes
+    assert diff.diff(narrow, observed(narrow), now=NOW) == ()
 
 
 def test_unreachable_routes_are_added_before_the_device() -> None:
     kinds = [
-        action.route.kind if isinstance(action, AddRoute) else type(action).__name__
-        for action in diff(ONE_PEER, absent("wm0", ()), now=NOW)
+        action.route.kind if isinstance(action, diff.AddRoute) else type(action).__name__
+        for action in diff.diff(ONE_PEER, diff.absent("wm0", ()), now=NOW)
     ]
     assert kinds[:3] == ["unreachable", "unreachable", "CreateDevice"]
     assert kinds[-3:] == ["SetPeer", "device", "device"]
@@ -76,13 +63,15 @@ def test_unreachable_routes_are_added_before_the_device() -> None:
 
 def test_unreachable_routes_are_removed_last() -> None:
     without = replace(ONE_PEER, peers=(), routes=())
-    removed = [action for action in diff(without, observed(ONE_PEER), now=NOW) if isinstance(action, RemoveRoute)]
+    removed = [
+        action for action in diff.diff(without, observed(ONE_PEER), now=NOW) if isinstance(action, diff.RemoveRoute)
+    ]
     assert [action.route.kind for action in removed] == ["device", "device", "unreachable", "unreachable"]
 
 
 def test_routes_that_remain_without_a_device_are_not_added_again() -> None:
-    actions = diff(ONE_PEER, absent("wm0", ONE_PEER.routes[-2:]), now=NOW)
-    assert isinstance(actions[0], CreateDevice)
+    actions = diff.diff(ONE_PEER, diff.absent("wm0", ONE_PEER.routes[-2:]), now=NOW)
+    assert isinstance(actions[0], diff.CreateDevice)
 
 
 def test_a_learned_endpoint_is_kept_while_the_tunnel_works() -> None:
@@ -90,31 +79,33 @@ def test_a_learned_endpoint_is_kept_while_the_tunnel_works() -> None:
     change = (SetPeer(public_key(2), True, None, endpoint(2), ()),)
     for age, expected in (
         (0.0, ()),
-        (HANDSHAKE_LIVE_S - 1, ()),
-        (HANDSHAKE_LIVE_S, change),
-        (-HANDSHAKE_LIVE_S, change),  # the clock was set back: it proves nothing
+        (diff.HANDSHAKE_LIVE_S - 1, ()),
+        (diff.HANDSHAKE_LIVE_S, change),
+        (-diff.HANDSHAKE_LIVE_S, change),  # the clock was set back: it proves nothing
     ):
-        assert diff(ONE_PEER, with_peer(elsewhere, last_handshake=NOW - age), now=NOW) == expected
-    assert diff(ONE_PEER, elsewhere, now=NOW) == change
+        assert diff.diff(ONE_PEER, with_peer(elsewhere, last_handshake=NOW - age), now=NOW) == expected
+    assert diff.diff(ONE_PEER, elsewhere, now=NOW) == change
 
 
 def test_without_a_planned_endpoint_the_present_one_is_kept() -> None:
     desired = plan(plan_input({2: "10.33.0.0/24"}, replace(peer(2), endpoints=())))
-    assert diff(desired, observed(ONE_PEER), now=NOW) == ()
+    assert diff.diff(desired, observed(ONE_PEER), now=NOW) == ()
 
 
 def test_a_preshared_key_is_set_and_removed() -> None:
-    assert diff(ONE_PEER, with_peer(observed(ONE_PEER), preshared_key=None), now=NOW) == (
+    assert diff.diff(ONE_PEER, with_peer(observed(ONE_PEER), preshared_key=None), now=NOW) == (
         SetPeer(public_key(2), True, peer(2).preshared_key, None, ()),
     )
     desired = plan(plan_input({2: "10.33.0.0/24"}, replace(peer(2), preshared_key=None)))
-    assert diff(desired, observed(ONE_PEER), now=NOW) == (SetPeer(public_key(2), True, NO_PRESHARED_KEY, None, ()),)
+    assert diff.diff(desired, observed(ONE_PEER), now=NOW) == (
+        SetPeer(public_key(2), True, diff.NO_PRESHARED_KEY, None, ()),
+    )
 
 
 def test_a_moved_block_is_only_set_on_its_new_owner() -> None:
     before = plan(plan_input({2: "10.33.0.0/24 10.34.0.0/24"}, peer(2), peer(3)))
     after = plan(plan_input({2: "10.33.0.0/24", 3: "10.34.0.0/24"}, peer(2), peer(3)))
-    (change,) = diff(after, observed(before), now=NOW)
+    (change,) = diff.diff(after, observed(before), now=NOW)
     assert isinstance(change, SetPeer)
     assert (change.public_key, [str(network) for network in change.allowed_ips]) == (
         public_key(3),
@@ -123,15 +114,15 @@ def test_a_moved_block_is_only_set_on_its_new_owner() -> None:
 
 
 def test_allowed_ips_of_a_removed_peer_need_no_action() -> None:
-    actions = diff(plan(plan_input({})), observed(ONE_PEER), now=NOW)
-    assert RemovePeer(public_key(2)) in actions
-    assert not any(isinstance(action, DiscardAllowedIps) for action in actions)
+    actions = diff.diff(plan(plan_input({})), observed(ONE_PEER), now=NOW)
+    assert diff.RemovePeer(public_key(2)) in actions
+    assert not any(isinstance(action, diff.DiscardAllowedIps) for action in actions)
 
 
 def test_a_peer_with_the_discard_key_left_by_a_crash_is_removed() -> None:
     state = observed(ONE_PEER)
     left = replace(state, peers=(*state.peers, ObservedPeer(DISCARD_KEY, None, None, (), None, 0, 0)))
-    assert diff(ONE_PEER, left, now=NOW) == (RemovePeer(DISCARD_KEY),)
+    assert diff.diff(ONE_PEER, left, now=NOW) == (diff.RemovePeer(DISCARD_KEY),)
 
 
 def test_the_private_key_is_changed_after_the_preshared_keys() -> None:
@@ -140,19 +131,19 @@ def test_the_private_key_is_changed_after_the_preshared_keys() -> None:
         private_key=PrivateKey(bytes([8] * 32)),
         peers=tuple(replace(one, preshared_key=PresharedKey(bytes([8] * 32))) for one in ONE_PEER.peers),
     )
-    secret, key = diff(desired, observed(ONE_PEER), now=NOW)
+    secret, key = diff.diff(desired, observed(ONE_PEER), now=NOW)
     assert isinstance(secret, SetPeer) and secret.preshared_key == PresharedKey(bytes([8] * 32))
-    assert key == ConfigureDevice(PrivateKey(bytes([8] * 32)), None)
+    assert key == diff.ConfigureDevice(PrivateKey(bytes([8] * 32)), None)
 
 
 def test_a_peer_with_a_new_key_keeps_its_endpoint_and_gets_a_handshake() -> None:
     renewed = replace(ONE_PEER, peers=tuple(replace(one, public_key=public_key(7)) for one in ONE_PEER.peers))
     roamed = with_peer(observed(ONE_PEER), endpoint=endpoint(9), last_handshake=NOW)
-    successor, gone = diff(renewed, roamed, now=NOW)
-    assert isinstance(successor, SetPeer) and gone == RemovePeer(public_key(2))
+    successor, gone = diff.diff(renewed, roamed, now=NOW)
+    assert isinstance(successor, SetPeer) and gone == diff.RemovePeer(public_key(2))
     assert (successor.public_key, successor.endpoint, successor.handshake) == (public_key(7), endpoint(9), True)
-    silent = with_peer(observed(ONE_PEER), endpoint=endpoint(9), last_handshake=NOW - HANDSHAKE_LIVE_S)
-    successor, _ = diff(renewed, silent, now=NOW)
+    silent = with_peer(observed(ONE_PEER), endpoint=endpoint(9), last_handshake=NOW - diff.HANDSHAKE_LIVE_S)
+    successor, _ = diff.diff(renewed, silent, now=NOW)
     assert isinstance(successor, SetPeer)
     assert (successor.endpoint, successor.handshake) == (endpoint(2), False)
 
@@ -162,7 +153,7 @@ def test_a_peer_that_gets_only_some_blocks_of_another_is_not_the_same_peer() -> 
     after = plan(plan_input({3: "10.33.0.0/24"}, peer(3)))
     (successor,) = (
         action
-        for action in diff(after, with_peer(before, endpoint=endpoint(9), last_handshake=NOW), now=NOW)
+        for action in diff.diff(after, with_peer(before, endpoint=endpoint(9), last_handshake=NOW), now=NOW)
         if isinstance(action, SetPeer)
     )
     assert (successor.endpoint, successor.handshake) == (endpoint(3), False)
@@ -203,7 +194,7 @@ def test_the_final_state_depends_only_on_the_last_plan(path: list[PlanInput]) ->
 
 def test_a_block_planned_for_two_peers_is_set_on_one() -> None:
     twice = plan(plan_input({2: "10.33.0.0/24", 3: "10.33.0.0/24"}, peer(2), peer(3)))
-    changes = [action for action in diff(twice, absent("wm0", ()), now=NOW) if isinstance(action, SetPeer)]
+    changes = [action for action in diff.diff(twice, diff.absent("wm0", ()), now=NOW) if isinstance(action, SetPeer)]
     assert [IPv4Network("10.33.0.0/24") in change.allowed_ips for change in changes] == [True, False]
 
 
@@ -217,32 +208,32 @@ def plan_of(ranges: dict[int, str]) -> DesiredState:
 
 def test_for_a_new_peer_the_incremental_diff_equals_the_full_one() -> None:
     before, after = plan_for(2, 3), plan_for(2, 3, 4)
-    actions = incremental_diff(before, after)
+    actions = diff.incremental_diff(before, after)
     assert actions is not None
-    assert [type(action) for action in actions] == [SetPeer, AddRoute, AddRoute]
-    assert actions == diff(after, observed(before), now=0.0)
+    assert [type(action) for action in actions] == [SetPeer, diff.AddRoute, diff.AddRoute]
+    assert actions == diff.diff(after, observed(before), now=0.0)
 
 
 def test_the_incremental_diff_to_the_same_plan_is_empty() -> None:
-    assert incremental_diff(plan_for(2, 3), plan_for(2, 3)) == ()
+    assert diff.incremental_diff(plan_for(2, 3), plan_for(2, 3)) == ()
 
 
 def test_the_incremental_diff_for_a_moved_block_changes_one_peer() -> None:
     before = plan_of({2: "10.33.2.0/24 10.34.0.0/24", 3: "10.33.3.0/24"})
     after = plan_of({2: "10.33.2.0/24", 3: "10.33.3.0/24 10.34.0.0/24"})
-    actions = incremental_diff(before, after)
+    actions = diff.incremental_diff(before, after)
     assert actions is not None
     assert [type(action) for action in actions] == [SetPeer]
 
 
 def test_there_is_no_incremental_diff_if_a_peer_leaves_or_an_endpoint_or_the_device_changes() -> None:
     before = plan_for(2, 3)
-    assert incremental_diff(before, plan_for(2)) is None
+    assert diff.incremental_diff(before, plan_for(2)) is None
     ranges = {2: "10.33.2.0/24", 3: "10.33.3.0/24"}
-    assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3, at=endpoint(9))))) is None
-    assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3, key=public_key(8))))) is None
-    assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3), mtu=1380))) is None
-    assert incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3), address="10.32.0.9"))) is None
+    assert diff.incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3, at=endpoint(9))))) is None
+    assert diff.incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3, key=public_key(8))))) is None
+    assert diff.incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3), mtu=1380))) is None
+    assert diff.incremental_diff(before, plan(plan_input(ranges, peer(2), peer(3), address="10.32.0.9"))) is None
 
 
 def test_peers_that_have_never_answered_cause_no_read() -> None:
@@ -251,6 +242,6 @@ def test_peers_that_have_never_answered_cause_no_read() -> None:
 
     ranges = {2: "10.33.2.0/24", 3: "10.33.3.0/24"}
     before = unproven(plan_input(ranges, peer(2), peer(3)))
-    assert incremental_diff(before, unproven(plan_input(ranges, peer(2), peer(3, at=endpoint(9))))) == ()
+    assert diff.incremental_diff(before, unproven(plan_input(ranges, peer(2), peer(3, at=endpoint(9))))) == ()
     for after in (plan_for(2), unproven(plan_input(ranges, peer(2), peer(3, key=public_key(8))))):
-        assert incremental_diff(before, after) == diff(after, observed(before), now=0.0)
+        assert diff.incremental_diff(before, after) == diff.diff(after, observed(before), now=0.0)

@@ -8,17 +8,8 @@ from hypothesis import strategies as st
 
 from tests.unit.weavemesh.tunnel.overlay_sample import endpoint, public_key, secret
 from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey, PublicKey
+from weavemesh.linux.wireguard import uapi
 from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceState, ObservedPeer, SetPeer
-from weavemesh.linux.wireguard.uapi import (
-    GET,
-    StateReader,
-    UapiViolation,
-    decode_errno,
-    encode_device,
-    encode_discard,
-    encode_peers,
-    encode_removal,
-)
 from weavemesh.tunnel.diff import NO_PRESHARED_KEY
 
 KEY = public_key(2)
@@ -87,7 +78,7 @@ def answer(state: DeviceState) -> str:
 
 
 def test_the_example_in_the_specification_is_decoded() -> None:
-    state = StateReader().read(ANSWER)
+    state = uapi.StateReader().read(ANSWER)
     first, second = state.peers
     assert state.listen_port == 12912
     assert state.private_key is not None and bytes(state.private_key).hex().startswith("e84b5a6d")
@@ -100,11 +91,11 @@ def test_the_example_in_the_specification_is_decoded() -> None:
 
 @given(states)
 def test_every_state_of_a_device_is_decoded(state: DeviceState) -> None:
-    assert StateReader().read(answer(state)) == state
+    assert uapi.StateReader().read(answer(state)) == state
 
 
 def test_an_unchanged_peer_is_not_decoded_again() -> None:
-    reader = StateReader()
+    reader = uapi.StateReader()
     first, second = reader.read(ANSWER).peers
     same, changed = reader.read(ANSWER.replace("rx_bytes=1929999999", "rx_bytes=1")).peers
     assert same is first
@@ -118,53 +109,56 @@ _lines = st.builds("{}={}".format, st.sampled_from([*_KEYS, "last_handshake_time
 
 @given(st.one_of(st.text(), st.lists(st.one_of(_lines, st.just("public_key=" + "0" * 64))).map("\n".join)))
 def test_garbage_raises_no_other_error_than_a_violation(text: str) -> None:
-    for decode in (StateReader().read, decode_errno):
+    for decode in (uapi.StateReader().read, uapi.decode_errno):
         try:
             decode(text)
-        except UapiViolation:
+        except uapi.UapiViolation:
             continue
 
 
 def test_the_text_of_a_violation_has_no_secret_key() -> None:
-    with pytest.raises(UapiViolation) as raised:
-        StateReader().read("private_key=SECRET")
+    with pytest.raises(uapi.UapiViolation) as raised:
+        uapi.StateReader().read("private_key=SECRET")
     assert "SECRET" not in f"{raised.value}{raised.value.line}"
 
 
 def test_the_errno_of_an_answer_is_decoded() -> None:
-    assert decode_errno("errno=0\n\n") == 0
-    assert decode_errno(ANSWER) == 0
-    assert decode_errno("errno=98\n\n") == decode_errno("errno=-98\n\n") == 98
-    with pytest.raises(UapiViolation, match="not in WireGuard's configuration protocol"):
-        decode_errno("listen_port=1\n\n")
+    assert uapi.decode_errno("errno=0\n\n") == 0
+    assert uapi.decode_errno(ANSWER) == 0
+    assert uapi.decode_errno("errno=98\n\n") == uapi.decode_errno("errno=-98\n\n") == 98
+    with pytest.raises(uapi.UapiViolation, match="not in WireGuard's configuration protocol"):
+        uapi.decode_errno("listen_port=1\n\n")
 
 
 def test_requests_have_only_what_changes() -> None:
     hexadecimal = bytes(KEY).hex()
     private = PrivateKey(bytes([64] * 32))
-    assert GET == "get=1\n\n"
-    assert encode_device(private_key=None, listen_port=1) == "set=1\nlisten_port=1\n\n"
-    assert encode_device(private_key=private, listen_port=None) == f"set=1\nprivate_key={'40' * 32}\n\n"
-    assert encode_removal(KEY) == f"set=1\npublic_key={hexadecimal}\nremove=true\n\n"
-    assert encode_peers([SetPeer(KEY, False, secret(2), endpoint(2), (ip_network("10.33.0.0/16"),))]) == (
+    assert uapi.GET == "get=1\n\n"
+    assert uapi.encode_device(private_key=None, listen_port=1) == "set=1\nlisten_port=1\n\n"
+    assert uapi.encode_device(private_key=private, listen_port=None) == f"set=1\nprivate_key={'40' * 32}\n\n"
+    assert uapi.encode_removal(KEY) == f"set=1\npublic_key={hexadecimal}\nremove=true\n\n"
+    assert uapi.encode_peers([SetPeer(KEY, False, secret(2), endpoint(2), (ip_network("10.33.0.0/16"),))]) == (
         f"set=1\npublic_key={hexadecimal}\npreshared_key={'02' * 32}\n"
         "endpoint=192.0.2.2:6783\nallowed_ip=10.33.0.0/16\n\n"
     )
     assert (
-        encode_peers([SetPeer(KEY, True, None, None, ())]) == f"set=1\npublic_key={hexadecimal}\nupdate_only=true\n\n"
+        uapi.encode_peers([SetPeer(KEY, True, None, None, ())])
+        == f"set=1\npublic_key={hexadecimal}\nupdate_only=true\n\n"
     )
     keepalives = "".join(
         f"public_key={hexadecimal}\nupdate_only=true\npersistent_keepalive_interval={seconds}\n" for seconds in (1, 0)
     )
-    assert encode_peers([SetPeer(KEY, True, None, None, (), handshake=True)]) == (
+    assert uapi.encode_peers([SetPeer(KEY, True, None, None, (), handshake=True)]) == (
         f"set=1\npublic_key={hexadecimal}\nupdate_only=true\n{keepalives}\n"
     )
-    assert encode_peers([SetPeer(KEY, True, None, endpoint(2), ()), SetPeer(KEY, True, None, endpoint(3), ())]) == (
+    assert uapi.encode_peers(
+        [SetPeer(KEY, True, None, endpoint(2), ()), SetPeer(KEY, True, None, endpoint(3), ())]
+    ) == (
         f"set=1\npublic_key={hexadecimal}\nupdate_only=true\nendpoint=192.0.2.2:6783\n"
         f"public_key={hexadecimal}\nupdate_only=true\nendpoint=192.0.2.3:6783\n\n"
     )
     discard_key = bytes(DISCARD_KEY).hex()
-    assert encode_discard((ip_network("10.33.0.0/16"),)) == (
+    assert uapi.encode_discard((ip_network("10.33.0.0/16"),)) == (
         f"set=1\npublic_key={discard_key}\nallowed_ip=10.33.0.0/16\npublic_key={discard_key}\nremove=true\n\n"
     )
 
@@ -176,7 +170,7 @@ def test_no_value_breaks_the_format_of_a_request(
     where: Endpoint | None,
     allowed: tuple[object, ...],
 ) -> None:
-    text = encode_peers([SetPeer(KEY, exists, preshared, where, allowed)])  # type: ignore[arg-type]  # networks
+    text = uapi.encode_peers([SetPeer(KEY, exists, preshared, where, allowed)])  # type: ignore[arg-type]  # networks
     assert text.endswith("\n\n")
     assert text.count("\n\n") == 1
     assert text.isascii()

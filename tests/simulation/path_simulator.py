@@ -354,7 +354,7 @@ class PathSimulator(Simulator[PathHost]):
 
     def _forward(self, host: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
         for pair in host.forwardings:
-            for end, other in ((pair.one, pair.other), (pair.other, pair.one)):
+            for end, other in ((pair.first, pair.second), (pair.second, pair.first)):
                 if end.source == source and end.local.port == to.port:
                     leaves_from = Endpoint(host.nat.outside, other.local.port)
                     self._travel(host, leaves_from, other.source, packet)
@@ -429,7 +429,7 @@ class PathSimulator(Simulator[PathHost]):
         if target is other:
             return to.port not in RELAY_PORTS
         for pair in target.forwardings:
-            for end, far in ((pair.one, pair.other), (pair.other, pair.one)):
+            for end, far in ((pair.first, pair.second), (pair.second, pair.first)):
                 if end.source == source and end.local.port == to.port:
                     return self._reaches(target, Endpoint(target.nat.outside, far.local.port), far.source, other)
         return False

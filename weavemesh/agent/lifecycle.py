@@ -68,7 +68,7 @@ class Lifecycle(Service):
         self.has_started = False
         """The agent was ready once. From then on, no error ends it."""
         host.peers.watch(self._on_change)
-        self._probes.listen(self._on_tunnel_news)
+        self._probes.news.watch(self._on_tunnel_news)
 
     async def run(self) -> None:
         """Join the mesh, get an address, set up the tunnels, and report that the agent is ready. Then probe tunnels."""

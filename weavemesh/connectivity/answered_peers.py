@@ -33,7 +33,7 @@ class AnsweredPeers(Service):
     def __init__(self, probes: TunnelProbes, peers: PeerTable, folder: StateFolder) -> None:
         self._peers = peers
         self._file = Autosave(lambda: "\n".join(sorted(peers.lineages.answered)).encode(), partial(folder.write, FILE))
-        probes.listen(self._hear)
+        probes.news.watch(self._hear)
 
     async def run(self) -> None:
         await self._file.run()

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec import Struct
 
@@ -21,22 +21,6 @@ class EndpointUpdate(Struct, frozen=True):
     """Without a session, start a new handshake at once, even if another endpoint was tried a moment ago."""
 
 
-class EndpointUpdater(Protocol):
-    """What the connectivity service needs of the tunnel device."""
-
-    async def peers(self) -> tuple[ObservedPeer, ...]:
-        """The state of each peer on the device."""
-        ...
-
-    async def update_endpoints(self, updates: Sequence[EndpointUpdate]) -> None:
-        """Apply the updates. An error in one of them may prevent the others."""
-        ...
-
-    async def host_addresses(self) -> tuple[IPAddress, ...]:
-        """Addresses at which others may reach this host, the most likely first."""
-        ...
-
-
 SESSION_S: Final = 150.0
 """A WireGuard session ends 180 s after its handshake (WireGuard paper, §6.1). An older one than this can be renewed
 without loss.
@@ -44,18 +28,19 @@ without loss.
 
 
 class DeviceEndpointUpdater:
-    """The real `EndpointUpdater`. All methods raise DeviceError without a device, and if it refuses."""
+    """Reads peers and sets their endpoints. DeviceError without a device, and if it refuses."""
 
     def __init__(self, device: Device, host_addresses: Callable[[], Awaitable[tuple[IPAddress, ...]]]) -> None:
         self._device = device
-        self._host_addresses = host_addresses
+        self.host_addresses = host_addresses
+        """Those at which others may reach this host, the most likely first."""
 
     async def peers(self) -> tuple[ObservedPeer, ...]:
-        """See EndpointUpdater."""
+        """The state of each peer on the device."""
         return (await self._device.read()).peers
 
     async def update_endpoints(self, updates: Sequence[EndpointUpdate]) -> None:
-        """See EndpointUpdater."""
+        """Apply the updates. An error in one of them may prevent the others."""
         # The state is read just before, because the allowed IPs may have changed.
         peers = await self.peers() if any(update.renew for update in updates) else ()
         present = {peer.public_key: peer for peer in peers}
@@ -66,10 +51,6 @@ class DeviceEndpointUpdater:
         ]
         if changes:
             await self._device.set_peers(changes)
-
-    async def host_addresses(self) -> tuple[IPAddress, ...]:
-        """See EndpointUpdater."""
-        return await self._host_addresses()
 
     async def _has_renewed(self, update: EndpointUpdate, present: ObservedPeer | None) -> bool:
         """Remove the peer and add it again, unless it has a session; True if this was done."""

@@ -21,6 +21,7 @@ from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
 from weavemesh.connectivity import path_mtu, tunnel_prober
 from weavemesh.connectivity.fairness import LineageOf
 from weavemesh.connectivity.tunnel_prober import Prober, TunnelAlive, TunnelDead, TunnelHealth
@@ -71,7 +72,8 @@ class TunnelProbes:
         self.mtus = mtus
         """Read-only."""
         self._excess: Callable[[Lineage, str], None] = lambda _lineage, _what: None
-        self._watchers: list[Callable[[TunnelNews], None]] = []
+        self.news: Notifier[TunnelNews] = Notifier("news of a tunnel")
+        """Each answer, each silent tunnel, and each change of the MTU of a path."""
         self._packet_bytes: Counter[int] = Counter()
         self._addresses: Mapping[ProbeName, IPv4Address] = {}
         self._known: set[int] = set()
@@ -81,10 +83,6 @@ class TunnelProbes:
             prober, self._perform
         )
         self._mtu_runner: CoreRunner[path_mtu.MtuInput, path_mtu.MtuOutput] = CoreRunner(mtus, self._perform_mtu)
-
-    def listen(self, hear: Callable[[TunnelNews], None]) -> None:
-        """Call `hear` with each answer, with each silent tunnel, and when the MTU of a path changes."""
-        self._watchers.append(hear)
 
     def share_by(self, lineage_of: LineageOf, excess: Callable[[Lineage, str], None]) -> None:
         """Share the rates of probes among the peers by these lineages. `excess` is told of a peer that floods."""
@@ -171,9 +169,7 @@ class TunnelProbes:
                 log(INFO, Event.PATH_CHANGED, peer=peer, mtu=packet_bytes)
             case TunnelDead(peer=peer) | TunnelAlive(peer=peer, is_first=True):
                 log(INFO, Event.PATH_CHANGED, peer=peer, answers=isinstance(news, TunnelAlive))
-        for hear in self._watchers:
-            with supervision.contained("news of a tunnel"):
-                hear(news)
+        self.news.notify(news)
 
     async def _send(self, endpoint: DatagramSocket) -> None:
         while True:

@@ -49,26 +49,26 @@ class End(Struct, frozen=True):
 
 
 class Forwarding(Struct, frozen=True):
-    """Two peers between which packets are forwarded; `one` has the smaller name."""
+    """Two peers between which packets are forwarded; the first has the smaller name."""
 
-    one_name: PeerName
-    other_name: PeerName
-    one: End
-    other: End
+    first_name: PeerName
+    second_name: PeerName
+    first: End
+    second: End
 
     @property
     def is_one_family(self) -> bool:
         """Both ends use the same version of IP. Only then the kernel can forward: it rewrites headers, but does not
         replace them.
         """
-        return self.one.source.address.version == self.other.source.address.version
+        return self.first.source.address.version == self.second.source.address.version
 
 
 class AllocationRequested(Struct, frozen=True):
-    """Input: `peer` requests an allocation for packets to and from `other`. The request is authenticated."""
+    """Input: `peer` requests an allocation for packets to and from `far_peer`. The request is authenticated."""
 
     peer: PeerName
-    other: PeerName
+    far_peer: PeerName
     end: End
     nonce: int
     uses_relay: bool
@@ -89,7 +89,7 @@ class AllocationAnswer(Struct, frozen=True):
     """Output: answer the request with the state of the allocation."""
 
     peer: PeerName
-    other: PeerName
+    far_peer: PeerName
     end: End
     nonce: int
     both_allocated: bool
@@ -140,13 +140,13 @@ class Relay:
         self._outputs: list[RelayOutput] = []
 
     def receive(self, event: AllocationRequested, now: float) -> None:
-        before = self._allocations.get((event.peer, event.other))
+        before = self._allocations.get((event.peer, event.far_peer))
         if event.nonce <= (before.nonce if before is not None else self._old_nonces.get(event.peer, 0)):
             return  # duplicated, reordered, or replayed by an attacker
-        refused = not self.enabled or event.peer == event.other or not self._allocate(event, now)
+        refused = not self.enabled or event.peer == event.far_peer or not self._allocate(event, now)
         if refused:
             self._remember(event.peer, event.nonce)
-        opposite = self._allocations.get((event.other, event.peer))
+        opposite = self._allocations.get((event.far_peer, event.peer))
         both = not refused and opposite is not None
         uses_relay = (
             both
@@ -155,7 +155,7 @@ class Relay:
             and opposite.expires_at > now + ALLOCATION_LIFETIME_S - USE_VALID_S
         )
         self._outputs.append(
-            AllocationAnswer(event.peer, event.other, event.end, event.nonce, both, uses_relay, refused)
+            AllocationAnswer(event.peer, event.far_peer, event.end, event.nonce, both, uses_relay, refused)
         )
 
     def tick(self, now: float) -> None:
@@ -182,7 +182,7 @@ class Relay:
 
     def _allocate(self, event: AllocationRequested, now: float) -> bool:
         """Add or refresh an allocation; False if its end belongs to another peer, or if there is no room."""
-        key, place = (event.peer, event.other), (event.end.source, event.end.local.port)
+        key, place = (event.peer, event.far_peer), (event.end.source, event.end.local.port)
         if (holder := self._holders.get(place, key)) != key:
             # An end forwards to one peer only: a request replaces an earlier one of the same peer.
             if holder[0] != event.peer and self._is_held(self._allocations[holder], event, now):

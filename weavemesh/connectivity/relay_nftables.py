@@ -84,8 +84,8 @@ class KernelRelay:
     async def forward(self, pairs: Sequence[Forwarding]) -> None:
         """Forward between exactly these pairs from now on. Without a change, do nothing."""
         async with self._applying:
-            ends = {(pair.one_name, pair.other_name): (pair.one, pair.other) for pair in pairs}
-            ends |= {(pair.other_name, pair.one_name): (pair.other, pair.one) for pair in pairs}
+            ends = {(pair.first_name, pair.second_name): (pair.first, pair.second) for pair in pairs}
+            ends |= {(pair.second_name, pair.first_name): (pair.second, pair.first) for pair in pairs}
             if self._is_damaged:
                 self._is_damaged, self._ends, self._table = False, {}, None
             if ends == self._ends and not self._has_old_table:

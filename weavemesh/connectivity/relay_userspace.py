@@ -61,7 +61,7 @@ class UserspaceRelay:
         A pair is left out if its port on this host is taken, or if there are more than `PAIRS_MAX` and it is of the
         largest group.
         """
-        wanted = {(pair.one_name, pair.other_name): pair for pair in pairs}
+        wanted = {(pair.first_name, pair.second_name): pair for pair in pairs}
         lineages, places = self._lineages(wanted), FairShare[Pair](limit=PAIRS_MAX)
         for names in sorted(wanted, key=lambda names: names not in self._forwarded_pairs):
             for lost in places.put(names, lineages[names]):
@@ -93,9 +93,9 @@ class UserspaceRelay:
         self.forward(())
 
     def _open(self, pair: Forwarding) -> _ForwardedPair:
-        first = _connected(pair.one)
+        first = _connected(pair.first)
         try:
-            second = _connected(pair.other)
+            second = _connected(pair.second)
         except OSError:
             first.close()
             raise

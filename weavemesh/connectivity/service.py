@@ -28,7 +28,7 @@ from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import events
 from weavemesh.connectivity import relay as relaying
 from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
-from weavemesh.connectivity.endpoint_update import EndpointUpdate, EndpointUpdater
+from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater, EndpointUpdate
 from weavemesh.connectivity.events import DIRECT, PathInput, PathOutput, PathView
 from weavemesh.connectivity.fairness import shares
 from weavemesh.connectivity.pace import Pace
@@ -103,7 +103,7 @@ class ConnectivityService(Service):
         epoch: int,
         relay: Relay,
         relay_autosave: Autosave,
-        tunnel: EndpointUpdater,
+        tunnel: DeviceEndpointUpdater,
         interface: str,
     ) -> None:
         """`epoch` grows with each start of the agent. `interface` is the tunnel device. `relay_autosave` saves the
@@ -141,7 +141,7 @@ class ConnectivityService(Service):
         self._problem: Problem | None = None
         """Why the kernel does not forward for other peers."""
         mesh.listen(PATH_CHANNEL, self._receive_signal)
-        probes.listen(self._receive_tunnel_news)
+        probes.news.watch(self._receive_tunnel_news)
 
     # -- inputs ---------------------------------------------------------------------------------------
 
@@ -254,9 +254,9 @@ class ConnectivityService(Service):
                 self._relay_autosave.changed()
             case relaying.RelayFull(largest=largest):
                 self._peers.excess.note(largest, "requests to relay packets")
-            case relaying.AllocationAnswer(peer=peer, other=other, end=end, nonce=nonce):
+            case relaying.AllocationAnswer(peer=peer, far_peer=far_peer, end=end, nonce=nonce):
                 # Report the pair only after the kernel forwards for it: earlier packets would be lost.
-                both = output.both_allocated and (min(peer, other), max(peer, other)) in self._forwarded
+                both = output.both_allocated and (min(peer, far_peer), max(peer, far_peer)) in self._forwarded
                 if output.both_allocated and not both:
                     self._forwardings_pace.note(self._lineage_of(peer))
                 answer = CheckMessage(
@@ -448,7 +448,7 @@ class ConnectivityService(Service):
             self._forwardings_changed.set()
             return
         self._problem = None
-        self._forwarded = forwarded | {(pair.one_name, pair.other_name) for pair in pairs}
+        self._forwarded = forwarded | {(pair.first_name, pair.second_name) for pair in pairs}
 
     async def _report_paths(self) -> None:
         """Tell the mesh which paths are not direct, and why."""

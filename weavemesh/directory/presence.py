@@ -24,7 +24,7 @@ class Presence:
         self._reachable: frozenset[PeerName] = frozenset()
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
-        probes.listen(self._on_tunnel_news)
+        probes.news.watch(self._on_tunnel_news)
         peers.watch(self._on_peers_changed)
 
     def is_there(self, peer: PeerName) -> bool:

@@ -21,6 +21,7 @@ from typing import Any, Final, Self
 
 from msgspec import Struct
 from pyroute2 import netlink as nl
+from pyroute2.config import log  # noqa: F401 - keeps the warnings of pyroute2 out of the output of commands
 
 Message = Any
 """A message of pyroute2, which has no type hints: a mapping of its fields. `attrs` has the attributes, as pairs."""

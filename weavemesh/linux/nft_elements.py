@@ -51,9 +51,9 @@ def keys_of(groups: Mapping[Any, Group], numbers: Iterable[int]) -> dict[int, Se
     keys = {number: array("Q") for number in numbers}
     for group in groups.values() if keys else ():
         if 8 * len(keys) > len(group):  # two searches for each set would take longer
-            for one in group:
-                if (set_keys := keys.get(one >> _SET_SHIFT)) is not None:
-                    set_keys.append(one & _KEY_MASK)
+            for member in group:
+                if (set_keys := keys.get(member >> _SET_SHIFT)) is not None:
+                    set_keys.append(member & _KEY_MASK)
             continue
         for number, set_keys in keys.items():
             part = group[bisect_left(group, element(number)) : bisect_left(group, element(number + 1))]

@@ -21,18 +21,8 @@ from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
-from weavemesh.linux.netlink import (
-    KernelError,
-    Message,
-    NetlinkSocket,
-    RawMessage,
-    Request,
-    attributes,
-    pack_attribute,
-    raw_attribute,
-    raw_attributes,
-    request,
-)
+from weavemesh.linux import netlink
+from weavemesh.linux.netlink import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
 
 T = TypeVar("T")
 RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "other"]
@@ -160,8 +150,8 @@ async def in_thread(work: Callable[["RouteSocket"], T]) -> T:
     """Run `work` in a thread, with a socket in the network namespace of the event loop. OSError."""
 
     def run() -> T:
-        with RouteSocket() as netlink:
-            return work(netlink)
+        with RouteSocket() as route_socket:
+            return work(route_socket)
 
     return await asyncio.to_thread(run)
 
@@ -191,7 +181,7 @@ class RouteSocket(NetlinkSocket):
             if error.errno in (errno.ENODEV, errno.EINVAL):
                 return None
             raise
-        values = attributes(answer, "IFLA_ADDRESS", "IFLA_AF_SPEC")
+        values = netlink.attributes(answer, "IFLA_ADDRESS", "IFLA_AF_SPEC")
         return values["IFLA_ADDRESS"], _has_ipv6(values.get("IFLA_AF_SPEC"))
 
     def peer_has_address(self, link: Link, address: IPAddress) -> bool | None:
@@ -231,7 +221,7 @@ class RouteSocket(NetlinkSocket):
                     neighbours.add((index, raw_attribute(entry.content, _NEIGHBOUR_HEADER.size, _NDA_DST) or b""))
         return routes, neighbours
 
-    def _dump_if_any(self, question: Request) -> list[RawMessage]:
+    def _dump_if_any(self, question: Request) -> list[netlink.RawMessage]:
         """Like `dump_raw`, but nothing if the kernel lacks the address family."""
         try:
             return self.dump_raw(question)
@@ -316,7 +306,7 @@ class RouteSocket(NetlinkSocket):
             answer = self.ask(request(f"look up the route to {destination}", question, rtnl.RTM_GETROUTE))
         except KernelError:
             return None
-        index: int | None = attributes(answer, "RTA_OIF").get("RTA_OIF")
+        index: int | None = netlink.attributes(answer, "RTA_OIF").get("RTA_OIF")
         return index
 
 
@@ -521,19 +511,19 @@ def _route(route: KernelRoute, *, is_search: bool = False) -> bytes:
     """Encode a route. A search ignores scope, source and MTU. pyroute2 needs 0.2 s for the routes of 1,000 hosts."""
     destination, parts = route.destination, [_pack_number(_RTA_TABLE, route.table)]
     if destination.prefixlen:
-        parts.append(pack_attribute(_RTA_DST, destination.network_address.packed))
+        parts.append(netlink.pack_attribute(_RTA_DST, destination.network_address.packed))
     if route.index is not None and route.kind in ("unicast", "local"):
         parts.append(_pack_number(_RTA_OIF, route.index))
     if route.gateway is not None:
-        parts.append(pack_attribute(_RTA_GATEWAY, route.gateway.packed))
+        parts.append(netlink.pack_attribute(_RTA_GATEWAY, route.gateway.packed))
     if route.metric:
         parts.append(_pack_number(_RTA_PRIORITY, route.metric))
     if route.source is not None and not is_search:
-        parts.append(pack_attribute(_RTA_PREFSRC, route.source.packed))
+        parts.append(netlink.pack_attribute(_RTA_PREFSRC, route.source.packed))
     if route.mtu is not None and not is_search:
         # If the MTU is not locked, Linux before 5.10 forwards larger packets. For IPv6, later versions do, too.
         metrics = _pack_number(_RTAX_LOCK, _MTU_LOCKED) + _pack_number(_RTAX_MTU, route.mtu)
-        parts.append(pack_attribute(_RTA_METRICS, metrics))
+        parts.append(netlink.pack_attribute(_RTA_METRICS, metrics))
     scope = _SCOPE_ANY if is_search else _scope(route)
     flags = _ONLINK if route.gateway is not None and route.gateway.version == 4 else 0
     kind = _NUMBERS.get(route.kind, 0)
@@ -542,7 +532,7 @@ def _route(route: KernelRoute, *, is_search: bool = False) -> bytes:
 
 
 def _pack_number(kind: int, number: int) -> bytes:
-    return pack_attribute(kind, number.to_bytes(4, sys.byteorder))
+    return netlink.pack_attribute(kind, number.to_bytes(4, sys.byteorder))
 
 
 def _scope(route: KernelRoute) -> int:
@@ -556,7 +546,7 @@ def _is_default(route: memoryview) -> bool:
 
 
 def _decode_link(message: Message) -> Link:
-    values = attributes(
+    values = netlink.attributes(
         message,
         *("IFLA_IFNAME", "IFLA_LINKINFO", "IFLA_MTU", "IFLA_ADDRESS", "IFLA_LINK", "IFLA_IFALIAS"),
         "IFLA_LINK_NETNSID",
@@ -565,7 +555,7 @@ def _decode_link(message: Message) -> Link:
     return Link(
         index=message["index"],
         name=values["IFLA_IFNAME"],
-        kind=attributes(information, "IFLA_INFO_KIND").get("IFLA_INFO_KIND", "") if information else "",
+        kind=netlink.attributes(information, "IFLA_INFO_KIND").get("IFLA_INFO_KIND", "") if information else "",
         mtu=values["IFLA_MTU"],
         up=bool(message["flags"] & _UP),
         mac=values.get("IFLA_ADDRESS") or "",
@@ -576,13 +566,13 @@ def _decode_link(message: Message) -> Link:
 
 
 def _has_ipv6(families: Message | None) -> bool:
-    family = attributes(families, "AF_INET6").get("AF_INET6") if families else None
-    settings = attributes(family, "IFLA_INET6_CONF").get("IFLA_INET6_CONF") if family else None
+    family = netlink.attributes(families, "AF_INET6").get("AF_INET6") if families else None
+    settings = netlink.attributes(family, "IFLA_INET6_CONF").get("IFLA_INET6_CONF") if family else None
     return settings is not None and not settings["disable_ipv6"]
 
 
 def _decode_address(message: Message) -> LinkAddress:
-    values = attributes(message)
+    values = netlink.attributes(message)
     # On a point-to-point interface, IFA_ADDRESS is the address of the other end.
     address = values.get("IFA_LOCAL") or values.get("IFA_ADDRESS")
     flags = values.get("IFA_FLAGS") or message["flags"]
@@ -597,7 +587,7 @@ def _decode_address(message: Message) -> LinkAddress:
 def _decode_route(content: memoryview) -> KernelRoute:
     """pyroute2 needs ten times as long, and 5 KiB for each route. A mesh of 1,000 hosts has 2,000 of them."""
     family, length, table, protocol, _, kind, _ = _RTMSG.unpack_from(content)
-    values = dict(raw_attributes(content[_RTMSG.size :]))
+    values = dict(netlink.raw_attributes(content[_RTMSG.size :]))
     network = IPv4Network if family == socket.AF_INET else IPv6Network
     source, gateway = values.get(_RTA_PREFSRC), values.get(_RTA_GATEWAY)
     # The index of the first hop is at offset 4 of struct rtnexthop.
@@ -610,7 +600,7 @@ def _decode_route(content: memoryview) -> KernelRoute:
         source=ip_address(source) if source else None,
         metric=_number(values.get(_RTA_PRIORITY)) or 0,
         protocol=protocol,
-        mtu=_number(dict(raw_attributes(values.get(_RTA_METRICS, b""))).get(_RTAX_MTU)),
+        mtu=_number(dict(netlink.raw_attributes(values.get(_RTA_METRICS, b""))).get(_RTAX_MTU)),
         gateway=ip_address(gateway) if gateway else None,
     )
 

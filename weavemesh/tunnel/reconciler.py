@@ -33,32 +33,24 @@ LOGGED_ACTIONS_MAX = 50
 
 
 class Reconciler:
-    """Applies `plan()` to the tunnel after each `changed()`. `plan` returns None if there is nothing to apply yet.
-
-    `applied` is called after each attempt.
-    """
+    """Applies `plan()` to the tunnel after each `changed()`. `plan` returns None if there is nothing to apply yet."""
 
     def __init__(
-        self,
-        tunnel: Tunnel,
-        plan: Callable[[], DesiredState | None],
-        *,
-        applied: Callable[[], None] = lambda: None,
-        lineage_of: LineageOf = unrelated,
+        self, tunnel: Tunnel, plan: Callable[[], DesiredState | None], *, lineage_of: LineageOf = unrelated
     ) -> None:
         self._lineage_of = lineage_of
         self._pace = Pace()
         self._peers = 0
         self._tunnel = tunnel
         self._plan = plan
-        self._on_applied = applied
         self._changed = asyncio.Event()
         self._next_at = -inf
         self._plans = 0
         """The number of plans so far."""
         self._applied = 0
         """The number of the last plan that was applied without failures."""
-        self._success: Notifier[()] = Notifier("a change of the tunnel device")
+        self.attempts: Notifier[()] = Notifier("a change of the tunnel device")
+        """After each attempt to apply a plan."""
         self._last_plan: DesiredState | None = None
         """The last plan, if it was applied without failures. If it is incomplete later, another program changed it."""
         self._problems: tuple[Problem, ...] = ()
@@ -97,7 +89,7 @@ class Reconciler:
         wanted = self._plans + 1
         self._pace.hurry()
         self.changed()
-        await self._success.wait_until(lambda: self._applied >= wanted)
+        await self.attempts.wait_until(lambda: self._applied >= wanted)
 
     async def run(self) -> None:
         """Plan and apply until cancelled."""
@@ -155,6 +147,5 @@ class Reconciler:
         self._problems = report.problems
         if not report.problems:
             self._applied = self._plans
-            self._success.notify()
-        self._on_applied()
+        self.attempts.notify()
         return report.is_handover or is_first_failure

@@ -34,10 +34,11 @@ class TunnelService(Service):
         self._peers, self._pool, self._mtus = peers, pool, paths.probes.mtus
         self._tunnels: Tunnels = {}
         self.kernel = kernel
-        self.reconciler = Reconciler(kernel, self.plan, applied=paths.update_peers, lineage_of=peers.lineages.of)
+        self.reconciler = Reconciler(kernel, self.plan, lineage_of=peers.lineages.of)
+        self.reconciler.attempts.watch(paths.update_peers)
         peers.watch_each(self.reconciler.peer_changed)
         peers.watch(self.reconciler.changed)
-        paths.probes.listen(self.reconciler.hear_tunnel)
+        paths.probes.news.watch(self.reconciler.hear_tunnel)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:

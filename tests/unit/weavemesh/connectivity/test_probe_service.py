@@ -22,7 +22,7 @@ PEER = ProbeName("other")
 def probes(seed: int, *, hear: Callable[[object], None], device_mtu: int = 1420) -> TunnelProbes:
     mtus = PathMtus(device_mtu=device_mtu, unproven=min(device_mtu, 1420), adopted={}, rng=Random(seed))
     probes = TunnelProbes(Prober(rng=Random(seed)), mtus)
-    probes.listen(hear)
+    probes.news.watch(hear)
     return probes
 
 

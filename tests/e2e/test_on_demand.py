@@ -69,4 +69,4 @@ def test_address_of_the_dns_server_is_restored(host):
 
     wait_until(has_route, what="the route")
     host.ip("route", "delete", "table", "local", "169.254.1.1")
-    wait_until(has_route, what="the route, before the agent looks for it by the clock", seconds=100)
+    wait_until(has_route, what="the route again")

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_S: Final = 5.0
 """While something has failed, and where systemd-resolved may start or forget its settings."""
 IDLE_INTERVAL_S: Final = 120.0
-"""Otherwise, for changes that nothing reports."""
+"""Otherwise, in case somebody installs it."""
 GATEWAY_SETTLE_S: Final = 2.0
 """After a change of addresses or routes. A host that joins a mesh has many."""
 TEST_PAUSE_S: Final = 1.0
@@ -66,6 +66,8 @@ class DnsService(Service):
         """Whether the kernel accepts the table. None until that is tried."""
         self._served: dict[IPv4Address, tuple[int, asyncio.Task[None]]] = {}
         """The port of the sockets at each address, and the task that answers there."""
+        self._is_gateway_due = True
+        """The host may lack the route for the pods' gateway."""
         self._resolved = systemd_resolved.Resolved(self._interface)
         self._device: tuple[IPv4Address | None, int] | None = None
         """The address and the device at the last change of the peers. Most changes leave them as they are."""
@@ -142,7 +144,7 @@ class DnsService(Service):
             self._table.declare(None)
             await self._table.run()
             return
-        self._served = {}
+        self._served, self._is_gateway_due = {}, True
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._table.run())
@@ -154,7 +156,7 @@ class DnsService(Service):
                     self._review_resolvers()
                     if (own := self._peers.own_address) is not None and (index := self._device_index()):
                         await self._resolved.update(index, own, self._domain)
-                    is_idle = not self._socket_problems and not systemd_resolved.is_installed()
+                    is_idle = not (self._socket_problems or self._is_gateway_due or systemd_resolved.is_installed())
                     with suppress(TimeoutError):
                         async with asyncio.timeout(IDLE_INTERVAL_S if is_idle else CHECK_INTERVAL_S):
                             await self._changed.wait()
@@ -192,12 +194,14 @@ class DnsService(Service):
         with closing(HostWatch.open(self._interface, "addresses")) as watch:
             while True:
                 await watch.changed(settle_s=GATEWAY_SETTLE_S)
+                self._is_gateway_due = True
                 self._changed.set()
 
     async def _listen(self, group: asyncio.TaskGroup) -> None:
         """Answer at the present addresses, and at no others."""
         if self._addresses():
-            await self._take_gateway()
+            if self._is_gateway_due:
+                await self._take_gateway()
             if self._can_redirect is None:
                 self._can_redirect = await _try_table(self._addresses(), self._interface)
         for address in self._served.keys() - self._addresses():
@@ -230,9 +234,11 @@ class DnsService(Service):
 
     async def _take_gateway(self) -> None:
         """Make the host accept packets to the pods' gateway. No device has this address."""
+        self._is_gateway_due = False
         try:
             await asyncio.to_thread(exposed_address.expose, PodAddress(GATEWAY_IPV4, None))
         except WiringFailed as error:
+            self._is_gateway_due = True
             log(WARNING, Event.KERNEL_FAILED, reason=f"{GATEWAY_IPV4}: {error.reason}")
 
     async def _open(self, address: IPv4Address) -> tuple[socket.socket, socket.socket] | None:

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from tests.toolkit.fake_tunnel import render
 from tests.toolkit.pings import every_ping_answered
 from tests.toolkit.tunnel import Datapath, TunnelHost
 from tests.unit.weavemesh.tunnel.golden import CASES
@@ -13,9 +14,9 @@ from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.tunnel import apply as tunnel_apply
 from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.diff import AddRoute, CreateDevice, DiscardAllowedIps
-from weavemesh.tunnel.interface import ApplyReport, Tunnel
+from weavemesh.tunnel.interface import ApplyReport
 from weavemesh.tunnel.plan import plan
-from weavemesh.tunnel.state import ObservedState, render
+from weavemesh.tunnel.state import ObservedState
 
 pytestmark = pytest.mark.root
 
@@ -49,7 +50,7 @@ def test_golden_case(host: TunnelHost, case: str) -> None:
 
 
 def test_the_chosen_data_path_is_used(host: TunnelHost, datapath: Datapath) -> None:
-    async def look(kernel: Tunnel) -> str:
+    async def look(kernel: Kernel) -> str:
         return kernel.datapath
 
     assert host.with_kernel(look) == {"kernel": "kernel", "userspace": "userspace (wireguard-go)"}[datapath]

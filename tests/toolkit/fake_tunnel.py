@@ -1,21 +1,20 @@
-"""A kernel in memory: the `Tunnel` for tests without root.
+"""A kernel in memory, for tests without root.
 
 It performs the same actions in the same order as `weavemesh.tunnel.apply.Kernel`, but on a value in memory. It models
 no packets and no timing.
 """
 
 from collections.abc import Callable
-from typing import Literal, assert_never
+from ipaddress import IPv4Network, IPv6Network
+from typing import assert_never
 
 from msgspec.structs import replace
 
-from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, PublicKey, overlap
-from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
+from weavemesh.base.types import Endpoint, IPInterface, IPNetwork, PublicKey
 from weavemesh.linux.wireguard.device import ObservedPeer, SetPeer
 from weavemesh.tunnel import diff
-from weavemesh.tunnel.describe import describe
 from weavemesh.tunnel.interface import ApplyReport
-from weavemesh.tunnel.state import DesiredState, ObservedState, render
+from weavemesh.tunnel.state import DesiredState, ObservedState
 
 _NEW_DEVICE_MTU = 1420
 
@@ -23,18 +22,9 @@ _NEW_DEVICE_MTU = 1420
 class FakeKernel:
     """The tunnel device and the routes of one host, in memory."""
 
-    datapath: Literal["fake"] = "fake"
-
-    def __init__(self, *, interface: str, clock: Callable[[], float], underlay_mtu: int = 1500) -> None:
+    def __init__(self, *, interface: str, clock: Callable[[], float]) -> None:
         self._state = diff.absent(interface, ())
         self._clock = clock
-        self._underlay_mtu = underlay_mtu
-        self.foreign_routes: dict[IPNetwork, str] = {}
-        """Routes of other programs, and their interface."""
-        self.addresses: tuple[IPAddress, ...] = ()
-        """The result of `host_addresses`."""
-        self.refusals: dict[type[diff.Action], str] = {}
-        """Actions that this kernel refuses, with the reason."""
 
     def render(self) -> str:
         """The device and the routes as text."""
@@ -51,45 +41,13 @@ class FakeKernel:
         self._state = diff.absent(self._state.interface, routes)
 
     async def apply(self, desired: DesiredState) -> ApplyReport:
-        """See Tunnel."""
-        done: list[diff.Action] = []
-        problems = []
-        for action in diff.diff(desired, self._state, now=self._clock()):
-            reason = self.refusals.get(type(action))
-            if reason is None:
-                self._perform(action)
-                done.append(action)
-                continue
-            problems.append(TUNNEL_DEVICE_FAILED(f"{describe(action)} failed: {reason}", remedy="wait"))
-            if isinstance(action, diff.CreateDevice | diff.ConfigureDevice | diff.BringUp):
-                break
-        return ApplyReport(tuple(done), (), tuple(problems))
+        actions = tuple(diff.diff(desired, self._state, now=self._clock()))
+        for action in actions:
+            self._perform(action)
+        return ApplyReport(actions, (), ())
 
-    def invalidate(self) -> None:
-        """See Tunnel. This one always reads its state."""
-
-    async def observe(self, *, with_routes: bool = True) -> ObservedState | None:  # noqa: ARG002
-        """See Tunnel."""
+    async def observe(self) -> ObservedState | None:
         return self._state if self._state.mtu else None
-
-    async def routes_overlapping(self, network: IPNetwork) -> tuple[str, ...]:
-        """See Tunnel."""
-        return tuple(
-            f"{destination} dev {name}"
-            for destination, name in self.foreign_routes.items()
-            if overlap(destination, network)
-        )
-
-    async def host_addresses(self) -> tuple[IPAddress, ...]:
-        """See Tunnel."""
-        return self.addresses
-
-    async def underlay_mtu(self) -> int:
-        """See Tunnel."""
-        return self._underlay_mtu
-
-    async def close(self) -> None:
-        """See Tunnel."""
 
     def _perform(self, action: diff.Action) -> None:
         state = self._state
@@ -170,3 +128,27 @@ class FakeKernel:
     def _put(self, peer: ObservedPeer) -> None:
         others = tuple(have for have in self._state.peers if have.public_key != peer.public_key)
         self._state = replace(self._state, peers=(*others, peer))
+
+
+def render(state: ObservedState) -> str:
+    """The state as text, without counters, times and secret keys."""
+    condition = f"{'up' if state.up else 'down'} mtu {state.mtu} port {state.listen_port}"
+    lines = [f"interface {state.interface} {condition} key {'set' if state.private_key else 'none'}"]
+    lines += [f"  address {address}" for address in sorted(state.addresses, key=_by_family)]
+    for peer in sorted(state.peers, key=lambda peer: peer.public_key):
+        endpoint = peer.endpoint.text() if peer.endpoint else "none"
+        secret = "set" if peer.preshared_key else "none"
+        lines.append(f"  peer {peer.public_key.text()} endpoint {endpoint} preshared {secret}")
+        lines += [f"    allowed {network}" for network in sorted(peer.allowed_ips, key=_by_family)]
+    lines += [
+        f"  route {route.destination} {route.kind}{f' src {route.source}' if route.source else ''}"
+        f"{f' mtu {route.mtu}' if route.mtu else ''}"
+        for route in sorted(state.routes, key=lambda route: (route.kind, _by_family(route.destination)))
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _by_family(item: IPNetwork | IPInterface) -> tuple[int, int, int]:
+    network = item if isinstance(item, IPv4Network | IPv6Network) else item.network
+    address = network.network_address if network is item else item.ip
+    return item.version, int(address), network.prefixlen

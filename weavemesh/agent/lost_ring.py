@@ -38,7 +38,7 @@ from weavemesh.pods.delegated import stored_addresses
 from weavemesh.pods.model import WiringFailed
 from weavemesh.pods.wiring import list_pod_links
 from weavemesh.status.diagnose import RING_LOST
-from weavemesh.tunnel.interface import Tunnel
+from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.state import ObservedState
 
 WAIT_FILE: Final = "wait-for-ring"
@@ -70,7 +70,7 @@ class LostRing:
 
     @classmethod
     async def find(
-        cls, config: AgentConfig, identity: Identity, folder: StateFolder, kernel: Tunnel, founders: Electorate | None
+        cls, config: AgentConfig, identity: Identity, folder: StateFolder, kernel: Kernel, founders: Electorate | None
     ) -> Self | None:
         """For a state folder without a ring, before the epoch is written. None if this host never had a ring."""
         signs = {name for name in (EPOCH_FILE, startup.IPV6_FILE, WAIT_FILE) if _was_written(folder, name)}

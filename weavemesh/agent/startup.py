@@ -34,14 +34,14 @@ from weavemesh.credentials.identity import Identity, verify
 from weavemesh.directory import document
 from weavemesh.peers.summary import Summary, endpoint_texts, summary_of
 from weavemesh.peers.table import dial_addresses
-from weavemesh.tunnel.interface import Tunnel
+from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.mtu import unproven_mtu
 
 MESH_FILE, RING_FILE, RELAY_FILE, IPV6_FILE = "mesh", "ring", "relay", "ipv6-range"
 """In the state folder."""
 
 
-async def open_mtus(kernel: Tunnel, *, device_mtu: int) -> PathMtus:
+async def open_mtus(kernel: Kernel, *, device_mtu: int) -> PathMtus:
     """The MTUs of all paths. The routes still contain those that an earlier run of the agent has found."""
     observed = None
     with suppress(UserError):  # a device that cannot be read is repaired by the first plan
@@ -226,7 +226,7 @@ def open_allocator(
 def own_summary(
     config: AgentConfig,
     identity: Identity,
-    kernel: Tunnel,
+    kernel: Kernel,
     host_addresses: Iterable[IPAddress],
     device_mtu: int,
     relay: Relay,

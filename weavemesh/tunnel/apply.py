@@ -133,7 +133,7 @@ class Kernel:
         return await self._link_of_that_name() is not None
 
     async def observe(self, *, with_routes: bool = True) -> ObservedState | None:
-        """See Tunnel. UserError if the state cannot be read."""
+        """The state, with the counters of the peers; None without a device. Routes are most of the work. UserError."""
         try:
             observed, _ = await self._observe(with_routes=with_routes)
         except FAILURES as error:
@@ -149,7 +149,7 @@ class Kernel:
         )
 
     async def host_addresses(self) -> tuple[IPAddress, ...]:
-        """See Tunnel."""
+        """The addresses at which other hosts may reach this one, the most likely first."""
         return await in_thread(lambda netlink: host.host_addresses(netlink, self._interface))
 
     async def bridges(self, networks: Sequence[IPNetwork]) -> tuple[str, ...]:
@@ -157,15 +157,13 @@ class Kernel:
         return await in_thread(lambda netlink: host.bridges(netlink, self._interface, networks))
 
     async def underlay_mtu(self) -> int:
-        """See Tunnel."""
+        """The MTU in bytes of the network that carries the tunnels."""
         return await in_thread(lambda netlink: host.underlay_mtu(netlink, self._interface))
 
     def invalidate(self) -> None:
-        """See Tunnel."""
         self._is_invalid = True
 
     async def apply(self, desired: DesiredState) -> ApplyReport:
-        """See Tunnel."""
         assert desired.interface == self._interface, "this tunnel has another interface"
         async with self._applying:
             self._replacing = False

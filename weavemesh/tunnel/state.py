@@ -1,6 +1,5 @@
 """The desired and the observed state of a host's WireGuard device and its routes."""
 
-from ipaddress import IPv4Network, IPv6Network
 from typing import Literal
 
 from msgspec import Struct
@@ -62,27 +61,3 @@ class ObservedState(Struct, frozen=True):
     peers: tuple[ObservedPeer, ...]
     routes: tuple[Route, ...]
     """Our routes, without those to pods of this host."""
-
-
-def render(state: ObservedState) -> str:
-    """The state as text, for people and for tests. It has no counters and times, and no keys that are secret."""
-    condition = f"{'up' if state.up else 'down'} mtu {state.mtu} port {state.listen_port}"
-    lines = [f"interface {state.interface} {condition} key {'set' if state.private_key else 'none'}"]
-    lines += [f"  address {address}" for address in sorted(state.addresses, key=_by_family)]
-    for peer in sorted(state.peers, key=lambda peer: peer.public_key):
-        endpoint = peer.endpoint.text() if peer.endpoint else "none"
-        secret = "set" if peer.preshared_key else "none"
-        lines.append(f"  peer {peer.public_key.text()} endpoint {endpoint} preshared {secret}")
-        lines += [f"    allowed {network}" for network in sorted(peer.allowed_ips, key=_by_family)]
-    lines += [
-        f"  route {route.destination} {route.kind}{f' src {route.source}' if route.source else ''}"
-        f"{f' mtu {route.mtu}' if route.mtu else ''}"
-        for route in sorted(state.routes, key=lambda route: (route.kind, _by_family(route.destination)))
-    ]
-    return "\n".join(lines) + "\n"
-
-
-def _by_family(item: IPNetwork | IPInterface) -> tuple[int, int, int]:
-    network = item if isinstance(item, IPv4Network | IPv6Network) else item.network
-    address = network.network_address if network is item else item.ip  # type: ignore[union-attr]  # narrowed above
-    return item.version, int(address), network.prefixlen

@@ -1,12 +1,12 @@
 """A tunnel without a device."""
 
 from collections.abc import Callable
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 from msgspec.structs import replace
 
 from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import IPNetwork
 from weavemesh.tunnel.diff import absent
 from weavemesh.tunnel.interface import ApplyReport
 from weavemesh.tunnel.state import DesiredState, ObservedState
@@ -36,12 +36,3 @@ class RecordingTunnel:
 
     async def routes_overlapping(self, network: IPNetwork) -> tuple[str, ...]:
         return (str(network),) if network == IPv4Network("10.32.0.0/12") else ()
-
-    async def host_addresses(self) -> tuple[IPAddress, ...]:
-        return (IPv4Address("192.0.2.1"),)
-
-    async def underlay_mtu(self) -> int:
-        return 1500
-
-    async def close(self) -> None:
-        return None

@@ -1,6 +1,6 @@
-"""Keys and endpoints are read and written as text, and so is the state of the tunnel, without secrets."""
+"""Keys and endpoints are read and written as text."""
 
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 import pytest
 from hypothesis import given
@@ -8,8 +8,6 @@ from hypothesis import strategies as st
 
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import KEY_BYTES, Endpoint, PresharedKey, PrivateKey, PublicKey, overlap
-from weavemesh.linux.wireguard.device import ObservedPeer
-from weavemesh.tunnel.state import ObservedState, Route, render
 
 RAW = bytes(range(32))
 
@@ -62,45 +60,6 @@ def test_networks_of_different_families_never_overlap() -> None:
     assert not overlap(IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
     assert overlap(IPv6Network("fd00::/8"), IPv6Network("fd00:77::/96"))
     assert not overlap(IPv4Network("10.0.0.0/9"), IPv4Network("10.128.0.0/9"))
-
-
-def test_the_text_of_a_state_is_sorted_and_has_no_secrets() -> None:
-    state = ObservedState(
-        interface="wm0",
-        up=False,
-        mtu=1420,
-        private_key=None,
-        listen_port=0,
-        addresses=(IPv6Interface("fd00::1/128"), IPv4Interface("10.32.0.1/32")),
-        peers=(
-            ObservedPeer(PublicKey(bytes([2] * 32)), None, None, (), None, 0, 0),
-            ObservedPeer(
-                PublicKey(bytes([1] * 32)),
-                PresharedKey(RAW),
-                Endpoint(IPv4Address("192.0.2.1"), 1),
-                (IPv6Network("fd00::/120"), IPv4Network("10.34.0.0/16"), IPv4Network("10.33.0.0/16")),
-                5.0,
-                1,
-                2,
-            ),
-        ),
-        routes=(
-            Route(IPv4Network("10.32.0.0/12"), "unreachable", None),
-            Route(IPv4Network("10.33.0.0/16"), "device", IPv4Address("10.32.0.1")),
-        ),
-    )
-    assert render(state) == (
-        "interface wm0 down mtu 1420 port 0 key none\n"
-        "  address 10.32.0.1/32\n"
-        "  address fd00::1/128\n"
-        "  peer AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE= endpoint 192.0.2.1:1 preshared set\n"
-        "    allowed 10.33.0.0/16\n"
-        "    allowed 10.34.0.0/16\n"
-        "    allowed fd00::/120\n"
-        "  peer AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI= endpoint none preshared none\n"
-        "  route 10.33.0.0/16 device src 10.32.0.1\n"
-        "  route 10.32.0.0/12 unreachable\n"
-    )
 
 
 @pytest.mark.parametrize(

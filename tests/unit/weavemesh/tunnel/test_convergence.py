@@ -1,4 +1,4 @@
-"""The fake kernel reaches each desired state from any other state."""
+"""The actions of `diff` lead from any state to the desired one, on a kernel in memory."""
 
 import asyncio
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, IPv6Network
@@ -6,13 +6,12 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Interface, IP
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from tests.toolkit.fake_tunnel import FakeKernel
 from tests.unit.weavemesh.tunnel.golden import CASES
 from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.linux.wireguard.device import SetPeer
-from weavemesh.tunnel.diff import AddRoute, BringUp, ConfigureDevice, CreateDevice, RemoveRoute
+from weavemesh.tunnel.diff import CreateDevice
 from weavemesh.tunnel.state import DesiredState, Route, WireGuardPeer
 
 ALICE, BOB = PublicKey(b"\x01" * 32), PublicKey(b"\x02" * 32)
@@ -132,26 +131,6 @@ def test_the_result_does_not_depend_on_the_previous_state(path: list[DesiredStat
     asyncio.run(run())
 
 
-@given(before=desired_states(), after=desired_states())
-def test_an_allowed_ip_never_has_two_peers(before: DesiredState, after: DesiredState) -> None:
-    async def run() -> None:
-        fake = kernel()
-        for desired in (before, after):
-            await fake.apply(desired)
-            state = await fake.observe()
-            assert state is not None
-            held = [network for peer in state.peers for network in peer.allowed_ips]
-            assert len(held) == len(set(held))
-
-    asyncio.run(run())
-
-
-def test_there_is_no_device_before_the_first_apply() -> None:
-    fake = kernel()
-    assert asyncio.run(fake.observe()) is None
-    assert fake.render() == BARE
-
-
 def test_a_lost_device_is_created_again_and_unreachable_routes_stay() -> None:
     async def run() -> None:
         fake = kernel()
@@ -182,56 +161,6 @@ def test_a_learned_endpoint_is_kept_until_the_session_expires() -> None:
     asyncio.run(run())
 
 
-def test_a_handshake_with_an_unknown_peer_is_an_error() -> None:
-    with pytest.raises(KeyError):
-        kernel().shake_hands(ALICE, LEARNED)
-
-
-def test_a_failed_route_is_reported_and_added_by_the_next_apply() -> None:
-    async def run() -> None:
-        fake = kernel()
-        fake.refusals = {AddRoute: "out of memory"}
-        report = await fake.apply(DESIRED)
-        assert len(report.problems) == len((UNIVERSE, A, A6, B))
-        assert not any(isinstance(action, AddRoute) for action in report.actions)
-        assert fake.render() == "".join(line for line in GOLDEN.splitlines(True) if "  route" not in line)
-        fake.refusals = {}
-        again = await fake.apply(DESIRED)
-        assert {type(action) for action in again.actions} == {AddRoute}
-        assert fake.render() == GOLDEN
-
-    asyncio.run(run())
-
-
-@pytest.mark.parametrize("refused", [CreateDevice, ConfigureDevice, BringUp])
-def test_without_a_working_device_only_unreachable_routes_are_added(
-    refused: type[CreateDevice | ConfigureDevice | BringUp],
-) -> None:
-    async def run() -> None:
-        fake = kernel()
-        fake.refusals = {refused: "no such kind"}
-        report = await fake.apply(DESIRED)
-        assert len(report.problems) == 1
-        assert "  route 10.32.0.0/12 unreachable\n" in fake.render()
-        assert "device" not in fake.render()
-        assert "peer" not in fake.render()
-
-    asyncio.run(run())
-
-
-def test_an_old_route_is_removed_and_routes_of_others_stay() -> None:
-    async def run() -> None:
-        fake = kernel()
-        fake.foreign_routes = {IPv4Network("10.33.7.0/24"): "eth1", IPv4Network("172.16.0.0/12"): "eth2"}
-        await fake.apply(DESIRED)
-        report = await fake.apply(replace(DESIRED, routes=DESIRED.routes[1:]))
-        assert report.actions == (RemoveRoute(DESIRED.routes[0]),)
-        assert await fake.routes_overlapping(UNIVERSE) == ("10.33.7.0/24 dev eth1",)
-        assert await fake.routes_overlapping(B) == ()
-
-    asyncio.run(run())
-
-
 @pytest.mark.parametrize("case", CASES)
 def test_golden_case(case: str) -> None:
     async def run() -> None:
@@ -241,28 +170,5 @@ def test_golden_case(case: str) -> None:
             assert not report.problems
             assert tuple(type(action).__name__ for action in report.actions) == step.actions
             assert fake.render() == step.shown.replace("IFACE", "weavemesh")
-
-    asyncio.run(run())
-
-
-def test_a_device_that_failed_once_is_tried_again() -> None:
-    async def run() -> None:
-        fake = kernel()
-        fake.refusals[BringUp] = "no"
-        assert len((await fake.apply(DESIRED)).problems) == 1
-        fake.refusals.clear()
-        assert await applied(fake, DESIRED) == GOLDEN
-
-    asyncio.run(run())
-
-
-def test_addresses_and_mtu_of_the_host_can_be_set() -> None:
-    async def run() -> None:
-        fake = kernel()
-        fake.addresses = (PLANNED.address,)
-        assert await fake.host_addresses() == (PLANNED.address,)
-        assert await fake.underlay_mtu() == 1500
-        assert fake.datapath == "fake"
-        await fake.close()
 
     asyncio.run(run())

@@ -5,7 +5,7 @@ import pytest
 from tests.toolkit.agent import kill_agent
 from tests.toolkit.docker import dockerd, missing_programs
 from tests.toolkit.lab import Machine
-from weavemesh.connectivity.relay_nftables import RELAY_PORTS
+from weavemesh.connectivity.relay import RELAY_PORTS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

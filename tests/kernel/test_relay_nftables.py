@@ -11,8 +11,8 @@ from tests.toolkit.lab import Lab, Machine
 from tests.toolkit.nat import Internet
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.relay import End, Forwarding
-from weavemesh.connectivity.relay_nftables import RELAY_PORTS, TABLE, KernelRelay, Traffic
+from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
+from weavemesh.connectivity.relay_nftables import TABLE, KernelRelay, Traffic
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 PORT = 6783

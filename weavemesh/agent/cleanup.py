@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.connectivity.relay_nftables import RELAY_PORTS
+from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.linux import nftables, original_settings, other_firewalls, rtnetlink
 from weavemesh.linux.failures import describe_failure
 from weavemesh.linux.host import alias_of_device, tunnel_device

@@ -177,6 +177,3 @@ def _reserve_ports() -> None:
             _RESERVED.write_text(",".join(filter(None, (held, wanted))), encoding="ascii")
     except OSError:
         return
-
-
-__all__ = ["RELAY_PORTS", "TABLE", "KernelRelay", "NftablesError", "Traffic"]

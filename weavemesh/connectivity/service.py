@@ -35,8 +35,8 @@ from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
-from weavemesh.connectivity.relay import Relay
-from weavemesh.connectivity.relay_nftables import RELAY_PORTS, TABLE, KernelRelay
+from weavemesh.connectivity.relay import RELAY_PORTS, Relay
+from weavemesh.connectivity.relay_nftables import TABLE, KernelRelay
 from weavemesh.connectivity.relay_userspace import UserspaceRelay
 from weavemesh.connectivity.requests import WATCH_TUNNELS
 from weavemesh.connectivity.signaling import decode_signal, encode_signal
@@ -113,6 +113,9 @@ class ConnectivityService(Service):
         self._name, self._port = peers.own_name, port
         self._lineage_of = peers.lineages.of
         self._tunnel, self._interface = tunnel, interface
+        self._counter_files = [
+            Path("/sys/class/net", interface, "statistics", name) for name in ("rx_bytes", "tx_bytes")
+        ]
         self._relay_autosave = relay_autosave
         self._planned: dict[PeerName, PlannedPeer] = {}
         """The peers with their keys."""
@@ -377,9 +380,7 @@ class ConnectivityService(Service):
                 await self._wait_for_traffic()
 
     async def _wait_for_traffic(self) -> None:
-        """Wait until the device carries traffic. Its total counters are much cheaper to read than those of
-        each peer.
-        """
+        """Wait until the device carries traffic. Its total counters are much cheaper to read than those of peers."""
         total = self._traffic_bytes()
         for _ in range(int(POLL_INTERVAL_IDLE_S / POLL_INTERVAL_S)):
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -389,9 +390,8 @@ class ConnectivityService(Service):
 
     def _traffic_bytes(self) -> int:
         """Received and sent bytes since the device was created; 0 without a device."""
-        counters = Path("/sys/class/net", self._interface, "statistics")
         try:
-            return sum(int((counters / name).read_text()) for name in ("rx_bytes", "tx_bytes"))
+            return sum(int(file.read_bytes()) for file in self._counter_files)
         except OSError:
             return 0
 

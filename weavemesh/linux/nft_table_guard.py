@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
-from weavemesh.linux import codes, conntrack, nftables
+from weavemesh.linux import codes, nftables
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.nft_rules import Family, Table
 from weavemesh.linux.nftables import NftablesError
@@ -132,7 +132,7 @@ class NftTableGuard:
             if present:
                 await nftables.remove(*present, family=self._family)
                 log(INFO, Event.KERNEL_CHANGED, action=f"removing the table {self._name} of nftables")
-            await self._clear_marks()
+                await self._clear_marks()
             return None
         if not self._mark_mask:
             await nftables.apply(table)
@@ -150,6 +150,8 @@ class NftTableGuard:
     async def _clear_marks(self) -> None:
         """Forget which connections the removed rules have accepted. It takes some 30 ms, even without connections."""
         if self._mark_mask and not self._has_cleared:
+            from weavemesh.linux import conntrack  # only a host with policies needs it
+
             await asyncio.to_thread(conntrack.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
             self._has_cleared = True
 

@@ -39,6 +39,7 @@ from ipam_crdt.events import (
     StatementReceived,
     Yield,
 )
+from ipam_crdt.reason import Kind, Reason, Title
 from ipam_crdt.status import IpamStatus, OwnerStatus, WaitingStatus
 from ipam_crdt.types import Owner
 from ipam_crdt.votes import Electorate
@@ -57,6 +58,7 @@ __all__ = [
     "Input",
     "IpamError",
     "IpamStatus",
+    "Kind",
     "Leave",
     "LocalMisuse",
     "MessageReceived",
@@ -68,6 +70,7 @@ __all__ = [
     "PeersReachable",
     "Persist",
     "Publish",
+    "Reason",
     "Refused",
     "Release",
     "RemoteViolation",
@@ -77,6 +80,7 @@ __all__ = [
     "SnapshotForeign",
     "SnapshotTooNew",
     "StatementReceived",
+    "Title",
     "UniverseMismatch",
     "WaitingStatus",
     "Yield",

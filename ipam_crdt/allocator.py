@@ -17,6 +17,7 @@ Modules
     space_requests.py      ask other peers for a block; donor_selection.py chooses the peer
     joining.py             which ring a new peer copies
     bootstrap.py           the first ring, by an election: paxos.py, votes.py, electorate.py
+    findings.py            what is wrong with other peers; reason.py: the form in which people are told
     wire.py                the messages between peers
 
 After each input and tick, the allocator first serves pending requests from our own space. It refuses those whose
@@ -28,13 +29,14 @@ one `Persist` if anything has changed. Our new statement and all answers follow 
 Invalid data from another peer never raises an exception. It is ignored and reported as a finding.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
 from random import Random
 from typing import assert_never
 
+from ipam_crdt import findings
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.bootstrap import Bootstrap
 from ipam_crdt.clock import Clock, Reading
@@ -67,7 +69,7 @@ from ipam_crdt.joining import Joining
 from ipam_crdt.paxos import Election
 from ipam_crdt.pending_requests import PendingRequest, PendingRequests
 from ipam_crdt.postponed import Postponed
-from ipam_crdt.problems import Findings
+from ipam_crdt.reason import Kind, Reason, Title
 from ipam_crdt.reclaim import REVIEW_S, Reclaim, signed_at
 from ipam_crdt.ring import RING_ID_BYTES, Change, Donors, Ring
 from ipam_crdt.shares import Shares
@@ -85,7 +87,9 @@ PREFIX_LENGTH_MAX = 30
 DAY_S = 86_400
 SHOWN_MAX = 8
 """Disputes in the status; also wrong clocks."""
-LEFT = "this peer has left the mesh; run `weavemesh reset` and then `weavemesh up` to join as a new peer"
+LEFT = Reason(
+    Kind.HAS_LEFT, "this peer has left the mesh", "run `weavemesh reset` and then `weavemesh up` to join as a new peer"
+)
 
 
 class Allocator:
@@ -134,7 +138,7 @@ class Allocator:
         self._state = AllocatorState(owner, Block.of(universe), Block.of(subnet), lease_s)
         self._shares = Shares(self._state)
         self._donors = DonorSelection(owner, Block.of(subnet), rng, self._shares.of)
-        self._findings = Findings(self._shares.of)
+        self._rejected = findings.Rejected(self._shares.of)
         self._pending = PendingRequests(self._state)
         self._postponed = Postponed(self._shares, now)
         self._space_requests = SpaceRequests(self._outputs, self._state, self._donors, self._pending, self._postponed)
@@ -218,6 +222,10 @@ class Allocator:
         """Persist and publish everything again, after another allocator was used in place of this one."""
         self._state.renew(self._state.successors)
 
+    def set_title(self, title: Title) -> None:
+        """From now on, sentences name peers in this way."""
+        self._state.title = title
+
     # Queries
 
     @property
@@ -290,16 +298,13 @@ class Allocator:
     def status(self) -> IpamStatus:
         """Return the status for people."""
         ring = self._state.ring
-        self._findings.set_losses(self._losses())
-        self._findings.set_disputes(islice(self._statements.disputes() if ring else (), SHOWN_MAX))
-        self._report_clocks()
         return IpamStatus(
             universe=self.universe,
             ring_id=self.ring_id,
             owners=tuple(self._owner_status(owner) for owner in self.owners()),
             allocated=len(self._state.space.allocations),
             pending=tuple(self._pending_status(pending) for pending in self._pending.all()),
-            findings=self._findings.sentences(),
+            findings=tuple(self._findings()),
             has_left=self.has_left,
             gone={owner: self._reclaim.free_in_s(owner) for owner in self._reclaim.gone()} if ring else {},
         )
@@ -320,7 +325,7 @@ class Allocator:
         match event:
             case PeersReachable(owners):
                 for lost in self._donors.reachable.difference(owners):
-                    self._findings.clear_source(lost)
+                    self._rejected.clear(lost)
                 self._donors.set_reachable(owners)
                 self._reclaim.set_reachable(owners)
                 self._bootstrap.set_reachable(owners, self._now)
@@ -367,14 +372,14 @@ class Allocator:
         if self._state.ring is not None and self._pending and not self._state.is_paused:
             self._space_requests.ask(self._state.ring, self._now, self._unix)
 
-    def _explain(self, pending: PendingRequest) -> str:
-        ring = self._state.ring
+    def _explain(self, pending: PendingRequest) -> Reason:
+        ring, title = self._state.ring, self._state.title
         if ring is None:
-            foreign = self._findings.any_foreign_ring()
-            return foreign or f"there is no address ring yet: {self._bootstrap.explain()}"
+            foreign = [reason for reason in self._rejected.findings(title) if reason.kind is Kind.OTHER_UNIVERSE]
+            return foreign[0] if foreign else self._bootstrap.explain()
         if pending.address is None:
-            return self._donors.explain(ring)
-        return self._donors.explain_claim(ring, pending.address)
+            return self._donors.explain(ring, title)
+        return self._donors.explain_claim(ring, pending.address, title)
 
     @property
     def _unix(self) -> int:
@@ -425,7 +430,7 @@ class Allocator:
                 case MessageReceived(source, payload):
                     self._receive_message(source, payload)
         except RemoteViolation as violation:
-            self._findings.add_violation(event.source, violation)
+            self._rejected.add_violation(event.source, violation)
 
     def _receive_ring(self, source: Owner, payload: bytes) -> None:
         if self._state.ring is not None:
@@ -437,9 +442,9 @@ class Allocator:
             return
         ring, universe = decode_ring(payload)
         if universe != self._state.universe:
-            self._findings.add_other_universe(source, universe, self._state.universe)
+            self._rejected.add_other_universe(source, universe, self._state.universe)
         elif ring is not None:
-            self._findings.clear_source(source)
+            self._rejected.clear(source)
             self._joining.receive(source, ring, self._now)
 
     def _receive_statement(self, event: StatementReceived, *, is_new: bool) -> None:
@@ -453,9 +458,9 @@ class Allocator:
         statement = decode_statement(event.payload, ring.universe)
         if statement.ring_id != ring.ring_id:
             if source != self._owner:  # our old statement may belong to a ring that we have given up
-                self._findings.add_other_ring(source, statement.ring_id, ring.ring_id)
+                self._rejected.add_other_ring(source, statement.ring_id, ring.ring_id)
             return
-        self._findings.clear_source(source)
+        self._rejected.clear(source)
         if is_new and source != self._owner and event.is_member:
             wall, ahead_s = statement.clock or (signed_at(source, statement), None)
             reading = Reading(wall - self._now, statement.lease_s, ahead_s)
@@ -500,20 +505,34 @@ class Allocator:
 
     # Parts of the status
 
-    def _report_clocks(self) -> None:
-        """Statements from before our start show old clocks, until the peers have sent their newest ones."""
-        is_informed = self._state.ring is not None and self._now >= self._statements.listening_since + REVIEW_S
-        clocks = self._clock.wrong_clocks() if is_informed else []
-        clocks.sort(key=lambda clock: -self._shares.of(clock.peer or self._owner))
-        future = self._statements.future_transfers() if is_informed and self._clock.is_confirmed() else ()
-        transfers = [(source, block, version - self._unix) for source, block, version in islice(future, SHOWN_MAX)]
-        self._findings.set_clocks(clocks[:SHOWN_MAX], transfers)
+    def _findings(self) -> Iterator[Reason]:
+        title = self._state.title
+        yield from self._rejected.findings(title)
+        if self._state.ring is None:
+            return
+        for owner, addresses in islice(self._losses(self._state.ring).items(), findings.FINDINGS_MAX):
+            yield findings.loss(owner, addresses, title)
+        disputes = {source: (block, owner) for source, block, owner in islice(self._statements.disputes(), SHOWN_MAX)}
+        for source, (block, owner) in disputes.items():
+            yield findings.dispute(source, block, owner, title)
+        # Statements from before our start show old clocks, until the peers have sent their newest ones.
+        if self._now >= self._statements.listening_since + REVIEW_S:
+            yield from self._clock_findings()
 
-    def _losses(self) -> dict[Owner, list[int]]:
+    def _clock_findings(self) -> Iterable[Reason]:
+        """Return at most one finding for each peer."""
+        by_peer: dict[Owner | None, Reason] = {}
+        future = self._statements.future_transfers() if self._clock.is_confirmed() else ()
+        for source, block, version in islice(future, SHOWN_MAX):
+            by_peer[source] = findings.future_transfer(source, block, version - self._unix, self._state.title)
+        clocks = sorted(self._clock.wrong_clocks(), key=lambda clock: -self._shares.of(clock.peer or self._owner))
+        for clock in clocks[:SHOWN_MAX]:
+            by_peer[clock.peer] = findings.wrong_clock(clock, self._state.title)
+        return by_peer.values()
+
+    def _losses(self, ring: Ring) -> dict[Owner, list[int]]:
         """Return the addresses of our pods that now belong to other peers, by owner."""
-        ring, losses = self._state.ring, dict[Owner, list[int]]()
-        if ring is None:
-            return losses
+        losses: dict[Owner, list[int]] = {}
         for address in self._state.space.lost_allocations():
             losses.setdefault(ring.owner_at(address), []).append(address)
         losses.pop(self._owner, None)

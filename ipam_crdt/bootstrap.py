@@ -5,8 +5,11 @@
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from ipam_crdt.events import Announce, Output, OwnershipChanged
 from ipam_crdt.paxos import Election
+from ipam_crdt.reason import Reason
 from ipam_crdt.ring import Ring
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
@@ -56,6 +59,7 @@ class Bootstrap:
         """Return when `advance` is due; None if only an input can change anything."""
         return self._election.deadline()
 
-    def explain(self) -> str:
-        """Explain why there is no ring yet, with the remedy."""
-        return self._election.explain()
+    def explain(self) -> Reason:
+        """Explain why there is no ring yet."""
+        reason = self._election.explain(self._state.title)
+        return replace(reason, sentence=f"there is no address ring yet: {reason.sentence}")

@@ -19,6 +19,7 @@ from random import Random
 from msgspec import Struct
 
 from ipam_crdt.block import Block
+from ipam_crdt.reason import Kind, Reason, Title
 from ipam_crdt.ring import Ring
 from ipam_crdt.types import Owner
 
@@ -154,22 +155,25 @@ class DonorSelection:
         ]
         return min(resting, default=None)
 
-    def explain(self, ring: Ring) -> str:
-        """Explain why a request for any address waits, with the remedy."""
-        others = self._others(ring)
-        named = ", ".join(f"{owner} ({self._state_of(owner)})" for owner in others[:NAMED_MAX])
-        rest = len(others) - NAMED_MAX
+    def explain(self, ring: Ring, title: Title = str) -> Reason:
+        """Explain why a request for any address waits."""
+        owners = self._others(ring)
+        named = ", ".join(f"{title(owner)} ({self._state_of(owner)})" for owner in owners[:NAMED_MAX])
+        rest = len(owners) - NAMED_MAX
         states = (f"{named} and {rest} more" if rest > 0 else named) or "no other peer owns addresses"
-        return (
-            f"this peer has no free address, and no other peer gave it some: {states}; "
-            "start these peers, remove those that are gone, or stop some pods"
+        return Reason(
+            Kind.NO_FREE_ADDRESS,
+            f"this peer has no free address, and no other peer gave it some: {states}",
+            "start these peers, remove those that are gone, or stop some pods",
+            tuple(owners[:NAMED_MAX]),
         )
 
-    def explain_claim(self, ring: Ring, address: int) -> str:
-        """Explain why a request for an address of another peer waits, with the remedy."""
-        owner, name = ring.owner_at(address), IPv4Address(address)
+    def explain_claim(self, ring: Ring, address: int, title: Title = str) -> Reason:
+        """Explain why a request for an address of another peer waits."""
+        owner = ring.owner_at(address)
         state = "has not answered" if owner in self.reachable else "is unreachable"
-        return f"{name} belongs to {owner}, which {state}; start that peer or claim another address"
+        sentence = f"{IPv4Address(address)} belongs to {title(owner)}, which {state}"
+        return Reason(Kind.OWNER_SILENT, sentence, "start that peer or claim another address", (owner,))
 
     def _others(self, ring: Ring) -> list[Owner]:
         return [owner for owner in ring.owners_within(self._subnet) if owner != self._owner]

@@ -31,6 +31,7 @@ meshes, which is also what the command lines say. The status then reports two ri
 
 from collections.abc import Collection, Iterable
 
+from ipam_crdt.reason import Kind, Reason, Title
 from ipam_crdt.types import Owner
 from ipam_crdt.votes import ElectorateKind, Vote
 
@@ -56,82 +57,78 @@ def voters(own: Vote, votes: Iterable[Vote]) -> list[Vote]:
             return []
 
 
-def explain(own: Vote | None, votes: Iterable[Vote], reachable: Collection[Owner]) -> str:
-    """Explain why there is no ring yet, with the remedy."""
+def explain(own: Vote | None, votes: Iterable[Vote], reachable: Collection[Owner], title: Title) -> Reason:
+    """Explain why there is no ring yet."""
     if own is None or own.electorate.kind is ElectorateKind.JOIN:
-        return "this peer joins a mesh and creates none; start a host that creates one, or connect this host to a mesh"
+        remedy = "start a host that creates one, or connect this host to a mesh"
+        return Reason(Kind.NO_RING, "this peer joins a mesh and creates none", remedy)
     everyone = sorted(votes, key=lambda vote: vote.name)
-    surplus = _surplus(own, everyone)
-    if surplus:
+    if surplus := _surplus(own, everyone, title):
         return surplus
     counting = voters(own, everyone)
     quorum = own.electorate.quorum
     if len(counting) < quorum:
-        return _mismatch(own, everyone) or _missing(own, counting)
-    unreachable = [vote.name for vote in counting if vote.name != own.name and vote.name not in reachable]
+        return _mismatch(own, everyone, title) or _missing(own, counting, title)
+    unreachable = tuple(vote.name for vote in counting if vote.name != own.name and vote.name not in reachable)
     if len(counting) - len(unreachable) < quorum:
-        return (
+        sentence = (
             f"{quorum} of {own.electorate.expected} initial peers must be reachable to create the mesh, but these are "
-            f"not: {_list(unreachable)}; `weavemesh status connections` shows why"
+            f"not: {_list(unreachable, title)}"
         )
-    return "the initial peers are creating the mesh; wait a few seconds"
+        return Reason(Kind.NO_RING, sentence, "`weavemesh status connections` shows why", unreachable)
+    return Reason(Kind.NO_RING, "the initial peers are creating the mesh", "wait a few seconds")
 
 
-def _surplus(own: Vote, votes: list[Vote]) -> str:
-    """Return a sentence if there are more initial peers than expected; otherwise an empty text."""
+def _surplus(own: Vote, votes: list[Vote], title: Title) -> Reason | None:
+    """Return a reason if there are more initial peers than expected."""
     expected = own.electorate.expected
+    too_many = f"more than {expected} initial peers"
     equals = [vote for vote in votes if vote.electorate == own.electorate]
     if own.electorate.kind is ElectorateKind.COUNT:
         if len(equals) <= expected:
-            return ""
-        names = _list(vote.name for vote in equals)
-        return (
-            f"more than {expected} initial peers: {names} were all started with --initial-peers {expected}; "
-            f"restart all but {expected} of them without it"
-        )
+            return None
+        names = tuple(vote.name for vote in equals)
+        sentence = f"{too_many}: {_list(names, title)} were all started with --initial-peers {expected}"
+        return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, f"restart all but {expected} of them without it", names)
     if len(own.known) > expected:
-        return f"more than {expected} initial peers are at the addresses given: {_list(own.known)}; {START_AGAIN}"
+        sentence = f"{too_many} are at the addresses given: {_list(own.known, title)}"
+        return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, START_AGAIN, own.known)
     for vote in equals:
         together = {*own.known, *vote.known}
         if vote.name in own.known and len(together) > expected:
-            return (
-                f"more than {expected} initial peers: {vote.name} and this peer together name {_list(together)}; "
-                f"{START_AGAIN}"
-            )
-    return ""
+            sentence = f"{too_many}: {title(vote.name)} and this peer together name {_list(together, title)}"
+            return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, START_AGAIN, (vote.name,))
+    return None
 
 
-def _mismatch(own: Vote, votes: list[Vote]) -> str:
-    """Return a sentence if an initial peer was started with other options; otherwise an empty text."""
+def _mismatch(own: Vote, votes: list[Vote], title: Title) -> Reason | None:
+    """Return a reason if an initial peer was started with other options."""
+    is_counted = own.electorate.kind is ElectorateKind.COUNT
     for vote in votes:
-        is_initial = (
-            vote.name in own.known
-            if own.electorate.kind is ElectorateKind.ADDRESSES
-            else vote.electorate.kind is ElectorateKind.COUNT
-        )
+        is_initial = vote.electorate.kind is ElectorateKind.COUNT if is_counted else vote.name in own.known
         if vote.name == own.name or not is_initial:
             continue
         if vote.electorate != own.electorate:
-            remedy = (
-                "start all initial peers with the same" if own.electorate.kind is ElectorateKind.COUNT else SAME_LIST
-            )
-            return f"{vote.name} was started {_start_of(vote)} and this peer {_start_of(own)}; {remedy}"
-        if own.electorate.kind is ElectorateKind.ADDRESSES and own.name not in vote.known:
-            return (
-                f"{vote.name} has not found this peer at any of the addresses that it was given; "
-                f"{SAME_LIST}, or wait until the initial peers have created the mesh"
-            )
-    return ""
+            sentence = f"{title(vote.name)} was started {_start_of(vote)} and this peer {_start_of(own)}"
+            remedy = "start all initial peers with the same" if is_counted else SAME_LIST
+            return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, remedy, (vote.name,))
+        if not is_counted and own.name not in vote.known:
+            sentence = f"{title(vote.name)} has not found this peer at any of the addresses that it was given"
+            remedy = f"{SAME_LIST}, or wait until the initial peers have created the mesh"
+            return Reason(Kind.NO_RING, sentence, remedy, (vote.name,))
+    return None
 
 
-def _missing(own: Vote, counting: list[Vote]) -> str:
+def _missing(own: Vote, counting: list[Vote], title: Title) -> Reason:
     expected, quorum = own.electorate.expected, own.electorate.quorum
-    silent = sorted({*own.known} - {vote.name for vote in counting})
-    unheard = f", not of {_list(silent)}" if silent else ""
-    return (
-        f"waiting for {quorum - len(counting)} more of {expected} initial peers: heard of "
-        f"{_list(vote.name for vote in counting)}{unheard}; "
-        "start the others, or restart only one host with --initial-peers 1"
+    heard = {vote.name for vote in counting}
+    silent = tuple(name for name in own.known if name not in heard)
+    unheard = f", not of {_list(silent, title)}" if silent else ""
+    return Reason(
+        Kind.NO_RING,
+        f"waiting for {quorum - len(heard)} more of {expected} initial peers: heard of {_list(heard, title)}{unheard}",
+        "start the others, or restart only one host with --initial-peers 1",
+        silent,
     )
 
 
@@ -146,7 +143,7 @@ def _start_of(vote: Vote) -> str:
             return "to join"
 
 
-def _list(names: Iterable[Owner]) -> str:
+def _list(names: Iterable[Owner], title: Title) -> str:
     in_order = sorted(names)
     rest = len(in_order) - NAMES_SHOWN_MAX
-    return ", ".join(in_order[:NAMES_SHOWN_MAX]) + (f" and {rest} more" if rest > 0 else "") or "none"
+    return ", ".join(map(title, in_order[:NAMES_SHOWN_MAX])) + (f" and {rest} more" if rest > 0 else "") or "none"

@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from msgspec import Struct
 
+from ipam_crdt.reason import Reason
 from ipam_crdt.types import Owner
 from ipam_crdt.votes import Electorate
 
@@ -183,8 +184,7 @@ class Refused(Struct, frozen=True):
     """The ident gets no address. The caller may ask again."""
 
     ident: str
-    reason: str
-    """A sentence with the cause and the remedy."""
+    reason: Reason
 
 
 class OwnershipChanged(Struct, frozen=True):

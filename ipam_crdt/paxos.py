@@ -45,6 +45,7 @@ from msgspec.structs import replace
 
 from ipam_crdt.electorate import explain, voters
 from ipam_crdt.errors import LocalMisuse, RemoteViolation, SnapshotTooNew
+from ipam_crdt.reason import Reason, Title
 from ipam_crdt.ring import RING_ID_BYTES
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner, is_owner_name
 from ipam_crdt.votes import (
@@ -193,9 +194,9 @@ class Election:
         """Return our own vote; None if we never had one."""
         return self._own
 
-    def explain(self) -> str:
-        """Explain why nothing is decided yet, with the remedy; empty if there is a decision."""
-        return "" if self._decision is not None else explain(self._own, self._votes.values(), self._reachable)
+    def explain(self, title: Title = str) -> Reason:
+        """Explain why nothing is decided yet."""
+        return explain(self._own, self._votes.values(), self._reachable, title)
 
     def check(self) -> list[str]:
         """Return violated invariants as sentences. There are none unless this package has a bug."""

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from ipam_crdt.block import Block
 from ipam_crdt.events import Allocated, Refused
+from ipam_crdt.reason import Kind, Reason
 from ipam_crdt.state import AllocatorState
 
 PENDING_MAX = 1_024
@@ -69,22 +70,24 @@ class PendingRequests:
         """Refuse the pending request of an ident, if there is one."""
         if self._requests.pop(ident, None) is None:
             return []
-        return [Refused(ident, "it was released while the request waited; ask again if you need an address")]
+        return [
+            Refused(ident, _impossible("it was released while the request waited", "ask again if you need an address"))
+        ]
 
-    def refuse_claims(self, address: int, reason: str) -> list[Refused]:
+    def refuse_claims(self, address: int, reason: Reason) -> list[Refused]:
         """Refuse all pending requests for this address."""
         claims = [pending for pending in self.claims() if pending.address == address]
         for claim in claims:
             del self._requests[claim.ident]
         return [Refused(claim.ident, reason) for claim in claims]
 
-    def refuse_all(self, reason: str) -> list[Refused]:
+    def refuse_all(self, reason: Reason) -> list[Refused]:
         """Refuse all pending requests."""
         refused = [Refused(ident, reason) for ident in self._requests]
         self._requests.clear()
         return refused
 
-    def settle(self, now: float, explain: Callable[[PendingRequest], str]) -> list[Answer]:
+    def settle(self, now: float, explain: Callable[[PendingRequest], Reason]) -> list[Answer]:
         """Answer the requests that can be served now, and refuse those whose deadline has come.
 
         `explain` says why a request could not be served in time.
@@ -111,25 +114,29 @@ class PendingRequests:
             address = pending.address
         return None if address is None else Allocated(ident, IPv4Address(address))
 
-    def _why_never(self, pending: PendingRequest) -> str | None:
-        """Return a sentence if this request can never succeed; None if it can."""
+    def _why_never(self, pending: PendingRequest) -> Reason | None:
+        """Return a reason if this request can never succeed; None if it can."""
         ident, wanted = pending.ident, pending.address
         universe, space = self._state.universe, self._state.space
         if not 0 < len(ident) <= IDENT_LENGTH_MAX:
-            return f"an ident has 1 to {IDENT_LENGTH_MAX} characters; use another one"
+            return _impossible(f"an ident has 1 to {IDENT_LENGTH_MAX} characters", "use another one")
         if ident not in self._requests and len(self._requests) >= PENDING_MAX:
-            return f"{PENDING_MAX} requests wait already; try again when they are answered"
+            return _impossible(f"{PENDING_MAX} requests wait already", "try again when they are answered")
         if wanted is None:
             return None
         address = IPv4Address(wanted)
         if not universe.holds(wanted):
-            return f"{address} is not in {universe}; claim an address in that range"
+            return _impossible(f"{address} is not in {universe}", "claim an address in that range")
         if space.is_reserved(wanted):
-            return f"{address} is reserved as network, broadcast or gateway address; claim another one"
+            return _impossible(f"{address} is reserved as network, broadcast or gateway address", "claim another one")
         held = space.allocations.get(ident, wanted)
         if held != wanted:
-            return f"{ident} already has {IPv4Address(held)}; release that first"
+            return _impossible(f"{ident} already has {IPv4Address(held)}", "release that first")
         holder = space.ident_at(wanted) or ident
         if holder != ident:
-            return f"{address} is in use here by {holder}; claim another address or release it"
+            return _impossible(f"{address} is in use here by {holder}", "claim another address or release it")
         return None
+
+
+def _impossible(sentence: str, remedy: str) -> Reason:
+    return Reason(Kind.IMPOSSIBLE, sentence, remedy)

@@ -11,6 +11,7 @@ from ipam_crdt.donor_selection import ANSWER_S, DonorSelection
 from ipam_crdt.events import Output, Send
 from ipam_crdt.pending_requests import PendingRequests
 from ipam_crdt.postponed import Postponed
+from ipam_crdt.reason import Kind, Reason
 from ipam_crdt.ring import Ring
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
@@ -86,8 +87,9 @@ class SpaceRequests:
             if self._donors.is_awaited(denial.number):
                 self._donors.note_denial(source, now)
         elif denial.reason is DenyReason.TAKEN and ring.universe.holds(address) and ring.owner_at(address) == source:
-            sentence = f"{IPv4Address(address)} is in use at {source}; claim another address or release it there"
-            self._outputs += self._pending.refuse_claims(address, sentence)
+            sentence = f"{IPv4Address(address)} is in use at {self._state.title(source)}"
+            reason = Reason(Kind.IMPOSSIBLE, sentence, "claim another address or release it there", (source,))
+            self._outputs += self._pending.refuse_claims(address, reason)
 
     def _send(self, destination: Owner, message: Request | Deny) -> None:
         self._outputs.append(Send(destination, encode_message(message)))

@@ -16,6 +16,7 @@ from ipam_crdt.block_map import BlockMap
 from ipam_crdt.block_size import block_size
 from ipam_crdt.clock import CLOCK_ERROR_S_MAX
 from ipam_crdt.errors import SnapshotForeign, UniverseMismatch
+from ipam_crdt.reason import Title
 from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring, smallest_length
 from ipam_crdt.snapshot import Snapshot, read_snapshot, write_snapshot, write_votes
 from ipam_crdt.space import Space
@@ -55,6 +56,7 @@ class AllocatorState:
 
     def __init__(self, owner: Owner, universe: Block, subnet: Block, lease_s: int) -> None:
         """`subnet` is the part of the universe from which pods get addresses. It can be the whole universe."""
+        self.title: Title = str
         self.owner = owner
         self.universe = universe
         self.subnet = subnet

@@ -5,6 +5,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from msgspec import Struct
 
+from ipam_crdt.reason import Reason
 from ipam_crdt.types import Owner
 
 
@@ -29,8 +30,7 @@ class WaitingStatus(Struct, frozen=True):
     """The address that it claims; None for any address."""
     deadline: float
     """It is refused at this time, in seconds on the clock of `now`."""
-    reason: str
-    """Why it waits, as a sentence."""
+    reason: Reason
 
 
 class IpamStatus(Struct, frozen=True):
@@ -45,8 +45,7 @@ class IpamStatus(Struct, frozen=True):
     """How many addresses the pods of this host have."""
     pending: tuple[WaitingStatus, ...]
     """In the order of the requests."""
-    findings: tuple[str, ...]
-    """Problems with their remedies, as sentences."""
+    findings: tuple[Reason, ...]
     has_left: bool
     """Whether this peer has given up its addresses for good."""
     gone: Mapping[Owner, float]

@@ -125,9 +125,6 @@ class ElectionSimulator(Simulator[ElectionHost]):
         self._check_votes(election)
         if election.decision is not None:
             assert self.decrees in ([], [election.decision]), f"a second decree at {host.name}: {election.decision}"
-            assert election.explain() == ""
-        else:
-            assert election.explain(), "no decision and no reason"
 
     def _check_votes(self, election: Election) -> None:
         """A ballot has only one decree. A decree that a majority has accepted is the decision."""

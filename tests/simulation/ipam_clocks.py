@@ -45,7 +45,7 @@ def run_wrong_clock(seed: int) -> IpamSimulator:
         sim.settle(at_most_s=25 * LEASE_S)
         for host in sim.living() if not liars else ():
             assert_nothing_is_lost(sim, host)
-            told = [sentence for sentence in host.core.status().findings if not wrong.is_dead or is_corrected]
+            told = [finding.sentence for finding in host.core.status().findings if not wrong.is_dead or is_corrected]
             subject = "this host" if host is wrong else wrong.name
             is_named = [sentence.startswith(f"the clock of {subject} is about") for sentence in told]
             assert is_named == [True] * (not is_corrected and not wrong.is_dead), f"{host.name} says {told}"

@@ -6,8 +6,8 @@ from ipaddress import IPv4Network
 
 from ipam_crdt import Allocate, Gone, Leave, MessageReceived, Owner, PeersProven, PeersReachable, StatementReceived
 from ipam_crdt.block import Block
+from ipam_crdt.findings import FINDINGS_MAX
 from ipam_crdt.postponed import POSTPONED_MAX
-from ipam_crdt.problems import FINDINGS_MAX
 from ipam_crdt.reclaim import REVIEW_S
 from ipam_crdt.ring import Ownership, OwnershipMap
 from ipam_crdt.statements import NON_OWNERS_MAX
@@ -201,13 +201,13 @@ def owners_dispute_blocks(sim: InventingSimulator) -> None:
     sim.claim_all(sim.third)
     block = Block.of(sim.second.core.usable()[0])
     sim.publish_all([(sim.fourth.name, sim.statement([(block, sim.fourth.name)]))], sim.third)
-    assert any(text.startswith(f"{sim.fourth.name} states") for text in sim.third.core.status().findings), "not shown"
+    assert any(finding.peers[0] == sim.fourth.name for finding in sim.third.core.status().findings), "not shown"
 
 
 def strangers_send_nonsense(sim: InventingSimulator) -> None:
     sim.feed(sim.first, MessageReceived(sim.second.name, b"of another release"))
     sim.publish_all(((ghost, b"nonsense") for ghost in sim.ghosts[: 2 * FINDINGS_MAX]), sim.first)
-    assert any(text.startswith(sim.second.name) for text in sim.first.core.status().findings), "not shown"
+    assert any(finding.peers == (sim.second.name,) for finding in sim.first.core.status().findings), "not shown"
 
 
 def _pass_on(sim: InventingSimulator, blocks: list[Block], flood: Callable[[], None]) -> None:

@@ -279,7 +279,7 @@ class IpamSimulator(Simulator[IpamHost]):
                 self._take_address(host, ident, address)
             case Refused(ident, reason):
                 self._check_answer(host, ident)
-                assert "; " in reason, f"a refusal without a remedy: {reason}"
+                assert reason.remedy, f"a refusal without a remedy: {reason}"
             case OwnershipChanged():
                 if not host.is_informed:
                     self.at(self.now, partial(self.inform, host), host=host)

@@ -181,7 +181,7 @@ def test_circle_creates_no_ring_and_explains_why() -> None:
     sim = settled((1,), (2,), (0,))
     assert sim.decrees == []
     for host in sim.hosts:
-        assert "together name" in host.core.explain()
+        assert "together name" in host.core.explain().sentence
 
 
 def test_contradicting_groups_that_hear_each_other_create_no_ring() -> None:
@@ -210,7 +210,7 @@ def test_more_peers_than_counted_create_no_ring() -> None:
     sim.run(20.0)
     assert sim.decrees == []
     for host in sim.hosts:
-        assert "more than 3 initial peers" in host.core.explain()
+        assert "more than 3 initial peers" in host.core.explain().sentence
 
 
 def one_less(electorate: Electorate) -> int:

@@ -21,7 +21,7 @@ from weavemesh.connectivity.udp_socket import refuse_taken_port
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.control.initial_peers import electorate, resolve_all
 from weavemesh.control.keys import KeyService
-from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
+from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership, peer_title
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.targets import Targets
 from weavemesh.control.transport.dialer import StreamTransport
@@ -85,6 +85,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         save=partial(folder.write, startup.RING_FILE),
         feed=mesh.feed,
         ranges_changed=peers.set_ranges,
+        title=partial(peer_title, core),
     )
     pool.former_ula = lost_ring.ula if lost_ring else None
     membership = Membership(core, pool, peers.lineages, targets=config.targets, feed=mesh.feed, clock=clock)

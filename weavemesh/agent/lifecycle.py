@@ -29,7 +29,6 @@ from weavemesh.control.mesh_merge import MeshMerge
 from weavemesh.host import Host
 from weavemesh.peers import clones
 from weavemesh.peers.summary import RingMembership
-from weavemesh.peers.table import with_nicknames
 from weavemesh.tunnel.service import TunnelService
 
 HOST_ADDRESS_TRY_S = 2.0
@@ -138,8 +137,7 @@ class Lifecycle(Service):
             self._membership.request_ring()
             startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
         reasons = [f"{target}: {failure.reason.sentence}" for target, failure in failures.items()]
-        reason = with_nicknames(str(refusal), self._membership.nicknames())
-        self.readiness.step("; ".join((f"waiting for an address: {reason}", *reasons)))
+        self.readiness.step("; ".join((f"waiting for an address: {refusal}", *reasons)))
 
     async def _wait_for_former_peers(self, owners: Collection[Owner]) -> None:
         """Wait for the records of all peers that owned addresses when the agent started.

@@ -350,7 +350,7 @@ def _to_cni_error(error: BaseException) -> CniError | None:
     """The error for the runtime if an ADD fails for an expected reason, else None."""
     match error:
         case AllocationRefused():
-            reason, _, remedy = str(error).partition("; ")
+            reason, remedy = error.problem.sentence, error.problem.remedy
             return CniError(ErrorCode.TRY_AGAIN_LATER, f"no address for the container: {reason}", remedy)
         case InvalidAddress():
             return CniError(ErrorCode.INVALID_CONFIG, "the requested address is not possible", str(error))

@@ -18,12 +18,17 @@ from msgspec import Struct
 import gossip
 import ipam_crdt
 from gossip import Lineage, PeerName
-from ipam_crdt import Allocator
+from ipam_crdt import Allocator, Kind
 from weavemesh.base import supervision
+from weavemesh.base.codes import REFUSED
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
+from weavemesh.control import codes
+from weavemesh.peers.codes import WRONG_CLOCK
 from weavemesh.peers.ipv6 import ipv6_prefix
 from weavemesh.peers.pass_budget import PassBudget
 
@@ -40,12 +45,42 @@ CHANGE_DEADLINE_S = 10.0
 """How long a caller waits for the disk. A write takes milliseconds."""
 
 
-class AllocationRefused(Exception):
-    """There is no address within the deadline. The text says why, and what to do."""
+_CODES: Final = {
+    Kind.IMPOSSIBLE: REFUSED,
+    Kind.HAS_LEFT: codes.HAS_LEFT,
+    Kind.NO_RING: codes.NO_RING,
+    Kind.INITIAL_PEERS_DIFFER: codes.INITIAL_PEERS_DIFFER,
+    Kind.NO_FREE_ADDRESS: codes.NO_FREE_ADDRESS,
+    Kind.OWNER_SILENT: codes.OWNER_UNREACHABLE,
+    Kind.INVALID_MESSAGE: codes.INVALID_MESSAGE,
+    Kind.OTHER_UNIVERSE: codes.OTHER_RANGE,
+    Kind.OTHER_RING: codes.OTHER_MESH,
+    Kind.LOSS: codes.ADDRESS_RECLAIMED,
+    Kind.DISPUTE: codes.BLOCK_DISPUTED,
+    Kind.WRONG_CLOCK: WRONG_CLOCK,
+}
+_STOPS: Final = REFUSED("the agent stops", remedy="try again when it runs")
 
 
-class NotDurable(Exception):
-    """A change was made but is not on disk yet, so a crash would undo it. The text says why. The write is retried."""
+def problem_of(reason: ipam_crdt.Reason) -> Problem:
+    """What the allocator says, with its code."""
+    return _CODES[reason.kind](reason.sentence, remedy=reason.remedy, peers=reason.peers)
+
+
+class PoolError(Exception):
+    """Its problem says why, and what to do."""
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(problem)
+        self.problem = problem
+
+
+class AllocationRefused(PoolError):
+    """There is no address within the deadline."""
+
+
+class NotDurable(PoolError):
+    """A change was made but is not on disk yet, so a crash would undo it. The write is retried."""
 
 
 class Published(Struct, frozen=True):
@@ -66,6 +101,7 @@ class AddressPool(Service):
         save: Callable[[bytes], None],
         feed: Callable[[gossip.Input], None],
         ranges_changed: Callable[[Mapping[PeerName, tuple[IPv4Network, ...]], Mapping[PeerName, Lineage]], None],
+        title: ipam_crdt.Title = str,
     ) -> None:
         """`save` writes a snapshot to disk. It blocks and runs in a thread. After a UserError it is tried again.
 
@@ -73,7 +109,8 @@ class AddressPool(Service):
         core. `ranges_changed` receives the blocks and the donors of each owner. What the allocator must store at the
         start is written at once: UserError if that fails.
         """
-        self.allocator = allocator
+        allocator.set_title(title)
+        self.allocator, self._title = allocator, title
         self.problem: UserError | None = None
         """Why nothing can be written at the moment."""
         self.former_ula: IPv6Network | None = None
@@ -89,7 +126,7 @@ class AddressPool(Service):
         self._has_news = asyncio.Event()
         self._is_urgent = asyncio.Event()
         """A caller waits for what follows from the news."""
-        self._changed = asyncio.Event()
+        self._changed = Notifier[()]("a change of the address ring")
         self._next_write_at = -inf
         self._passes = PassBudget()
         self._unix_offset = inf
@@ -118,7 +155,7 @@ class AddressPool(Service):
             self._has_ended = True
             for waiter in self._disk_waiters:
                 if not waiter.done():
-                    waiter.set_exception(NotDurable("the agent stops"))
+                    waiter.set_exception(NotDurable(_STOPS))
 
     def feed(self, event: ipam_crdt.Input, cause: Lineage | None = ()) -> None:
         """Pass the allocator a message or a change of the mesh. `cause` is as in `PeerTable.notify`."""
@@ -131,30 +168,29 @@ class AddressPool(Service):
         ):
             self._has_news.set()
             self._is_urgent.set()
-        self._wake()
+        self._changed.notify()
 
     def replace_allocator(self, allocator: Allocator) -> None:
         """Use this allocator from now on, because this host has entered another ring. Waiting callers are refused."""
+        allocator.set_title(self._title)
         self.allocator = allocator
         self._report_ranges()
-        for ident in tuple(self._waiting):
-            for answer in self._answers(ident):
-                answer.set_exception(AllocationRefused("this host is joining another mesh; try again"))
+        self._refuse_allocations(REFUSED("this host is joining another mesh", remedy="try again"))
         self._has_news.set()
         self._is_urgent.set()
-        self._wake()
+        self._changed.notify()
 
     async def change(self, event: ipam_crdt.Input) -> None:
         """Pass the allocator an event. Return when its direct results are on disk and published. NotDurable."""
         if self._has_ended:
-            raise NotDurable("the agent stops")
+            raise NotDurable(_STOPS)
         self.feed(event)
         await self.durable()
 
     async def durable(self) -> None:
         """Return when all decisions so far are on disk and published. NotDurable."""
         if self._has_ended:
-            raise NotDurable("the agent stops")
+            raise NotDurable(_STOPS)
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._disk_waiters.append(done)
         self._has_news.set()
@@ -163,17 +199,12 @@ class AddressPool(Service):
             async with asyncio.timeout(CHANGE_DEADLINE_S):
                 await done
         except TimeoutError:
-            raise NotDurable(f"the disk has not answered for {CHANGE_DEADLINE_S:g} s") from None
+            sentence = f"the disk has not answered for {CHANGE_DEADLINE_S:g} s"
+            raise NotDurable(REFUSED(sentence, remedy="look for its errors with `dmesg`")) from None
 
     async def wait_until(self, condition: Callable[[], bool], *, deadline_s: float) -> bool:
         """Whether the condition becomes true in time. It is checked whenever the allocator may have changed."""
-        try:
-            async with asyncio.timeout(deadline_s):
-                while not condition():
-                    await self._changed.wait()
-        except TimeoutError:
-            return condition()
-        return True
+        return await self._changed.wait_until(condition, timeout_s=deadline_s)
 
     async def allocate(self, ident: str, address: IPv4Address | None = None, *, deadline_s: float) -> IPv4Address:
         """The address of `ident`. It gets a new one only if it has none. AllocationRefused after `deadline_s` seconds.
@@ -190,7 +221,8 @@ class AddressPool(Service):
             async with asyncio.timeout(deadline_s + SAVE_RETRY_S):
                 return await answer
         except TimeoutError:
-            raise AllocationRefused(f"no address after {deadline_s:g} s; see `weavemesh status ipam`") from None
+            problem = REFUSED(f"no address after {deadline_s:g} s", remedy="see `weavemesh status ipam`")
+            raise AllocationRefused(problem) from None
         finally:
             self._forget(ident, answer)
 
@@ -254,7 +286,7 @@ class AddressPool(Service):
         del self._disk_waiters[:waiter_count]
         if outputs:
             self._next_write_at = loop.time() + interval_after(loop.time() - began, at_least_s=WRITE_INTERVAL_S)
-            self._wake()
+            self._changed.notify()
 
     def _present(self) -> Published:
         return Published(self.allocator.digest(), self.allocator.state())
@@ -265,10 +297,6 @@ class AddressPool(Service):
             self._unix_offset = offset
             self.allocator.receive(ipam_crdt.ClockChanged(offset), now)
 
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
-
     async def _make_durable(self, snapshot: bytes) -> None:
         while True:
             try:
@@ -277,7 +305,7 @@ class AddressPool(Service):
                 if self.problem is None:
                     log(ERROR, Event.STATE_WRITE_FAILED, reason=error)
                 self.problem = error
-                self._refuse_all(str(error))
+                self._refuse_all(error.problem)
             except Exception as error:  # noqa: BLE001 - nothing may rely on the snapshot before it is on disk
                 supervision.errors.add("the address pool", error)
             else:
@@ -285,14 +313,17 @@ class AddressPool(Service):
                 return
             await asyncio.sleep(SAVE_RETRY_S)
 
-    def _refuse_all(self, reason: str) -> None:
+    def _refuse_all(self, problem: Problem) -> None:
         """Tell all waiting callers at once why the disk cannot be written."""
         for waiter in self._disk_waiters:
             if not waiter.done():
-                waiter.set_exception(NotDurable(reason))
+                waiter.set_exception(NotDurable(problem))
+        self._refuse_allocations(problem)
+
+    def _refuse_allocations(self, problem: Problem) -> None:
         for ident in tuple(self._waiting):
             for answer in self._answers(ident):
-                answer.set_exception(AllocationRefused(reason))
+                answer.set_exception(AllocationRefused(problem))
 
     def _perform(self, output: ipam_crdt.Output) -> None:
         match output:
@@ -309,14 +340,14 @@ class AddressPool(Service):
                     answer.set_result(address)
             case ipam_crdt.Refused(ident=ident, reason=reason):
                 for answer in self._answers(ident):
-                    answer.set_exception(AllocationRefused(reason))
+                    answer.set_exception(AllocationRefused(problem_of(reason)))
             case ipam_crdt.OwnershipChanged():
                 self._report_ranges()
             case _:
                 assert_never(output)
 
     def _report_ranges(self) -> None:
-        donors = {PeerName(owner): its for owner, its in self.allocator.donors().items()}
+        donors = {PeerName(owner): lineage for owner, lineage in self.allocator.donors().items()}
         self._ranges_changed({owner: self.allocator.owned(ipam_crdt.Owner(owner)) for owner in donors}, donors)
 
     def _answers(self, ident: str) -> list[asyncio.Future[IPv4Address]]:

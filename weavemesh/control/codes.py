@@ -1,4 +1,4 @@
-"""The kinds of problems with control links, membership and the address ring."""
+"""The kinds of problems with the address ring."""
 
 from weavemesh.base.problem import Code
 
@@ -11,4 +11,65 @@ HAS_LEFT = Code(
 LEFT = HAS_LEFT(
     "this peer has left the mesh, and others have its addresses",
     remedy="run `weavemesh reset` on this host, and then `weavemesh up HOST` to join as a new peer",
+)
+NO_RING = Code(
+    name="no-ring",
+    meaning="This host has no address ring yet, so neither it nor its pods get addresses. It waits for the other "
+    "initial peers, or for a host of the mesh that it joins.",
+    cause="The message says whom it waits for. `weavemesh status targets` shows why a host does not answer.",
+    remedy="Start those hosts. If they do not exist, create a mesh on one host, and only on one: `weavemesh stop`, "
+    "then `weavemesh up --no-resume`.",
+)
+INITIAL_PEERS_DIFFER = Code(
+    name="initial-peers-differ",
+    meaning="The hosts that are to create a mesh disagree about who takes part. So they create none.",
+    cause="Compare the line `Options` of `weavemesh status` on these hosts.",
+    remedy="Give each initial peer the addresses of all the others, or the same `--initial-peers`. Start further "
+    "hosts without that option.",
+)
+NO_FREE_ADDRESS = Code(
+    name="no-free-address",
+    meaning="A pod waits for an address. This host has no free one, and no other host has given it a block.",
+    cause="`weavemesh status ipam` shows who owns the addresses, and which owners are unreachable.",
+    remedy="Start the owners, run `weavemesh rmpeer NAME` for those that are gone, or remove some pods.",
+)
+OWNER_UNREACHABLE = Code(
+    name="owner-unreachable",
+    meaning="A host that owns addresses does not answer. Only it can give them to others.",
+    cause="`weavemesh status ipam` shows the owners and their blocks.",
+    remedy="Start that host, or run `weavemesh rmpeer NAME` if it is gone for good.",
+)
+INVALID_MESSAGE = Code(
+    name="invalid-message",
+    meaning="Another host sent something about addresses that the protocol does not allow. It was ignored.",
+    cause="Compare `weavemesh version` on both hosts. With equal releases, the other host may be compromised.",
+    remedy="Run the same release on both hosts. The problem ends with the next valid message.",
+)
+OTHER_RANGE = Code(
+    name="other-range",
+    meaning="Hosts were started with different address ranges, or one host with another range than before.",
+    cause="Compare the lines `Range` and `IPv6Range` of `weavemesh status` with `--ipalloc-range` and "
+    "`--ipalloc-range6`.",
+    remedy="Start the host with the range of the mesh. If its ring has the wrong one, run `weavemesh reset` first.",
+)
+OTHER_MESH = Code(
+    name="other-mesh",
+    meaning="A connected host belongs to a mesh that was created separately. Both meshes use the same addresses, so "
+    "there is no tunnel between them.",
+    cause="`weavemesh status --json` has the `ring_id` of each peer. Each `weavemesh up` without hosts creates a mesh.",
+    remedy="Run `weavemesh reset` on each host of one mesh, and then `weavemesh up HOST` with a host of the other.",
+)
+ADDRESS_RECLAIMED = Code(
+    name="address-reclaimed",
+    meaning="Containers of this host use addresses that belong to another host now. Packets for them go there.",
+    cause="This host was removed and silent for longer than its lease, or somebody ran `weavemesh ipam yield`. "
+    "`weavemesh status pods` lists the containers with their addresses.",
+    remedy="Restart these containers, so that they get new addresses.",
+)
+BLOCK_DISPUTED = Code(
+    name="block-disputed",
+    meaning="Two hosts claim the same block of addresses. This host keeps the owner that it knew.",
+    cause="Either the network between them was cut for longer than a lease, or one of them is compromised. Compare "
+    "`weavemesh status ipam` on both.",
+    remedy="After a cut, run `weavemesh ipam yield BLOCK` on one of them. Otherwise change the cluster secret.",
 )

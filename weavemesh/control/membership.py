@@ -18,6 +18,7 @@ from gossip.wire import RECORDS_MAX
 from ipam_crdt import Allocator, Owner
 from ipam_crdt.ring import DIVISIONS_MAX
 from ipam_crdt.votes import VOTES_FORMAT
+from weavemesh.base.formatting import title
 from weavemesh.base.logs import Event, log
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.peers.lineages import Lineages
@@ -33,6 +34,13 @@ LOG_LINES_BURST, LOG_LINES_PER_S = 1200, 1.0
 """About peers that become reachable or unreachable. A member could let a thousand invented ones come and go."""
 
 assert 2**DIVISIONS_MAX + NON_OWNERS_MAX + LINKS_MAX <= RECORDS_MAX, "the mesh has room for all owners of addresses"
+
+
+def peer_title(mesh: Mesh, name: str) -> str:
+    """How a sentence names a peer."""
+    view = mesh.peer(PeerName(name))
+    summary = None if view is None else summary_of(view)
+    return title(nickname=summary.nickname if summary else None, name=name)
 
 
 class Membership:

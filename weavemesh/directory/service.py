@@ -377,7 +377,7 @@ class Directory(Service):
         """Return when all entries of this host are on disk. NotDurable."""
         await self._file.save_now()
         if self._file.problem is not None:
-            raise NotDurable(str(self._file.problem))
+            raise NotDurable(self._file.problem.problem)
 
     async def _durable_change(self) -> None:
         try:

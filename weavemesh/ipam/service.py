@@ -21,7 +21,6 @@ from weavemesh.directory.search import address_of
 from weavemesh.host import Host
 from weavemesh.ipam import requests
 from weavemesh.peers.ipv6 import embedded_address
-from weavemesh.peers.table import with_nicknames
 from weavemesh.pods.model import WiringFailed
 from weavemesh.pods.service import PodService
 from weavemesh.pods.titles import in_use
@@ -170,9 +169,8 @@ class IpamService(Service):
         try:
             held = await self.pool.allocate(ident, address, deadline_s=ALLOCATION_DEADLINE_S)
         except AllocationRefused as refused:
-            text = in_use(address, self.pool, self.directory, wanted_by=ident) or self._named(str(refused))
-            reason, _, remedy = text.rpartition("; ")
-            raise UserError(reason or remedy, remedy=remedy) from refused
+            problem = in_use(address, self.pool, self.directory, wanted_by=ident) or refused.problem
+            raise UserError.of(problem) from refused
         return self._holder(held, ident)
 
     async def _change(self, event: ipam_crdt.Input) -> None:
@@ -257,9 +255,6 @@ class IpamService(Service):
     def _listed(self, names: list[str] | list[Owner]) -> str:
         rest = len(names) - NAMED_MAX
         return ", ".join(map(self._title, names[:NAMED_MAX])) + (f" and {rest} more" if rest > 0 else "")
-
-    def _named(self, sentence: str) -> str:
-        return with_nicknames(sentence, self.membership.nicknames())
 
 
 def _address(text: str) -> IPv4Address:

@@ -28,7 +28,8 @@ WRONG_VERSION = Code(
 )
 WRONG_CLOCK = Code(
     name="wrong-clock",
-    meaning="The clocks of two hosts differ so much that one does not accept the certificate of the other.",
+    meaning="The clocks of two hosts differ. Leases of addresses depend on them. If they differ much, one host "
+    "does not accept the certificate of the other.",
     cause="Compare `date -u` on both hosts.",
     remedy="Set the wrong clock, best with NTP. The hosts then connect by themselves.",
 )

@@ -5,7 +5,6 @@ when its peer has changed: otherwise each piece of news would cost a pass over t
 """
 
 import asyncio
-import re
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
@@ -266,9 +265,6 @@ DIAL_ADDRESSES_MAX = 4
 ENDPOINTS_USED_MAX = 12
 """Of one peer: more than are checked. Each one takes memory, and a summary can have a hundred."""
 
-_PEER_NAME = re.compile(r"\b[a-z2-7]{16}\b(?!\()")
-"""A peer's name in a sentence, unless its nickname follows."""
-
 
 def planned_peer(
     view: PeerView, summary: Summary, *, own_key: PublicKey, secrets: AcceptedSecrets, chosen: Endpoint | None
@@ -303,20 +299,6 @@ def dial_addresses(_: PeerName, encoded: bytes) -> tuple[Target, ...]:
         return ()
     endpoints = (*summary.advertised_endpoints(), *summary.own_endpoints())
     return tuple(dict.fromkeys(Target(endpoint.text()) for endpoint in endpoints))[:DIAL_ADDRESSES_MAX]
-
-
-def with_nicknames(sentence: str, nicknames: Mapping[str, str]) -> str:
-    """Add nicknames to the names of peers in a sentence.
-
-    >>> with_nicknames("heard of aaaaaaaaaaaaaaaa, not of others", {"aaaaaaaaaaaaaaaa": "host1"})
-    'heard of aaaaaaaaaaaaaaaa(host1), not of others'
-    """
-
-    def named(match: re.Match[str]) -> str:
-        nickname = nicknames.get(match[0])
-        return f"{match[0]}({nickname})" if nickname else match[0]
-
-    return _PEER_NAME.sub(named, sentence)
 
 
 def _endpoints(view: PeerView, summary: Summary) -> tuple[Endpoint, ...]:

@@ -160,7 +160,9 @@ class PodService(Service):
             address = await self.expose(wanted)
         except ValueError as error:
             raise UserError(str(error), remedy="write an address like 10.32.0.7", exit_status=2) from error
-        except (AllocationRefused, InvalidAddress) as refused:
+        except AllocationRefused as refused:
+            raise UserError.of(refused.problem) from refused
+        except InvalidAddress as refused:
             reason, _, remedy = str(refused).rpartition("; ")
             raise UserError(reason or remedy, remedy=remedy) from refused
         except NotDurable as error:

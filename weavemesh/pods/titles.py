@@ -2,6 +2,8 @@
 
 from ipaddress import IPv4Address
 
+from weavemesh.base.codes import REFUSED
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.model import Entry
@@ -21,13 +23,13 @@ def title_of(ident: str, entry: Entry | None = None) -> str:
     return f"the {'container' if entry is None else entry.kind} {name}"
 
 
-def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory, *, wanted_by: str) -> str | None:
-    """Why an ident cannot have this address, with the remedy. None if the cause is not a used address."""
+def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory, *, wanted_by: str) -> Problem | None:
+    """Why an ident cannot have this address. None if the cause is not a used address."""
     if address is None or (held := pool.address_of(wanted_by)) == address:
         return None
     if held is not None:
         remedy = "run `weavemesh hide` first" if wanted_by == EXPOSED_IDENT else "release that first"
-        return f"{title_of(wanted_by, directory.own(wanted_by))} already has {held}; {remedy}"
+        return REFUSED(f"{title_of(wanted_by, directory.own(wanted_by))} already has {held}", remedy=remedy)
     holder = next((ident for ident, used in pool.allocator.allocations().items() if used == address), None)
     if holder is None:
         found = directory.user(address)
@@ -35,12 +37,12 @@ def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory,
     title = title_of(holder, directory.own(holder))
     if holder in (HOST_IDENT, EXPOSED_IDENT):
         remedy = ", or run `weavemesh hide`" if holder == EXPOSED_IDENT else ""
-        return f"{address} is in use by this host itself; choose another address{remedy}"
+        return REFUSED(f"{address} is in use by this host itself", remedy=f"choose another address{remedy}")
     remedy = f"run `weavemesh ipam release {holder}`" if title == holder else f"remove {title}"
-    return f"{address} is in use here by {title}; choose another address, or {remedy}"
+    return REFUSED(f"{address} is in use here by {title}", remedy=f"choose another address, or {remedy}")
 
 
-def _in_use_elsewhere(address: IPv4Address, user: Entry, neighbours: tuple[Entry, ...]) -> str:
+def _in_use_elsewhere(address: IPv4Address, user: Entry, neighbours: tuple[Entry, ...]) -> Problem:
     host = next((entry.name for entry in neighbours if entry.kind == "host"), "another host")
     place = "" if user.kind == "host" else f" on {host}"
-    return f"{address} is in use by the {user.kind} {user.title}{place}; choose another address"
+    return REFUSED(f"{address} is in use by the {user.kind} {user.title}{place}", remedy="choose another address")

@@ -17,6 +17,7 @@ from weavemesh.base.types import PublicKey
 from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.tunnel_prober import TunnelHealth
+from weavemesh.control.address_pool import problem_of
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import wireguard_key_of
 from weavemesh.linux.wireguard.device import ObservedPeer
@@ -24,7 +25,7 @@ from weavemesh.peers.clones import Clones
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.summary import Summary
-from weavemesh.peers.table import link_host, with_nicknames
+from weavemesh.peers.table import link_host
 from weavemesh.pods.model import PodLink
 from weavemesh.pods.requests import PodStatus
 from weavemesh.pods.titles import title_of
@@ -314,14 +315,14 @@ def ipam_status(
         pending=tuple(
             status_report.IpamPending(
                 ident=waiting.ident,
-                reason=with_nicknames(waiting.reason, names),
+                reason=str(problem_of(waiting.reason)),
                 waiting_s=0.0,
                 claims=None if waiting.address is None else str(waiting.address),
                 title=title_of(waiting.ident),
             )
             for waiting in ring.pending
         ),
-        findings=tuple(problem_of(with_nicknames(finding, names)) for finding in ring.findings),
+        findings=tuple(map(problem_of, ring.findings)),
         gone=tuple(
             status_report.IpamGone(peer=peer, nickname=names.get(peer, ""), free_in_s=free_in_s)
             for peer, free_in_s in ring.gone.items()
@@ -355,12 +356,6 @@ def pod_statuses(
         )
         for ident, address in {**used, **allocations}.items()
     )
-
-
-def problem_of(sentence: str) -> Problem:
-    """A problem from a sentence, whose remedy comes after the last semicolon."""
-    cause, _, remedy = sentence.rpartition("; ")
-    return Problem(sentence=cause or remedy, remedy=remedy if cause else "")
 
 
 def _milliseconds(seconds: float | None) -> float | None:

@@ -85,7 +85,7 @@ def answers(outputs: Sequence[Output]) -> list[Allocated | Refused]:
 def refusal(outputs: Sequence[Output]) -> str:
     (answer,) = answers(outputs)
     assert isinstance(answer, Refused)
-    return answer.reason
+    return answer.reason.sentence
 
 
 class Mesh:

@@ -21,6 +21,7 @@ from ipam_crdt import (
     StatementReceived,
     UniverseMismatch,
 )
+from ipam_crdt.reason import Kind
 from ipam_crdt.ring import OwnershipMap
 from ipam_crdt.wire import Statement, encode_statement
 from tests.unit.ipam_crdt.peers import (
@@ -110,7 +111,7 @@ def test_invalid_message_is_ignored_and_reported() -> None:
         assert mesh.tell(ANNE, event) == []
     assert mesh[ANNE].state() == before
     (finding,) = mesh[ANNE].status().findings
-    assert finding.startswith("bert sent")
+    assert (finding.kind, finding.peers) == (Kind.INVALID_MESSAGE, (BERT,))
 
 
 def test_peer_of_another_mesh_is_reported() -> None:
@@ -118,7 +119,7 @@ def test_peer_of_another_mesh_is_reported() -> None:
     (payload,) = [output.payload for output in other.outputs() if isinstance(output, Publish)]
     tell(anne, PeersReachable((BERT,)), StatementReceived(BERT, payload))
     assert anne.owners() == (ANNE,)
-    assert "two meshes were created separately" in anne.status().findings[0]
+    assert anne.status().findings[0].kind is Kind.OTHER_RING
     assert anne.ring_id is not None
     tell(
         anne, StatementReceived(BERT, encode_statement(Statement(anne.ring_id, OwnershipMap(), UNIX, LEASE_S, (), ())))

@@ -77,4 +77,8 @@ def test_invalid_votes_are_reported() -> None:
     anne = founders(*NAMES)[ANNE]
     before = anne.state()
     assert tell(anne, RingReceived(BERT, VOTES_FORMAT + b"garbage")) == [] and anne.state() == before
-    assert anne.status().findings[0].startswith("bert sent an invalid message, which was ignored: unreadable votes")
+    assert (
+        anne.status()
+        .findings[0]
+        .sentence.startswith("bert sent an invalid message, which was ignored: unreadable votes")
+    )

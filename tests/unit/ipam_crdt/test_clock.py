@@ -51,8 +51,11 @@ def test_all_peers_name_the_wrong_clock_until_it_is_corrected(error_s: int, othe
     mesh.wait(REVIEW_S)
     set_clock(mesh, ANNE, error_s)
     (own,), (other,) = mesh[ANNE].status().findings, mesh[BERT].status().findings
-    assert own.startswith(f"the clock of this host is {differs} those of the other hosts; correct it,")
-    assert other.startswith(f"the clock of anne is {differs} that of this host; correct it there,")
+    assert own.sentence.startswith(f"the clock of this host is {differs} those of the other hosts")
+    assert (
+        other.sentence.startswith(f"the clock of anne is {differs} that of this host")
+        and "correct it there" in other.remedy
+    )
     set_clock(mesh, ANNE, 0)
     assert not any(peer.status().findings for peer in mesh.peers.values())
 
@@ -79,7 +82,7 @@ def test_peer_whose_clock_was_always_fast_reclaims_nothing_early() -> None:
     mesh.tell(ANNE, Gone(BERT))
     mesh.wait(LEASE_S / 2)
     assert mesh.owners(network) == {BERT}
-    assert "the clock of anne is about 5 hours ahead" in mesh[CARL].status().findings[0]
+    assert "the clock of anne is about 5 hours ahead" in mesh[CARL].status().findings[0].sentence
 
 
 def test_suspended_peer_listens_before_it_uses_its_blocks_again() -> None:
@@ -118,7 +121,10 @@ def test_transfer_from_the_future_is_reported_and_then_repeated() -> None:
     mesh.wait(REVIEW_S + 1)
     network = give_under_a_fast_clock(mesh, ANNE, BERT)
     assert mesh.owners(network) == {ANNE, BERT}
-    assert f"anne has given {network} away while its clock was about 365 days ahead" in mesh[CARL].status().findings[0]
+    assert (
+        f"anne has given {network} away while its clock was about 365 days ahead"
+        in mesh[CARL].status().findings[0].sentence
+    )
     mesh.start(DORA)  # it copies the version from the future
     mesh.wait(2 * REVIEW_S)
     assert mesh.owners(network) == {BERT} and mesh[BERT].usable() == (network,)

@@ -123,25 +123,25 @@ def test_same_seed_gives_the_same_choices() -> None:
     assert courses[0] == courses[1]
 
 
-def test_explanation_names_each_owner_its_state_and_the_remedy() -> None:
+def test_explanation_names_each_owner_and_its_state() -> None:
     donors = search(ANNE, BERT)
     donors.note_denial(ANNE, 0.0)
-    reason = donors.explain(RING)
-    for part in ("anne (has no free address)", "bert (has not answered)", "carl (unreachable)", "start these peers"):
+    reason = donors.explain(RING).sentence
+    for part in ("anne (has no free address)", "bert (has not answered)", "carl (unreachable)"):
         assert part in reason
-    assert "no other peer owns addresses" in donors.explain(ring_of(SELF))
+    assert "no other peer owns addresses" in donors.explain(ring_of(SELF)).sentence
 
 
 def test_explanation_counts_further_owners() -> None:
     ring = ring_of(SELF, *(Owner(f"p{number}") for number in range(6)))
-    reason = search().explain(ring)
+    reason = search().explain(ring).sentence
     assert "p3 (unreachable) and 2 more" in reason and "p4" not in reason
 
 
 def test_explanation_of_a_claim_names_the_owner() -> None:
     address = RING.blocks_of(ANNE)[0].start
-    assert "belongs to anne, which is unreachable" in search().explain_claim(RING, address)
-    assert "belongs to anne, which has not answered" in search(ANNE).explain_claim(RING, address)
+    assert "belongs to anne, which is unreachable" in search().explain_claim(RING, address).sentence
+    assert "belongs to anne, which has not answered" in search(ANNE).explain_claim(RING, address).sentence
 
 
 def test_only_the_first_answer_to_the_latest_request_counts() -> None:
@@ -159,4 +159,4 @@ def test_only_the_first_answer_to_the_latest_request_counts() -> None:
 def test_only_owners_within_the_subnet_are_asked() -> None:
     donors = search(ANNE, BERT, CARL, subnet=RING.blocks_of(BERT)[0])
     assert donors.next_donor(RING, 0.0) == BERT
-    assert "bert" in donors.explain(RING) and "anne" not in donors.explain(RING)
+    assert donors.explain(RING).peers == (BERT,)

@@ -25,7 +25,8 @@ def counting(*votes: Vote) -> str:
 
 def sentence(*votes: Vote, reachable: str = "") -> str:
     """The explanation of the first peer."""
-    return explain(votes[0], votes, [Owner(letter) for letter in reachable])
+    reason = explain(votes[0], votes, [Owner(letter) for letter in reachable], str)
+    return f"{reason.sentence}; {reason.remedy}"
 
 
 def test_by_count_peers_with_the_same_number_count() -> None:
@@ -66,7 +67,7 @@ def test_vote_of_a_joining_peer_does_not_count() -> None:
     assert counting(joiner, counted("b")) == ""
     assert counting(counted("b"), joiner) == "b"
     assert "joins a mesh and creates none" in sentence(joiner)
-    assert "joins a mesh and creates none" in explain(None, [], [])
+    assert "joins a mesh and creates none" in explain(None, [], [], str).sentence
 
 
 @pytest.mark.parametrize(

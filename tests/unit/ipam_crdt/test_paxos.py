@@ -73,7 +73,7 @@ def test_single_initial_peer_decides_at_once() -> None:
     for electorate in (Electorate.counted(1), Electorate.addressed(0)):
         election = an_election(electorate=electorate)
         assert election.decision is not None and election.decision.owners == (A,)
-        assert election.take_news() is not None and election.deadline() is None and election.explain() == ""
+        assert election.take_news() is not None and election.deadline() is None
         again = an_election(electorate=electorate, snapshot=election.state())
         assert again.decision == election.decision and again.take_news() is None
 
@@ -89,7 +89,7 @@ def test_three_peers_agree_and_all_get_a_share() -> None:
     exchange(*elections, now=1.0)
     assert {election.decision for election in elections} == {first.decision}
     assert first.decision is not None and first.decision.owners == (A, B, C)
-    assert all(election.deadline() is None and election.explain() == "" for election in elections)
+    assert all(election.deadline() is None for election in elections)
 
 
 def test_by_addresses_names_must_be_known_both_ways() -> None:
@@ -228,7 +228,7 @@ def test_proposal_of_a_peer_that_does_not_count_is_not_accepted() -> None:
     election.receive(encode_votes([foreign]), 0.0)
     assert own(election).promised == NO_BALLOT
     assert election.votes() == (own(election), foreign), "but it is stored and forwarded"
-    assert "--initial-peers 4" in election.explain()
+    assert "--initial-peers 4" in election.explain().sentence
 
 
 def test_decision_never_changes() -> None:
@@ -314,7 +314,7 @@ def test_joining_peer_forwards_votes_but_does_not_vote() -> None:
     election.tick(9.0)
     assert election.vote() is None and election.deadline() is None and election.decision is None
     assert election.take_news() == says(B, promised=Ballot(3, B), accepted=Accepted(Ballot(3, B), DECREE))
-    assert "creates none" in election.explain()
+    assert "creates none" in election.explain().sentence
 
 
 def test_votes_of_known_initial_peers_are_kept_beyond_the_limit() -> None:

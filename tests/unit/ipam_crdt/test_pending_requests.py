@@ -7,6 +7,7 @@ import pytest
 from ipam_crdt.block import Block
 from ipam_crdt.events import Allocated, Refused
 from ipam_crdt.pending_requests import IDENT_LENGTH_MAX, PENDING_MAX, Answer, PendingRequest, PendingRequests
+from ipam_crdt.reason import Kind, Reason
 from ipam_crdt.ring import Ownership, Ring
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
@@ -14,6 +15,7 @@ from ipam_crdt.types import Owner
 ANNE, BERT = Owner("anne"), Owner("bert")
 UNIVERSE = Block.of(IPv4Network("10.0.0.0/28"))
 START = UNIVERSE.start
+REASON = Reason(Kind.NO_FREE_ADDRESS, "too late", "try again")
 
 
 def member(owner: Owner, subnet: Block = UNIVERSE) -> tuple[AllocatorState, PendingRequests]:
@@ -39,14 +41,14 @@ def wants(ident: str, offset: int | None = None, deadline: float = 10.0) -> Pend
     return PendingRequest(ident, None if offset is None else START + offset, deadline, 0.0)
 
 
-def explain(waiting: PendingRequest) -> str:
-    return f"too late for {waiting.ident}"
+def explain(_):
+    return REASON
 
 
 def reason_of(answers: list[Answer]) -> str:
     (answer,) = answers
     assert isinstance(answer, Refused)
-    return answer.reason
+    return answer.reason.sentence
 
 
 def test_free_address_is_given_at_once() -> None:
@@ -80,8 +82,8 @@ def test_request_is_refused_at_its_deadline() -> None:
     waiting.add(wants("early", deadline=1.0))
     waiting.add(wants("late", deadline=2.0))
     assert waiting.settle(0.9, explain) == []
-    assert waiting.settle(1.0, explain) == [Refused("early", "too late for early")]
-    assert waiting.settle(5.0, explain) == [Refused("late", "too late for late")]
+    assert waiting.settle(1.0, explain) == [Refused("early", REASON)]
+    assert waiting.settle(5.0, explain) == [Refused("late", REASON)]
     assert len(waiting) == 0
 
 
@@ -146,7 +148,7 @@ def test_all_claims_of_one_address_are_refused_together() -> None:
     _, waiting = poor()
     for ident, offset in (("a", 5), ("b", 6), ("c", 5), ("d", None)):
         waiting.add(wants(ident, offset))
-    assert waiting.refuse_claims(START + 5, "taken") == [Refused("a", "taken"), Refused("c", "taken")]
+    assert waiting.refuse_claims(START + 5, REASON) == [Refused("a", REASON), Refused("c", REASON)]
     assert [one.ident for one in waiting.all()] == ["b", "d"]
 
 
@@ -157,7 +159,7 @@ def test_pending_requests_are_limited() -> None:
     assert "wait already" in reason_of(waiting.add(wants("one more")))
     assert waiting.add(wants("pod0", deadline=20.0)) == []
     assert len(waiting) == PENDING_MAX
-    assert waiting.settle(15.0, explain)[-1] == Refused(f"pod{PENDING_MAX - 1}", f"too late for pod{PENDING_MAX - 1}")
+    assert waiting.settle(15.0, explain)[-1] == Refused(f"pod{PENDING_MAX - 1}", REASON)
     assert [one.ident for one in waiting.all()] == ["pod0"]
 
 
@@ -171,8 +173,8 @@ def test_all_pending_requests_can_be_refused() -> None:
     _, waiting = poor()
     for ident, offset in (("a", 5), ("b", None)):
         waiting.add(wants(ident, offset))
-    assert waiting.refuse_all("over") == [Refused("a", "over"), Refused("b", "over")]
-    assert len(waiting) == 0 and waiting.refuse_all("over") == []
+    assert waiting.refuse_all(REASON) == [Refused("a", REASON), Refused("b", REASON)]
+    assert len(waiting) == 0 and waiting.refuse_all(REASON) == []
 
 
 def test_gateway_of_a_subnet_cannot_be_claimed() -> None:

@@ -4,6 +4,7 @@ from ipaddress import IPv4Network
 
 from ipam_crdt import Allocate, Gone, Leave, Owner, PeersReachable, StatementReceived, Yield
 from ipam_crdt.block import Block
+from ipam_crdt.reason import Kind
 from ipam_crdt.reclaim import ALONE_S, ANY_PEER_DELAY_S
 from ipam_crdt.ring import Ownership
 from ipam_crdt.statements import ORPHANED_LEASES
@@ -89,7 +90,7 @@ def test_peer_that_comes_back_late_listens_before_it_gives_addresses() -> None:
     assert "pod" not in mesh[BERT].allocations()
     mesh.wait(10.0)
     (finding,) = mesh[BERT].status().findings
-    assert "in use here belongs to anne" in finding and "restart" in finding
+    assert (finding.kind, finding.peers) == (Kind.LOSS, (ANNE,))
 
 
 def test_peer_that_comes_back_late_with_a_longer_lease_has_lost_its_blocks() -> None:
@@ -223,7 +224,7 @@ def test_liar_takes_nothing_from_a_peer_that_was_away_for_some_leases() -> None:
         mesh.state(LIAR, (ALL, Ownership(int(UNIX + mesh.now), LIAR)))
         later(mesh, 0.9)
     assert mesh.owners(UNIVERSE) == {ANNE, BERT, CARL} and mesh.owners(network) == {BERT}
-    assert any(f"{LIAR} states that it owns" in sentence for sentence in mesh[ANNE].status().findings)
+    assert any(finding.kind is Kind.DISPUTE and finding.peers[0] == LIAR for finding in mesh[ANNE].status().findings)
 
 
 def test_blocks_of_a_non_member_are_free_after_one_lease() -> None:

@@ -113,7 +113,7 @@ def test_release_refuses_the_pending_request() -> None:
     mesh = Mesh(ANNE, BERT)
     mesh.stop(ANNE)
     mesh.tell(BERT, Allocate("pod", FAR))
-    assert "anne (unreachable)" in mesh[BERT].status().pending[0].reason
+    assert "anne (unreachable)" in mesh[BERT].status().pending[0].reason.sentence
     assert "released while the request waited" in refusal(mesh.tell(BERT, Release("pod")))
     assert mesh.tell(BERT, Release("pod"), Release("unknown")) == []
 

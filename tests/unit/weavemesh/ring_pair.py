@@ -20,7 +20,7 @@ from tests.unit.weavemesh.sample_directory import SampleDirectory
 from weavemesh.base.errors import UserError
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.control.links import ControlLinks, LinkInput
-from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
+from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership, peer_title
 from weavemesh.control.mesh_service import NoState
 from weavemesh.credentials.identity import Identity
 from weavemesh.ipam.service import IpamService
@@ -57,6 +57,7 @@ class RingPeer(LinkedPeer):
             save=self._save,
             feed=self.driver.feed,
             ranges_changed=self._ranges_changed,
+            title=lambda name: peer_title(self.mesh, name),
         )
         self.mesh.register(RING_CHANNEL, self.pool)
         self.mesh.register(NEWCOMER_CHANNEL, NoState())

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
+from weavemesh.base.codes import REFUSED
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.plugin import Plugin
@@ -56,7 +57,7 @@ class FakeAddresses:
                 await self.gate.wait()
         if ident not in self.held:
             if len(self.held) >= self.capacity:
-                raise AllocationRefused("no peer owns a free address")
+                raise AllocationRefused(REFUSED("no peer owns a free address", remedy=""))
             used = {address.ipv4 for address in self.held.values()}
             number = next(n for n in range(self.capacity) if FIRST.ipv4 + n not in used)
             if wanted:
@@ -83,7 +84,7 @@ class FakeAddresses:
     async def durable(self) -> None:
         await asyncio.sleep(0)
         if self.is_disk_full:
-            raise NotDurable("the disk is full; make room")
+            raise NotDurable(REFUSED("the disk is full", remedy="make room"))
 
     async def ready(self, ident: str) -> None:  # noqa: ARG002
         await self.durable()
@@ -94,7 +95,7 @@ class FakeAddresses:
         self.held.pop(ident, None)
         self.published.pop(ident, None)
         if self.is_disk_full:
-            raise NotDurable("the disk is full; make room")
+            raise NotDurable(REFUSED("the disk is full", remedy="make room"))
 
     def address_of(self, ident: str) -> PodAddress | None:
         return self.held.get(ident)

@@ -1,6 +1,5 @@
 """The endpoints of a peer and their order. Invalid summaries are ignored."""
 
-import doctest
 from ipaddress import IPv4Address, IPv6Address
 
 from msgspec.structs import replace
@@ -13,7 +12,7 @@ from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.peers import table
 from weavemesh.peers.peer import PlannedPeer
 from weavemesh.peers.summary import Summary, summary_of
-from weavemesh.peers.table import DIAL_ADDRESSES_MAX, dial_addresses, planned_peer, with_nicknames
+from weavemesh.peers.table import DIAL_ADDRESSES_MAX, dial_addresses, planned_peer
 
 
 def planned(one: PeerView) -> PlannedPeer:
@@ -71,12 +70,6 @@ def test_advertised_endpoints_are_dialled_before_own_addresses() -> None:
     assert len(dial_addresses(name, many)) == DIAL_ADDRESSES_MAX
     assert dial_addresses(name, summary().encode()) == ()
     assert dial_addresses(name, b"garbage") == ()
-
-
-def test_nicknames_are_added_to_names() -> None:
-    assert doctest.testmod(table).failed == 0
-    a, b = "a" * 16, "b" * 16
-    assert with_nicknames(f"{a}, {b}; {a}(n1) stays", {a: "n1"}) == f"{a}(n1), {b}; {a}(n1) stays"
 
 
 def test_endpoints_are_read_back() -> None:

@@ -5,6 +5,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+import ipam_crdt
 from gossip import PathReport, PeerName, PeerView, Target, TargetPhase, TargetView
 from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
@@ -181,15 +182,15 @@ def test_pods_have_both_addresses() -> None:
     assert len(pod.addresses) == 2
 
 
-def test_findings_of_the_ring_use_nicknames() -> None:
+def test_findings_of_the_ring_have_codes_and_removed_peers_have_nicknames() -> None:
     at = known(view(None))
     ring = replace(
         at.ring,
-        findings=(f"{THEIRS.name} sent nonsense",),
+        findings=(ipam_crdt.Reason(ipam_crdt.Kind.INVALID_MESSAGE, "it sent nonsense", "upgrade it", (THEIRS.name,)),),
         gone={Owner(THEIRS.name): 9.0, Owner("z" * 16): 0.0},
     )
     status = collect.ipam_status(replace(at, ring=ring), waiting_for="", allocations={})
-    assert [problem.sentence for problem in status.findings] == [f"{THEIRS.name}(theirs) sent nonsense"]
+    assert [(problem.code, problem.peers) for problem in status.findings] == [("invalid-message", (THEIRS.name,))]
     assert [(one.nickname, one.free_in_s) for one in status.gone] == [("theirs", 9.0), ("", 0.0)]
 
 
@@ -220,7 +221,10 @@ def test_waiting_requests_are_named_for_people() -> None:
     idents = {HOST_IDENT: "this host", "_docker/0242ac110002/eth": "a Docker container", "printer": "printer"}
     idents[f"weavemesh/{'ab' * 32}/eth0"] = "the container abababababab"
     at = known(view(summary().encode()))
-    waiting = tuple(WaitingStatus(ident, None, 0.0, "no peer answers") for ident in idents)
+    waiting = tuple(
+        WaitingStatus(ident, None, 0.0, ipam_crdt.Reason(ipam_crdt.Kind.NO_RING, "no peer answers", "wait"))
+        for ident in idents
+    )
     ipam = collect.ipam_status(replace(at, ring=replace(at.ring, pending=waiting)), waiting_for="", allocations={})
     assert {pending.ident: pending.title for pending in ipam.pending} == idents
 

@@ -1,0 +1,135 @@
+"""Findings: what the allocator found wrong. Nothing stops because of a finding."""
+
+from collections.abc import Callable, Sequence
+from ipaddress import IPv4Address
+
+from msgspec.structs import replace
+
+from ipam_crdt.block import Block
+from ipam_crdt.clock import WrongClock
+from ipam_crdt.errors import RemoteViolation
+from ipam_crdt.reason import Kind, Reason, Title
+from ipam_crdt.types import Owner
+
+FINDINGS_MAX = 64
+"""More than anybody reads. That about the peer with the smallest share is dropped first; of equal ones the oldest."""
+SET_CLOCK = "for example with `timedatectl set-ntp true`"
+
+
+class Rejected:
+    """Why the data of peers was ignored. For each peer, one finding about its messages and one about its ring."""
+
+    def __init__(self, share: Callable[[Owner], float]) -> None:
+        self._share = share
+        self._reasons: dict[tuple[str, Owner], Reason] = {}
+        """Their sentences lack the first word, which is the peer."""
+
+    def findings(self, title: Title) -> list[Reason]:
+        """Return all findings, the oldest first. If several peers have the same problem, only one of them is named."""
+        sources: dict[Reason, Owner] = {}
+        for (_, source), reason in self._reasons.items():
+            sources.setdefault(reason, source)
+        return [
+            replace(reason, sentence=f"{title(source)} {reason.sentence}", peers=(source,))
+            for reason, source in sources.items()
+        ]
+
+    def clear(self, source: Owner) -> None:
+        """Remove the findings about this peer: it has sent something valid."""
+        self._reasons.pop(("ring", source), None)
+        self._reasons.pop(("payload", source), None)
+
+    def add_violation(self, source: Owner, violation: RemoteViolation) -> None:
+        """Report an invalid message."""
+        reason = Reason(
+            Kind.INVALID_MESSAGE,
+            f"sent an invalid message, which was ignored: {violation.reason}",
+            "run the same release of weavemesh on both hosts",
+        )
+        self._add(("payload", source), reason)
+
+    def add_other_universe(self, source: Owner, theirs: Block, ours: Block) -> None:
+        """Report a peer with another address range."""
+        reason = Reason(
+            Kind.OTHER_UNIVERSE,
+            f"has the address range {theirs} and this peer {ours}, so they cannot share addresses",
+            "run `weavemesh reset` on the host with the wrong range, and start it with the other `--ipalloc-range`",
+        )
+        self._add(("ring", source), reason)
+
+    def add_other_ring(self, source: Owner, theirs: bytes, ours: bytes) -> None:
+        """Report a peer of another mesh."""
+        reason = Reason(
+            Kind.OTHER_RING,
+            f"belongs to ring {theirs.hex()[:12]} and this peer to ring {ours.hex()[:12]}: two meshes were created "
+            "separately, and cannot share addresses",
+            "if this message stays, run `weavemesh reset` on each host of one mesh, and then `weavemesh up HOST` with "
+            "a host of the other",
+        )
+        self._add(("ring", source), reason)
+
+    def _add(self, key: tuple[str, Owner], reason: Reason) -> None:
+        self._reasons[key] = reason
+        if len(self._reasons) > FINDINGS_MAX:
+            del self._reasons[min(self._reasons, key=lambda key: self._share(key[1]))]
+
+
+def loss(owner: Owner, addresses: Sequence[int], title: Title) -> Reason:
+    """These addresses of our pods belong to another peer."""
+    first, *further = addresses
+    more = f" and {len(further)} more" if further else ""
+    belong, them = ("belong", "these addresses") if further else ("belongs", "this address")
+    return Reason(
+        Kind.LOSS,
+        f"{IPv4Address(first)}{more} in use here {belong} to {title(owner)} now, because this peer was silent for "
+        "longer than its lease, or gave up the range",
+        f"restart the containers with {them}",
+        (owner,),
+    )
+
+
+def dispute(source: Owner, block: Block, owner: Owner, title: Title) -> Reason:
+    """One peer claims a block that another one owns."""
+    return Reason(
+        Kind.DISPUTE,
+        f"{title(source)} states that it owns {block}, which belongs to {title(owner)}",
+        f"if the network between them was cut for long, run `weavemesh ipam yield {block}` on one of them, otherwise "
+        f"{title(source)} is compromised: change the cluster secret",
+        (source, owner),
+    )
+
+
+def future_transfer(source: Owner, block: Block, ahead_s: float, title: Title) -> Reason:
+    """A transfer is dated so many seconds ahead."""
+    return Reason(
+        Kind.WRONG_CLOCK,
+        f"{title(source)} has given {block} away while its clock was {_span(ahead_s)} ahead, so no host uses these "
+        "addresses",
+        "correct the clock of that host if it is still wrong, and upgrade weavemesh there: it then repeats the "
+        "transfer",
+        (source,),
+    )
+
+
+def wrong_clock(clock: WrongClock, title: Title) -> Reason:
+    """The clock of a peer, or our own, differs from the others."""
+    differs = f"{_span(clock.ahead_s)} {'ahead of' if clock.ahead_s > 0 else 'behind'}"
+    if clock.peer is None:
+        sentence = f"the clock of this host is {differs} those of the other hosts"
+        return Reason(Kind.WRONG_CLOCK, sentence, f"correct it, {SET_CLOCK}")
+    compare = "run `date -u` on both hosts and correct the wrong clock"
+    if clock.is_old_release:
+        verb, remedy = "is or was", f"{compare}, then upgrade weavemesh on {title(clock.peer)}"
+    else:
+        verb, remedy = "is", f"correct it there, {SET_CLOCK}" if clock.is_certain else compare
+    sentence = f"the clock of {title(clock.peer)} {verb} {differs} that of this host"
+    return Reason(Kind.WRONG_CLOCK, sentence, remedy, (clock.peer,))
+
+
+def _span(seconds: float) -> str:
+    """Return a difference between two clocks, roughly."""
+    seconds = abs(seconds)
+    for unit_s, unit in ((86_400, "days"), (3_600, "hours")):
+        if seconds >= 2 * unit_s:
+            return f"about {round(seconds / unit_s)} {unit}"
+    return f"about {max(2, round(seconds / 60))} minutes"

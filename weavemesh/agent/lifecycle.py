@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Iterable
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
 
+from msgspec.structs import replace
+
 import ipam_crdt
 from ipam_crdt import Allocator, Owner
 from weavemesh.agent import startup
@@ -17,14 +19,14 @@ from weavemesh.agent.lost_ring import LostRing
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.connectivity.probe_service import TunnelNews
 from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.control.address_pool import AllocationRefused
-from weavemesh.control.codes import LEFT
+from weavemesh.control.codes import LEFT, NO_RING
 from weavemesh.control.mesh_merge import MeshMerge
 from weavemesh.host import Host
 from weavemesh.peers import clones
@@ -42,6 +44,10 @@ FIRST_CONTACT_S = 1.0
 FIRST_TUNNELS_S = 2.0
 """How long the start waits for the tunnels of reachable peers."""
 ADDRESS_CHECK_S = 0.3
+_START_OTHERS = (
+    "start the other hosts of the mesh, or create a new mesh on one host, and only on one, by `weavemesh stop` and "
+    "`weavemesh up --no-resume`"
+)
 
 
 class Lifecycle(Service):
@@ -87,7 +93,7 @@ class Lifecycle(Service):
                 probing.cancel()
 
     async def problems(self) -> Iterable[Problem]:
-        return () if self._lost_ring is None else plain(self._lost_ring.failures(self._pool))
+        return () if self._lost_ring is None else self._lost_ring.problems(self._pool)
 
     async def waits_for(self) -> str | None:
         """What a ready host still waits for, as a sentence: another mesh, or its tunnel device."""
@@ -109,7 +115,8 @@ class Lifecycle(Service):
             self._membership.request_ring()
             failures = self._mesh.links.failures
             startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
-            self.readiness.step(lost.waiting_sentence())
+            obstacle = lost.obstacle()
+            self.readiness.step(str(obstacle), obstacle)
             await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=ADDRESS_CHECK_S)
         lost.end()
         # The host's former address may belong to another peer by now.
@@ -124,11 +131,11 @@ class Lifecycle(Service):
             try:
                 return await self._pool.allocate(HOST_IDENT, deadline_s=HOST_ADDRESS_TRY_S)
             except AllocationRefused as refusal:
-                self._report_delay(refusal)
+                self._report_delay(refusal.problem)
                 await asyncio.sleep(REFUSAL_PAUSE_S)
         return None
 
-    def _report_delay(self, refusal: AllocationRefused) -> None:
+    def _report_delay(self, refusal: Problem) -> None:
         """Report why there is no address yet. UserError if there will never be one."""
         if self._merge.check():
             return
@@ -136,8 +143,12 @@ class Lifecycle(Service):
         if not self._pool.allocator.ready:
             self._membership.request_ring()
             startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
-        reasons = [f"{target}: {failure.reason.sentence}" for target, failure in failures.items()]
-        self.readiness.step("; ".join((f"waiting for an address: {refusal}", *reasons)))
+        remedy = refusal.remedy
+        if refusal.code == NO_RING.name:  # a failed connection may have a more specific remedy
+            remedy = next(filter(None, (failure.reason.remedy for failure in failures.values())), _START_OTHERS)
+        links = "".join(f"; {target}: {failure.reason.sentence}" for target, failure in failures.items())
+        obstacle = replace(refusal, sentence=f"waiting for an address: {refusal.sentence}{links}", remedy=remedy)
+        self.readiness.step(f"waiting for an address: {refusal}{links}", obstacle)
 
     async def _wait_for_former_peers(self, owners: Collection[Owner]) -> None:
         """Wait for the records of all peers that owned addresses when the agent started.

@@ -24,10 +24,12 @@ from ipam_crdt.wire import Statement, decode_statement
 from weavemesh.agent import startup
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.base.state_folder import EPOCH_FILE, StateFolder
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.answered_peers import read_answered
+from weavemesh.control import codes
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import saved
@@ -37,7 +39,6 @@ from weavemesh.peers.ipv6 import ipv6_prefix
 from weavemesh.pods.delegated import stored_addresses
 from weavemesh.pods.model import WiringFailed
 from weavemesh.pods.wiring import list_pod_links
-from weavemesh.status.diagnose import RING_LOST
 from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.state import ObservedState
 
@@ -45,6 +46,7 @@ WAIT_FILE: Final = "wait-for-ring"
 """In the state folder, while this host waits for the others. A person removes it if there are none."""
 LISTEN_S: Final = 10.0
 """A host that was started before, but shows no sign of a mesh, waits this long for other hosts to dial it."""
+_LOST: Final = "its address ring is lost"
 
 
 class LostRing:
@@ -80,7 +82,7 @@ class LostRing:
         device = None
         with suppress(UserError):
             device = await kernel.observe()
-        addresses = [one.ip for one in device.addresses] if device else []
+        addresses = [interface.ip for interface in device.addresses] if device else []
         if statement is None and not addresses and signs == {EPOCH_FILE}:
             # Probably the first start was interrupted.
             if founders is None or founders.expected > 1:
@@ -92,9 +94,9 @@ class LostRing:
             wait_s = inf
             folder.write(WAIT_FILE, b"")
         ring_id = statement.ring_id if statement else None
-        ula = next((IPv6Network((int(one), 96), strict=False) for one in addresses if one.version == 6), None)
-        held = await _held(config, folder, next((one for one in addresses if one.version == 4), None))
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / startup.RING_FILE, reason=RING_LOST, held=len(held))
+        ula = next((IPv6Network((int(ip), 96), strict=False) for ip in addresses if ip.version == 6), None)
+        held = await _held(config, folder, next((ip for ip in addresses if ip.version == 4), None))
+        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / startup.RING_FILE, reason=_LOST, held=len(held))
         ula = ula or ipv6_prefix(config.ipalloc_range6, ring_id)
         return cls(config, identity, folder, ring_id=ring_id, held=held, ula=ula, wait_s=wait_s)
 
@@ -112,14 +114,17 @@ class LostRing:
             self._config, self._identity, founders, None, now, ring_id=self._ring_id, held=self._held
         )
 
-    def waiting_sentence(self) -> str:
-        """Why this host is not ready, with the remedy."""
+    def obstacle(self) -> Problem:
+        """Why this host is not ready."""
         if self._create_at != inf:
-            return f"there is no address ring, so it listens for other hosts for {LISTEN_S:g} s before it creates one"
-        return (
-            f"{RING_LOST}, and no other host of its mesh has sent it yet; start one of them, or name one with "
-            "`weavemesh connect HOST`; only if no other host has the ring any more, remove "
-            f"{self._folder.path / WAIT_FILE}, and this host creates it again"
+            sentence = (
+                f"there is no address ring, so it listens for other hosts for {LISTEN_S:g} s before it creates one"
+            )
+            return codes.NO_RING(sentence, remedy="")
+        return codes.RING_LOST(
+            f"{_LOST}, and no other host of its mesh has sent it yet",
+            remedy="start one of them, or name one with `weavemesh connect HOST`; only if no other host has the ring "
+            f"any more, remove {self._folder.path / WAIT_FILE}, and this host creates it again",
         )
 
     def end(self) -> None:
@@ -127,18 +132,18 @@ class LostRing:
         with suppress(OSError):
             self._folder.remove(WAIT_FILE)
 
-    def failures(self, pool: AddressPool) -> tuple[str, ...]:
-        """What the loss has cost, as sentences with the remedy."""
+    def problems(self, pool: AddressPool) -> tuple[Problem, ...]:
+        """What the loss has cost."""
         idents = self._held.keys() - {HOST_IDENT, EXPOSED_IDENT}
         old = sorted(self._held[ident] for ident in idents if pool.address_of(ident) == self._held[ident])
         if not (old and self._has_created) or self._ring_id is not None or self._config.ipalloc_range6 is not None:
             return ()
         more = f" and {len(old) - 1} more" if len(old) > 1 else ""
-        sentence = (
-            "the address ring was lost and created again with another IPv6 range, so older containers have only IPv4; "
-            f"create the containers at {old[0]}{more} again"
+        problem = codes.IPV6_RANGE_LOST(
+            "the address ring was lost and created again with another IPv6 range, so older containers have only IPv4",
+            remedy=f"create the containers at {old[0]}{more} again",
         )
-        return (sentence,)
+        return (problem,)
 
 
 def _was_written(folder: StateFolder, name: str) -> bool:
@@ -172,17 +177,17 @@ def _was_alone(
 
 async def _held(config: AgentConfig, folder: StateFolder, own: IPv4Address | None) -> dict[str, IPv4Address]:
     """The address of each ident. `own` is that of the host. If two have the same one, the kernel is right."""
-    found = [*stored_addresses(folder.path).items()]
+    uses = [*stored_addresses(folder.path).items()]
     with suppress(msgspec.DecodeError):  # the directory reports it
         entries = saved.decode(folder.read(directory.FILE) or b"\x80")
-        found += [(ident, entry.address) for ident, entry in entries.items() if entry.kind != "custom"]
+        uses += [(ident, entry.address) for ident, entry in entries.items() if entry.kind != "custom"]
     with suppress(OSError, WiringFailed):
         routes = await in_thread(lambda netlink: netlink.routes())
         local = (route.destination.network_address for route in routes if route.kind == "local")
-        found += [(EXPOSED_IDENT, address) for address in local if address.version == 4]
+        uses += [(EXPOSED_IDENT, address) for address in local if address.version == 4]
         links = await asyncio.to_thread(list_pod_links, {})
-        found += [(link.ident, link.ipv4) for link in links.values() if link.ident and link.ipv4]
+        uses += [(link.ident, link.ipv4) for link in links.values() if link.ident and link.ipv4]
     if own is not None:
-        found.append((HOST_IDENT, own))
-    idents = {address: ident for ident, address in found if address in config.ipalloc_range}
-    return {ident: address for ident, address in found if idents.get(address) == ident}
+        uses.append((HOST_IDENT, own))
+    idents = {address: ident for ident, address in uses if address in config.ipalloc_range}
+    return {ident: address for ident, address in uses if idents.get(address) == ident}

@@ -13,10 +13,12 @@ from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.api.http_server import Answer
 from weavemesh.api.requests import READY, STOP, Readiness, StopRequest
 from weavemesh.base import supervision
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Poll
 from weavemesh.base.service import Answers, Service
 from weavemesh.host import Host
 from weavemesh.linux.sysctl import Settings
+from weavemesh.status.codes import NOT_READY
 from weavemesh.status.report import AgentStatus
 
 WAITING_INTERVAL_S = 0.2
@@ -37,6 +39,8 @@ class AgentProcess(Service):
     async def status(self) -> Mapping[str, object]:
         config, own, waits_for = self._host.config, self._host.mesh.own, await self._waits_for()
         conntrack_count, conntrack_max = Settings().conntrack() or (None, None)
+        is_ready = self._readiness.ready and waits_for is None
+        waiting_for = waits_for if self._readiness.ready else self._readiness.last
         agent = AgentStatus(
             version=__version__,
             name=self._host.identity.name,
@@ -45,8 +49,9 @@ class AgentProcess(Service):
             started_at=own.started_at,
             uptime_s=time.time() - own.started_at,
             memory_bytes=_resident_bytes(),
-            ready=self._readiness.ready and waits_for is None,
-            waiting_for=waits_for if self._readiness.ready else self._readiness.last,
+            ready=is_ready,
+            waiting_for=waiting_for,
+            problem=None if is_ready else self._not_ready(waiting_for or "it is starting"),
             interface=config.interface,
             port=config.port,
             mtu=own.mtu,
@@ -59,6 +64,10 @@ class AgentProcess(Service):
             internal_errors=supervision.errors.count,
         )
         return {"agent": agent}
+
+    def _not_ready(self, step: str) -> Problem:
+        problem = self._readiness.obstacle or NOT_READY(step, remedy="wait some seconds, then see the agent's log")
+        return replace(problem, sentence=f"this host is not ready: {problem.sentence}")
 
     async def _progress(self, poll: Poll) -> Readiness:
         """The progress of the start. A host that was ready but waits for something now is not ready either."""

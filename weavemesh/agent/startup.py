@@ -27,11 +27,13 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.relay import Relay
 from weavemesh.connectivity.service import relay_ports
+from weavemesh.control import codes
 from weavemesh.control.record_time import stated_time
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
 from weavemesh.directory import document
+from weavemesh.peers.codes import WRONG_SECRET
 from weavemesh.peers.summary import Summary, endpoint_texts, summary_of
 from weavemesh.peers.table import dial_addresses
 from weavemesh.tunnel.apply import Kernel
@@ -47,12 +49,12 @@ async def open_mtus(kernel: Kernel, *, device_mtu: int) -> PathMtus:
     with suppress(UserError):  # a device that cannot be read is repaired by the first plan
         observed = await kernel.observe()
     unproven = unproven_mtu(device_mtu)
-    found = {
+    routed = {
         route.destination: route.mtu or observed.mtu
         for route in (observed.routes if observed is not None else ())
         if observed is not None and route.kind == "device" and isinstance(route.destination, IPv4Network)
     }
-    adopted = {network: packet_bytes for network, packet_bytes in found.items() if packet_bytes != unproven}
+    adopted = {network: packet_bytes for network, packet_bytes in routed.items() if packet_bytes != unproven}
     return PathMtus(device_mtu=device_mtu, unproven=unproven, adopted=adopted, rng=random.Random())
 
 
@@ -63,6 +65,7 @@ def refuse_overlap(overlapping: tuple[str, ...], ipalloc_range: IPNetwork) -> No
             f"the address range {ipalloc_range} overlaps this host's route {overlapping[0]}",
             remedy="choose a range that no host of the mesh uses, with "
             f"--ipalloc-range{'6' if ipalloc_range.version == 6 else ''}, the same on all hosts",
+            code=codes.RANGE_OVERLAP,
         )
 
 
@@ -73,6 +76,7 @@ def refuse_changed_ipv6_range(config: AgentConfig, folder: StateFolder) -> None:
         raise UserError(
             f"this host was started {_with_ipv6_range(kept.decode())} before, and its pods still have those addresses",
             remedy=f"start it {_with_ipv6_range(kept.decode())} again, or run `weavemesh reset` to start as a new peer",
+            code=codes.OTHER_RANGE,
         )
 
 
@@ -90,6 +94,7 @@ def settle_ipv6_range(config: AgentConfig, folder: StateFolder, peers: Collectio
         raise UserError(
             f"the other hosts of this mesh were started {_with_ipv6_range(theirs[0])}, and all must have the same",
             remedy=f"start this host {_with_ipv6_range(theirs[0])}, too",
+            code=codes.OTHER_RANGE,
         )
     folder.write(IPV6_FILE, ours.encode())
 
@@ -114,6 +119,7 @@ def refuse_wrong_secret(
             f"(fingerprint {fingerprint})",
             remedy="copy the secret file from a host of the mesh to this one; "
             "`weavemesh secret fingerprint` shows whether two hosts have the same",
+            code=WRONG_SECRET,
         )
 
 
@@ -207,12 +213,14 @@ def open_allocator(
         raise UserError(
             f"this host's address ring has the range {error.persisted}, but --ipalloc-range is {error.configured}",
             remedy=f"start it with --ipalloc-range {error.persisted}, or run `weavemesh reset` to start as a new peer",
+            code=codes.OTHER_RANGE,
             is_permanent=True,
         ) from error
     except ipam_crdt.SnapshotForeign as error:
         raise UserError(
             f"{config.state_dir / RING_FILE} belongs to the peer {error.belongs_to}, but this one is {identity.name}",
             remedy="restore all files of one peer, or run `weavemesh reset` to start as a new peer",
+            code=codes.RING_UNUSABLE,
         ) from error
     except ipam_crdt.SnapshotTooNew as error:
         raise NewerState(config.state_dir / RING_FILE, error.reason) from error
@@ -220,6 +228,7 @@ def open_allocator(
         raise UserError(
             f"{config.state_dir / RING_FILE}: {error}",
             remedy="restore it from a backup, or run `weavemesh reset` to start as a new peer",
+            code=codes.RING_UNUSABLE,
         ) from error
 
 

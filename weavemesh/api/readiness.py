@@ -20,6 +20,8 @@ class ReadinessLog:
         self._count = 0
         self._ready = False
         self._refusal: Problem | None = None
+        self.obstacle: Problem | None = None
+        """What holds up the latest step, if that has its own code and remedy."""
         self._changed = Notifier[()]("the progress of the start")
 
     @property
@@ -37,8 +39,9 @@ class ReadinessLog:
         """Why the agent will never be ready, or is no longer ready."""
         return self._refusal
 
-    def step(self, sentence: str) -> None:
+    def step(self, sentence: str, obstacle: Problem | None = None) -> None:
         """Report what the agent does or waits for. The same sentence again is ignored."""
+        self.obstacle = obstacle
         if sentence == self.last:
             return
         self._steps = [*self._steps, sentence][-STEPS_MAX:]

@@ -32,3 +32,15 @@ MISSING_PACKAGE = Code(
     cause="The message names the package and what needs it.",
     remedy="Run the `pip install` command of the message.",
 )
+DISK_FULL = Code(
+    name="disk-full",
+    meaning="The disk with the state folder is full. Pods get no addresses, because each one is written first.",
+    cause="`df /var/lib/weavemesh` shows the disk, and `df -i` whether it has run out of inodes.",
+    remedy="Free some space there. The agent then continues by itself.",
+)
+DISK_UNWRITABLE = Code(
+    name="disk-unwritable",
+    meaning="A file cannot be written. If it is in the state folder, pods get no addresses.",
+    cause="The message names the file and the reason. `dmesg` shows errors of the disk.",
+    remedy="Follow the remedy in the message. A running agent tries again by itself.",
+)

@@ -9,6 +9,7 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from weavemesh.base import codes
 from weavemesh.base.errors import UserError, permission_remedy
 
 PRIVATE_MODE = 0o600
@@ -112,14 +113,27 @@ def unwritable(path: Path, error: OSError) -> UserError:
         return UserError(
             f"the disk that holds {place} is full, so {path.name} was not written",
             remedy="free some space there",
+            code=codes.DISK_FULL,
         )
     if error.errno == errno.EROFS:
-        return UserError(f"{place} is on a read-only file system", remedy="mount it writable, or choose another folder")
+        return UserError(
+            f"{place} is on a read-only file system",
+            remedy="mount it writable, or choose another folder",
+            code=codes.DISK_UNWRITABLE,
+        )
     if error.errno == errno.EPERM and os.geteuid() == 0:
-        return UserError(f"{path} or its folder is protected against changes", remedy=f"see `lsattr -a {place}`")
+        return UserError(
+            f"{path} or its folder is protected against changes",
+            remedy=f"see `lsattr -a {place}`",
+            code=codes.DISK_UNWRITABLE,
+        )
     if isinstance(error, PermissionError):
-        return UserError(f"no permission to write {path}", remedy=permission_remedy())
-    return UserError(f"cannot write {path}: {error.strerror or error}", remedy="check the disk and the folder")
+        return UserError(f"no permission to write {path}", remedy=permission_remedy(), code=codes.DISK_UNWRITABLE)
+    return UserError(
+        f"cannot write {path}: {error.strerror or error}",
+        remedy="check the disk and the folder",
+        code=codes.DISK_UNWRITABLE,
+    )
 
 
 def _sync_folder(folder: str) -> None:

@@ -4,15 +4,18 @@ Packets from a pod use this host's forwarding, the tunnel, and the other host's 
 pod there do not use the first. Packets to the other host itself use only the tunnel.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from weavemesh.base.formatting import title
 from weavemesh.base.problem import Problem
+from weavemesh.check.codes import PACKETS_DROPPED
 from weavemesh.check.requests import CheckLine, CheckReport
 from weavemesh.pods.model import GATEWAY_IPV4
+from weavemesh.status.codes import NO_TUNNEL
 from weavemesh.status.report import PeerStatus, StatusReport
 
 SMALL_BYTES: Final = 100
@@ -98,9 +101,9 @@ def _peer_line(
     destination = f"a pod on {host}"
     if not result.probes:
         causes = (
-            result.problems
+            status.own_problems or result.problems
             if result.peer.ourselves
-            else (*_reported(host, result.problems), *_known_problems(host, status))
+            else (*_reported(host, result.problems), *_known_problems(result.peer, status))
         )
         return CheckLine(destination=destination, ok=False, sentence=result.failure), causes
     failed = [probe for probe in result.probes if not probe.from_pod]
@@ -112,7 +115,7 @@ def _peer_line(
         reason = "does not reach its own pods" if not probe.from_host else "does not forward them"
         sentence, causes = f"{packets} stop on this host, which {reason}", _own_problems(status)
     elif not probe.passes_tunnel:
-        sentence, causes = f"{packets} stop between this host and {host}", _tunnel_problems(host, status)
+        sentence, causes = f"{packets} stop between this host and {host}", _tunnel_problems(result.peer, status)
     elif not probe.from_host:
         sentence = f"{packets} stop on {host}, which does not forward them to its pods"
         causes = _reported(host, result.problems) or (_unknown_problem(host),)
@@ -127,14 +130,14 @@ def _peer_line(
 
 
 def _outside_line(outside: Sequence[OutsideResult], status: StatusReport) -> tuple[CheckLine, tuple[Problem, ...]]:
-    failed = [one for one in outside if not one.connected]
+    failed = [result for result in outside if not result.connected]
     if failed:
         sentence = f"this host can connect to {failed[0].address}, port {failed[0].port}, but its pods cannot"
         return CheckLine(destination=OUTSIDE, ok=False, sentence=sentence), _own_problems(status)
     if not outside:
         sentence = "not tested: no other host and no name server accepts TCP from this host"
         return CheckLine(destination=OUTSIDE, ok=None, sentence=sentence), ()
-    reached = " and ".join(one.address for one in outside)
+    reached = " and ".join(result.address for result in outside)
     return CheckLine(destination=OUTSIDE, ok=True, sentence=reached), ()
 
 
@@ -184,29 +187,25 @@ def _own_problems(status: StatusReport) -> tuple[Problem, ...]:
 
 
 def _unknown_problem(host: str) -> Problem:
-    return Problem(sentence=f"something unknown on {host} drops packets of pods", remedy=_REMEDY)
+    return PACKETS_DROPPED(f"something unknown on {host} drops packets of pods", remedy=_REMEDY)
 
 
 def _reported(host: str, problems: Sequence[Problem]) -> tuple[Problem, ...]:
     """Marks the text as that of the other host, because a compromised host could give false advice."""
     return tuple(
-        Problem(sentence=f"{host} says: {one.sentence}", remedy=f"{one.remedy} (as {host} says)") for one in problems
+        replace(problem, sentence=f"{host} says: {problem.sentence}", remedy=f"{problem.remedy} (as {host} says)")
+        for problem in problems
     )
 
 
-def _known_problems(host: str, status: StatusReport) -> Iterator[Problem]:
-    """The problems in the status that mention a peer."""
-    return (problem for problem in status.problems if host in problem.sentence)
+def _known_problems(peer: PeerStatus, status: StatusReport) -> tuple[Problem, ...]:
+    return tuple(problem for problem in status.problems if peer.name in problem.peers)
 
 
-def _tunnel_problems(host: str, status: StatusReport) -> tuple[Problem, ...]:
-    return (
-        tuple(_known_problems(host, status))
-        or status.own_problems
-        or (
-            Problem(
-                sentence=f"the tunnel to {host} does not work",
-                remedy=f"check that UDP port {status.agent.port} is open between the hosts",
-            ),
-        )
+def _tunnel_problems(peer: PeerStatus, status: StatusReport) -> tuple[Problem, ...]:
+    unexplained = NO_TUNNEL(
+        f"the tunnel to {title(nickname=peer.nickname, name=peer.name)} does not work",
+        remedy=f"check that UDP port {status.agent.port} is open between the hosts",
+        peers=[peer.name],
     )
+    return _known_problems(peer, status) or status.own_problems or (unexplained,)

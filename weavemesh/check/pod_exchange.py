@@ -17,7 +17,6 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.check.messages import PodReply, PodRequest, decode, encode, reply_to
 from weavemesh.check.pod import CheckPod, Perform, attached
-from weavemesh.check.probe_packets import ProbeResponder
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.peers.table import PeerTable
 
@@ -96,20 +95,22 @@ class PodExchange:
             async with attached(self._perform, "answers", tasks) as pod:
                 await self._answer_in(pod, problems)
         except UserError as error:
-            await self._reply(None, await problems() or [Problem(sentence=error.sentence, remedy=error.remedy)])
+            await self._reply(None, await problems() or [error.problem])
 
     async def _answer_in(self, pod: CheckPod, problems: Problems) -> None:
         """Answer packets in the pod until no request has arrived for some time."""
+        from weavemesh.check.probe_packets import ProbeResponder  # most agents are never asked
+
         responders = await ProbeResponder.open(pod.netns_fd)
         loop, answers, kept_until = asyncio.get_running_loop(), 0, -inf
-        found: Sequence[Problem] = ()
+        kept: Sequence[Problem] = ()
         try:
             while self._has_requests.is_set():
                 answers, began = answers + 1, loop.time()
                 if answers <= FRESH_ANSWERS or began >= kept_until:
-                    found = await problems()
+                    kept = await problems()
                     kept_until = began + min(PROBLEMS_KEPT_FACTOR * (loop.time() - began), PROBLEMS_KEPT_S_MAX)
-                await self._reply(pod, found)
+                await self._reply(pod, kept)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(HOLD_S):
                         await self._has_requests.wait()

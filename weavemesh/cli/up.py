@@ -34,7 +34,6 @@ from weavemesh.config.kept import KEPT, kept_options, last_options
 from weavemesh.config.options import Options, discard_start, environment_options, flag_of, merge, parsed_options
 from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
-from weavemesh.status.diagnose import NOT_READY
 from weavemesh.status.requests import BRIEF, STATUS
 
 _CAP_NET_ADMIN = 12
@@ -350,10 +349,10 @@ def _not_ready(arguments: argparse.Namespace, pid: int, waiting_for: str) -> int
 def _first_problem(arguments: argparse.Namespace) -> str | None:
     """The most important problem in the status. It often says more than the step that the agent waits for."""
     try:
-        problems = agent_of(arguments).ask(STATUS, BRIEF).problems
+        report = agent_of(arguments).ask(STATUS, BRIEF)
     except UserError:
         return None
-    return problems[0].sentence.removeprefix(NOT_READY) if problems else None
+    return report.problems[0].sentence if report.problems and report.problems[0] != report.agent.problem else None
 
 
 def _ready(sentence: str) -> str:

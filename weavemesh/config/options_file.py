@@ -11,6 +11,7 @@ from typing import Final
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
+from weavemesh.config import codes
 from weavemesh.config.options import Options, environment_options, variable
 
 PATH: Final = Path("/etc/weavemesh/options")
@@ -57,8 +58,8 @@ def _lines_without_effect(path: Path) -> list[Problem]:
     """They are not quoted, because one may contain the secret."""
     rest = _ASSIGNMENT.sub(lambda found: "\n" * found[0].count("\n"), _text(path))
     return [
-        Problem(
-            sentence=f"line {number} of {path} has no effect, because it is not NAME=VALUE",
+        codes.OPTIONS_INVALID(
+            f"line {number} of {path} has no effect, because it is not NAME=VALUE",
             remedy='write it like WEAVEMESH_TARGETS="host1 host2", or begin it with #',
         )
         for number, line in enumerate(rest.split("\n"), 1)
@@ -84,17 +85,17 @@ def problems(at_start: Options | None, *, path: Path = PATH) -> list[Problem]:
         if without_effect := _lines_without_effect(path):
             return without_effect
     except UserError as error:
-        return [Problem(sentence=error.sentence, remedy=error.remedy)]
+        return [codes.OPTIONS_INVALID(error.sentence, remedy=error.remedy)]
     try:
         now = environment_options(variables(path))
     except UserError as error:
-        return [Problem(sentence=f"{path}: {error.sentence}", remedy=error.remedy)]
+        return [codes.OPTIONS_INVALID(f"{path}: {error.sentence}", remedy=error.remedy)]
     changed = [variable(name) for name in Options.__struct_fields__ if getattr(now, name) != getattr(at_start, name)]
     if not changed:
         return []
     return [
-        Problem(
-            sentence=f"the change of {', '.join(changed)} in {path} has no effect until the agent is restarted",
+        codes.OPTIONS_CHANGED(
+            f"the change of {', '.join(changed)} in {path} has no effect until the agent is restarted",
             remedy="run `weavemesh stop` and `weavemesh up`, which keeps the tunnels",
         )
     ]

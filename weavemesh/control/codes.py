@@ -1,4 +1,4 @@
-"""The kinds of problems with the address ring."""
+"""The kinds of problems with the address ring, and with the port of control links."""
 
 from weavemesh.base.problem import Code
 
@@ -72,4 +72,38 @@ BLOCK_DISPUTED = Code(
     cause="Either the network between them was cut for longer than a lease, or one of them is compromised. Compare "
     "`weavemesh status ipam` on both.",
     remedy="After a cut, run `weavemesh ipam yield BLOCK` on one of them. Otherwise change the cluster secret.",
+)
+RING_LOST = Code(
+    name="ring-lost",
+    meaning="This host has lost its file of the address ring and the copy. It waits until another host of its mesh "
+    "sends the ring.",
+    cause="`weavemesh status targets` and `weavemesh status peers` show why no other host answers.",
+    remedy="Start another host of the mesh, or name one with `weavemesh connect HOST`. Only if no host has the ring "
+    "any more, remove the file `wait-for-ring` in the state folder.",
+)
+IPV6_RANGE_LOST = Code(
+    name="ipv6-range-lost",
+    meaning="The address ring was lost and created again with another IPv6 range. Older containers have only IPv4.",
+    cause="`weavemesh status pods` lists the containers with their addresses.",
+    remedy="Create the older containers again.",
+)
+RING_UNUSABLE = Code(
+    name="ring-unusable",
+    meaning="The file of the address ring is damaged or belongs to another peer. The agent does not start, because it "
+    "could give one address to two pods.",
+    cause="Usually only some files of the state folder were restored or copied.",
+    remedy="Restore all files of one peer, or run `weavemesh reset` to start as a new peer.",
+)
+RANGE_OVERLAP = Code(
+    name="range-overlap",
+    meaning="The address range of the mesh overlaps a network to which this host has a route, so the agent does not "
+    "start.",
+    cause="`ip route` lists the routes. The message names the first one that overlaps.",
+    remedy="Choose a range that no host uses with `--ipalloc-range` or `--ipalloc-range6`, the same on all hosts.",
+)
+TCP_PORT_TAKEN = Code(
+    name="tcp-port-taken",
+    meaning="Another program has the TCP port of the control links, so the agent does not start.",
+    cause="`ss -tlnp` shows which program has the port. Weave Net uses the same one.",
+    remedy="Stop that program, or choose another port with `--port`.",
 )

@@ -7,7 +7,7 @@ from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import title
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.control import requests
@@ -29,7 +29,7 @@ class KeyService(Service):
         await supervision.supervise(partial(self._secrets.follow, self._mesh.publish), self._rotation.run)
 
     async def problems(self) -> Iterable[Problem]:
-        return plain(self._secrets.failures)
+        return filter(None, [self._secrets.problem])
 
     def answers(self) -> Answers:
         return {requests.RELOAD_SECRETS: self._reload_secrets, requests.ROTATE_KEY: self._rotate}

@@ -23,8 +23,10 @@ from typing import Final, Self
 from gossip import Proofs
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, ClusterSecret
+from weavemesh.credentials.codes import SECRET_UNUSABLE
 from weavemesh.credentials.identity import Identity
 
 NEXT: Final = ".next"
@@ -45,15 +47,15 @@ class AcceptedSecrets:
         self._is_from_environment = False
         self._issuer: LeafIssuer | None = None
         self._reloading = asyncio.Lock()
-        self.failures: tuple[str, ...] = ()
-        """Why the agent ignores the files as they are now; as sentences."""
+        self.problem: Problem | None = None
+        """Why the agent ignores the files as they are now."""
 
     @classmethod
     def load(cls, path: Path, *, force: bool) -> Self:
         """Read the secrets from the environment, or from the file of the secret and the one beside it.
 
         UserError as for `ClusterSecret.load`. If only the second secret cannot be used, the agent starts without it:
-        see `failures`.
+        see `problem`.
         """
         if ENVIRONMENT in os.environ:
             secrets = cls(ClusterSecret.load(path, force=force), path=path, force=force)
@@ -74,7 +76,7 @@ class AcceptedSecrets:
                 changed()
 
     async def check_files(self) -> bool:
-        """Like `reload`, but an error is added to `failures`, and a secret from the environment is kept."""
+        """Like `reload`, but an error becomes the `problem`, and a secret from the environment is kept."""
         try:
             return not self._is_from_environment and await self.reload()
         except UserError as error:
@@ -88,7 +90,7 @@ class AcceptedSecrets:
         """
         async with self._reloading:
             found = await asyncio.to_thread(_read, self._path, force=self._force, known=self._accepted)
-            self._is_from_environment, self.failures = False, ()
+            self._is_from_environment, self.problem = False, None
             if found == self._accepted:
                 return False
             self._accepted = found
@@ -129,10 +131,12 @@ class AcceptedSecrets:
         return min(self.shared_with(peer, proofs), key=ClusterSecret.fingerprint, default=None)
 
     def _report(self, error: UserError) -> None:
-        failures = (f"the changed cluster secret is not used, because {error}",)
-        if failures != self.failures:
+        problem = SECRET_UNUSABLE(
+            f"the changed cluster secret is not used, because {error.sentence}", remedy=error.remedy
+        )
+        if problem != self.problem:
             log(WARNING, Event.SECRET_REFUSED, reason=error)
-        self.failures = failures
+        self.problem = problem
 
     def _authorities(self) -> tuple[MembershipAuthority, ...]:
         return tuple(MembershipAuthority.from_seed(secret.authority_seed()) for secret in self._accepted)

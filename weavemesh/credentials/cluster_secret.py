@@ -26,6 +26,7 @@ from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_folder, read_private, write_private
 from weavemesh.base.types import PresharedKey, PublicKey
+from weavemesh.credentials.codes import SECRET_UNUSABLE
 
 DEFAULT_FILE: Final = Path("/etc/weavemesh/secret")
 ENVIRONMENT: Final = "WEAVEMESH_SECRET"
@@ -84,30 +85,36 @@ class ClusterSecret:
         """
         text = _AROUND.sub("", text)
         if not text:
-            raise UserError("the cluster secret is empty", remedy="make one with `weavemesh secret`")
+            raise UserError(
+                "the cluster secret is empty", remedy="make one with `weavemesh secret`", code=SECRET_UNUSABLE
+            )
         if text.lower().startswith(PREFIX):
             return cls(_repair(text))
         if len(text) > CHARACTERS_MAX:
             raise UserError(
                 f"the cluster secret has more than {CHARACTERS_MAX} characters",
                 remedy="shorten it, or check that this is the right file",
+                code=SECRET_UNUSABLE,
             )
         if len(text.splitlines()) > 1:
             raise UserError(
                 "the cluster secret contains a line break",
                 remedy="write it on one line, with nothing else; it must be the same on all hosts",
+                code=SECRET_UNUSABLE,
             )
         if not text.isprintable():
             place = next(number for number, letter in enumerate(text, 1) if not letter.isprintable())
             raise UserError(
                 f"the cluster secret contains an invisible or control character at position {place}",
                 remedy="remove it, or copy the file again from another host of the mesh",
+                code=SECRET_UNUSABLE,
             )
         if not force and (text[0] in _QUOTES or re.search(r"(?i)wm1\W+\w{8}\W", text)):
             # To remove them would change the keys of hosts that use this text with `force`.
             raise UserError(
                 "the cluster secret has quotes or other text around it, or typographic dashes",
                 remedy="write only the secret itself, as `weavemesh secret` has printed it",
+                code=SECRET_UNUSABLE,
             )
         if not force and not _is_random(text):
             raise UserError(
@@ -115,6 +122,7 @@ class ClusterSecret:
                 "hex or base64",
                 remedy="make a new one with `weavemesh secret`, or accept this one with --force-weak-secret "
                 "(WEAVEMESH_FORCE_WEAK_SECRET=yes)",
+                code=SECRET_UNUSABLE,
             )
         return cls(text)
 
@@ -134,11 +142,14 @@ class ClusterSecret:
                 f"there is no cluster secret in {path}",
                 remedy="copy this file from another host of the mesh, or make the first secret with `weavemesh "
                 f"secret`, or set {ENVIRONMENT}",
+                code=SECRET_UNUSABLE,
             )
         text = user_text.decode(content, what=f"the cluster secret in {path}")
         if not text.strip():
             raise UserError(
-                f"the cluster secret in {path} is empty", remedy="copy the file again from another host of the mesh"
+                f"the cluster secret in {path} is empty",
+                remedy="copy the file again from another host of the mesh",
+                code=SECRET_UNUSABLE,
             )
         return cls.parse(text, force=force)
 
@@ -209,7 +220,11 @@ def _repair(text: str) -> str:
         content = b""
     raw, checksum = content[:RANDOM_BYTES], content[RANDOM_BYTES:]
     if len(content) != RANDOM_BYTES + CHECKSUM_BYTES or not hmac.compare_digest(checksum, _checksum(raw)):
-        raise UserError("the cluster secret has a typo: its checksum is wrong", remedy="copy the whole secret again")
+        raise UserError(
+            "the cluster secret has a typo: its checksum is wrong",
+            remedy="copy the whole secret again",
+            code=SECRET_UNUSABLE,
+        )
     return _render(raw)
 
 

@@ -25,6 +25,7 @@ from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import SealBroken, SealTooNew, read_file, read_or_give_up, write_file
 from weavemesh.base.types import PrivateKey, PublicKey
+from weavemesh.credentials.codes import KEY_DAMAGED
 
 IDENTITY_FILE: Final = "identity.key"
 WIREGUARD_FILE: Final = "wireguard.key"
@@ -180,6 +181,7 @@ def _load_or_create(path: Path, *, kind: str) -> bytes:
             f"the {kind} key in {path} is damaged ({error}), and there is no usable copy",
             remedy="restore it from a backup, or run `weavemesh reset` to start as a new peer (then remove the old "
             "one with `weavemesh rmpeer`)",
+            code=KEY_DAMAGED,
         ) from error
     if known is None:
         known = _new_key()

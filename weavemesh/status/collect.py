@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from msgspec import Struct
 
-from gossip import LinkView, PeerView, TargetPhase, TargetView
+from gossip import LinkView, PeerView, Reason, TargetPhase, TargetView
 from ipam_crdt import IpamStatus as RingStatus
 from ipam_crdt import Owner
 from weavemesh.base.formatting import printable
@@ -18,6 +18,7 @@ from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.tunnel_prober import TunnelHealth
 from weavemesh.control.address_pool import problem_of
+from weavemesh.control.codes import OTHER_RANGE
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import wireguard_key_of
 from weavemesh.linux.wireguard.device import ObservedPeer
@@ -30,6 +31,7 @@ from weavemesh.pods.model import PodLink
 from weavemesh.pods.requests import PodStatus
 from weavemesh.pods.titles import title_of
 from weavemesh.status import report as status_report
+from weavemesh.status.codes import TARGET_UNREACHABLE
 from weavemesh.status.places import Places
 from weavemesh.status.ranking import Ranking
 
@@ -142,6 +144,7 @@ def _peer_status(
         or (_ipv6_problem(summary, known.summaries.get(known.peers[0].name)) if view.reachable else None),
         secrets=_shared_secrets(known, view),
         dial_failure=str(view.dial_failure) if view.dial_failure else None,
+        dial_problem=_link_problem(view.dial_failure),
         ring_id=ring_id.hex() if ring_id else None,
         found_instead=view.found_instead,
         node=summary.node if summary else None,
@@ -168,8 +171,8 @@ def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | No
         or summary.ipv6_range == ours.ipv6_range
     ):
         return None
-    return Problem(
-        sentence="its --ipalloc-range6 differs from that of this host, so their pods have no IPv6 connection",
+    return OTHER_RANGE(
+        "its --ipalloc-range6 differs from that of this host, so their pods have no IPv6 connection",
         remedy="run `weavemesh reset` and then `weavemesh up` with the right --ipalloc-range6 on the wrong host",
     )
 
@@ -277,6 +280,7 @@ def target_statuses(known: StatusInputs) -> tuple[status_report.TargetStatus, ..
             state=TARGET_STATES[target.phase] if target.peer or target.target not in present else "reached",
             peer=target.peer or present.get(str(target.target)),
             reason=str(target.reason) if target.reason else None,
+            problem=_link_problem(target.reason),
             retry_in_s=None if target.next_dial_at is None else max(0.0, target.next_dial_at - known.now),
         )
         for target in known.targets
@@ -316,6 +320,7 @@ def ipam_status(
             status_report.IpamPending(
                 ident=waiting.ident,
                 reason=str(problem_of(waiting.reason)),
+                problem=problem_of(waiting.reason),
                 waiting_s=0.0,
                 claims=None if waiting.address is None else str(waiting.address),
                 title=title_of(waiting.ident),
@@ -356,6 +361,12 @@ def pod_statuses(
         )
         for ident, address in {**used, **allocations}.items()
     )
+
+
+def _link_problem(reason: Reason | None) -> Problem | None:
+    if reason is None:
+        return None
+    return Problem(code=reason.code or TARGET_UNREACHABLE.name, sentence=reason.sentence, remedy=reason.remedy)
 
 
 def _milliseconds(seconds: float | None) -> float | None:

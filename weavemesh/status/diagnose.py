@@ -4,35 +4,20 @@ All conclusions are drawn here, so that the text, `--json` and the exit status a
 it can know as `findings`.
 """
 
-import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from weavemesh.base.formatting import duration, title
-from weavemesh.base.problem import Problem
+from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.control.codes import LEFT
+from weavemesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.dns.requests import DnsStatus
+from weavemesh.peers.codes import WRONG_SECRET
 from weavemesh.pods.requests import PodStatus
 from weavemesh.policy.requests import PolicyStatus
-from weavemesh.status.report import (
-    ROUTED_ELSEWHERE,
-    AgentStatus,
-    EncryptionStatus,
-    IpamStatus,
-    PeerStatus,
-    RouterStatus,
-    StatusReport,
-)
-
-NOT_READY = "this host is not ready: "
-"""The first words of the problem while the agent is starting."""
-RING_LOST = "its address ring is lost"
-"""The first words of a step of the start that brings its own remedy, after the first semicolon."""
-
-_START_OTHERS = (
-    "start the other hosts of the mesh, or create a new mesh on one host, and only on one, by `weavemesh stop` and "
-    "`weavemesh up --no-resume`"
-)
+from weavemesh.status import codes
+from weavemesh.status.report import AgentStatus, EncryptionStatus, IpamStatus, PeerStatus, RouterStatus, StatusReport
 
 NAMED_MAX = 8
 """The number of peers that a sentence names. The others are counted."""
@@ -69,31 +54,22 @@ def diagnose(
     `refusal` says why this host is excluded from the mesh. Other problems of the mesh are then not listed. Tunnels to
     other hosts are not checked while the tunnel device is down or receives no packets.
     """
-    is_misrouted = any(ROUTED_ELSEWHERE in finding.sentence for finding in findings)
+    is_misrouted = any(finding.code == codes.ROUTE_OVERRIDDEN.name for finding in findings)
     has_tunnels = agent.ready and agent.device_is_up and not is_misrouted
-    own_problems = (*findings, *_agent_problems(agent, ipam, router, findings))
+    own_problems = without_consequences((*findings, *_agent_problems(agent)))
     in_order = tuple(sorted(peers, key=lambda peer: (not peer.ourselves, peer.nickname, peer.name)))
     removed = removed_peers(peers, ipam)
     members = [peer for peer in in_order if peer.name not in removed]
-    problems = tuple(
-        dict.fromkeys(
-            (
-                *((*excess, *own_problems) if agent.ready else (*own_problems, *excess)),
-                *_ring_problems(ipam.findings, peers),
-                *_peer_problems(
-                    members,
-                    port=agent.port,
-                    ring_id=ipam.ring_id,
-                    has_tunnels=has_tunnels,
-                ),
-                *(_target_problems(router, in_order, uptime_s=agent.uptime_s) if agent.ready or ipam.ready else ()),
-                *_ipam_problems(ipam, attached={pod.ident for pod in pods}, is_reported=not agent.ready),
-            )
-            if refusal is None and not ipam.has_left
-            else (refusal or LEFT, *findings)
-        )
-    )
-    problems = problems or tuple(_other_rings(members, ring_id=ipam.ring_id))
+    if refusal is not None or ipam.has_left:
+        candidates = [refusal or LEFT, *findings]
+    else:
+        candidates = [*excess, *own_problems] if agent.ready else [*own_problems, *excess]
+        candidates += _ring_problems(ipam.findings, peers)
+        candidates += _peer_problems(members, port=agent.port, ring_id=ipam.ring_id, has_tunnels=has_tunnels)
+        if agent.ready or ipam.ready:
+            candidates += _target_problems(router, in_order, uptime_s=agent.uptime_s)
+        candidates += _ipam_problems(ipam, attached={pod.ident for pod in pods}, is_reported=not agent.ready)
+    problems = without_consequences(candidates) or tuple(_other_rings(members, ring_id=ipam.ring_id))
     if not problems and agent.uptime_s > TARGET_GRACE_S:
         problems = tuple(_unknown_owners(ipam, known={*removed, *(peer.name for peer in peers)}))
     return StatusReport(
@@ -126,11 +102,10 @@ def _ring_problems(findings: Sequence[Problem], peers: Sequence[PeerStatus]) -> 
     ranks = {peer.name: peer.rank for peer in peers}
 
     def rank(finding: Problem) -> int:
-        names = re.findall(r"\b[a-z2-7]{16}\b", finding.sentence)
-        return max((ranks.get(name, len(ranks)) for name in names), default=0)
+        return max((ranks.get(name, len(ranks)) for name in finding.peers), default=0)
 
-    rest = Problem(
-        sentence=f"only {PROBLEMS_MAX} of the {len(findings)} problems of the address ring are shown",
+    rest = codes.MORE_PROBLEMS(
+        f"only {PROBLEMS_MAX} of the {len(findings)} problems of the address ring are shown",
         remedy="run `weavemesh status ipam` to see all",
     )
     return (*sorted(findings, key=rank)[:PROBLEMS_MAX], rest)
@@ -141,18 +116,21 @@ def _other_rings(peers: Sequence[PeerStatus], *, ring_id: str | None) -> Iterato
     if others := [
         peer for peer in peers if peer.ring_id not in (None, ring_id) and peer.tunnel != "live" and not peer.ourselves
     ]:
-        yield Problem(
-            sentence=f"no tunnel to {join_titles(others)}, whose address ring is that of another mesh",
+        yield OTHER_MESH(
+            f"no tunnel to {join_titles(others)}, whose address ring is that of another mesh",
             remedy="run `weavemesh status` there",
+            peers=_names(others),
         )
 
 
 def _unknown_owners(ipam: IpamStatus, *, known: Collection[str]) -> Iterator[Problem]:
     """Owners of addresses that are not among the peers, because they went silent before this host heard of them."""
     for entry in [entry for entry in ipam.entries if not entry.reachable and entry.peer not in known][:NAMED_MAX]:
-        yield Problem(
-            sentence=f"{title(nickname=entry.nickname, name=entry.peer)} owns addresses, but is unreachable",
+        yield OWNER_UNREACHABLE(
+            f"{title(nickname=entry.nickname, name=entry.peer)} owns addresses, but is unreachable",
             remedy=f"start that host, or run `weavemesh rmpeer {entry.peer}` if it is gone",
+            subject=entry.peer,
+            peers=[entry.peer],
         )
 
 
@@ -181,26 +159,19 @@ def _coverage(live: int, others: int) -> str:
     return f"{live} of {others} {'peer' if others == 1 else 'peers'} {verb} a live tunnel"
 
 
-def _agent_problems(
-    agent: AgentStatus, ipam: IpamStatus, router: RouterStatus, findings: Sequence[Problem]
-) -> Iterator[Problem]:
-    if not agent.ready and (agent.waiting_for or "").startswith(RING_LOST):
-        sentence, _, remedy = (agent.waiting_for or "").partition("; ")
-        yield Problem(sentence=f"{NOT_READY}{sentence}", remedy=remedy)
-    elif not agent.ready:
-        remedy = "wait some seconds, then see the agent's log"
-        if not ipam.ready:  # a failed connection may have a more specific remedy
-            remedy = next(filter(None, (_split_remedy(target.reason)[1] for target in router.targets)), _START_OTHERS)
-        yield Problem(sentence=f"{NOT_READY}{agent.waiting_for or 'it is starting'}", remedy=remedy)
-    elif not agent.device_is_up and not any("the tunnel device" in finding.sentence for finding in findings):
-        yield Problem(
-            sentence=f"the tunnel device {agent.interface} is missing or down, so packets to other hosts are dropped",
+def _agent_problems(agent: AgentStatus) -> Iterator[Problem]:
+    if agent.problem is not None:
+        yield agent.problem
+    elif not agent.device_is_up:
+        yield codes.TUNNEL_DEVICE_DOWN(
+            f"the tunnel device {agent.interface} is missing or down, so packets to other hosts are dropped",
             remedy="wait some seconds, then see the agent's log",
+            subject=agent.interface,
         )
     count, limit = agent.conntrack_count, agent.conntrack_max
     if count is not None and limit and count > CONNTRACK_SHARE_MAX * limit:
-        yield Problem(
-            sentence=f"the kernel tracks {count} connections and drops new ones above {limit}",
+        yield codes.CONNTRACK_FULL(
+            f"the kernel tracks {count} connections and drops new ones above {limit}",
             remedy=f"run `sysctl -w net.netfilter.nf_conntrack_max={2 * limit}` on the host",
         )
 
@@ -211,13 +182,13 @@ def _peer_problems(
     """At most PROBLEMS_MAX problems, those of the first peers by rank, and one for all other peers."""
     # In a crowd, a proven peer does not share its problem with peers that may be invented.
     is_crowded = sum(not peer.proven for peer in peers) > NAMED_MAX
-    single: list[tuple[Problem, list[PeerStatus]]] = []
+    problems: list[Problem] = []
     unreachable: dict[tuple[str, bool], list[PeerStatus]] = {}
     without_tunnel: dict[tuple[str, bool], list[PeerStatus]] = {}
     for peer in peers:
         is_apart = is_crowded and peer.proven
         if problem := _single_problem(peer):
-            single.append((problem, [peer]))
+            problems.append(replace(problem, subject=peer.name, peers=(peer.name,)))
         elif peer.ourselves:
             continue
         elif not peer.reachable:
@@ -227,34 +198,32 @@ def _peer_problems(
         elif peer.tunnel != "live" and has_tunnels:
             without_tunnel.setdefault((_tunnel_remedy(peer, port=port), is_apart), []).append(peer)
     by_name = {peer.name: peer for peer in peers}
-    found = [
-        *single,
-        *(
-            (Problem(sentence=_unreachable_sentence(group, by_name), remedy=remedy), group)
-            for (remedy, _), group in unreachable.items()
-        ),
-        *(
-            (Problem(sentence=_tunnel_sentence(group), remedy=remedy), group)
-            for (remedy, _), group in without_tunnel.items()
-        ),
-    ]
-    if is_crowded or len(found) > PROBLEMS_MAX:
-        found.sort(key=lambda pair: min(peer.rank for peer in pair[1]))
-    yield from (problem for problem, _ in found[:PROBLEMS_MAX])
-    if rest := [peer for _, group in found[PROBLEMS_MAX:] for peer in group]:
-        yield Problem(
-            sentence=f"there are more problems, with {join_titles(rest)}",
+    problems += (
+        codes.PEER_UNREACHABLE(_unreachable_sentence(group, by_name), remedy=remedy, peers=_names(group))
+        for (remedy, _), group in unreachable.items()
+    )
+    problems += (
+        codes.NO_TUNNEL(_tunnel_sentence(group), remedy=remedy, peers=_names(group))
+        for (remedy, _), group in without_tunnel.items()
+    )
+    if is_crowded or len(problems) > PROBLEMS_MAX:
+        problems.sort(key=lambda problem: min(by_name[name].rank for name in problem.peers))
+    yield from problems[:PROBLEMS_MAX]
+    if rest := [by_name[name] for problem in problems[PROBLEMS_MAX:] for name in problem.peers]:
+        yield codes.MORE_PROBLEMS(
+            f"there are more problems, with {join_titles(rest)}",
             remedy="solve the others first, or see `weavemesh status peers --json`",
+            peers=_names(rest),
         )
 
 
 def _single_problem(peer: PeerStatus) -> Problem | None:
     """A problem that the peer does not share with others."""
     if peer.problem is not None:
-        return Problem(sentence=f"{_title(peer)}: {peer.problem.sentence}", remedy=peer.problem.remedy)
+        return replace(peer.problem, sentence=f"{_title(peer)}: {peer.problem.sentence}")
     if not peer.ourselves and peer.version is not None and not peer.secrets:
-        return Problem(
-            sentence=f"{_title(peer)} does not have this mesh's cluster secret, so it is not connected",
+        return WRONG_SECRET(
+            f"{_title(peer)} does not have this mesh's cluster secret, so it is not connected",
             remedy=f"copy the secret file to that host, or run `weavemesh rmpeer {peer.name}` if it is gone",
         )
     return None
@@ -269,7 +238,7 @@ def _unreachable_remedy(peer: PeerStatus, *, port: int) -> str:
     """The remedy for an unreachable peer."""
     if peer.found_instead is not None:
         return f"if that host was reset or replaced, run `weavemesh rmpeer {peer.name}`"
-    _, remedy = _split_remedy(peer.dial_failure)
+    remedy = peer.dial_problem.remedy if peer.dial_problem else ""
     return remedy or f"check that weavemesh runs there and that TCP port {port} is open between the hosts"
 
 
@@ -283,21 +252,19 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
 
 
 def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, PeerStatus]) -> str:
-    causes = {_split_remedy(peer.dial_failure)[0] for peer in peers}
+    causes = {peer.dial_problem.sentence if peer.dial_problem else "" for peer in peers}
     cause = causes.pop() if len(causes) == 1 else ""
     if len(peers) > 1:
         return f"{join_titles(peers)} are unreachable" + (f": {cause}" if cause else "")
     [peer] = peers
     if peer.found_instead is not None:
-        other = by_name.get(peer.found_instead)
-        cause = f"{_title(other) if other else peer.found_instead} now has its address"
+        successor = by_name.get(peer.found_instead)
+        cause = f"{_title(successor) if successor else peer.found_instead} now has its address"
     return f"{_title(peer)} is unreachable, {_last_seen(peer)}" + (f": {cause}" if cause else "")
 
 
-def _split_remedy(reason: str | None) -> tuple[str, str]:
-    """Split a reason into the cause and the remedy, which may be empty."""
-    cause, _, remedy = (reason or "").partition("; ")
-    return cause, remedy
+def _names(peers: Sequence[PeerStatus]) -> list[str]:
+    return [peer.name for peer in peers]
 
 
 def _title(peer: PeerStatus) -> str:
@@ -336,13 +303,12 @@ def _target_problems(router: RouterStatus, peers: Sequence[PeerStatus], *, uptim
         if target.peer in known:
             continue
         if target.state == "retrying" or (target.state == "connecting" and uptime_s > TARGET_GRACE_S):
-            cause, remedy = _split_remedy(target.reason)
-            yield Problem(
-                sentence=f"no connection to {target.address}: {cause or 'no answer yet'}",
-                remedy=remedy
-                or "check that weavemesh runs there and that the port is open, or run "
-                f"`weavemesh forget {target.address}`",
+            cause = target.problem or codes.TARGET_UNREACHABLE("no answer yet", remedy="")
+            remedy = cause.remedy or (
+                f"check that weavemesh runs there and that the port is open, or run `weavemesh forget {target.address}`"
             )
+            sentence = f"no connection to {target.address}: {cause.sentence}"
+            yield replace(cause, subject=target.address, sentence=sentence, remedy=remedy)
 
 
 def _ipam_problems(ipam: IpamStatus, *, attached: Collection[str], is_reported: bool) -> Iterator[Problem]:
@@ -353,18 +319,13 @@ def _ipam_problems(ipam: IpamStatus, *, attached: Collection[str], is_reported: 
     """
     if not ipam.ready:
         if not is_reported:
-            yield Problem(sentence=f"there are no addresses for pods yet: {ipam.status}", remedy=_START_OTHERS)
+            remedy = "start the other hosts of the mesh"
+            yield NO_RING(f"there are no addresses for pods yet: {ipam.status}", remedy=remedy)
     elif ipam.entries and not any(entry.reachable for entry in ipam.entries):
-        yield Problem(
-            sentence="all peers that own addresses are unreachable",
-            remedy="start one of these hosts again",
-        )
+        yield OWNER_UNREACHABLE("all peers that own addresses are unreachable", remedy="start one of these hosts again")
     for pending in ipam.pending:
-        if pending.ident in attached or (is_reported and pending.ident == HOST_IDENT):
+        if pending.problem is None or pending.ident in attached or (is_reported and pending.ident == HOST_IDENT):
             continue
-        reason, remedy = _split_remedy(pending.reason)
         waits = f"has waited {duration(pending.waiting_s)}" if pending.waiting_s >= 1 else "waits"
-        yield Problem(
-            sentence=f"{pending.title or pending.ident} {waits} for an address: {reason}",
-            remedy=remedy or "start hosts that own free addresses, or remove some pods",
-        )
+        sentence = f"{pending.title or pending.ident} {waits} for an address: {pending.problem.sentence}"
+        yield replace(pending.problem, subject=pending.ident, sentence=sentence)

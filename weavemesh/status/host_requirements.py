@@ -12,17 +12,17 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
 from weavemesh.linux.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
-from weavemesh.status.report import ROUTED_ELSEWHERE
+from weavemesh.status import codes
 
 FREE_BYTES_MIN: Final = 64 * 1024
 """Needed on the disk with the agent's state, which is written before a pod gets an address."""
 
-DISK: Final = "the disk that holds"
 SETTLE_S: Final = 0.3
 
 _FORWARDING: Final = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
@@ -30,66 +30,55 @@ _NEIGHBOURS: Final = {4: ("arp_cache", "net/ipv4/neigh"), 6: ("ndisc_cache", "ne
 _PROC_NET_STAT: Final = Path("/proc/net/stat")
 
 
-async def unmet(
-    state_dir: Path, mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str] | None
-) -> Mapping[str, Problem]:
-    """The problems found, by words that findings about the same cause contain.
-
-    `routes` maps networks of the mesh to the interfaces that must have a route to them. It is None while the tunnel
-    device is down. The agent has not set up the host then, so only the disk is checked.
-    """
-    return await asyncio.to_thread(_check, state_dir, mesh, routes)
+async def unmet(mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str]) -> list[Problem]:
+    """Problems with settings and routes. `routes` maps networks of the mesh to the interfaces that lead to them."""
+    return await asyncio.to_thread(lambda: [*unmet_settings(Settings()), *_unmet_routes(mesh, routes)])
 
 
-def _check(
-    state_dir: Path, mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str] | None
-) -> Mapping[str, Problem]:
-    found = {} if routes is None else dict(unmet_settings(Settings()))
-    if _is_full(state_dir):
-        found[DISK] = Problem(
-            sentence=f"{DISK} {state_dir} is full, so pods get no addresses", remedy="free some space there"
-        )
-    if not routes:
-        return found
-    missing = _missing(routes)
-    if missing:  # the agent may be adding them just now
-        time.sleep(SETTLE_S)
-        missing = _missing(routes)
-    if missing:
-        others = f" and {len(missing) - 1} more networks" if len(missing) > 1 else ""
-        found["the route to"] = Problem(
-            sentence=f"this host has no route to {missing[0]}{others}, so it drops packets to pods there",
-            remedy="find the program that removes it with `ip monitor route`",
-        )
-    elif overriding_route := _overriding_route(mesh, routes):
-        found["another route"] = overriding_route
-    return found
+async def full_disk(folder: Path) -> Problem | None:
+    """The problem if there is no room for the agent's state."""
+    if not await asyncio.to_thread(_is_full, folder):
+        return None
+    return DISK_FULL(f"the disk that holds {folder} is full, so pods get no addresses", remedy="free some space there")
 
 
-def unmet_settings(settings: Settings, *, stat: Path = _PROC_NET_STAT) -> Iterator[tuple[str, Problem]]:
-    """Problems with the kernel's settings, by name of the setting."""
+def unmet_settings(settings: Settings, *, stat: Path = _PROC_NET_STAT) -> Iterator[Problem]:
+    """Problems with the kernel's settings. The name of the setting is the subject."""
     for version, key in _FORWARDING.items():
         if settings.read(key) == "0":
             name = key.replace("/", ".")
-            yield (
-                name,
-                Problem(
-                    sentence=f"{name} is 0, so this host does not forward IPv{version} packets of pods",
-                    remedy=f"run `sysctl -w {name}=1` on the host",
-                ),
+            yield codes.FORWARDING_OFF(
+                f"{name} is 0, so this host does not forward IPv{version} packets of pods",
+                remedy=f"run `sysctl -w {name}=1` on the host",
+                subject=name,
             )
     for version, (table, folder) in _NEIGHBOURS.items():
         key = f"{folder}/default/gc_thresh3"
         limit = settings.read(key)
         if limit and _overflows(stat / table, int(limit)):
             name = key.replace("/", ".")
-            yield (
-                name,
-                Problem(
-                    sentence=f"the kernel's IPv{version} neighbour table is full, so this host cannot reach others",
-                    remedy=f"run `sysctl -w {name}={4 * int(limit)}` on the host",
-                ),
+            yield codes.NEIGHBOURS_FULL(
+                f"the kernel's IPv{version} neighbour table is full, so this host cannot reach others",
+                remedy=f"run `sysctl -w {name}={4 * int(limit)}` on the host",
+                subject=name,
             )
+
+
+def _unmet_routes(mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str]) -> Iterator[Problem]:
+    if not routes:
+        return
+    missing = _missing(routes)
+    if missing:  # the agent may be adding them just now
+        time.sleep(SETTLE_S)
+        missing = _missing(routes)
+    if missing:
+        more = f" and {len(missing) - 1} more networks" if len(missing) > 1 else ""
+        yield codes.ROUTE_MISSING(
+            f"this host has no route to {missing[0]}{more}, so it drops packets to pods there",
+            remedy="find the program that removes it with `ip monitor route`",
+        )
+    elif overriding_route := _overriding_route(mesh, routes):
+        yield overriding_route
 
 
 def _missing(wanted: Mapping[IPNetwork, str]) -> list[IPNetwork]:
@@ -112,33 +101,33 @@ def _overriding_route(mesh: Collection[IPNetwork], wanted: Mapping[IPNetwork, st
         with RouteSocket() as netlink:
             foreign = [route.destination for route in netlink.foreign_routes(inside(mesh))]
             asked = [
-                (one, name)
-                for one in foreign
+                (destination, name)
+                for destination in foreign
                 for network, name in wanted.items()
-                if one.prefixlen >= network.prefixlen and overlap(one, network)
+                if destination.prefixlen >= network.prefixlen and overlap(destination, network)
             ]
             # Routing rules cover the whole mesh, so testing one network of each IP version is enough.
             asked += {network.version: (network, name) for network, name in wanted.items()}.values()
             for network, name in asked:
-                other = names.get(netlink.index_towards(network.network_address) or 0, name)
-                if other != name and name in names.values():
-                    return _misrouted(network, other, mesh, is_route=network in foreign)
+                actual = names.get(netlink.index_towards(network.network_address) or 0, name)
+                if actual != name and name in names.values():
+                    return _misrouted(network, actual, mesh, is_route=network in foreign)
     except OSError:
         pass
     return None
 
 
 def _misrouted(network: IPNetwork, interface: str, mesh: Collection[IPNetwork], *, is_route: bool) -> Problem:
-    where = f"{ROUTED_ELSEWHERE} {network} to {interface}, so they do not reach the pods"
+    where = f"on this host sends packets for {network} to {interface}, so they do not reach the pods"
     if is_route:
-        return Problem(
-            sentence=f"another route {where}",
+        return codes.ROUTE_OVERRIDDEN(
+            f"another route {where}",
             remedy="remove that route, or use addresses outside the mesh behind it",
         )
-    (whole,) = (one for one in mesh if one.version == network.version)
+    (whole,) = (prefix for prefix in mesh if prefix.version == network.version)
     family = "-6 " if whole.version == 6 else ""
-    return Problem(
-        sentence=f"a routing rule {where}",
+    return codes.ROUTE_OVERRIDDEN(
+        f"a routing rule {where}",
         remedy=f"run `ip {family}rule add pref 1 to {whole} lookup main`",
     )
 
@@ -148,7 +137,7 @@ def _overflows(statistics: Path, limit: int) -> bool:
     try:
         head, *processors = (line.split() for line in statistics.read_text(encoding="ascii").splitlines())
         columns = [dict(zip(head, (int(word, 16) for word in line), strict=True)) for line in processors]
-        return columns[0]["entries"] >= limit and any(one["table_fulls"] for one in columns)
+        return columns[0]["entries"] >= limit and any(column["table_fulls"] for column in columns)
     except (OSError, ValueError, LookupError):  # this kernel does not have the statistics
         return False
 

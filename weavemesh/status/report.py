@@ -20,9 +20,6 @@ from weavemesh.dns.requests import DnsStatus
 from weavemesh.pods.requests import PodStatus
 from weavemesh.policy.requests import PolicyStatus
 
-ROUTED_ELSEWHERE = "on this host sends packets for"
-"""Part of a problem's sentence. It means that packets do not reach the tunnel device."""
-
 UNPROVEN_FOREMOST_MAX: Final = 32
 """Peers whose tunnel has never answered may be invented. So many of them are `foremost`."""
 
@@ -69,6 +66,8 @@ class AgentStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What was not given for this start, but kept from earlier ones."""
     internal_errors: int = 0
     """Unexpected exceptions since the start. Each has ended only one link, request or event."""
+    problem: Problem | None = None
+    """Why it is not ready."""
 
 
 class EncryptionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,6 +98,8 @@ class TargetStatus(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None
     """Why there is no connection."""
     retry_in_s: float | None
+    problem: Problem | None = None
+    """The `reason` with its code, and with its remedy apart."""
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -229,6 +230,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Its position where only some peers can be named. Proven peers come first; then peers from small groups."""
     foremost: bool = True
     """Whether it is proven, or among the first UNPROVEN_FOREMOST_MAX others by rank."""
+    dial_problem: Problem | None = None
+    """The `dial_failure` with its code, and with its remedy apart."""
 
 
 class IpamEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -268,6 +271,8 @@ class IpamPending(msgspec.Struct, frozen=True, kw_only=True):
     """The requested address. None if any address will do."""
     title: str | None = None
     """What waits, for people."""
+    problem: Problem | None = None
+    """The `reason` with its code, and with its remedy apart."""
 
 
 class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,20 +7,12 @@ encryption, units, and a remedy for each problem.
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from weavemesh.base.formatting import duration, printable, round_trip, size, title
-from weavemesh.base.problem import Problem
-from weavemesh.control.codes import LEFT
+from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.policy.requests import PolicyStatus
+from weavemesh.status import report as model
 from weavemesh.status.diagnose import NAMED_MAX, join_titles, removed_peers
-from weavemesh.status.report import (
-    AgentStatus,
-    ConnectionStatus,
-    IpamEntry,
-    IpamStatus,
-    PeerStatus,
-    RouterStatus,
-    StatusReport,
-)
+from weavemesh.status.report import PeerStatus, StatusReport
 
 LABEL_COLUMNS = 15
 """Weave Net aligns its labels to this column (prog/weaver/http.go, statusTemplate)."""
@@ -104,7 +96,7 @@ def _shared_names(dns: DnsStatus, all_peers: Sequence[PeerStatus]) -> Iterator[L
         yield "SharedName", f"and {len(shared) - NAMED_MAX} more; `--json` has all"
 
 
-def _options(agent: AgentStatus) -> Iterator[Line]:
+def _options(agent: model.AgentStatus) -> Iterator[Line]:
     if given := [word for word in agent.options if word not in agent.kept_options]:
         yield "Options", " ".join(given)
     if agent.kept_options:
@@ -137,7 +129,7 @@ def _rotation(report: StatusReport) -> Iterator[Line]:
         yield "Rotation", f"{which} {secret} is {by}"
 
 
-def _ipam_overview(ipam: IpamStatus) -> Iterator[Line]:
+def _ipam_overview(ipam: model.IpamStatus) -> Iterator[Line]:
     yield "Service", "ipam"
     yield "Status", ipam.status
     yield "Range", ipam.range
@@ -152,7 +144,7 @@ def _ipam_overview(ipam: IpamStatus) -> Iterator[Line]:
         )
 
 
-def _connection_count(router: RouterStatus) -> str:
+def _connection_count(router: model.RouterStatus) -> str:
     states = [connection.state for connection in router.connections]
     counted = [f"{states.count(state)} {state}" for state in _STATES if state in states]
     return f"{len(states)} ({', '.join(counted)})" if counted else "0"
@@ -162,7 +154,7 @@ _SUSPICIOUS = ("violations", "forged", "malformed", "refused", "hurried", "colli
 """Counters that stay at zero as long as all peers behave, and each has its own identity and a correct clock."""
 
 
-def _error_counts(router: RouterStatus) -> str:
+def _error_counts(router: model.RouterStatus) -> str:
     """The errors of other peers. `--json` has all counters."""
     return ", ".join(f"{count} {name}" for name in _SUSPICIOUS if (count := router.counters.get(name, 0)))
 
@@ -193,7 +185,12 @@ def peers(report: StatusReport) -> str:
     header = ("PEER", "TUNNEL", "ENDPOINT", "SEEN", "HANDSHAKE", "RTT", "RECEIVED", "SENT", "OWNS", "ADDRESS")
     removed = removed_peers(report.peers, report.ipam)
     rows = [_peer_row(peer, is_removed=peer.name in removed) for peer in report.peers]
-    about_peers = [problem for problem in report.problems if _concerns(problem, report.peers)]
+    # An earlier release does not say which peers a problem is about.
+    about_peers = [
+        problem
+        for problem in report.problems
+        if problem.peers or (problem.code == UNKNOWN and problem not in report.own_problems)
+    ]
     return _table(header, rows) + _problems(about_peers) + _indirect(report)
 
 
@@ -242,10 +239,6 @@ def _tunnel(peer: PeerStatus) -> str:
     return peer.tunnel if peer.via in (None, "direct") else f"{peer.tunnel} via {peer.via}"
 
 
-def _concerns(problem: Problem, of: Sequence[PeerStatus]) -> bool:
-    return any(title(nickname=peer.nickname, name=peer.name) in problem.sentence for peer in of)
-
-
 def connections(report: StatusReport) -> str:
     """One line for each control link, established ones first, and then the paths of packets."""
     order = sorted(
@@ -291,7 +284,7 @@ def _via(peer: PeerStatus, names: Mapping[str, str]) -> str:
     return f"relay {names.get(peer.via, peer.via)}"
 
 
-def _connection_row(link: ConnectionStatus) -> list[str]:
+def _connection_row(link: model.ConnectionStatus) -> list[str]:
     return [
         "->" if link.outbound else "<-",
         link.address,
@@ -338,11 +331,10 @@ def ipam(report: StatusReport) -> str:
         for gone in report.ipam.gone
     ]
     text = printable(head) + "\n" + body + "".join(f"{printable(line)}\n" for line in lines)
-    left = [problem for problem in report.problems if problem.code == LEFT.code]
-    return text + _problems(left or report.ipam.findings)
+    return text + _problems(report.problems[:1] if report.ipam.has_left else report.ipam.findings)
 
 
-def _ipam_row(entry: IpamEntry, *, is_removed: bool) -> list[str]:
+def _ipam_row(entry: model.IpamEntry, *, is_removed: bool) -> list[str]:
     active = None if entry.active is None else f"{entry.active} active"
     free = None if entry.free is None else f"{entry.free} free"
     counted = ", ".join(filter(None, (active, free)))
@@ -365,8 +357,7 @@ def pods(report: StatusReport) -> str:
 
 
 def _problems(problems: Iterable[Problem]) -> str:
-    sentences = ("; ".join(filter(None, (problem.sentence, problem.remedy))) for problem in problems)
-    lines = "".join(f"! {printable(sentence)}\n" for sentence in sentences)
+    lines = "".join(f"! {printable(str(problem))}\n" for problem in problems)
     return f"\n{lines}" if lines else ""
 
 
@@ -385,9 +376,8 @@ def _list(values: Sequence[str]) -> str:
 
 def _table(header: Sequence[str], rows: Sequence[Sequence[str]], *, right: int | None = None) -> str:
     """A table with left-aligned columns, except the one numbered `right`."""
-    from tabulate import (
-        tabulate,
-    )  # importing it takes a third of the start-up time of `weavemesh status`, which has no table
+    # Importing it takes a third of the start-up time of `weavemesh status`, which has no table.
+    from tabulate import tabulate
 
     safe = [[printable(cell) for cell in row] for row in rows]
     align = ["right" if column == right else "left" for column in range(len(safe[0]))]

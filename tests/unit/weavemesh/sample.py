@@ -17,6 +17,7 @@ from weavemesh.base.request import Changed
 from weavemesh.base.service import Service
 from weavemesh.check.requests import CHECK, CheckLine, CheckReport, CheckRequest
 from weavemesh.connectivity.requests import WATCH_TUNNELS
+from weavemesh.control.codes import NO_FREE_ADDRESS
 from weavemesh.control.requests import CONNECT, FORGET, RELOAD_SECRETS, ROTATE_KEY, ConnectRequest, ForgetRequest
 from weavemesh.directory.requests import NAMES, NameStatus
 from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
@@ -25,6 +26,7 @@ from weavemesh.mirror import requests as mirror
 from weavemesh.mirror.requests import MirrorRequest, UnmirrorRequest
 from weavemesh.pods.requests import EXPOSE, HIDE, Exposed, ExposeRequest, PodStatus
 from weavemesh.policy.requests import PolicyStatus
+from weavemesh.status.codes import TARGET_UNREACHABLE
 from weavemesh.status.diagnose import diagnose
 from weavemesh.status.report import (
     AgentStatus,
@@ -175,7 +177,12 @@ def failing_router() -> RouterStatus:
         reason="connection refused",
     )
     target = TargetStatus(
-        address="host9:6783", state="retrying", peer=None, reason="connection refused", retry_in_s=7.2
+        address="host9:6783",
+        state="retrying",
+        peer=None,
+        reason="connection refused",
+        retry_in_s=7.2,
+        problem=TARGET_UNREACHABLE("connection refused", remedy=""),
     )
     return msgspec.structs.replace(sound, connections=(failing, *sound.connections), targets=(target, *sound.targets))
 
@@ -208,13 +215,18 @@ def ipam() -> IpamStatus:
     )
 
 
+STARVED = NO_FREE_ADDRESS(
+    "no peer with free addresses answered", remedy="start hosts that own free addresses, or remove some pods"
+)
+
+
 def starved_ipam() -> IpamStatus:
     """With a pod that waits, an owner that is unreachable, and one that was removed."""
     entries = ipam().entries
     return msgspec.structs.replace(
         ipam(),
         entries=(msgspec.structs.replace(entries[0], reachable=False), *entries[1:]),
-        pending=(IpamPending(ident="k8s/4567/eth0", reason="no peer with free addresses answered", waiting_s=8.0),),
+        pending=(IpamPending(ident="k8s/4567/eth0", reason=STARVED.sentence, waiting_s=8.0, problem=STARVED),),
         gone=(IpamGone(peer=D, nickname="n4", free_in_s=7200.0),),
     )
 

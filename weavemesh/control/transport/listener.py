@@ -19,6 +19,7 @@ from weavemesh.base import supervision
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import CONTROL_PORT
 from weavemesh.base.logs import Event, log
+from weavemesh.control.codes import TCP_PORT_TAKEN
 from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.rate_limit import LinkBudget
@@ -245,6 +246,7 @@ def _unusable(port: int, error: OSError, *, host: str = "") -> UserError:
                 f"TCP port {port} is taken by another program",
                 remedy=f"stop that program (`ss -tlnp sport = :{port}` shows it) or choose another port with --port; "
                 f"the default is {CONTROL_PORT}",
+                code=TCP_PORT_TAKEN,
             )
         case errno.EACCES | errno.EPERM:
             return UserError(f"no permission to use TCP port {port}", remedy=permission_remedy())

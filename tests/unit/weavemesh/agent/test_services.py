@@ -52,7 +52,7 @@ from weavemesh.peers.summary import Summary
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.pods.service import PodService
-from weavemesh.status import host_requirements, text
+from weavemesh.status import host_requirements, problem_log, text
 from weavemesh.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
 from weavemesh.status.service import StatusService
 from weavemesh.tunnel.service import TunnelService
@@ -77,7 +77,7 @@ class Troubled(Service):
 @pytest.fixture
 def play(tmp_path, monkeypatch):
     """Runs a scenario with the host, and a function that sends a request to its services."""
-    monkeypatch.setattr(host_requirements, "unmet", AsyncMock(return_value={}))
+    monkeypatch.setattr(host_requirements, "unmet", AsyncMock(return_value=[]))
 
     async def run(scenario):
         peer = LinkedPeer(MemoryNetwork(), "one")
@@ -171,7 +171,9 @@ def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse():
     assert events == ["0 runs", "1 runs", "2 runs", "2 ends", "1 ends", "0 ends"]
 
 
-def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog):
+def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog, monkeypatch):
+    monkeypatch.setattr(problem_log, "LASTS_S", 0)
+
     async def scenario(host, ask):
         report = await ask(STATUS)
         assert report.ok, report.problems

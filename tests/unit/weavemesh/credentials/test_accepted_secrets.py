@@ -118,15 +118,16 @@ def test_unusable_second_secret_is_reported_and_ignored(path: Path) -> None:
         secrets = AcceptedSecrets.load(path, force=False)
         write_private(beside(path, NEXT), b"hello", overwrite=True)
         assert not await secrets.check_files()
-        (failure,) = secrets.failures
+        assert secrets.problem.code == "secret-unusable"
+        failure = str(secrets.problem)
         assert "the cluster secret" in failure
         assert "hello" not in failure
         assert secrets.fingerprints() == (OLD.fingerprint(),)
-        assert AcceptedSecrets.load(path, force=False).failures == secrets.failures, "a restarted agent does the same"
+        assert AcceptedSecrets.load(path, force=False).problem == secrets.problem, "a restarted agent does the same"
         write_private(beside(path, NEXT), NEW.text().encode(), overwrite=True)
         assert await secrets.check_files()
         assert secrets.fingerprints() == (NEW.fingerprint(), OLD.fingerprint())
-        assert secrets.failures == ()
+        assert secrets.problem is None
 
     asyncio.run(scenario())
 

@@ -6,7 +6,7 @@ from random import Random
 from msgspec.structs import replace
 
 import ipam_crdt
-from gossip import PathReport, PeerName, PeerView, Target, TargetPhase, TargetView
+from gossip import PathReport, PeerName, PeerView, Reason, Target, TargetPhase, TargetView
 from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
 from weavemesh.base.types import HOST_IDENT, Endpoint
@@ -129,14 +129,14 @@ def test_failed_connections_have_a_reason() -> None:
         phase=TargetPhase.WAITING,
         peer=None,
         attempts=2,
-        reason="refused",
+        reason=Reason("refused"),
         next_dial_at=NOW + 3,
     )
     at = replace(known(view(None)), targets=(waiting,))
     (attempt,) = collect.connection_statuses(at)
     assert (attempt.address, attempt.state, attempt.reason) == ("host3:6783", "retrying", "refused")
     (target,) = collect.target_statuses(at)
-    assert (target.state, target.retry_in_s) == ("retrying", 3.0)
+    assert (target.state, target.retry_in_s, target.problem.code) == ("retrying", 3.0, "target-unreachable")
 
 
 def test_unreachable_target_counts_as_reached_if_its_peer_is_in_the_mesh() -> None:
@@ -146,7 +146,7 @@ def test_unreachable_target_counts_as_reached_if_its_peer_is_in_the_mesh() -> No
         phase=TargetPhase.WAITING,
         peer=None,
         attempts=9,
-        reason="no answer within 5.0 s",
+        reason=Reason("no answer within 5.0 s"),
         next_dial_at=NOW + 3,
     )
     present = view(said.encode())

@@ -15,7 +15,7 @@ def unmet(root: Path, values: dict[str, str], *, entries: int = 0, fulls: int = 
         (root / key).parent.mkdir(parents=True, exist_ok=True)
         (root / key).write_text(value)
     (root / "arp_cache").write_text(_STATISTICS.format(entries=entries, fulls=fulls))
-    return [name for name, _ in unmet_settings(Settings(root=root), stat=root)]
+    return [problem.subject for problem in unmet_settings(Settings(root=root), stat=root)]
 
 
 def test_disabled_forwarding_is_reported_for_each_ip_version(tmp_path: Path) -> None:

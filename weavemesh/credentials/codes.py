@@ -1,0 +1,18 @@
+"""The kinds of problems with the cluster secret and the keys of this host."""
+
+from weavemesh.base.problem import Code
+
+SECRET_UNUSABLE = Code(
+    name="secret-unusable",
+    meaning="The cluster secret is missing, damaged or weak. An agent does not start with it; one that runs keeps the "
+    "secret that it had.",
+    cause="The message says what is wrong. `weavemesh secret fingerprint` reads the file in the same way.",
+    remedy="Copy the file again from another host of the mesh. Only for a new mesh, make one with `weavemesh secret`.",
+)
+KEY_DAMAGED = Code(
+    name="key-damaged",
+    meaning="A key of this host is damaged together with its copy, so the agent cannot start as the same peer.",
+    cause="The message names the file. `dmesg` may show errors of the disk.",
+    remedy="Restore the file from a backup. Or run `weavemesh reset`, join again, and remove the old peer with "
+    "`weavemesh rmpeer`.",
+)

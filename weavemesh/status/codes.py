@@ -1,0 +1,85 @@
+"""The kinds of problems that the status finds by itself: with this host, and with the way to its peers."""
+
+from weavemesh.base.problem import Code
+from weavemesh.linux import codes as linux
+
+NOT_READY = Code(
+    name="not-ready",
+    meaning="The agent is still starting, or is joining another mesh. New pods get no network until it is ready.",
+    cause="The message says what it waits for. The agent's log has the steps so far.",
+    remedy="Wait some seconds. If the step stays the same, look for warnings in the log.",
+)
+TUNNEL_DEVICE_DOWN = Code(
+    name="tunnel-device-down",
+    meaning="The tunnel device is missing or down, so packets to other hosts are dropped.",
+    cause="`ip link show wm0` shows its state. `ip monitor link` shows when another program changes it.",
+    remedy="The agent restores it within seconds. If it does not, its log says why.",
+    follows=(linux.TUNNEL_DEVICE_FAILED, linux.KEEPS_CHANGING),
+)
+CONNTRACK_FULL = Code(
+    name="conntrack-full",
+    meaning="The kernel tracks almost as many connections as it may. At the limit it drops new ones, also those of "
+    "pods.",
+    cause="`conntrack -L` lists them, and `weavemesh flows` those of pods.",
+    remedy="Raise net.netfilter.nf_conntrack_max on the host, also in a file in /etc/sysctl.d.",
+)
+FORWARDING_OFF = Code(
+    name="forwarding-off",
+    meaning="The kernel does not forward packets, so pods reach only this host.",
+    cause="Another program has changed the setting that the message names, often by a file in /etc/sysctl.d.",
+    remedy="Run the `sysctl` command of the message, and correct that file.",
+    follows=(linux.SYSCTL_FAILED, linux.KEEPS_CHANGING),
+)
+NEIGHBOURS_FULL = Code(
+    name="neighbours-full",
+    meaning="The kernel's table of neighbours is full, so this host cannot reach further hosts or pods.",
+    cause="`ip neigh | wc -l` counts the entries. All network namespaces of a machine share the limit.",
+    remedy="Run the `sysctl` command of the message on the host, and add the setting to a file in /etc/sysctl.d.",
+    follows=(linux.SYSCTL_FAILED,),
+)
+ROUTE_MISSING = Code(
+    name="route-missing",
+    meaning="A route to a pod or to the block of a peer is missing, so packets to it are dropped.",
+    cause="Another program removes it. `ip monitor route` shows when.",
+    remedy="Tell that program to leave the routes of the interfaces `wm*` alone.",
+    follows=(linux.ROUTE_FAILED,),
+)
+ROUTE_OVERRIDDEN = Code(
+    name="route-overridden",
+    meaning="A route or routing rule of another program, often a VPN, takes packets that are meant for the mesh.",
+    cause="`ip route get ADDRESS` shows where packets for a pod go. `ip rule` lists the rules.",
+    remedy="Remove that route, or add the rule of the message, which comes before those of other programs.",
+)
+PEER_UNREACHABLE = Code(
+    name="peer-unreachable",
+    meaning="The agent of another host answers on no control link, neither directly nor through other hosts.",
+    cause="The message has the last error. Run `weavemesh status` on that host, and test its TCP port 6783 from here.",
+    remedy="Start its agent, or open the port. If the host is gone for good, run `weavemesh rmpeer NAME`.",
+)
+NO_TUNNEL = Code(
+    name="no-tunnel",
+    meaning="The agent of another host answers, but its tunnel does not. Packets between the pods of both hosts are "
+    "lost.",
+    cause="`weavemesh why NAME` says which paths were tried. `weavemesh netcheck` shows whether UDP passes at all.",
+    remedy="Open UDP port 6783 between the hosts. If both are behind NATs, add a host that both reach: it becomes "
+    "their relay.",
+)
+TARGET_UNREACHABLE = Code(
+    name="target-unreachable",
+    meaning="No agent answers at an address that was given to `weavemesh up` or `weavemesh connect`.",
+    cause="`weavemesh status targets` shows the last error for each address.",
+    remedy="Start the agent there, or open its TCP port. If the address is no longer needed, run `weavemesh forget "
+    "ADDRESS`.",
+)
+MORE_PROBLEMS = Code(
+    name="more-problems",
+    meaning="There are more problems with peers or with the address ring than the status lists.",
+    cause="`weavemesh status peers` and `weavemesh status ipam` show all peers and all problems of the ring.",
+    remedy="Solve the listed problems first. The others often have the same cause.",
+)
+PODS_UNREADABLE = Code(
+    name="pods-unreadable",
+    meaning="The agent cannot list the interfaces of this host's pods, so the status lacks them.",
+    cause="The message has the kernel's answer. `ip link` asks for the same list.",
+    remedy="Ask again. If the problem stays, see the kernel's log with `dmesg`.",
+)

@@ -10,10 +10,12 @@ from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_pods import pod_service
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
-from weavemesh.base.types import EXPOSED_IDENT, IPNetwork
+from weavemesh.base.request import Changed, Nothing
+from weavemesh.base.types import IPNetwork
 from weavemesh.config.options import Options
 from weavemesh.linux import host
 from weavemesh.linux.rtnetlink import in_thread
+from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.pods.service import PodService
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
@@ -28,7 +30,7 @@ def play(machine: Machine, scenario: Callable[[PodService], Awaitable[None]], *,
             async def bridges(networks: Sequence[IPNetwork]) -> tuple[str, ...]:
                 return await in_thread(lambda netlink: host.bridges(netlink, "wm0", networks))
 
-            pods = pod_service(pool, bridges=bridges, options=Options(masquerade=masquerade))
+            pods = pod_service(pool, bridges=bridges, options=Options(no_masquerade=not masquerade))
             async with asyncio.timeout(60), asyncio.TaskGroup() as group:
                 serving = group.create_task(pods.run())
                 await scenario(pods)
@@ -46,12 +48,10 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine: Machine) ->
     async def scenario(pods: PodService) -> None:
         await until(lambda: "masquerade" in table(machine))
         assert "fd57::a20:0/120" in table(machine)
-        address = await pods.expose(())
-        assert f"snat ip to {address.ipv4}" in table(machine)
-        assert pods.exposed == address == pods.addresses.address_of(EXPOSED_IDENT)
-        assert await pods.hide() == address
-        assert "snat ip to" not in table(machine)
-        assert await pods.hide() is None
+        exposed = await pods.answers()[EXPOSE](ExposeRequest())
+        await until(lambda: f"snat ip to {exposed.addresses[0]}" in table(machine))
+        assert await pods.answers()[HIDE](Nothing()) != Changed()
+        await until(lambda: "snat ip to" not in table(machine))
         machine.nft("flush", "ruleset")
         await until(lambda: "masquerade" in table(machine))
         assert not await pods.problems()
@@ -78,7 +78,7 @@ def test_without_masquerading_only_the_segment_size_is_changed(machine: Machine)
     async def scenario(pods: PodService) -> None:
         await until(lambda: "maxseg size set rt mtu" in table(machine))
         assert "nat hook" not in table(machine)
-        await pods.expose(())
+        await pods.answers()[EXPOSE](ExposeRequest())
         assert "snat" not in table(machine)
 
     play(machine, scenario, masquerade=False)

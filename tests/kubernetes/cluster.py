@@ -16,18 +16,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
 
+from tests.kubernetes import node as node_setup
 from tests.kubernetes.control import ControlPlane
 from tests.kubernetes.folder import clusters_folder
 from tests.kubernetes.image import store_with
-from tests.kubernetes.node import (
-    IptablesKind,
-    Node,
-    is_running,
-    make_cgroups,
-    make_machine,
-    program_path,
-    write_configurations,
-)
+from tests.kubernetes.node import IptablesKind, Node
 from tests.kubernetes.service import Services
 from tests.kubernetes.tunnel import KubeletTunnel
 from tests.toolkit.lab import Lab, Machine, remove_cgroups, wait_until
@@ -176,9 +169,9 @@ class Cluster:
     def _make_node(self, name: str) -> Node:
         folder = self.folder / "nodes" / name
         cgroup = f"{self.name}-{name}"
-        make_cgroups(cgroup)
+        node_setup.make_cgroups(cgroup)
         self._stack.callback(remove_cgroups, cgroup)
-        machine = make_machine(self.lab, name, folder, self.store)
+        machine = node_setup.make_machine(self.lab, name, folder, self.store)
         address = f"10.200.0.{10 + int(name[1:])}"
         if self.internet is None:
             self._plug_in(machine, address)
@@ -186,11 +179,11 @@ class Cluster:
             address = self.internet.attach(machine)
         else:
             address = self.internet.plug_in(site, machine)
-        write_configurations(
+        node_setup.write_configurations(
             machine, self.control.authority, address, cgroup=cgroup, iptables=self._iptables, report_s=self._report_s
         )
         services = Services(machine, self.folder / "log" / name)
-        node = Node(name, machine, address, services, cgroup, folder, program_path())
+        node = Node(name, machine, address, services, cgroup, folder, node_setup.program_path())
         self.set_kubelet_address(name, self._kubelet_address(node))
         self.nodes[name] = node
         self._stack.callback(self._end_node, node)
@@ -229,5 +222,5 @@ def sweep(name: str) -> None:
 def sweep_dead() -> None:
     """Remove the folders and control groups of all clusters whose process has ended."""
     for keeper in clusters_folder().glob("*/keeper"):
-        if (pid := keeper.read_text()) and not is_running(int(pid)):
+        if (pid := keeper.read_text()) and not node_setup.is_running(int(pid)):
             sweep(keeper.parent.name)

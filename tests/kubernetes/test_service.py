@@ -6,20 +6,12 @@ from functools import partial
 
 import pytest
 
+from tests.kubernetes import pod as workloads
 from tests.kubernetes.cluster import NODES, Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.nftproxy import take_over
 from tests.kubernetes.node import IptablesKind
-from tests.kubernetes.pod import (
-    WEB_PORT,
-    RunningPod,
-    get_from,
-    service,
-    start_pods,
-    unanswered,
-    wait_until_service,
-    web,
-)
+from tests.kubernetes.pod import RunningPod, get_from
 from tests.kubernetes.product import Mesh
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
 from tests.toolkit.lab import Machine, wait_until
@@ -62,17 +54,17 @@ def shop(_can_run: None, request: pytest.FixtureRequest) -> Iterator[Shop]:
         mesh.install()
         mesh.wait()
         mesh.wait_for_peers(NODES)
-        pods = start_pods(
+        pods = workloads.start_pods(
             cluster,
-            web("shop", host_port=HOST_PORT),
-            service("shop", node_port=True),
-            web("bare", host_network=True, port=8085),
+            workloads.web("shop", host_port=HOST_PORT),
+            workloads.service("shop", node_port=True),
+            workloads.web("bare", host_network=True, port=8085),
         )
         shop = Shop(
             mesh, [pod for pod in pods if pod.name.startswith("shop")], [pod for pod in pods if pod.name[:4] == "bare"]
         )
         for pod in shop.on_hosts:  # wait for kube-proxy on each node
-            wait_until_service(pod, shop.of_service("clusterIP"), {one.name for one in shop.pods})
+            workloads.wait_until_service(pod, shop.of_service("clusterIP"), {one.name for one in shop.pods})
         if request.param == NFTABLES:
             take_over(cluster)
         yield shop
@@ -149,7 +141,7 @@ def test_nodes_and_pods_reach_each_other(shop: Shop) -> None:
         for pod in shop.pods:
             assert get_from(node.machine, pod.address, "/hostname") == pod.name
     hosts = [node.address for node in shop.cluster.nodes.values()]
-    assert not unanswered(shop.pods, hosts)
+    assert not workloads.unanswered(shop.pods, hosts)
 
 
 def test_pods_in_the_host_network_and_other_pods_reach_each_other(shop: Shop) -> None:
@@ -176,8 +168,8 @@ def test_a_host_outside_the_cluster_joins_and_reaches_pods(shop: Shop) -> None:
         (address,) = [
             one for peer in host.status()["peers"] if peer["ourselves"] for one in peer["addresses"] if ":" not in one
         ]
-        assert source_of(get_from(host, pod.address, "/clientip", port=WEB_PORT)) == address
-    assert not unanswered(shop.pods, [address])
+        assert source_of(get_from(host, pod.address, "/clientip", port=workloads.WEB_PORT)) == address
+    assert not workloads.unanswered(shop.pods, [address])
     wait_until_well(host)
     host.weavemesh("down", "--leave")
     wait_until(
@@ -189,7 +181,7 @@ def test_a_host_outside_the_cluster_joins_and_reaches_pods(shop: Shop) -> None:
 
 def test_an_api_server_outside_the_mesh_reaches_pods_once_its_machine_has_joined(shop: Shop) -> None:
     control = shop.cluster.control
-    paths = [f"/api/v1/namespaces/default/pods/{pod.name}:{WEB_PORT}/proxy/hostname" for pod in shop.pods]
+    paths = [f"/api/v1/namespaces/default/pods/{pod.name}:{workloads.WEB_PORT}/proxy/hostname" for pod in shop.pods]
     assert "error trying to reach service" in control.kubectl("get", "--raw", paths[0], check=False).stderr
     control.machine.write_file(SECRET_FILE, shop.mesh.secret)
     control.machine.weavemesh("up", shop.cluster.nodes["n1"].address)

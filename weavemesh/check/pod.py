@@ -17,8 +17,8 @@ from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
 from weavemesh.cni.frame import Answer, Call
-from weavemesh.cni.request import CHECK_NETWORK
 from weavemesh.linux.netns import make_netns
+from weavemesh.pods.model import CHECK_NETWORK
 
 ATTACH_S = 5.0
 """Usually it takes some 10 ms."""

@@ -16,7 +16,7 @@ class CheckService(Service):
     """Runs one check at a time."""
 
     def __init__(self, host: Host) -> None:
-        self._host, self._perform = host, host.service(CniService).plugin.perform
+        self._host, self._perform = host, host.service(CniService).perform
         self._exchange = PodExchange(perform=self._perform, mesh=host.mesh, peers=host.peers)
         self._turn = asyncio.Lock()
         self._tasks: asyncio.TaskGroup | None = None

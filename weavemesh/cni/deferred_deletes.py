@@ -40,7 +40,7 @@ def read_deferred_deletes(folder: Path) -> list[DeferredDelete]:
 
     Also removes old unfinished files.
     """
-    found: list[tuple[float, DeferredDelete]] = []
+    by_time: list[tuple[float, DeferredDelete]] = []
     try:
         entries = sorted(os.scandir(folder), key=lambda entry: entry.name)[: 2 * DEFERRED_DELETES_MAX]
     except OSError:  # usually the folder does not exist
@@ -49,13 +49,13 @@ def read_deferred_deletes(folder: Path) -> list[DeferredDelete]:
         try:
             modified = entry.stat(follow_symlinks=False).st_mtime
             if entry.name.endswith(SUFFIX):
-                found.append((modified, DeferredDelete(Path(entry.path), _read(Path(entry.path)))))
+                by_time.append((modified, DeferredDelete(Path(entry.path), _read(Path(entry.path)))))
             elif modified < time.time() - UNFINISHED_AGE_S and entry.is_file(follow_symlinks=False):
                 Path(entry.path).unlink(missing_ok=True)
         except OSError:
             continue  # removed meanwhile, or unreadable: try again next time
-    found.sort(key=lambda pair: pair[0])
-    return [deferred_delete for _, deferred_delete in found[:DEFERRED_DELETES_MAX]]
+    by_time.sort(key=lambda pair: pair[0])
+    return [deferred_delete for _, deferred_delete in by_time[:DEFERRED_DELETES_MAX]]
 
 
 def _read(path: Path) -> Call | None:

@@ -22,12 +22,15 @@ from weavemesh.cni.manual_attachment import docker_attachment
 from weavemesh.cni.request import Request, is_attachment
 from weavemesh.cni.result import CniError, ErrorCode
 from weavemesh.control.address_pool import NotDurable
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.delegated import DelegatedPods
-from weavemesh.pods.interface import AddressSource, Wiring
 from weavemesh.pods.model import IPAM_PREFIX, PodLink, WiringFailed, host_ifname, short_container_id
+from weavemesh.pods.wiring import PodWiring
 
 INTERVAL_S = 1.5
 """The time between two collections. Other hosts know the names of ended containers until then."""
+IDLE_INTERVAL_S = 60.0
+"""While this host has no pods. Only a cleanup that has failed is left then."""
 NETNS_END_S = 3.0
 """How long the kernel may take to remove the interfaces of a network namespace after its end."""
 POLL_INTERVAL_S = 0.05
@@ -38,7 +41,7 @@ class GarbageCollector:
     """Shares addresses, interfaces and locks with the plugin."""
 
     def __init__(
-        self, addresses: AddressSource, wiring: Wiring, lock: KeyedLock, *, delegated: DelegatedPods | None = None
+        self, addresses: PodAddresses, wiring: PodWiring, lock: KeyedLock, *, delegated: DelegatedPods
     ) -> None:
         self._delegated = delegated
         self._addresses = addresses
@@ -50,38 +53,28 @@ class GarbageCollector:
         while True:
             with supervision.contained("the garbage collector"):
                 await self.collect()
+            await self._addresses.wait_for_pods(timeout_s=IDLE_INTERVAL_S)
             await asyncio.sleep(INTERVAL_S)
 
-    async def collect(self) -> int:
-        """Release what belonged to ended containers, and return how many attachments that were.
-
-        Failures are tried again later.
-        """
+    async def collect(self) -> None:
+        """Release what belonged to ended containers. Failures are tried again later."""
         try:
             links = await self._links()
             held = {host_ifname(ident): ident for ident in self._addresses.idents() if _ends_with_container(ident)}
             suspects = {name for name in held if name not in links}
             suspects |= {name for name, link in links.items() if not link.is_complete}
-            done = 0
             for name in sorted(suspects):
-                done += await self._collect_one(name, held.get(name))
-            done += await self._collect_delegated()
+                await self._collect_one(name, held.get(name))
+            await self._collect_delegated()
         except _FAILURES as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=f"cannot clean up after ended containers: {error}")
-            return 0
-        return done
 
-    async def _collect_delegated(self) -> int:
-        if self._delegated is None:
-            return 0
-        done = 0
+    async def _collect_delegated(self) -> None:
         for ident in self._delegated.without_veth():
             async with self._lock.take(host_ifname(ident)):
                 if await self._delegated.has_ended(ident):
                     await self._release(ident, why="its container has ended")
-                    done += 1
         await self._delegated.refresh()
-        return done
 
     async def free_requested_addresses(self, request: Request) -> None:
         """Release the requested addresses if their containers have ended. Wait for a container that is just ending.
@@ -130,16 +123,16 @@ class GarbageCollector:
         """
         if request.valid is None:
             return
-        problems: list[str] = []
+        failures: list[str] = []
         for ident in sorted(await self._idents_of(request) - request.valid):
             try:
                 async with self._lock.take(host_ifname(ident)):
                     await self._release(ident, why="the runtime does not list it")
             except _FAILURES as error:
-                problems.append(f"{ident}: {error}")
-        if problems:
+                failures.append(f"{ident}: {error}")
+        if failures:
             raise CniError(
-                ErrorCode.TRY_AGAIN_LATER, "some stale attachments could not be released", "; ".join(problems)
+                ErrorCode.TRY_AGAIN_LATER, "some stale attachments could not be released", "; ".join(failures)
             )
 
     async def _idents_of(self, request: Request) -> set[str]:
@@ -147,28 +140,27 @@ class GarbageCollector:
         idents = {ident for ident in self._addresses.idents() if ident.startswith(prefix)}
         if not request.is_ipam:
             idents |= {
-                one.ident for one in (await self._links()).values() if one.ident and one.ident.startswith(prefix)
+                link.ident for link in (await self._links()).values() if link.ident and link.ident.startswith(prefix)
             }
         return {ident for ident in idents if request.is_ipam or is_attachment(ident)}
 
     async def _links(self) -> dict[str, PodLink]:
         return {link.host_ifname: link for link in await self._wiring.list_pod_links()}
 
-    async def _collect_one(self, name: str, ident: str | None) -> int:
+    async def _collect_one(self, name: str, ident: str | None) -> None:
         async with self._lock.take(name):
             link = (await self._links()).get(name)
             has_address = ident is not None and self._addresses.address_of(ident) is not None
             if link is not None and link.is_complete:
-                return 0  # an ADD has finished meanwhile
+                return  # an ADD has finished meanwhile
             if link is None and not has_address:
-                return 0  # a DEL has finished meanwhile
+                return  # a DEL has finished meanwhile
             ident = ident or (link.ident if link else None)
             if ident is None:  # the ADD was interrupted before it stored an ident or an address
                 await self._wiring.detach(name)
                 log(logging.WARNING, Event.CONTAINER_DETACHED, link=name, reason="an interrupted ADD left it")
             else:
                 await self._release(ident, why="its container has ended")
-        return 1
 
     async def _release(self, ident: str, *, why: str) -> None:
         await self._wiring.detach(host_ifname(ident))

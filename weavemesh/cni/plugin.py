@@ -22,27 +22,18 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress, IPInterface
+from weavemesh.cni import result
 from weavemesh.cni.deferred_deletes import DeferredDelete, read_deferred_deletes
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.garbage_collector import GarbageCollector
 from weavemesh.cni.ipam_routes import container_routes
-from weavemesh.cni.request import CHECK_NETWORK, Command, Request, decode, version_of
-from weavemesh.cni.result import (
-    CniError,
-    Dns,
-    ErrorCode,
-    InterfaceResult,
-    IpamResult,
-    encode_error,
-    encode_interface_result,
-    encode_ipam_result,
-    encode_versions,
-)
+from weavemesh.cni.request import Command, Request, decode, version_of
+from weavemesh.cni.result import CniError, Dns, ErrorCode
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
-from weavemesh.pods.addresses import InvalidAddress
+from weavemesh.pods.addresses import InvalidAddress, PodAddresses
 from weavemesh.pods.delegated import DelegatedPods
-from weavemesh.pods.interface import AddressSource, Wiring
-from weavemesh.pods.model import AttachmentSpec, InterfaceExists, PodAddress, WiringFailed, host_ifname
+from weavemesh.pods.model import CHECK_NETWORK, AttachmentSpec, InterfaceExists, PodAddress, WiringFailed, host_ifname
+from weavemesh.pods.wiring import PodWiring
 from weavemesh.policy.service import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
@@ -62,25 +53,24 @@ class Plugin:
     def __init__(
         self,
         *,
-        addresses: AddressSource,
-        wiring: Wiring,
+        addresses: PodAddresses,
+        wiring: PodWiring,
         mtu: int,
-        lock: KeyedLock | None = None,
-        dns: Dns | None = None,
-        delegated: DelegatedPods | None = None,
+        lock: KeyedLock,
+        dns: Dns,
+        delegated: DelegatedPods,
     ) -> None:
         """`mtu` is that of the tunnel device. `lock` is shared with other code that makes interfaces.
 
-        `dns` is for containers whose configuration has no DNS settings. Without `delegated`, the IPAM plugin only
-        allocates, and does not look at the interfaces of other plugins.
+        `dns` is for containers whose configuration has no DNS settings.
         """
         self._addresses = addresses
         self._wiring = wiring
         self._delegated = delegated
         self._mtu = mtu
-        self._dns = dns or Dns()
+        self._dns = dns
         self._own_netns = _identity_of("/proc/self/ns/net")
-        self._lock = lock or KeyedLock()
+        self._lock = lock
         self._replaying = asyncio.Lock()
         self.garbage_collector = GarbageCollector(addresses, wiring, self._lock, delegated=delegated)
 
@@ -103,13 +93,11 @@ class Plugin:
             async with self._lock.take(host_ifname(answer.attached)):
                 await self._undo(answer.attached)
 
-    async def replay_deferred_deletes(self, folder: Path) -> int:
-        """Execute the DELs that the executable saved, and return how many succeeded. The others stay."""
+    async def replay_deferred_deletes(self, folder: Path) -> None:
+        """Execute the DELs that the executable saved. Those that can succeed later stay."""
         async with self._replaying:
-            done = 0
             for deferred_delete in await asyncio.to_thread(read_deferred_deletes, folder):
-                done += await self._replay(deferred_delete)
-            return done
+                await self._replay(deferred_delete)
 
     async def _perform(self, request: Request, call: Call) -> Answer:
         match request.command:
@@ -125,7 +113,7 @@ class Plugin:
                 if reason := self._addresses.unavailable_reason():
                     raise CniError(ErrorCode.CANNOT_ADD, "containers cannot be attached now", reason)
             case Command.VERSION:
-                return Answer(0, encode_versions(request.version))
+                return Answer(0, result.encode_versions(request.version))
             case _:
                 assert_never(request.command)
         return Answer(0, b"")
@@ -156,8 +144,8 @@ class Plugin:
         )
         has_dns = request.dns != Dns() or (request.chained or {}).get("dns")
         dns = request.dns if has_dns else self._dns
-        attached = InterfaceResult(request.pod_ifname, request.netns, pod, dns, request.chained)
-        return Answer(0, encode_interface_result(attached, request.version), attached=request.ident)
+        attached = result.InterfaceResult(request.pod_ifname, request.netns, pod, dns, request.chained)
+        return Answer(0, result.encode_interface_result(attached, request.version), attached=request.ident)
 
     async def _allocate(self, request: Request) -> PodAddress:
         """Allocate an address. Wait until it is on disk and the network policies for the pod are in force."""
@@ -197,7 +185,7 @@ class Plugin:
                 await self._addresses.release(request.ident)
             except NotDurable as error:
                 raise CniError(ErrorCode.TRY_AGAIN_LATER, "the address cannot be released yet", str(error)) from error
-            if request.is_ipam and self._delegated is not None:
+            if request.is_ipam:
                 with suppress(WiringFailed):  # the garbage collector tries again
                     await self._delegated.refresh()
         if had_link or had_address:
@@ -212,11 +200,13 @@ class Plugin:
             if held is None:
                 raise CniError(ErrorCode.ATTACHMENT_BROKEN, "the container has no address", _ADD_AGAIN)
             # Find our interface by its address: in a chain, it may not be the one that CNI_IFNAME names.
-            ours = {one.ifname for one in request.previous if one.address == held.ipv4}
+            ours = {previous.ifname for previous in request.previous if previous.address == held.ipv4}
             findings = [] if ours else [f"its address {held.ipv4} is not in prevResult"]
-            in_result = {one.address for one in request.previous if one.ifname in (ours or {request.ifname})}
+            in_result = {
+                previous.address for previous in request.previous if previous.ifname in (ours or {request.ifname})
+            }
             if netns_fd is not None:
-                findings += [f"{one} is not its address" for one in sorted(map(str, in_result - set(held.all())))]
+                findings += [f"{ip} is not its address" for ip in sorted(map(str, in_result - set(held.all())))]
                 expected = PodAddress(held.ipv4, held.ipv6 if held.ipv6 in in_result else None)
                 ifname = min(ours, default=request.ifname)
                 findings += await self._wiring.check(request.ident, netns_fd=netns_fd, ifname=ifname, address=expected)
@@ -239,39 +229,38 @@ class Plugin:
         async with self._lock.take(host_ifname(request.ident)):
             is_new = self._addresses.address_of(request.ident) is None
             try:
-                result = await self._delegate(request, call, await self._allocate(request), host)
+                leased = await self._delegate(request, call, await self._allocate(request), host)
             except BaseException as error:
                 await self._clean_up(request, error, is_new=is_new)
                 raise
-        log(logging.INFO, Event.ADDRESS_ALLOCATED, **_fields(request), address=result.addresses[0].ip)
-        return Answer(0, encode_ipam_result(result, request.version), attached=request.ident)
+        log(logging.INFO, Event.ADDRESS_ALLOCATED, **_fields(request), address=leased.addresses[0].ip)
+        return Answer(0, result.encode_ipam_result(leased, request.version), attached=request.ident)
 
-    async def _delegate(self, request: Request, call: Call, address: PodAddress, host: PodAddress) -> IpamResult:
+    async def _delegate(self, request: Request, call: Call, address: PodAddress, host: PodAddress) -> result.IpamResult:
         """Prepare this host for the container, and say how the other plugin must configure it."""
         gateways: dict[int, IPAddress] = {
-            one.version: one for one in (*host.all(), *([request.gateway] if request.gateway else []))
+            ip.version: ip for ip in (*host.all(), *([request.gateway] if request.gateway else []))
         }
         addresses = [
-            self._with_subnet(one, gateways[one.version], request.plugin)
-            for one in address.all()
-            if one.version in gateways
+            self._with_subnet(ip, gateways[ip.version], request.plugin)
+            for ip in address.all()
+            if ip.version in gateways
         ]
-        if self._delegated is not None:
-            try:
-                addresses = await self._delegated.add(
-                    request.ident,
-                    addresses=addresses,
-                    gateways=gateways,
-                    bridge=request.bridge,
-                    netns_fd=call.netns_fd,
-                    ifname=request.ifname,
-                )
-            except UserError as error:
-                raise CniError(ErrorCode.INVALID_CONFIG, error.sentence, error.remedy) from error
-        self._addresses.set_has_ipv6(request.ident, has_ipv6=any(one.version == 6 for one in addresses))
-        return IpamResult(
+        try:
+            addresses = await self._delegated.add(
+                request.ident,
+                addresses=addresses,
+                gateways=gateways,
+                bridge=request.bridge,
+                netns_fd=call.netns_fd,
+                ifname=request.ifname,
+            )
+        except UserError as error:
+            raise CniError(ErrorCode.INVALID_CONFIG, error.sentence, error.remedy) from error
+        self._addresses.set_has_ipv6(request.ident, has_ipv6=any(ip.version == 6 for ip in addresses))
+        return result.IpamResult(
             addresses=tuple(addresses),
-            gateways=tuple(gateways[one.version] for one in addresses),
+            gateways=tuple(gateways[ip.version] for ip in addresses),
             routes=container_routes(request, addresses=addresses, gateways=gateways, mesh=self._addresses.mesh()),
             dns=request.dns,
         )
@@ -296,7 +285,7 @@ class Plugin:
             raise CniError(ErrorCode.INVALID_NETNS, f"CNI_NETNS is the host's own network namespace: {request.netns}")
         return call.netns_fd
 
-    async def _replay(self, deferred_delete: DeferredDelete) -> bool:
+    async def _replay(self, deferred_delete: DeferredDelete) -> None:
         try:
             request = decode(deferred_delete.call) if deferred_delete.call else None
             if request and request.command is Command.DEL:
@@ -304,18 +293,11 @@ class Plugin:
         except CniError as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, file=deferred_delete.path, reason=error.msg)
             if error.code is ErrorCode.TRY_AGAIN_LATER:
-                return False
+                return
         try:
             await asyncio.to_thread(deferred_delete.remove)
         except OSError as error:
-            log(
-                logging.WARNING,
-                Event.CONTAINER_FAILED,
-                file=deferred_delete.path,
-                reason=f"cannot remove it: {error}",
-            )
-            return False
-        return True
+            log(logging.WARNING, Event.CONTAINER_FAILED, file=deferred_delete.path, reason=f"cannot remove it: {error}")
 
     async def _detach(self, ident: str) -> bool:
         try:
@@ -350,8 +332,8 @@ def _to_cni_error(error: BaseException) -> CniError | None:
     """The error for the runtime if an ADD fails for an expected reason, else None."""
     match error:
         case AllocationRefused():
-            reason, remedy = error.problem.sentence, error.problem.remedy
-            return CniError(ErrorCode.TRY_AGAIN_LATER, f"no address for the container: {reason}", remedy)
+            message = f"no address for the container: {error.problem.sentence}"
+            return CniError(ErrorCode.TRY_AGAIN_LATER, message, error.problem.remedy)
         case InvalidAddress():
             return CniError(ErrorCode.INVALID_CONFIG, "the requested address is not possible", str(error))
         case NotDurable():
@@ -377,7 +359,7 @@ def _error_answer(call: Call, error: CniError) -> Answer:
         code=int(error.code),
         reason=": ".join(filter(None, (error.msg, error.details))),
     )
-    return Answer(1, encode_error(error, version_of(call)))
+    return Answer(1, result.encode_error(error, version_of(call)))
 
 
 def _fields(request: Request) -> dict[str, object]:

@@ -97,13 +97,13 @@ def _dns(table: dict[str, object]) -> Dns | None:
 def _labels(value: object) -> Labels:
     """The labels in `args.cni.labels`, a list of keys and values."""
     try:
-        return msgspec.convert({one.key: one.value for one in msgspec.convert(value or [], list[_Label])}, Labels)
+        return msgspec.convert({label.key: label.value for label in msgspec.convert(value or [], list[_Label])}, Labels)
     except msgspec.ValidationError as error:
         raise CniError(ErrorCode.INVALID_CONFIG, "the labels in args.cni are invalid", str(error)) from error
 
 
 def _texts(value: object) -> list[str] | None:
-    return [str(one) for one in value] or None if isinstance(value, list) else None
+    return [str(text) for text in value] or None if isinstance(value, list) else None
 
 
 def _table(value: object) -> dict[str, object]:

@@ -56,10 +56,6 @@ _NEEDS = {
 }
 
 
-CHECK_NETWORK = "weavemesh-check"
-"""Of the test pods of `weavemesh check`. No container runtime deletes pods of this network, and they are not published,
-because they exist only for seconds.
-"""
 SECOND_INTERFACE = "mesh0"
 """The name of our interface if an earlier plugin in the chain has made the one that the runtime names."""
 
@@ -224,7 +220,7 @@ def _decode_add(request: Request, config: _Config, call: Call) -> Request:
     pod_options = decode_pod_options(config.runtimeconfig, config.args, call.environment.get("CNI_ARGS", ""))
     ipam = _convert(config.ipam, _Ipam) if config.ipam else _NO_IPAM
     previous = _convert(config.prevresult, _Previous) if config.prevresult else _NO_PREVIOUS
-    is_second = any(one.name == request.ifname and one.sandbox for one in previous.interfaces or [])
+    is_second = any(interface.name == request.ifname and interface.sandbox for interface in previous.interfaces or [])
     pod_ifname = request.ifname
     if is_second:
         pod_ifname = SECOND_INTERFACE if config.interfacename is None else config.interfacename
@@ -271,7 +267,9 @@ def _valid_idents(request: Request, config: _Config) -> frozenset[str] | None:
         return None
     # Go encodes a list to which nothing was added as null.
     valid = [] if attachments is None else _convert(attachments, list[_Attachment])
-    return frozenset(make_ident(request.network, one.containerid, one.ifname, is_ipam=request.is_ipam) for one in valid)
+    return frozenset(
+        make_ident(request.network, kept.containerid, kept.ifname, is_ipam=request.is_ipam) for kept in valid
+    )
 
 
 def version_of(call: Call) -> str:
@@ -335,16 +333,16 @@ def _check_version(command: Command, version: str) -> None:
 
 
 def _check_environment(command: Command, environment: Mapping[str, str]) -> None:
-    problems = {name: found for name in _NEEDS.get(command, ()) if (found := _problem(name, environment.get(name, "")))}
-    if problems:
+    flaws = {name: flaw for name in _NEEDS.get(command, ()) if (flaw := _flaw(name, environment.get(name, "")))}
+    if flaws:
         raise CniError(
             ErrorCode.INVALID_ENVIRONMENT,
-            "missing or invalid variables: " + ", ".join(problems),
-            "; ".join(f"{name} {problem}" for name, problem in problems.items()),
+            "missing or invalid variables: " + ", ".join(flaws),
+            "; ".join(f"{name} {flaw}" for name, flaw in flaws.items()),
         )
 
 
-def _problem(name: str, value: str) -> str:
+def _flaw(name: str, value: str) -> str:
     if not value:
         return "is not set"
     if name == "CNI_CONTAINERID" and not _is_identifier(value):
@@ -368,11 +366,11 @@ def _addresses_of(previous_result: object) -> tuple[PreviousAddress, ...] | None
     if previous_result is None:
         return None
     previous = _convert(previous_result, _Previous)
-    names = {index: one.name for index, one in enumerate(previous.interfaces or []) if one.sandbox}
+    names = {index: interface.name for index, interface in enumerate(previous.interfaces or []) if interface.sandbox}
     try:
         return tuple(
-            PreviousAddress("" if one.interface is None else names.get(one.interface, ""), decode_ip(one.address))
-            for one in previous.ips or []
+            PreviousAddress("" if ip.interface is None else names.get(ip.interface, ""), decode_ip(ip.address))
+            for ip in previous.ips or []
         )
     except ValueError as error:
         raise CniError(ErrorCode.INVALID_CONFIG, "prevResult holds an invalid address", str(error)) from error

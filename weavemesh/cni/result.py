@@ -88,18 +88,18 @@ def encode_interface_result(attached: InterfaceResult, version: str) -> bytes:
     pod = attached.pod
     if version in _IP4_IP6:
         families = {
-            f"ip{one.version}": {
-                "ip": _cidr(one),
-                "gateway": str(gateway_of(one.version)),
-                "routes": [_route(network) for network in pod.routes if network.version == one.version],
+            f"ip{address.version}": {
+                "ip": _cidr(address),
+                "gateway": str(gateway_of(address.version)),
+                "routes": [_route(network) for network in pod.routes if network.version == address.version],
             }
-            for one in pod.address.all()
+            for address in pod.address.all()
         }
         return msgspec.json.encode({"cniVersion": version, **families, "dns": dns})
     before = attached.chained or {}
     interfaces, ips, routes = (_list(before.get(key)) for key in ("interfaces", "ips", "routes"))
     # `interface` is an index into the list, in which the container's end of the veth pair is last.
-    own = [_ip(one, version, interface=len(interfaces) + 1) for one in pod.address.all()]
+    own = [_ip(address, version, interface=len(interfaces) + 1) for address in pod.address.all()]
     result: dict[str, object] = {
         **before,
         "cniVersion": version,
@@ -119,14 +119,18 @@ def encode_ipam_result(leased: IpamResult, version: str) -> bytes:
     pairs = list(zip(leased.addresses, leased.gateways, strict=True))
     if version in _IP4_IP6:
         families = {
-            f"ip{one.version}": {"ip": str(one), "gateway": str(gateway), "routes": _of_family(leased.routes, one)}
-            for one, gateway in pairs
+            f"ip{address.version}": {
+                "ip": str(address),
+                "gateway": str(gateway),
+                "routes": _of_family(leased.routes, address),
+            }
+            for address, gateway in pairs
         }
         return msgspec.json.encode({"cniVersion": version, **families, "dns": dns})
-    ips: list[dict[str, object]] = [{"address": str(one), "gateway": str(gateway)} for one, gateway in pairs]
+    ips: list[dict[str, object]] = [{"address": str(address), "gateway": str(gateway)} for address, gateway in pairs]
     if version in _IP_VERSION:
-        for entry, (one, _) in zip(ips, pairs, strict=True):
-            entry["version"] = str(one.version)
+        for entry, (address, _) in zip(ips, pairs, strict=True):
+            entry["version"] = str(address.version)
     result = {"cniVersion": version, "ips": ips, "routes": leased.routes}
     if version in _IP_VERSION or dns:
         result["dns"] = dns
@@ -171,7 +175,11 @@ def _route(network: IPNetwork) -> Mapping[str, str]:
 
 
 def _of_family(routes: tuple[object, ...], address: IPInterface) -> list[object]:
-    return [one for one in routes if isinstance(one, dict) and (":" in str(one.get("dst"))) == (address.version == 6)]
+    return [
+        route
+        for route in routes
+        if isinstance(route, dict) and (":" in str(route.get("dst"))) == (address.version == 6)
+    ]
 
 
 def _list(value: object) -> list[object]:

@@ -9,14 +9,16 @@ import os
 import socket
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING
 
 from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.cni.frame import DESCRIPTORS_MAX, REQUEST_HEADER, Answer, Call, FrameError, decode_request, request_bytes
-from weavemesh.cni.plugin import Plugin
 from weavemesh.cni.result import NEWEST_VERSION, CniError, ErrorCode, encode_error
+
+if TYPE_CHECKING:
+    from weavemesh.cni.plugin import Plugin
 
 CALLS_MAX = 64
 """The number of calls handled concurrently. Others wait in the kernel's queue of connections."""
@@ -29,37 +31,34 @@ _RECEIVE_BYTES = 8192
 
 
 class CniServer:
-    """Listens on the socket from `open` to `close`, and answers while `serve` runs."""
+    """Listens on the socket until `close`, and answers while `serve` runs."""
 
-    def __init__(self, listener: LocalSocket, deferred_deletes: Path) -> None:
-        self._listener = listener
+    def __init__(self, path: Path, plugin: Callable[[], "Plugin"], *, deferred_deletes: Path) -> None:
+        """Listen at `path`. See LocalSocket.open for the exceptions.
+
+        `plugin` is called only when there is work. `deferred_deletes` is the folder in which the executable saves DELs.
+        """
+        self._listener = LocalSocket.open(path)
+        self._plugin = plugin
         self._deferred_deletes = deferred_deletes
         self._active_calls = 0
         self._on_caller: Callable[[socket.socket], None] | None = None
         """Handles a new connection. None while `serve` does not run."""
 
-    @classmethod
-    def open(cls, path: Path, *, deferred_deletes: Path) -> Self:
-        """Listen at `path`. `deferred_deletes` is the folder in which the executable saves DELs.
+    async def replay_deferred_deletes(self) -> None:
+        """Execute the DELs that the executable has saved, if there are any."""
+        if self._has_deferred_deletes():
+            await self._plugin().replay_deferred_deletes(self._deferred_deletes)
 
-        See LocalSocket.open for the exceptions.
-        """
-        return cls(LocalSocket.open(path), deferred_deletes)
-
-    async def serve(self, plugin: Plugin) -> None:
-        """Execute the deferred DELs, then answer calls until cancelled. ADDs that are running then are undone.
-
-        Also runs the garbage collector.
-        """
-        await plugin.replay_deferred_deletes(self._deferred_deletes)
+    async def serve(self) -> None:
+        """Answer calls until cancelled. ADDs that are running then are undone."""
         async with asyncio.TaskGroup() as calls:
-            calls.create_task(plugin.garbage_collector.run())
 
             def on_caller(connection: socket.socket) -> None:
                 self._active_calls += 1
                 if self._active_calls == CALLS_MAX:
                     self._listener.stop_accepting()
-                calls.create_task(self._handle(connection, plugin))
+                calls.create_task(self._handle(connection))
 
             self._on_caller = on_caller
             self._listener.start_accepting(on_caller)
@@ -73,14 +72,14 @@ class CniServer:
         """Stop listening and remove the socket. May be called again."""
         self._listener.close()
 
-    async def _handle(self, connection: socket.socket, plugin: Plugin) -> None:
+    async def _handle(self, connection: socket.socket) -> None:
         descriptors: list[int] = []
         try:
             with connection:
                 call = await _receive(connection, descriptors)
-                answer = await self._answer(connection, call, plugin)
+                answer = await self._answer(connection, call)
                 if answer and not await _send(connection, answer):
-                    await plugin.undo_add(answer)
+                    await self._plugin().undo_add(answer)
         except (FrameError, OSError, TimeoutError) as error:
             reason = str(error) or "the request did not arrive in time"  # a TimeoutError has no text
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=reason)
@@ -93,15 +92,14 @@ class CniServer:
                 self._listener.start_accepting(self._on_caller)
             self._active_calls -= 1
 
-    async def _answer(self, connection: socket.socket, call: Call, plugin: Plugin) -> Answer | None:
+    async def _answer(self, connection: socket.socket, call: Call) -> Answer | None:
         """Execute a call. None if the executable disconnected during an ADD, which is then undone."""
         try:
             if call.environment.get("CNI_COMMAND") != "ADD":
-                return await plugin.perform(call)
-            if self._has_deferred_deletes():
-                # A DEL for this container may have been saved since the socket was opened.
-                await plugin.replay_deferred_deletes(self._deferred_deletes)
-            return await _cancel_on_hangup(connection, plugin.perform(call))
+                return await self._plugin().perform(call)
+            # A DEL for this container may have been saved since the socket was opened.
+            await self.replay_deferred_deletes()
+            return await _cancel_on_hangup(connection, self._plugin().perform(call))
         except Exception as error:  # noqa: BLE001  # as above, but the runtime gets an error
             supervision.errors.add("a CNI call", error)
             bug = CniError(ErrorCode.INTERNAL, "the weavemesh agent has a bug", "report it with the agent's log")

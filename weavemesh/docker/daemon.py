@@ -9,6 +9,8 @@ from typing import Final
 
 SOCKET: Final = Path("/run/docker.sock")
 PID_FILE: Final = Path("/run/docker.pid")
+LOOK_INTERVAL_S: Final = 2.0
+"""When dockerd starts, it looks for the plugins of its networks after 1, 3, 7 and 15 s."""
 SEARCH_INTERVAL_S: Final = 5
 """Between two searches among all processes."""
 
@@ -24,8 +26,8 @@ def process_id() -> str | None:
         socket_time = SOCKET.stat().st_mtime_ns
     except OSError:
         return None
-    found = _search((socket_time, time.monotonic() // SEARCH_INTERVAL_S))
-    return found if found is not None and _is_dockerd(found) else None
+    searched = _search((socket_time, time.monotonic() // SEARCH_INTERVAL_S))
+    return searched if searched is not None and _is_dockerd(searched) else None
 
 
 def own_path(path: str) -> str:

@@ -1,7 +1,4 @@
-"""Creates the Docker network `weavemesh` and serves dockerd while the agent is running.
-
-On a host without Docker, it only checks at intervals whether dockerd runs.
-"""
+"""Creates the Docker network `weavemesh` and serves dockerd while the agent is running."""
 
 import asyncio
 import logging
@@ -12,20 +9,20 @@ from pathlib import Path
 from weavemesh.api.http_server import HttpServer
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Code, Problem
 from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.control.address_pool import NotDurable
-from weavemesh.docker import daemon, engine_api, network, subnets
+from weavemesh.docker import codes, daemon, engine_api, network, subnets
+from weavemesh.docker.daemon import LOOK_INTERVAL_S
 from weavemesh.docker.engine_api import NETWORK, EngineError, Pool
 from weavemesh.docker.plugin import Plugin, fixed_answer
 from weavemesh.docker.restarts import Restarts
-from weavemesh.pods.interface import AddressSource
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import WiringFailed
 from weavemesh.pods.wiring import has_ipv6
 
 SOCKET = Path("/run/docker/plugins/weavemesh.sock")
 """The path at which dockerd expects the driver of this name."""
-LOOK_INTERVAL_S = 2.0
-"""When dockerd starts, it looks for the plugins of its networks after 1, 3, 7 and 15 s."""
 CHECK_INTERVAL_S = 30.0
 """In case dockerd has not reported a change of its networks."""
 FIRST_CHECK_INTERVAL_S = 0.2
@@ -41,7 +38,7 @@ BODY_BYTES_MAX = 256 * 1024
 class DockerNetwork:
     """Serves dockerd when it is running."""
 
-    def __init__(self, plugin: Plugin, addresses: AddressSource) -> None:
+    def __init__(self, plugin: Plugin, addresses: PodAddresses) -> None:
         self._plugin = plugin
         self._addresses = addresses
         self._restarts = Restarts(plugin.start_failed)
@@ -51,13 +48,13 @@ class DockerNetwork:
         """The process id of dockerd, and the id of our network in it."""
         self._pools: list[Pool] = []
         self._silent_since: float | None = None
-        self._failures: dict[str, str] = {}
+        self._problems: dict[str, Problem] = {}
         """By the step that fails."""
 
     @property
-    def failures(self) -> tuple[str, ...]:
-        """Current problems, as sentences with the remedy."""
-        return (*self._failures.values(), *self._restarts.failures)
+    def problems(self) -> tuple[Problem, ...]:
+        """What is wrong now."""
+        return (*self._problems.values(), *self._restarts.problems)
 
     async def run(self) -> None:
         """Serve until cancelled."""
@@ -91,7 +88,7 @@ class DockerNetwork:
             listener = _open()
         except (OSError, UserError) as error:
             self._report(
-                "socket", _with_remedy(f"Docker containers cannot join the mesh: {error}", "restart the agent")
+                "socket", _problem(codes.DOCKER_PLUGIN_FAILED, "Docker containers cannot join the mesh", error)
             )
             return None
         self._report("socket", None)
@@ -120,7 +117,7 @@ class DockerNetwork:
                 async with asyncio.timeout(interval_s if has_address else FIRST_CHECK_INTERVAL_S):
                     await self._networks_changed.wait()
 
-    async def _check(self, dockerd: str) -> str | None:
+    async def _check(self, dockerd: str) -> Problem | None:
         """Create the network if it is missing. Returns what keeps containers from starting in it."""
         loop = asyncio.get_running_loop()
         silent_since, self._silent_since = self._silent_since or loop.time(), None
@@ -135,14 +132,16 @@ class DockerNetwork:
             self._plugin.has_unnamed = True
             return subnets.problem(mesh[0], networks=await engine_api.networks(), pools=self._pools)
         except EngineError as error:
-            return _with_remedy(f"the Docker network {NETWORK} cannot be created: {error}", "see the log of dockerd")
+            effect = f"the Docker network {NETWORK} cannot be created"
+            return _problem(codes.DOCKER_NETWORK_FAILED, effect, error, remedy="see the log of dockerd")
         except OSError as error:
             self._silent_since = silent_since
             if loop.time() - silent_since < SILENT_S:
                 return None
             is_missing = isinstance(error, FileNotFoundError)
             remedy = f"start it with `-H unix://{daemon.SOCKET}`, too" if is_missing else "see its log"
-            return f"containers cannot join the mesh: dockerd runs, but does not answer at {daemon.SOCKET}; {remedy}"
+            sentence = f"containers cannot join the mesh: dockerd runs, but does not answer at {daemon.SOCKET}"
+            return codes.DOCKER_UNREACHABLE(sentence, remedy=remedy)
 
     async def _keep_containers(self) -> None:
         """Learn the names of new containers, and clean up after ended ones."""
@@ -155,9 +154,8 @@ class DockerNetwork:
                     await self._plugin.set_names(await engine_api.containers())
                 await self._plugin.collect()
             except (EngineError, WiringFailed, NotDurable) as error:
-                problem = _with_remedy(
-                    f"the names of Docker containers are not up to date: {error}", "restart the agent"
-                )
+                effect = "the names of Docker containers are not up to date"
+                problem = _problem(codes.DOCKER_PLUGIN_FAILED, effect, error)
             except OSError:
                 pass  # `_check` reports a dockerd that stays silent
             self._report("containers", problem)
@@ -168,17 +166,21 @@ class DockerNetwork:
                     soon_until = loop.time() + LOOK_INTERVAL_S
                     await asyncio.sleep(JOIN_S)
 
-    def _report(self, step: str, problem: str | None) -> None:
+    def _report(self, step: str, problem: Problem | None) -> None:
         if problem is None:
-            self._failures.pop(step, None)
-        elif problem != self._failures.get(step):
-            log(logging.WARNING, Event.DOCKER_FAILED, reason=problem)
-            self._failures[step] = problem
+            self._problems.pop(step, None)
+        elif problem != self._problems.get(step):
+            log(logging.WARNING, Event.DOCKER_FAILED, reason=problem, code=problem.code)
+            self._problems[step] = problem
 
 
-def _with_remedy(sentence: str, remedy: str) -> str:
-    """Add the remedy, unless the sentence has one."""
-    return sentence if "; " in sentence else f"{sentence}; {remedy}"
+def _problem(code: Code, effect: str, error: Exception, *, remedy: str = "restart the agent") -> Problem:
+    """`remedy` is for errors that have none of their own."""
+    if isinstance(error, UserError | NotDurable):
+        return code(f"{effect}: {error.problem.sentence}", remedy=error.problem.remedy)
+    if isinstance(error, EngineError):
+        return code(f"{effect}: {error.sentence}", remedy=error.remedy or remedy)
+    return code(f"{effect}: {error}", remedy=remedy)
 
 
 async def remove_networks(*, also_of_users: bool) -> list[str]:

@@ -30,7 +30,12 @@ _BAD_REQUEST, _NOT_FOUND = 400, 404
 
 
 class EngineError(ConnectionError):
-    """dockerd returned an error. The text is its message."""
+    """dockerd has refused something, or its state is in the way."""
+
+    def __init__(self, sentence: str, *, remedy: str = "") -> None:
+        """Messages of dockerd have no `remedy`."""
+        super().__init__(f"{sentence}; {remedy}" if remedy else sentence)
+        self.sentence, self.remedy = sentence, remedy
 
 
 class _State(Struct, rename="pascal"):
@@ -180,13 +185,15 @@ def _convert(decoded: object, kind: type[T]) -> T:
     try:
         return msgspec.convert(decoded, kind)
     except msgspec.ValidationError as error:
-        raise EngineError(f"dockerd's answer is not understood: {error}; report this with `docker version`") from error
+        raise EngineError(
+            f"dockerd's answer is not understood: {error}", remedy="report this with `docker version`"
+        ) from error
 
 
 async def inspect(name_or_id: str) -> Container | None:
     """The container with this name or id. None if there is none."""
-    found = await ask("GET", f"/containers/{quote(name_or_id, safe='')}/json")
-    return None if found is None else _convert(found, Container)
+    decoded = await ask("GET", f"/containers/{quote(name_or_id, safe='')}/json")
+    return None if decoded is None else _convert(decoded, Container)
 
 
 async def containers(*, with_stopped: bool = False) -> list[ListedContainer]:
@@ -196,8 +203,8 @@ async def containers(*, with_stopped: bool = False) -> list[ListedContainer]:
 
 async def network(name: str) -> Network | None:
     """The network with this name. None if there is none."""
-    found = await ask("GET", f"/networks/{name}")
-    return None if found is None else _convert(found, Network)
+    decoded = await ask("GET", f"/networks/{name}")
+    return None if decoded is None else _convert(decoded, Network)
 
 
 async def networks() -> list[Network]:

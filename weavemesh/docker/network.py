@@ -14,17 +14,19 @@ _CHOSEN_BY_USER = ("IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority")
 
 async def ensure(subnets: Sequence[IPNetwork]) -> str:
     """Create the network with these subnets, IPv4 first, or replace one with others. Returns its id."""
-    found = await engine_api.network(NETWORK)
-    if found is not None:
-        if found.driver != NETWORK:
-            raise EngineError(f"a network of another driver has this name; run `docker network rm {NETWORK}`")
-        ours, theirs = set(subnets), set(found.subnets)
+    existing = await engine_api.network(NETWORK)
+    if existing is not None:
+        if existing.driver != NETWORK:
+            raise EngineError("a network of another driver has this name", remedy=f"run `docker network rm {NETWORK}`")
+        ours, theirs = set(subnets), set(existing.subnets)
         # IPv6 may have been switched on or off on this host since. That is no reason to disconnect containers.
-        if ours == theirs or (found.containers and (ours < theirs or theirs < ours)):
-            return found.id
-        if found.containers:
-            raise EngineError("it has containers of another mesh; remove them from it with `docker network disconnect`")
-        await ask("DELETE", f"/networks/{found.id}")
+        if ours == theirs or (existing.containers and (ours < theirs or theirs < ours)):
+            return existing.id
+        if existing.containers:
+            raise EngineError(
+                "it has containers of another mesh", remedy="remove them from it with `docker network disconnect`"
+            )
+        await ask("DELETE", f"/networks/{existing.id}")
     ipam = {"Driver": NETWORK, "Config": [{"Subnet": str(subnet)} for subnet in subnets]}
     has_ipv6 = any(subnet.version == 6 for subnet in subnets)
     created = await ask(
@@ -68,12 +70,12 @@ async def remove(name_or_id: str) -> list[str]:
 
     The plugin must answer dockerd meanwhile.
     """
-    found = await engine_api.network(name_or_id)
-    if found is None or found.driver != NETWORK:
+    network = await engine_api.network(name_or_id)
+    if network is None or network.driver != NETWORK:
         return []
     sentences = []
-    for member in (found.containers or {}).values():
-        await ask("POST", f"/networks/{found.id}/disconnect", {"Container": member.name, "Force": True})
+    for member in (network.containers or {}).values():
+        await ask("POST", f"/networks/{network.id}/disconnect", {"Container": member.name, "Force": True})
         sentences.append(f"disconnected the Docker container {member.name} from the mesh")
-    await ask("DELETE", f"/networks/{found.id}")
-    return [*sentences, f"removed the Docker network {found.name}"]
+    await ask("DELETE", f"/networks/{network.id}")
+    return [*sentences, f"removed the Docker network {network.name}"]

@@ -24,38 +24,17 @@ import msgspec
 
 from weavemesh.api.http_server import Answer, HttpRequest
 from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.directory.model import usable_labels
-from weavemesh.docker import daemon
+from weavemesh.docker import daemon, messages
 from weavemesh.docker.engine_api import NETWORK, ListedContainer
-from weavemesh.docker.messages import (
-    ADDRESS_SPACE,
-    BY_NEXT_HOP,
-    CONNECTED,
-    FIXED_ANSWERS,
-    GATEWAY_OPTION,
-    MAC_OPTION,
-    AddressRequest,
-    EndpointRequest,
-    Interface,
-    NetworkRequest,
-    PoolRequest,
-)
-from weavemesh.pods import localhost
-from weavemesh.pods.addresses import InvalidAddress
-from weavemesh.pods.interface import AddressSource
-from weavemesh.pods.model import (
-    DOCKER_IDENT,
-    AttachmentSpec,
-    InterfaceExists,
-    PodAddress,
-    WiringFailed,
-    gateway_of,
-    host_ifname,
-)
+from weavemesh.pods import localhost, model
+from weavemesh.pods.addresses import PodAddresses
+from weavemesh.pods.model import DOCKER_IDENT, WiringFailed, gateway_of, host_ifname
 from weavemesh.pods.titles import title_of
 from weavemesh.pods.wiring import PodWiring
 from weavemesh.policy.service import NotEnforced
@@ -69,23 +48,19 @@ _END_PREFIX = "wmd"
 """Begins the name of the container's interface until dockerd moves it."""
 _END = re.compile(_END_PREFIX + "[0-9a-f]{12}")
 _POOL_IDS = {False: "ipv4", True: "ipv6"}
-_FAILURES = (AllocationRefused, InvalidAddress, NotDurable, NotEnforced, InterfaceExists, WiringFailed)
-
-
-class Refused(Exception):
-    """dockerd requested something impossible. The text has the remedy."""
+_FAILURES = (AllocationRefused, NotDurable, NotEnforced, model.InterfaceExists, WiringFailed)
 
 
 class Plugin:
     """Answers the calls of dockerd."""
 
-    def __init__(self, *, addresses: AddressSource, wiring: PodWiring, lock: KeyedLock, mtu: int) -> None:
+    def __init__(self, *, addresses: PodAddresses, wiring: PodWiring, lock: KeyedLock, mtu: int) -> None:
         """`mtu` is that of the tunnel device."""
         self._addresses = addresses
         self._wiring = wiring
         self._lock = lock
         self._mtu = mtu
-        self._interfaces: dict[str, Interface] = {}
+        self._interfaces: dict[str, messages.Interface] = {}
         """Interfaces by endpoint, from creation until Join."""
         self._released: dict[IPAddress, float] = {}
         """Recently released addresses, and when they were released."""
@@ -133,7 +108,7 @@ class Plugin:
             return await fixed_answer(request)
         try:
             return Answer(msgspec.json.encode(await method(request.body)))
-        except (Refused, msgspec.DecodeError, *_FAILURES) as error:
+        except (UserError, msgspec.DecodeError, *_FAILURES) as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, command=request.path, reason=error)
             self.start_failed.set()
             return Answer(msgspec.json.encode({"Err": str(error)}), 400)
@@ -189,32 +164,32 @@ class Plugin:
         If the plugin returned a subnet that dockerd did not name and that the host has routes to, dockerd would repeat
         the request forever.
         """
-        request = msgspec.json.decode(body, type=PoolRequest)
+        request = msgspec.json.decode(body, type=messages.PoolRequest)
         mesh = [network for network in self._addresses.mesh() if (network.version == 6) == request.is_ipv6]
         if not mesh:
-            raise Refused("the mesh has no IPv6 addresses yet; run `weavemesh status`")
+            raise UserError("the mesh has no IPv6 addresses yet", remedy="run `weavemesh status`")
         if request.subpool or not request.pool or request.pool != str(mesh[0]):
-            raise Refused(f"the network must have the whole range of the mesh; use only --subnet {mesh[0]}")
+            raise UserError("the network must have the whole range of the mesh", remedy=f"use only --subnet {mesh[0]}")
         gateway = f"{gateway_of(mesh[0].version)}/{mesh[0].max_prefixlen}"
-        return {"PoolID": _POOL_IDS[request.is_ipv6], "Pool": str(mesh[0]), "Data": {GATEWAY_OPTION: gateway}}
+        return {"PoolID": _POOL_IDS[request.is_ipv6], "Pool": str(mesh[0]), "Data": {messages.GATEWAY_OPTION: gateway}}
 
     async def _create_network(self, body: bytes) -> object:
-        pools = msgspec.json.decode(body, type=NetworkRequest).pools or ()
+        pools = msgspec.json.decode(body, type=messages.NetworkRequest).pools or ()
         if not pools:
-            raise Refused("each container needs an IPv4 address; omit --ipv4=false")
-        if any(pool.address_space != ADDRESS_SPACE for pool in pools):
-            raise Refused(f"the addresses must come from the mesh; add --ipam-driver {NETWORK}")
+            raise UserError("each container needs an IPv4 address", remedy="omit --ipv4=false")
+        if any(pool.address_space != messages.ADDRESS_SPACE for pool in pools):
+            raise UserError("the addresses must come from the mesh", remedy=f"add --ipam-driver {NETWORK}")
         return {}
 
     # -- containers -------------------------------------------------------------------------------------
 
     async def _request_address(self, body: bytes) -> object:
-        request = msgspec.json.decode(body, type=AddressRequest)
+        request = msgspec.json.decode(body, type=messages.AddressRequest)
         options = request.options or {}
-        if options.get("RequestAddressType") == GATEWAY_OPTION:
-            raise Refused("the gateway cannot be chosen; omit --gateway")
-        if not (mac := options.get(MAC_OPTION)):
-            raise Refused("only containers can have addresses; omit --aux-address")
+        if options.get("RequestAddressType") == messages.GATEWAY_OPTION:
+            raise UserError("the gateway cannot be chosen", remedy="omit --gateway")
+        if not (mac := options.get(messages.MAC_OPTION)):
+            raise UserError("only containers can have addresses", remedy="omit --aux-address")
         if request.pool_id == _POOL_IDS[True]:
             # dockerd connects one container to a network at a time.
             return {"Address": f"{self._ipv6_address(self._newest.get(mac, ''), request.address)}/128", "Data": {}}
@@ -236,14 +211,16 @@ class Plugin:
         return {"Address": f"{address.ipv4}/32", "Data": {}}
 
     async def _free_requested(self, address: str) -> None:
-        """Release an address if its container has ended while no agent was running. Refused if that still runs."""
+        """Release an address if its container has ended while no agent was running. UserError if that still runs."""
         ident = self._ident_at(address)
         if ident is None:
             return
         if ident not in self._starting and _end_of(ident) in _ends_on_host():
             await self._release(ident)
         elif entry := self._addresses.entry_of(ident):
-            raise Refused(f"{title_of(ident, entry)} on this host has {address}; stop it, or choose another --ip")
+            raise UserError(
+                f"{title_of(ident, entry)} on this host has {address}", remedy="stop it, or choose another --ip"
+            )
 
     def _ident_at(self, address: str) -> str | None:
         """The ident of the container with this IPv4 address."""
@@ -256,10 +233,10 @@ class Plugin:
     def _last_released(self) -> str:
         """The address of a container that is being restarted. Empty if there is none, or if there are several."""
         now = asyncio.get_running_loop().time()
-        self._released = {one: when for one, when in self._released.items() if when > now - RESTART_S}
+        self._released = {address: when for address, when in self._released.items() if when > now - RESTART_S}
         return str(self._released.popitem()[0]) if len(self._released) == 1 else ""
 
-    async def _attach(self, ident: str, *, mac: str, wanted: str) -> PodAddress:
+    async def _attach(self, ident: str, *, mac: str, wanted: str) -> model.PodAddress:
         """Allocate an address and make the veth pair, or undo both."""
         try:
             address = await self._addresses.allocate(
@@ -268,7 +245,7 @@ class Plugin:
             self._addresses.publish(ident, "", None)  # dockerd tells its name and labels after it has started
             await self._addresses.ready(ident)
             self._starting.add(ident)
-            spec = AttachmentSpec(ident=ident, netns_fd=-1, ifname=_end_of(ident), mtu=self._mtu, mac=mac)
+            spec = model.AttachmentSpec(ident=ident, netns_fd=-1, ifname=_end_of(ident), mtu=self._mtu, mac=mac)
             await self._wiring.attach_host_end(spec, address)
         except BaseException:
             with suppress(NotDurable):
@@ -281,14 +258,16 @@ class Plugin:
         """The IPv6 address that belongs to the IPv4 address, which dockerd requests first."""
         address = self._addresses.address_of(ident)
         if address is None or address.ipv6 is None:
-            raise Refused("the container has no IPv4 address, so it can have no IPv6 address")
+            raise UserError(
+                "the container has no IPv4 address, so it can have no IPv6 address", remedy="start it again"
+            )
         if wanted and ip_address(wanted) != address.ipv6:
-            raise Refused("the IPv6 address follows from the IPv4 address; use --ip instead of --ip6")
+            raise UserError("the IPv6 address follows from the IPv4 address", remedy="use --ip instead of --ip6")
         return str(address.ipv6)
 
     async def _release_address(self, body: bytes) -> object:
         """Release an IPv4 address and the IPv6 address that belongs to it. dockerd sends only the address."""
-        address = msgspec.json.decode(body, type=AddressRequest).address
+        address = msgspec.json.decode(body, type=messages.AddressRequest).address
         if (ident := self._ident_at(address)) is not None:
             await self._release(ident)
             self._released[ip_address(address)] = asyncio.get_running_loop().time()
@@ -301,18 +280,18 @@ class Plugin:
         log(logging.INFO, Event.CONTAINER_DETACHED, container=ident)
 
     async def _create_endpoint(self, body: bytes) -> object:
-        request = msgspec.json.decode(body, type=EndpointRequest)
+        request = msgspec.json.decode(body, type=messages.EndpointRequest)
         if request.interface is not None:
             self._interfaces[request.endpoint] = request.interface
         return {}
 
     async def _join(self, body: bytes) -> object:
         """Tell dockerd which interface to move into the container, and its routes to the mesh."""
-        request = msgspec.json.decode(body, type=EndpointRequest)
-        interface = self._interfaces.pop(request.endpoint, Interface())
+        request = msgspec.json.decode(body, type=messages.EndpointRequest)
+        interface = self._interfaces.pop(request.endpoint, messages.Interface())
         ident = self._ident_at(interface.ipv4.partition("/")[0]) or self._newest.get(interface.mac)
         if ident is None:
-            raise Refused("the weavemesh agent restarted at the same time; start the container again")
+            raise UserError("the weavemesh agent restarted at the same time", remedy="start the container again")
         if interface.ipv6 and request.sandbox:
             self._with_ipv6.put_nowait((ident, request.sandbox, IPv6Address(interface.ipv6.partition("/")[0])))
         self.joined.set()
@@ -320,14 +299,14 @@ class Plugin:
         for network in self._addresses.mesh():
             if network.version == 4 or interface.ipv6:
                 gateway = gateway_of(network.version)
-                routes.append({"Destination": f"{gateway}/{gateway.max_prefixlen}", "RouteType": CONNECTED})
-                routes.append({"Destination": str(network), "RouteType": BY_NEXT_HOP, "NextHop": str(gateway)})
+                routes.append({"Destination": f"{gateway}/{gateway.max_prefixlen}", "RouteType": messages.CONNECTED})
+                routes.append({"Destination": str(network), "RouteType": messages.BY_NEXT_HOP, "NextHop": str(gateway)})
         return {"InterfaceName": {"SrcName": _end_of(ident), "DstPrefix": "eth"}, "StaticRoutes": routes}
 
 
 async def fixed_answer(request: HttpRequest) -> Answer:
     """The fixed answer to calls that need no work."""
-    return Answer(msgspec.json.encode(FIXED_ANSWERS.get(request.path, {})))
+    return Answer(msgspec.json.encode(messages.FIXED_ANSWERS.get(request.path, {})))
 
 
 def _ident_of(mac: str) -> str:

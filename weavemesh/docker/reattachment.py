@@ -17,9 +17,8 @@ from weavemesh.cni.manual_attachment import Attachment, docker_attachment
 from weavemesh.directory.model import usable_labels
 from weavemesh.docker import engine_api
 from weavemesh.docker.engine_api import Container
-from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import WiringFailed
-from weavemesh.pods.wiring import PodWiring
+from weavemesh.pods.service import PodService
 
 RETRY_S = 5.0
 """The time between two checks whether Docker is running."""
@@ -28,18 +27,13 @@ RETRY_S = 5.0
 class Reattachment:
     """Follows the events of Docker."""
 
-    def __init__(
-        self, addresses: PodAddresses, wiring: PodWiring, perform: Callable[[Call], Awaitable[Answer]]
-    ) -> None:
+    def __init__(self, pods: PodService, perform: Callable[[Call], Awaitable[Answer]]) -> None:
         """`perform` executes a call of the CNI plugin."""
-        self._addresses = addresses
-        self._wiring = wiring
+        self._addresses, self._wiring, self._stopped = pods.addresses, pods.wiring, pods.stopped
         self._perform = perform
-        self.stopped: dict[str, str] = {}
-        """Names of stopped containers that keep their address, by ident."""
 
     async def run(self) -> None:
-        """Follow events until cancelled. Without Docker, check at intervals whether it runs."""
+        """Follow events until cancelled. After the end of dockerd, wait for its next start."""
         while True:
             with suppress(OSError, TimeoutError):
                 async with aclosing(engine_api.events("container", "start", "die", "destroy")) as events:
@@ -54,14 +48,14 @@ class Reattachment:
             if attachment is None or container_id not in (None, attachment.container_id):
                 continue
             container = await engine_api.inspect(attachment.container_id)
-            self.stopped.pop(ident, None)
+            self._stopped.pop(ident, None)
             if container is None:
                 environment, config = attachment.call("DEL")
                 await self._perform(Call(environment, config, None, None))
             elif container.netns is not None:
                 await self._attach(attachment, container.netns, container)
             else:
-                self.stopped[ident] = container.name
+                self._stopped[ident] = container.name
                 self._addresses.hide(ident)
 
     async def _attach(self, attachment: Attachment, netns: Path, container: Container) -> None:

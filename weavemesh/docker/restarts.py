@@ -11,7 +11,8 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base.logs import Event, log
-from weavemesh.docker import engine_api
+from weavemesh.base.problem import Problem
+from weavemesh.docker import codes, engine_api
 from weavemesh.docker.engine_api import NETWORK, Container, EngineError, ask
 
 RETRY_S: Final = 10.0
@@ -27,8 +28,8 @@ class Restarts:
 
     def __init__(self, is_due: asyncio.Event) -> None:
         self._is_due = is_due
-        self.failures: tuple[str, ...] = ()
-        """The containers that still do not start, as sentences with the remedy."""
+        self.problems: tuple[Problem, ...] = ()
+        """The containers that still do not start."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -38,19 +39,19 @@ class Restarts:
             for _ in range(2):
                 self._is_due.clear()
                 try:
-                    self.failures = await _start_all()
+                    self.problems = await _start_all()
                 except OSError:
-                    self.failures = ()
+                    self.problems = ()
                     self._is_due.set()
                 await asyncio.sleep(RETRY_S)
-            if self.failures:
+            if self.problems:
                 self._is_due.set()
 
 
-async def _start_all() -> tuple[str, ...]:
+async def _start_all() -> tuple[Problem, ...]:
     ours = {network.name for network in await engine_api.networks() if network.driver == NETWORK}
     failed = await _failed_containers(ours)
-    failures = []
+    problems = []
     # Those with `--ip` come first, so that no other one gets their address.
     for container in sorted(failed, key=lambda container: not container.has_fixed_address):
         if not _OUR_FAILURE.search(container.state.error):
@@ -58,16 +59,18 @@ async def _start_all() -> tuple[str, ...]:
         try:
             await _start(container)
         except EngineError as error:
-            failures.append(
-                f"the Docker container {container.name} does not start: {error}; "
-                f"it is tried again until you run `docker update --restart no {container.name}`"
+            problem = codes.CONTAINER_NOT_STARTED(
+                f"the Docker container {container.name} does not start: {error}",
+                remedy=f"it is tried again until you run `docker update --restart no {container.name}`",
+                subject=container.name,
             )
+            problems.append(problem)
             continue
         for sidecar in failed:
             if sidecar.host_config.network in (f"container:{container.id}", f"container:{container.name}"):
                 with suppress(EngineError):
                     await _start(sidecar)
-    return tuple(failures)
+    return tuple(problems)
 
 
 async def _failed_containers(networks: set[str]) -> list[Container]:

@@ -1,30 +1,40 @@
 """Serves Docker: its network plugin, and the containers that were attached by hand."""
 
+import asyncio
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from weavemesh.base import supervision
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.cni.service import CniService
-from weavemesh.docker.driver import DockerNetwork
-from weavemesh.docker.plugin import Plugin
-from weavemesh.docker.reattachment import Reattachment
+from weavemesh.docker import daemon
 from weavemesh.host import Host
 from weavemesh.pods.service import PodService
 
+if TYPE_CHECKING:
+    from weavemesh.docker.driver import DockerNetwork
+
 
 class DockerService(Service):
-    """Follows dockerd when it is running."""
+    """Until dockerd runs, it only looks for it."""
 
     def __init__(self, host: Host) -> None:
-        pods = host.service(PodService)
-        plugin = Plugin(addresses=pods.addresses, wiring=pods.wiring, mtu=pods.mtu, lock=pods.lock)
-        self._network = DockerNetwork(plugin, pods.addresses)
-        self._reattachment = Reattachment(pods.addresses, pods.wiring, host.service(CniService).plugin.perform)
-        self._reattachment.stopped = pods.stopped
+        self._pods, self._cni = host.service(PodService), host.service(CniService)
+        self._network: DockerNetwork | None = None
 
     async def run(self) -> None:
-        await supervision.supervise(self._network.run, self._reattachment.run)
+        while daemon.process_id() is None:  # noqa: ASYNC110
+            await asyncio.sleep(daemon.LOOK_INTERVAL_S)
+        # Imported here, because many hosts have no Docker.
+        from weavemesh.docker.driver import DockerNetwork
+        from weavemesh.docker.plugin import Plugin
+        from weavemesh.docker.reattachment import Reattachment
+
+        pods = self._pods
+        plugin = Plugin(addresses=pods.addresses, wiring=pods.wiring, mtu=pods.mtu, lock=pods.lock)
+        self._network = DockerNetwork(plugin, pods.addresses)
+        await supervision.supervise(self._network.run, Reattachment(pods, self._cni.perform).run)
 
     async def problems(self) -> Iterable[Problem]:
-        return plain(self._network.failures)
+        return () if self._network is None else self._network.problems

@@ -8,7 +8,9 @@ from collections.abc import Sequence
 from ipaddress import IPv4Network
 from typing import Final
 
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
+from weavemesh.docker.codes import DOCKER_SUBNETS
 from weavemesh.docker.engine_api import NETWORK, Network, Pool
 
 GATEWAY_BRIDGE: Final = "docker_gwbridge"
@@ -21,12 +23,12 @@ _BUILT_IN: Final = (
 _EFFECT: Final = f"`docker run --network {NETWORK}` fails"
 
 
-def problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Pool]) -> str | None:
-    """What keeps containers from starting, with the remedy. `mesh` is the IPv4 range."""
+def problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Pool]) -> Problem | None:
+    """What keeps containers from starting. `mesh` is the IPv4 range."""
     return _gateway_problem(mesh, networks=networks, pools=pools) or _overlap_problem(mesh, networks)
 
 
-def _overlap_problem(mesh: IPNetwork, networks: Sequence[Network]) -> str | None:
+def _overlap_problem(mesh: IPNetwork, networks: Sequence[Network]) -> Problem | None:
     for network in sorted(networks, key=lambda network: network.name):
         for subnet in network.subnets:
             if network.driver != NETWORK and overlap(subnet, mesh):
@@ -35,33 +37,38 @@ def _overlap_problem(mesh: IPNetwork, networks: Sequence[Network]) -> str | None
                     if network.name == "bridge"
                     else f"remove it, and create it again with a --subnet outside {mesh}"
                 )
-                return (
+                return DOCKER_SUBNETS(
                     f"Docker's network {network.name} has {subnet}, which overlaps the range of the mesh, "
-                    f"so its containers cannot join the mesh; {remedy}"
+                    "so its containers cannot join the mesh",
+                    remedy=remedy,
+                    subject=network.name,
                 )
     return None
 
 
-def _gateway_problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Pool]) -> str | None:
+def _gateway_problem(mesh: IPNetwork, *, networks: Sequence[Network], pools: Sequence[Pool]) -> Problem | None:
     change = f"set default-address-pools in Docker's daemon.json to a range outside {mesh}, and restart Docker"
     bridge = next((network for network in networks if network.name == GATEWAY_BRIDGE), None)
     if bridge is not None:
         inside = next((subnet for subnet in bridge.subnets if overlap(subnet, mesh)), None)
         if inside is None:
             return None
-        return (
-            f"{_EFFECT}: Docker's network {GATEWAY_BRIDGE} has {inside}, which overlaps the range of the mesh; "
-            f"{change}, then run `docker network rm {GATEWAY_BRIDGE}`"
+        return DOCKER_SUBNETS(
+            f"{_EFFECT}: Docker's network {GATEWAY_BRIDGE} has {inside}, which overlaps the range of the mesh",
+            remedy=f"{change}, then run `docker network rm {GATEWAY_BRIDGE}`",
+            subject=GATEWAY_BRIDGE,
         )
     pools = [pool for pool in pools if ":" not in pool.base] or _BUILT_IN
     if not any(_has_free_subnet(pool, [mesh]) for pool in pools):
         bases = ", ".join(pool.base for pool in pools)
-        return f"{_EFFECT}: Docker's address pools ({bases}) are in the range of the mesh; {change}"
+        return DOCKER_SUBNETS(
+            f"{_EFFECT}: Docker's address pools ({bases}) are in the range of the mesh", remedy=change
+        )
     used = [mesh, *(subnet for network in networks for subnet in network.subnets)]
     if not any(_has_free_subnet(pool, used) for pool in pools):
-        return (
-            f"{_EFFECT}: Docker has no free subnet for its network {GATEWAY_BRIDGE}; "
-            "remove a network with `docker network rm`, or add to default-address-pools in Docker's daemon.json"
+        return DOCKER_SUBNETS(
+            f"{_EFFECT}: Docker has no free subnet for its network {GATEWAY_BRIDGE}",
+            remedy="remove a network with `docker network rm`, or add to default-address-pools in Docker's daemon.json",
         )
     return None
 

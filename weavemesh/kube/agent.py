@@ -123,7 +123,7 @@ def _elect(
 
 
 def _cache(cluster: str, founder: str, node: str, nodes: tuple[Node, ...]) -> ClusterCache:
-    own = next((one for one in nodes if one.name == node), None)
+    own = next((candidate for candidate in nodes if candidate.name == node), None)
     return ClusterCache(
         cluster=cluster,
         founder=founder,

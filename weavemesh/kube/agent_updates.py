@@ -16,23 +16,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.directory.model import PodDetails
 from weavemesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.kube.cluster_api import (
-    CLUSTER_NETWORK_POLICIES,
-    NAMESPACES,
-    NETWORK_POLICIES,
-    Cluster,
-    Forbidden,
-    pods_on,
-)
+from weavemesh.kube import cluster_api
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
-from weavemesh.policy.requests import (
-    SET_CLUSTER_FAILURES,
-    SET_CLUSTER_POLICIES,
-    ClusterFailuresRequest,
-    ClusterPoliciesRequest,
-)
+from weavemesh.policy import requests
+from weavemesh.policy.codes import POLICIES_OUTDATED
 
 GATHER_S: Final = 0.02
 """Changes within this time are one request: `kubectl apply` often creates many objects."""
@@ -56,18 +45,20 @@ they would make the document of each host much longer."""
 class AgentUpdates:
     """Follows the pods of one node, all policies and all namespaces, and sends the changes to the agent."""
 
-    def __init__(self, node: str, *, connected: Callable[[], Cluster], agent: ApiClient) -> None:
+    def __init__(self, node: str, *, connected: Callable[[], cluster_api.Cluster], agent: ApiClient) -> None:
         """`connected` returns the API server, or raises ClusterError."""
         self._agent = agent
         self._changed = threading.Event()
         changed = self._changed.set
-        self._pods = Informer(pods_on(node), read_pod, connected, changed)
-        self._policies = Informer(NETWORK_POLICIES, read_network_policy, connected, changed)
-        self._cluster_policies = Informer(CLUSTER_NETWORK_POLICIES, read_cluster_network_policy, connected, changed)
-        self._namespaces = Informer(NAMESPACES, read_namespace, connected, changed)
-        self._sent_failures = ClusterFailuresRequest()
+        self._pods = Informer(cluster_api.pods_on(node), read_pod, connected, changed)
+        self._policies = Informer(cluster_api.NETWORK_POLICIES, read_network_policy, connected, changed)
+        self._cluster_policies = Informer(
+            cluster_api.CLUSTER_NETWORK_POLICIES, read_cluster_network_policy, connected, changed
+        )
+        self._namespaces = Informer(cluster_api.NAMESPACES, read_namespace, connected, changed)
+        self._sent_failures = requests.ClusterFailuresRequest()
         self._sent_pods: PodsRequest | None = None
-        self._sent_policies: ClusterPoliciesRequest | None = None
+        self._sent_policies: requests.ClusterPoliciesRequest | None = None
 
     @property
     def threads(self) -> Mapping[str, Callable[[], None]]:
@@ -108,27 +99,27 @@ class AgentUpdates:
                 self._agent.ask(SET_PODS, pods)
                 self._sent_pods = pods
         if policies is not None and self._namespaces.objects is not None:
-            request = ClusterPoliciesRequest(
+            request = requests.ClusterPoliciesRequest(
                 objects=tuple(map(msgspec.Raw, policies)), namespaces=dict(self._namespaces.objects)
             )
             if request != self._sent_policies:
-                self._agent.ask(SET_CLUSTER_POLICIES, request)
+                self._agent.ask(requests.SET_CLUSTER_POLICIES, request)
                 self._sent_policies = request
         if (failures := self._failures()) != self._sent_failures:
-            self._agent.ask(SET_CLUSTER_FAILURES, failures)
+            self._agent.ask(requests.SET_CLUSTER_FAILURES, failures)
             self._sent_failures = failures
 
-    def _failures(self) -> ClusterFailuresRequest:
+    def _failures(self) -> requests.ClusterFailuresRequest:
         """Only the first one, because they usually have the same cause."""
         informers = (self._policies, self._cluster_policies, self._namespaces, self._pods)
         failure = next(filter(None, (informer.failure for informer in informers)), None)
         if failure is None:
-            return ClusterFailuresRequest()
+            return requests.ClusterFailuresRequest()
         remedy = "check that it runs, and that this node reaches it"
-        if isinstance(failure, Forbidden):
+        if isinstance(failure, cluster_api.Forbidden):
             remedy = "apply the whole manifest of this release, which has the permissions"
-        sentence = f"changes of network policies and labels do not arrive from the API server: {failure}; {remedy}"
-        return ClusterFailuresRequest(sentences=(sentence,))
+        sentence = f"changes of network policies and labels do not arrive from the API server: {failure}"
+        return requests.ClusterFailuresRequest(problems=(POLICIES_OUTDATED(sentence, remedy=remedy),))
 
     def _all_policies(self) -> tuple[bytes, ...] | None:
         """None until the policies of both kinds are known."""

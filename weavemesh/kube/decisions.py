@@ -37,9 +37,9 @@ def node_id(cluster: str, node: str) -> str:
 
 def nodes_to_dial(own: str, nodes: Collection[Node], *, founder: str | None) -> list[Node]:
     """The nodes to connect to: all others in a small cluster, and otherwise that of the founder and a random choice."""
-    others = sorted((node for node in nodes if node.name != own), key=lambda node: _random_key(own, node.name))
-    first = [node for node in others if node.name == founder]
-    chosen = (first + [node for node in others if node.name != founder])[:TARGETS_MAX]
+    candidates = sorted((node for node in nodes if node.name != own), key=lambda node: _random_key(own, node.name))
+    first = [node for node in candidates if node.name == founder]
+    chosen = (first + [node for node in candidates if node.name != founder])[:TARGETS_MAX]
     return sorted(chosen, key=lambda node: node.name)
 
 
@@ -55,9 +55,9 @@ def choose_founder(nodes: Iterable[Node], *, own: str, peer: str) -> tuple[str, 
     the existing mesh goes on.
     """
     for node in nodes:
-        other = node.annotation(PEER)
-        if node.name != own and other is not None and node.annotation(RING):
-            return other, node.name
+        member = node.annotation(PEER)
+        if node.name != own and member is not None and node.annotation(RING):
+            return member, node.name
     return peer, own
 
 
@@ -85,7 +85,9 @@ def peers_to_remove(members: Collection[Member], nodes: Collection[Node], *, own
         member.peer
         for member in members
         if _is_deleted(member, peers, cluster)
-        or ((other := peers.get(member.node)) and other != member.peer and (other, member.node) in confirmed)
+        or (
+            (annotated := peers.get(member.node)) and annotated != member.peer and (annotated, member.node) in confirmed
+        )
         if not member.is_reachable
     )
 
@@ -113,6 +115,6 @@ def _is_deleted(member: Member, peers: Mapping[str, str | None], cluster: str) -
     return bool(peers) and member.node.partition("/")[0] == cluster and member.node not in peers
 
 
-def _random_key(own: str, other: str) -> bytes:
+def _random_key(own: str, node: str) -> bytes:
     """Puts the other nodes in an order that is random, but always the same for the same node."""
-    return hashlib.sha256(f"{own}\0{other}".encode()).digest()
+    return hashlib.sha256(f"{own}\0{node}".encode()).digest()

@@ -50,7 +50,9 @@ def elect_founder(
     while True:
         try:
             nodes = cluster.nodes()
-            if all(one.name != node for one in nodes):  # other peers would remove us, because our node seems deleted
+            if all(
+                listed.name != node for listed in nodes
+            ):  # other peers would remove us, because our node seems deleted
                 raise ClusterError(f"there is no node {node} yet")
             return Election(_founder_record(cluster, nodes, "" if observer else peer, node, namespace), nodes)
         except ClusterError as error:

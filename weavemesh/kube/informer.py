@@ -99,18 +99,18 @@ class Informer(Generic[T]):
 
     def _list(self, cluster: Cluster) -> None:
         listed = cluster.list(self._resource)
-        found = {meta_of(content).uid: self._read(content) for content in listed.items}
-        self._set({uid: one for uid, one in found.items() if one is not None})
+        by_uid = {meta_of(content).uid: self._read(content) for content in listed.items}
+        self._set({uid: value for uid, value in by_uid.items() if value is not None})
         self._version, self._is_missing = listed.metadata.resource_version, False
 
     def _apply(self, event: WatchEvent) -> str:
         """Apply a change. Returns the version after it."""
         meta = meta_of(event.object)
         if event.type != "BOOKMARK":
-            one = None if event.type == "DELETED" else self._read(event.object)
-            if one != self._by_uid.get(meta.uid):
-                rest = {uid: other for uid, other in self._by_uid.items() if uid != meta.uid}
-                self._set(rest if one is None else {**rest, meta.uid: one})
+            current = None if event.type == "DELETED" else self._read(event.object)
+            if current != self._by_uid.get(meta.uid):
+                rest = {uid: value for uid, value in self._by_uid.items() if uid != meta.uid}
+                self._set(rest if current is None else {**rest, meta.uid: current})
         return meta.resource_version
 
     def _set(self, by_uid: dict[str, T]) -> None:

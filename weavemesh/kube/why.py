@@ -18,41 +18,46 @@ BACKENDS_MAX: Final = 10
 
 
 def explain_on_node(
-    agent: ApiClient, one: str, other: str, port: Port | None, *, connect: Callable[[], Cluster] = Cluster.of_this_pod
+    agent: ApiClient,
+    client: str,
+    server: str,
+    port: Port | None,
+    *,
+    connect: Callable[[], Cluster] = Cluster.of_this_pod,
 ) -> list[str]:
     """Like `weavemesh.status.why.explain`. Names and addresses of the mesh come before those of Services. UserError."""
     namespaces = {
         text: entry.namespace
-        for entry in ask_names(agent, one, other)
+        for entry in ask_names(agent, client, server)
         for text in (entry.name, f"{entry.namespace}/{entry.name}", entry.peer, *entry.addresses)
     }
-    if other in namespaces:
-        return explain(agent, one, other, port)
+    if server in namespaces:
+        return explain(agent, client, server, port)
     try:
         cluster = connect()
-        service = find_service(cluster, other, namespace=namespaces.get(one, ""))
+        service = find_service(cluster, server, namespace=namespaces.get(client, ""))
         backends = backends_of(cluster, service, port) if service else []
     except ClusterError as failure:
         try:
-            return explain(agent, one, other, port)
+            return explain(agent, client, server, port)
         except UserError as error:
             remedy = "apply the whole manifest of this release" if isinstance(failure, Forbidden) else error.remedy
             raise UserError(f"{error.sentence}, and Services cannot be listed: {failure}", remedy=remedy) from error
     if service is None:
-        return explain(agent, one, other, port)
+        return explain(agent, client, server, port)
     sentences = []
     for backend in backends[:BACKENDS_MAX]:
         at = f" at {protocol_and_port(*backend.port)}" if backend.port else ""
         sentences.append(f"the Service {service.title} leads to {backend.title}{at}")
-        sentences += [f"  {sentence}" for sentence in _explain_backend(agent, one, backend)]
+        sentences += [f"  {sentence}" for sentence in _explain_backend(agent, client, backend)]
     if rest := backends[BACKENDS_MAX:]:
         sentences.append(f"it leads to {len(rest)} more, such as {rest[0].title}; ask about them by name")
     return sentences
 
 
-def _explain_backend(agent: ApiClient, one: str, backend: Backend) -> list[str]:
+def _explain_backend(agent: ApiClient, client: str, backend: Backend) -> list[str]:
     if backend.port is None:
         ipam, address = agent.ask(STATUS).ipam, ip_address(backend.address)
         if not any(address in ip_network(network) for network in (ipam.range, ipam.ipv6_range) if network):
             return [f"{address} is outside the mesh, so packets to it use no tunnel"]
-    return explain(agent, one, backend.address, backend.port)
+    return explain(agent, client, backend.address, backend.port)

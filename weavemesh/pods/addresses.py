@@ -1,16 +1,15 @@
-"""Gives addresses to pods: an IPv4 address of this host's pool, and the IPv6 address that belongs to it.
-
-Implements `weavemesh.pods.interface.AddressSource`.
-"""
+"""Gives addresses to pods: an IPv4 address of this host's pool, and the IPv6 address that belongs to it."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Address
+from math import inf
 
 from msgspec.structs import replace
 
 from ipam_crdt import Claim
-from weavemesh.base.types import HOST_IDENT, IPAddress, IPNetwork
+from weavemesh.base.errors import UserError
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool, AllocationRefused
 from weavemesh.control.codes import LEFT
 from weavemesh.directory.model import Entry, container_entry
@@ -21,8 +20,8 @@ from weavemesh.pods.titles import in_use
 from weavemesh.policy.service import PolicyService
 
 
-class InvalidAddress(Exception):
-    """The requested address is impossible. The text has the reason and the remedy."""
+class InvalidAddress(UserError):
+    """The requested address is impossible."""
 
 
 class PodAddresses:
@@ -34,7 +33,13 @@ class PodAddresses:
         self._policy = policy
 
     async def allocate(self, ident: str, wanted: Sequence[IPAddress], *, deadline_s: float) -> PodAddress:
-        """See AddressSource."""
+        """Allocate an address, or return the one that `ident` already has.
+
+        It may be lost in a crash until `durable` returns.
+
+        With `wanted`, allocate that address. Raises AllocationRefused with the reason, or InvalidAddress if the wanted
+        address is impossible.
+        """
         address = self._wanted(wanted)
         try:
             return self._with_twin(await self._pool.allocate(ident, address, deadline_s=deadline_s))
@@ -48,7 +53,11 @@ class PodAddresses:
         self._pool.feed(Claim(ident, address, asyncio.get_running_loop().time() + deadline_s))
 
     def publish(self, ident: str, title: str, labels: Mapping[str, str] | None, *, uid: str = "") -> None:
-        """See AddressSource."""
+        """Tell the mesh what has the address of `ident`, until that is released.
+
+        `title` is the "namespace/name" of a pod, or the name of a container. Empty if the runtime has sent none.
+        `labels` are None while they are unknown; a second call tells them. `uid` is the pod's identity in Kubernetes.
+        """
         address = self._pool.address_of(ident)
         assert address is not None, "it is allocated first"
         entry = container_entry(
@@ -62,15 +71,15 @@ class PodAddresses:
         self._directory.put(ident, replace(entry, is_described=False, is_recovered=entry.kind == "container"))
 
     def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None:
-        """See AddressSource."""
+        """After `publish`: tell the mesh whether the container has got its IPv6 address."""
         self._directory.set_has_ipv6(ident, has_ipv6=has_ipv6)
 
     def entry_of(self, ident: str) -> Entry | None:
-        """See AddressSource."""
+        """What `publish` has told the mesh."""
         return self._directory.own(ident)
 
     def restore(self, ident: str, entry: Entry) -> None:
-        """See AddressSource."""
+        """Publish an earlier entry again."""
         self._directory.put(ident, entry)
 
     def hide(self, ident: str) -> None:
@@ -78,51 +87,64 @@ class PodAddresses:
         self._directory.hide(ident)
 
     async def durable(self) -> None:
-        """See AddressSource."""
+        """Wait until all allocations and names are on disk. Raises NotDurable."""
         await asyncio.gather(self._pool.durable(), self._directory.durable())
 
     async def ready(self, ident: str) -> None:
-        """See AddressSource."""
+        """Like `durable`, and wait until the network policies for `ident` are in force. NotDurable, NotEnforced."""
         await asyncio.gather(self.durable(), self._policy.in_force_for(ident))
 
     async def release(self, ident: str) -> None:
-        """See AddressSource."""
+        """Release the address of `ident`, if it has one, and wait until this is on disk.
+
+        Also cancels a waiting allocation.
+
+        NotDurable: the address is released, but a crash would undo that.
+        """
         self._directory.withdraw(ident)
         await self._pool.release(ident)
 
     def address_of(self, ident: str) -> PodAddress | None:
-        """See AddressSource."""
+        """The address that `ident` has now."""
         address = self._pool.address_of(ident)
         return None if address is None else self._with_twin(address)
 
     def idents(self) -> tuple[str, ...]:
-        """See AddressSource."""
+        """All idents that have an address on this host."""
         return tuple(self._pool.allocator.allocations())
 
+    def has_pods(self) -> bool:
+        """Whether anything but this host itself has an address here."""
+        return any(ident not in (HOST_IDENT, EXPOSED_IDENT) for ident in self._pool.allocator.allocations())
+
+    async def wait_for_pods(self, *, timeout_s: float = inf) -> None:
+        """Return when `has_pods`, or after this time."""
+        await self._pool.wait_until(self.has_pods, deadline_s=timeout_s)
+
     def mesh(self) -> tuple[IPNetwork, ...]:
-        """See AddressSource."""
+        """The address ranges of the mesh, one for each IP version."""
         universe, ula = self._pool.allocator.universe, self._pool.ula
         return (universe,) if ula is None else (universe, embedded_network(ula, universe))
 
     def owner_of(self, address: IPv4Address) -> str | None:
         """The name of the peer that owns an address. None if no known peer owns it."""
         allocator = self._pool.allocator
-        owned = (owner for owner in allocator.owners() if any(address in one for one in allocator.owned(owner)))
+        owned = (owner for owner in allocator.owners() if any(address in block for block in allocator.owned(owner)))
         return next(owned, None)
 
     def subnet_prefixlen(self, address: IPAddress) -> int:
-        """See AddressSource. The full length if no peer owns the address."""
+        """The prefix length of the block that contains the address. The full length if no peer owns it."""
         ipv4 = IPv4Address(int(address) & 0xFFFFFFFF)
         allocator = self._pool.allocator
         blocks = [network for owner in allocator.owners() for network in allocator.owned(owner) if ipv4 in network]
         return address.max_prefixlen - ipv4.max_prefixlen + (blocks[0].prefixlen if blocks else ipv4.max_prefixlen)
 
     def host(self) -> PodAddress | None:
-        """See AddressSource."""
+        """The host's own address in the mesh. None while it has none."""
         return self.address_of(HOST_IDENT)
 
     def unavailable_reason(self) -> str | None:
-        """See AddressSource."""
+        """Why no address can be allocated now, with the remedy. None if one can."""
         allocator = self._pool.allocator
         if allocator.has_left:
             return f"{LEFT.sentence}: {LEFT.remedy}"
@@ -139,19 +161,22 @@ class PodAddresses:
         if not wanted:
             return None
         ula = self._pool.ula
-        found: list[IPv4Address] = []
-        for one in wanted:
-            if isinstance(one, IPv6Address) and (ula is None or one not in ula):
+        as_ipv4: list[IPv4Address] = []
+        for address in wanted:
+            if isinstance(address, IPv6Address) and (ula is None or address not in ula):
                 raise InvalidAddress(
-                    f"{one} is not in {ula}; request an IPv4 address, the pod then also gets an IPv6 address"
+                    f"{address} is not in {ula}",
+                    remedy="request an IPv4 address, the pod then also gets an IPv6 address",
                 )
-            found.append(IPv4Address(int(one) & 0xFFFFFFFF))
-        if len(set(found)) > 1:
-            raise InvalidAddress(f"{wanted[0]} and {wanted[1]} do not belong together; request only the IPv4 address")
+            as_ipv4.append(IPv4Address(int(address) & 0xFFFFFFFF))
+        if len(set(as_ipv4)) > 1:
+            raise InvalidAddress(
+                f"{wanted[0]} and {wanted[1]} do not belong together", remedy="request only the IPv4 address"
+            )
         universe = self._pool.allocator.universe
-        if found[0] not in universe:
-            raise InvalidAddress(f"{found[0]} is not in {universe}; request an address in that range")
-        return found[0]
+        if as_ipv4[0] not in universe:
+            raise InvalidAddress(f"{as_ipv4[0]} is not in {universe}", remedy="request an address in that range")
+        return as_ipv4[0]
 
     def _with_twin(self, address: IPv4Address) -> PodAddress:
         prefix = self._pool.ula

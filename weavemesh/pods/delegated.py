@@ -24,8 +24,8 @@ from weavemesh.base.state_folder import SealBroken, StateFolder, read_file, unse
 from weavemesh.base.types import IPAddress, IPInterface
 from weavemesh.linux.rtnetlink import in_thread
 from weavemesh.pods import delegated_links
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.delegated_links import BridgeRoute
-from weavemesh.pods.interface import AddressSource
 from weavemesh.pods.model import IPAM_PREFIX, Bridge, WiringFailed
 from weavemesh.pods.wiring import has_ipv6
 
@@ -69,7 +69,7 @@ def stored_addresses(state_dir: Path) -> dict[str, IPv4Address]:
 class DelegatedPods:
     """The pods of other plugins on this host."""
 
-    def __init__(self, addresses: AddressSource, folder: StateFolder) -> None:
+    def __init__(self, addresses: PodAddresses, folder: StateFolder) -> None:
         self._addresses = addresses
         self._folder = folder
         folder.read(FILE)  # repairs it
@@ -130,6 +130,10 @@ class DelegatedPods:
                 with suppress(UserError):  # the status reports a full disk, and the next call writes again
                     await asyncio.to_thread(self._folder.write, FILE, msgspec.msgpack.encode(stored))
                     self._stored = stored
+
+    def has_pods(self) -> bool:
+        """Whether any is known. `refresh` forgets those without an address."""
+        return bool(self._pods)
 
     def without_veth(self) -> list[str]:
         """The idents of the pods whose veth is gone."""

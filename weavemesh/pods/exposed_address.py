@@ -18,12 +18,12 @@ _NO_IPV6: Final = (errno.EACCES, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.EIN
 
 def expose(address: PodAddress) -> None:
     """Receive packets for this address. Does nothing if the host already does. Raises WiringFailed."""
-    _perform([rtnetlink.add_route(rtnetlink.local_route(one), replace=True) for one in address.all()])
+    _perform([rtnetlink.add_route(rtnetlink.local_route(ip), replace=True) for ip in address.all()])
 
 
 def hide(address: PodAddress) -> None:
     """Stop receiving packets for this address, if the host does. Raises WiringFailed."""
-    _perform([rtnetlink.remove_route(rtnetlink.local_route(one)) for one in address.all()])
+    _perform([rtnetlink.remove_route(rtnetlink.local_route(ip)) for ip in address.all()])
 
 
 def _perform(requests: Sequence[Request]) -> None:

@@ -19,7 +19,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.linux import rtnetlink
 from weavemesh.linux.rtnetlink import RouteSocket
 from weavemesh.linux.sysctl import Settings
-from weavemesh.pods.interface import AddressSource
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import host_ifname
 
 INTERVAL_S_MIN: Final = 0.05
@@ -36,7 +36,7 @@ class _Schedule(Struct):
 class Ipv6Presence:
     """Checks while `run` runs."""
 
-    def __init__(self, directory: Directory, addresses: AddressSource, *, interface: str) -> None:
+    def __init__(self, directory: Directory, addresses: PodAddresses, *, interface: str) -> None:
         """`interface` is the tunnel device."""
         self._directory, self._addresses, self._interface = directory, addresses, interface
         self._schedules: dict[str, _Schedule] = {}
@@ -44,22 +44,27 @@ class Ipv6Presence:
         directory.own_changed.watch(self._own_changed.set)
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Check the pods until cancelled. Without pods, it has no timer."""
         loop = asyncio.get_running_loop()
         while True:
             self._own_changed.clear()
             now = loop.time()
-            is_enabled = _is_enabled(self._interface)
-            self._directory.set_has_ipv6(HOST_IDENT, has_ipv6=is_enabled)
+            is_enabled = self.check_host()
             if due := self._take_due(now):
                 with suppress(OSError):  # it is tried again
                     for ident, has_ipv6 in (await rtnetlink.in_thread(partial(_look, due))).items():
                         self._directory.set_has_ipv6(ident, has_ipv6=has_ipv6 and is_enabled)
             await asyncio.sleep(INTERVAL_S_MIN)
-            next_at = min((schedule.due for schedule in self._schedules.values()), default=now + INTERVAL_S_MAX)
+            next_at = min((schedule.due for schedule in self._schedules.values()), default=None)
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(next_at):
                     await self._own_changed.wait()
+
+    def check_host(self) -> bool:
+        """Tell the directory whether this host has IPv6, and return that."""
+        is_enabled = _is_enabled(self._interface)
+        self._directory.set_has_ipv6(HOST_IDENT, has_ipv6=is_enabled)
+        return is_enabled
 
     def _take_due(self, now: float) -> dict[str, IPv6Address]:
         """The pods to check now. Each is due again at twice its age, and all old ones together."""

@@ -152,6 +152,10 @@ IPAM_PREFIX: Final = "ipam:"
 """Begins the idents of addresses that the IPAM plugin allocated: "ipam:network/container/interface"."""
 DOCKER_IDENT: Final = "_docker/"
 """Begins the idents of containers in the Docker network `weavemesh`. No CNI network can have this name."""
+CHECK_NETWORK: Final = "weavemesh-check"
+"""Of the test pods of `weavemesh check`. No container runtime deletes pods of this network, and they are not published,
+because they exist only for seconds.
+"""
 
 
 def alias_of(ident: str, label: str, ipv4: IPv4Address, mac: str) -> str:

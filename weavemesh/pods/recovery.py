@@ -11,13 +11,16 @@ from functools import partial
 
 from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.pods.addresses import InvalidAddress, PodAddresses
+from weavemesh.pods.codes import POD_ADDRESS_LOST
 from weavemesh.pods.model import PodLink, WiringFailed
 from weavemesh.pods.wiring import PodWiring
 
 CLAIM_S = 5.0
 """The timeout of one attempt to claim an address. Its owner may be unreachable."""
+_CREATE_AGAIN = "create the container again"
 
 
 class PodRecovery:
@@ -32,16 +35,17 @@ class PodRecovery:
         """Why a claim was refused, by ident."""
 
     @property
-    def failures(self) -> tuple[str, ...]:
-        """Containers that other hosts cannot reach, as sentences with the remedy."""
-        by_cause: dict[str, list[str]] = {}
+    def problems(self) -> tuple[Problem, ...]:
+        """The containers that other hosts cannot reach. Those with the same cause are one problem."""
+        by_cause: dict[tuple[str, str], list[str]] = {}
         for ident, reason in self._reasons.items():
             link = self._lost[ident]
             owner = link.ipv4 and self._addresses.owner_of(link.ipv4)
-            cause = _owned_by(owner) if owner else f"{reason}; create the container again"
+            cause = _owned_by(owner) if owner else (reason, _CREATE_AGAIN)
             by_cause.setdefault(cause, []).append(f"{link.title} ({link.ipv4})")
         return tuple(
-            f"other hosts cannot reach {', '.join(sorted(titles))}: {cause}" for cause, titles in by_cause.items()
+            POD_ADDRESS_LOST(f"other hosts cannot reach {', '.join(sorted(titles))}: {reason}", remedy=remedy)
+            for (reason, remedy), titles in by_cause.items()
         )
 
     async def begin(self) -> None:
@@ -75,14 +79,14 @@ class PodRecovery:
                 held = self._addresses.address_of(ident)
                 has_new_address = held is not None and held.ipv4 != link.ipv4
                 if has_new_address or link.host_ifname not in {
-                    one.host_ifname for one in await self._wiring.list_pod_links()
+                    present.host_ifname for present in await self._wiring.list_pod_links()
                 }:
                     break
                 await self._addresses.allocate(ident, (link.ipv4,), deadline_s=CLAIM_S)
                 await self._addresses.durable()
                 await self._wiring.repair(self._addresses.address_of)
             except (AllocationRefused, InvalidAddress, NotDurable, WiringFailed) as error:
-                self._reasons[ident] = str(error).partition("; ")[0]
+                self._reasons[ident] = error.reason if isinstance(error, WiringFailed) else error.problem.sentence
                 await asyncio.sleep(next_try - loop.time())  # no pause if the claim itself used up the time
             else:
                 log(
@@ -96,8 +100,7 @@ class PodRecovery:
         self._reasons.pop(ident, None)
 
 
-def _owned_by(owner: str) -> str:
-    return (
-        f"the peer {owner} owns the address; create the container again, or, if that peer was this host before it lost "
-        f"its state, run `weavemesh rmpeer {owner}`"
-    )
+def _owned_by(owner: str) -> tuple[str, str]:
+    """The reason and the remedy."""
+    remove = f"if that peer was this host before it lost its state, run `weavemesh rmpeer {owner}`"
+    return f"the peer {owner} owns the address", f"{_CREATE_AGAIN}, or, {remove}"

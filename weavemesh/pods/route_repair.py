@@ -33,8 +33,12 @@ def repair(pods: Sequence[Pod], without_ipv6: set[int]) -> bool:
         with RouteSocket() as netlink:
             held = netlink.pod_routes_and_neighbours()
             for pod in pods:
-                wanted = [one for one in pod.address.all() if one.version == 4 or pod.index not in without_ipv6]
-                missing = [one for one in wanted if any((pod.index, one.packed) not in ways for ways in held)]
+                wanted = [
+                    address for address in pod.address.all() if address.version == 4 or pod.index not in without_ipv6
+                ]
+                missing = [
+                    address for address in wanted if any((pod.index, address.packed) not in ways for ways in held)
+                ]
                 if missing and _restore(netlink, pod, missing, without_ipv6):
                     done = True
     except OSError as error:
@@ -57,11 +61,11 @@ def _restore(netlink: RouteSocket, pod: Pod, missing: Sequence[IPAddress], witho
     settings = Settings()
     if not has_ipv6 or not settings.enable_ipv6(pod.host_ifname):
         without_ipv6.add(pod.index)
-        missing = [one for one in missing if one.version == 4]
+        missing = [address for address in missing if address.version == 4]
     elif settings.changed:  # disabling IPv6 removed the gateway address that Docker containers resolve
         requests.append(rtnetlink.add_address(pod.index, GATEWAY_INTERFACES[6]))
-    for one in missing:
-        requests.append(rtnetlink.add_route(rtnetlink.host_route(one, pod.index), replace=True))
-        requests.append(rtnetlink.add_neighbour(pod.index, one, mac))
+    for address in missing:
+        requests.append(rtnetlink.add_route(rtnetlink.host_route(address, pod.index), replace=True))
+        requests.append(rtnetlink.add_neighbour(pod.index, address, mac))
     netlink.perform(*requests, allowed=(errno.ENODEV,))
     return bool(missing)

@@ -10,6 +10,7 @@ fallback. A rule can outlive its interface. This is harmless, because the rule's
 
 import errno
 import socket
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -35,12 +36,12 @@ def route_pod(spec: AttachmentSpec, address: PodAddress, index: int, inside: Rou
     """
     is_first = len(visit(spec.netns_fd, socket.if_nameindex)) <= _NEW_POD_INTERFACES
     earlier = () if is_first else _earlier(index, inside)
-    routed = [network for one in address.all() for network in _route_family(spec, one.version, index, earlier, inside)]
+    routed = [network for ip in address.all() for network in _route_family(spec, ip.version, index, earlier, inside)]
     if earlier or any(network not in DEFAULT_ROUTES for network in routed):
         _route_by_source(address.all(), index, inside)
-        for other in {route.index for route in earlier if route.index is not None}:
-            held = [one.address.ip for one in inside.addresses(other) if not one.address.ip.is_link_local]
-            _route_by_source(held, other, inside)
+        for earlier_index in {route.index for route in earlier if route.index is not None}:
+            held = (assigned.address.ip for assigned in inside.addresses(earlier_index))
+            _route_by_source([ip for ip in held if not ip.is_link_local], earlier_index, inside)
     return tuple(routed)
 
 
@@ -57,7 +58,8 @@ def _earlier(index: int, inside: RouteSocket) -> tuple[KernelRoute, ...]:
 def _route_family(
     spec: AttachmentSpec, family: int, index: int, earlier: tuple[KernelRoute, ...], inside: RouteSocket
 ) -> list[IPNetwork]:
-    everywhere, mesh = ([one for one in some if one.version == family] for some in (DEFAULT_ROUTES, spec.mesh))
+    everywhere = [network for network in DEFAULT_ROUTES if network.version == family]
+    mesh = [network for network in spec.mesh if network.version == family]
     taken = {route.destination for route in earlier}
     if taken.issuperset(everywhere):
         _add(everywhere, index, inside, metric=_FALLBACK_METRIC + index)
@@ -70,18 +72,21 @@ def _route_family(
 
 def _add(networks: list[IPNetwork], index: int, inside: RouteSocket, *, metric: int = 0) -> bool:
     """Add routes. False if one of them existed already. Raises KernelError."""
-    routes = [replace(rtnetlink.gateway_route(one, gateway_of(one.version), index), metric=metric) for one in networks]
-    failures = [failure for failure in inside.attempt([rtnetlink.add_route(one) for one in routes]) if failure]
+    routes = [
+        replace(rtnetlink.gateway_route(network, gateway_of(network.version), index), metric=metric)
+        for network in networks
+    ]
+    failures = [failure for failure in inside.attempt([rtnetlink.add_route(route) for route in routes]) if failure]
     for failure in failures:
         if failure.errno != errno.EEXIST:
             raise failure
     return not failures
 
 
-def _route_by_source(addresses: list[IPAddress] | tuple[IPAddress, ...], index: int, inside: RouteSocket) -> None:
+def _route_by_source(addresses: Iterable[IPAddress], index: int, inside: RouteSocket) -> None:
     """Make packets from these addresses leave by this interface."""
     table = _TABLE_BASE + index
     for address in addresses:
-        (network,) = (one for one in DEFAULT_ROUTES if one.version == address.version)
+        (network,) = (network for network in DEFAULT_ROUTES if network.version == address.version)
         route = replace(rtnetlink.gateway_route(network, gateway_of(address.version), index), table=table)
         inside.perform(rtnetlink.add_route(route), rtnetlink.add_source_rule(address, table), allowed=(errno.EEXIST,))

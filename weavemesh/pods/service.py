@@ -5,30 +5,30 @@ ring has an address for that. So this survives restarts without a file.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable
+from contextlib import closing, suppress
 from ipaddress import ip_interface
 from logging import WARNING
+from math import inf
 
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.host import Host
 from weavemesh.linux.host_monitor import HostWatch
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.linux.other_firewalls import OtherFilters
 from weavemesh.linux.repair_counter import Repairs
-from weavemesh.pods import exposed_address, packet_filter, requests
-from weavemesh.pods.addresses import InvalidAddress, PodAddresses
+from weavemesh.pods import codes, exposed_address, packet_filter, requests
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.ipv6_presence import Ipv6Presence
 from weavemesh.pods.model import PodAddress, PodLink, WiringFailed
-from weavemesh.pods.packet_filter import PodFilter
 from weavemesh.pods.recovery import PodRecovery
 from weavemesh.pods.wiring import PodWiring
 from weavemesh.policy.service import PolicyService
@@ -37,13 +37,14 @@ from weavemesh.tunnel.service import TunnelService
 CHECK_INTERVAL_S = 30.0
 """In case the kernel has not reported a change."""
 ALLOCATION_DEADLINE_S = 20.0
+FILTER_DEADLINE_S = 1.0
 
 
 class PodService(Service):
     """It is ready when the pods that are already attached have their addresses. They stay connected when it ends."""
 
     def __init__(self, host: Host) -> None:
-        self._config, self._pool, self._directory = host.config, host.pool, host.directory
+        self._config, self._pool = host.config, host.pool
         self._interface = host.config.interface
         self._kernel = host.service(TunnelService).kernel
         self.mtu = host.mesh.own.mtu
@@ -52,7 +53,7 @@ class PodService(Service):
         self.lock = KeyedLock()
         """By ident, for all who add and delete pods."""
         self.stopped: dict[str, str] = {}
-        """The names of stopped containers that keep their address, by ident."""
+        """The names of stopped containers that keep their address, by ident. `weavemesh.docker` fills it."""
         # In Kubernetes, the cluster's own DNS stays in charge of pods.
         self.dns_domain = host.config.dns_domain if host.config.node is None else None
         """For containers that look up names at this host; None if they do not."""
@@ -62,7 +63,7 @@ class PodService(Service):
         self._table = NftTableGuard(packet_filter.NAME)
         self._other_filters = OtherFilters(self._interface)
         self._bridges: tuple[str, ...] = ()
-        self._failures: tuple[str, ...] = ()
+        self._expose_problems: tuple[Problem, ...] = ()
         self._repairs = Repairs()
 
     async def run(self) -> None:
@@ -90,8 +91,13 @@ class PodService(Service):
         return {requests.EXPOSE: self._expose, requests.HIDE: self._hide}
 
     async def problems(self) -> Iterable[Problem]:
-        failures = plain((*self._failures, *self._recovery.failures))
-        return (*await self._other_filters.problems(), *failures, *self._table.problems, *self._repairs.problems)
+        return (
+            *await self._other_filters.problems(),
+            *self._expose_problems,
+            *self._recovery.problems,
+            *self._table.problems,
+            *self._repairs.problems,
+        )
 
     async def links(self) -> dict[str, PodLink]:
         """The interfaces of this host's pods, by ident. WiringFailed."""
@@ -99,92 +105,79 @@ class PodService(Service):
 
     async def _follow_host(self) -> None:
         """Refresh when the addresses of the host's interfaces change."""
-        watch = HostWatch.open(self._interface, "addresses")
-        try:
+        with closing(HostWatch.open(self._interface, "addresses")) as watch:
             while True:
-                await self.refresh()
+                self._ipv6.check_host()
+                await self._refresh()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(CHECK_INTERVAL_S):
                         await watch.changed(settle_s=0)
-        finally:
-            watch.close()
 
     async def _follow_ring(self) -> None:
         """Refresh when there is an address ring, because the IPv6 prefix is not known before."""
-        while not await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=CHECK_INTERVAL_S):
-            pass
-        await self.refresh()
+        await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=inf)
+        await self._refresh()
 
     async def _repair_pods(self) -> None:
-        """Restore pods' interfaces and routes if other programs change them."""
-        watch = HostWatch.open(self._interface, "pods")
-        try:
-            while True:
-                with suppress(WiringFailed):  # it is tried again
-                    if await self.wiring.repair(self.addresses.address_of):
-                        self._repairs.note("the routes to the pods of this host", by=watch.by)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_INTERVAL_S):
-                        await watch.changed()
-                await asyncio.sleep(self._repairs.pause_s)
-        finally:
-            watch.close()
+        """Restore pods' interfaces and routes if other programs change them. It watches only while there are pods."""
+        while True:
+            await self.addresses.wait_for_pods()
+            with closing(HostWatch.open(self._interface, "pods")) as watch:
+                while self.addresses.has_pods():
+                    await self._repair_and_wait(watch)
 
-    @property
-    def exposed(self) -> PodAddress | None:
-        """This host's additional address; None if it is not exposed."""
-        return self.addresses.address_of(EXPOSED_IDENT)
-
-    async def expose(self, wanted: Sequence[IPAddress]) -> PodAddress:
-        """Give this host an additional address, or return the one that it has. Raises the errors of `allocate`."""
-        address = await self.addresses.allocate(EXPOSED_IDENT, wanted, deadline_s=ALLOCATION_DEADLINE_S)
-        await self.addresses.durable()
-        await self.refresh()
-        await self._table_settled()
-        return address
-
-    async def hide(self) -> PodAddress | None:
-        """Release the additional address and return it. NotDurable, WiringFailed."""
-        address = self.exposed
-        if address is not None:
-            await asyncio.to_thread(exposed_address.hide, address)
-            await self.addresses.release(EXPOSED_IDENT)
-            await self.refresh()
-            await self._table_settled()
-        return address
+    async def _repair_and_wait(self, watch: HostWatch) -> None:
+        with suppress(WiringFailed):  # it is tried again
+            if await self.wiring.repair(self.addresses.address_of):
+                self._repairs.note("the routes to the pods of this host", by=watch.by)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CHECK_INTERVAL_S):
+                await watch.changed()
+        await asyncio.sleep(self._repairs.pause_s)
 
     async def _expose(self, request: requests.ExposeRequest) -> requests.Exposed:
         """Give this host an additional address, or return the one that it has."""
         try:
             wanted = () if request.address is None else (ip_interface(request.address).ip,)
-            address = await self.expose(wanted)
         except ValueError as error:
             raise UserError(str(error), remedy="write an address like 10.32.0.7", exit_status=2) from error
+        try:
+            address = await self.addresses.allocate(EXPOSED_IDENT, wanted, deadline_s=ALLOCATION_DEADLINE_S)
+            await self.addresses.durable()
         except AllocationRefused as refused:
             raise UserError.of(refused.problem) from refused
-        except InvalidAddress as refused:
-            reason, _, remedy = str(refused).rpartition("; ")
-            raise UserError(reason or remedy, remedy=remedy) from refused
         except NotDurable as error:
-            raise UserError(f"the address cannot be stored: {error}", remedy="make room on the disk") from error
+            sentence = f"the address cannot be stored: {error.problem.sentence}"
+            raise UserError(sentence, remedy=error.problem.remedy) from error
+        await self._refresh_and_wait()
         return requests.Exposed(addresses=tuple(map(str, address.all())))
 
     async def _hide(self, _: Nothing) -> Changed:
         """Release the additional address. This is on disk when it returns."""
-        try:
-            address = await self.hide()
-        except (NotDurable, WiringFailed) as error:
-            raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
+        address = self.addresses.address_of(EXPOSED_IDENT)
         if address is None:
             return Changed()
+        try:
+            await asyncio.to_thread(exposed_address.hide, address)
+            await self.addresses.release(EXPOSED_IDENT)
+        except (NotDurable, WiringFailed) as error:
+            raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
+        await self._refresh_and_wait()
         return Changed(sentences=(f"this host no longer has {' and '.join(map(str, address.all()))}",))
 
-    async def refresh(self) -> None:
+    async def _refresh_and_wait(self) -> None:
+        """Return when the kernel has the packet filter. If that takes long, the status says why."""
+        await self._refresh()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FILTER_DEADLINE_S):
+                await self._table.wait_applied()
+
+    async def _refresh(self) -> None:
         """Update the packet filter and the exposed address."""
         with suppress(OSError):  # an interface has just disappeared: the next change calls this again
             self._bridges = await self._kernel.bridges(self.addresses.mesh())
-        exposed, mesh = self.exposed, self.addresses.mesh()
-        wanted = PodFilter(
+        exposed, mesh = self.addresses.address_of(EXPOSED_IDENT), self.addresses.mesh()
+        wanted = packet_filter.PodFilter(
             mesh=mesh,
             interface=self._interface,
             bridges=self._bridges,
@@ -194,17 +187,15 @@ class PodService(Service):
         )
         self._table.declare(wanted.table())
         self._other_filters.declare(mesh, host=self._pool.address_of(HOST_IDENT), has_dns=self.dns_domain is not None)
-        try:
-            if exposed is not None:
-                await asyncio.to_thread(exposed_address.expose, exposed)
-            self._failures = ()
-        except WiringFailed as error:
-            sentence = f"this host cannot use its exposed address {exposed and exposed.ipv4}: {error.reason}"
-            if sentence not in self._failures:
-                log(WARNING, Event.KERNEL_FAILED, reason=sentence)
-            self._failures = (sentence,)
+        self._expose_problems = () if exposed is None else await self._route_exposed(exposed)
 
-    async def _table_settled(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(1):
-                await self._table.wait_applied()
+    async def _route_exposed(self, address: PodAddress) -> tuple[Problem, ...]:
+        try:
+            await asyncio.to_thread(exposed_address.expose, address)
+        except WiringFailed as error:
+            sentence = f"this host cannot use its exposed address {address.ipv4}: {error.reason}"
+            problem = codes.EXPOSE_FAILED(sentence, remedy="check that the interface lo is up, or run `weavemesh hide`")
+            if problem not in self._expose_problems:
+                log(WARNING, Event.KERNEL_FAILED, reason=sentence, code=problem.code)
+            return (problem,)
+        return ()

@@ -32,8 +32,8 @@ def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory,
         return REFUSED(f"{title_of(wanted_by, directory.own(wanted_by))} already has {held}", remedy=remedy)
     holder = next((ident for ident, used in pool.allocator.allocations().items() if used == address), None)
     if holder is None:
-        found = directory.user(address)
-        return None if found is None else _in_use_elsewhere(address, found[1], directory.users(found[0]))
+        user = directory.user(address)
+        return None if user is None else _in_use_elsewhere(address, user[1], directory.users(user[0]))
     title = title_of(holder, directory.own(holder))
     if holder in (HOST_IDENT, EXPOSED_IDENT):
         remedy = ", or run `weavemesh hide`" if holder == EXPOSED_IDENT else ""

@@ -25,21 +25,8 @@ from weavemesh.linux.netlink import KernelError, Request
 from weavemesh.linux.netns import visit
 from weavemesh.linux.rtnetlink import Link, RouteSocket, VethPeer
 from weavemesh.linux.sysctl import PROC_SYS
-from weavemesh.pods import route_repair
-from weavemesh.pods.model import (
-    GATEWAY_INTERFACES,
-    HOST_MAC,
-    AttachmentSpec,
-    InterfaceExists,
-    PodAddress,
-    PodLink,
-    WiredPod,
-    WiringFailed,
-    alias_of,
-    gateway_of,
-    host_ifname,
-    pod_link_of,
-)
+from weavemesh.pods import model, route_repair
+from weavemesh.pods.model import AttachmentSpec, PodAddress, PodLink, WiredPod, WiringFailed, host_ifname
 from weavemesh.pods.routes import route_pod
 
 T = TypeVar("T")
@@ -107,7 +94,8 @@ class PodWiring:
         return tuple((await self._list()).values())
 
     async def _list(self) -> dict[int, PodLink]:
-        self._links = await self._run(partial(list_pod_links, self._links))
+        if self._links or has_pod_links():  # a host without pods starts no thread
+            self._links = await self._run(partial(list_pod_links, self._links))
         return self._links
 
     async def repair(self, address_of: Callable[[str], PodAddress | None]) -> bool:
@@ -120,7 +108,7 @@ class PodWiring:
             for index, link in (await self._list()).items()
             if link.is_complete and link.ident and (address := address_of(link.ident)) is not None
         ]
-        return await self._run(partial(route_repair.repair, pods, self._without_ipv6))
+        return bool(pods) and await self._run(partial(route_repair.repair, pods, self._without_ipv6))
 
     async def close(self) -> None:
         """Wait for running calls. The pods stay connected."""
@@ -165,7 +153,7 @@ def attach(spec: AttachmentSpec, address: PodAddress) -> WiredPod:
             with suppress(OSError):
                 outside.perform(rtnetlink.delete_link(name))
             raise WiringFailed(f"cannot set up {spec.ifname}: {error}") from error
-    return WiredPod(name, HOST_MAC, spec.pod_mac, spec.mtu, address, routes)
+    return WiredPod(name, model.HOST_MAC, spec.pod_mac, spec.mtu, address, routes)
 
 
 def attach_host_end(spec: AttachmentSpec, address: PodAddress) -> None:
@@ -181,7 +169,7 @@ def attach_host_end(spec: AttachmentSpec, address: PodAddress) -> None:
         try:
             index, _ = _make_pair(replace(spec, netns_fd=here.fileno()), inside=outside, outside=outside)
             _configure_host_end(name, index, address, outside)
-            gateways = [GATEWAY_INTERFACES[one.version] for one in address.all()]
+            gateways = [model.GATEWAY_INTERFACES[ip.version] for ip in address.all()]
             outside.perform(*(rtnetlink.add_address(index, gateway) for gateway in gateways))
             _wire_host(spec, address, index, outside)
         except OSError as error:
@@ -195,9 +183,9 @@ def set_label(ident: str, label: str) -> None:
     try:
         with RouteSocket() as outside:
             link = outside.link(host_ifname(ident))
-            known = pod_link_of(link.name, link.alias) if link is not None else None
+            known = model.pod_link_of(link.name, link.alias) if link is not None else None
             if link is not None and known is not None and known.ipv4 is not None and known.mac is not None:
-                outside.perform(rtnetlink.set_alias(link.index, alias_of(ident, label, known.ipv4, known.mac)))
+                outside.perform(rtnetlink.set_alias(link.index, model.alias_of(ident, label, known.ipv4, known.mac)))
     except OSError as error:
         raise WiringFailed(f"cannot set the alias of {host_ifname(ident)}: {error}") from error
 
@@ -236,19 +224,19 @@ def list_pod_links(known: Mapping[int, PodLink]) -> dict[int, PodLink]:
 
     The result is by interface index. Complete interfaces in `known` are not read again: they do not change.
     """
-    found: dict[int, PodLink] = {}
+    links: dict[int, PodLink] = {}
     try:
         with RouteSocket() as outside:
             for index, name in socket.if_nameindex():
                 link = known.get(index)
                 if link is None or not link.is_complete or link.host_ifname != name:
                     read = outside.link(name) if name.startswith(HOST_PREFIX) else None
-                    link = pod_link_of(name, read.alias) if read else None
+                    link = model.pod_link_of(name, read.alias) if read else None
                 if link is not None:
-                    found[index] = link
+                    links[index] = link
     except OSError as error:
         raise WiringFailed(f"cannot {error}") from error
-    return found
+    return links
 
 
 def _make_pair(spec: AttachmentSpec, *, inside: RouteSocket, outside: RouteSocket) -> tuple[int, int]:
@@ -257,7 +245,7 @@ def _make_pair(spec: AttachmentSpec, *, inside: RouteSocket, outside: RouteSocke
 
     def make() -> None:
         peer = VethPeer(name=spec.ifname, mac=spec.pod_mac, netns_fd=spec.netns_fd)
-        outside.perform(rtnetlink.add_veth(name, mac=HOST_MAC, mtu=spec.mtu, peer=peer))
+        outside.perform(rtnetlink.add_veth(name, mac=model.HOST_MAC, mtu=spec.mtu, peer=peer))
 
     try:
         make()
@@ -279,7 +267,7 @@ def _clear_leftover(name: str, ifname: str, *, inside: RouteSocket, outside: Rou
     if there is not None:
         is_incomplete = ours is not None and ours.alias is None
         if not (ours and is_incomplete and (ours.peer_index, there.peer_index) == (there.index, ours.index)):
-            raise InterfaceExists(ifname)
+            raise model.InterfaceExists(ifname)
     outside.perform(rtnetlink.delete_link(name), allowed=(errno.ENODEV,))
 
 
@@ -295,13 +283,13 @@ def _wire_pod(address: PodAddress, index: int, inside: RouteSocket) -> PodAddres
     """Add addresses and gateways to the pod's end. Returns the addresses without IPv6 if the pod has that disabled."""
     if address.ipv6 is not None:
         inside.perform(rtnetlink.disable_link_local(index), allowed=_NO_IPV6)
-    gateway = gateway_of(4)
+    gateway = model.gateway_of(4)
     inside.perform(
         rtnetlink.bring_up(rtnetlink.LOOPBACK_INDEX),
         rtnetlink.bring_up(index),
         rtnetlink.add_address(index, ip_interface(address.ipv4)),
         rtnetlink.add_route(rtnetlink.host_route(gateway, index)),
-        rtnetlink.add_neighbour(index, gateway, HOST_MAC),
+        rtnetlink.add_neighbour(index, gateway, model.HOST_MAC),
         allowed=(errno.EEXIST,),  # another interface of ours has the same route
     )
     if address.ipv6 is None:
@@ -311,7 +299,7 @@ def _wire_pod(address: PodAddress, index: int, inside: RouteSocket) -> PodAddres
             rtnetlink.add_address(index, ip_interface(address.ipv6)),
             # The kernel adds the local route itself, but too late for the first answers to the pod.
             rtnetlink.add_route(rtnetlink.local_route(address.ipv6, index), replace=True),
-            rtnetlink.add_neighbour(index, gateway_of(6), HOST_MAC),
+            rtnetlink.add_neighbour(index, model.gateway_of(6), model.HOST_MAC),
         )
     except KernelError as error:
         if error.errno not in _NO_IPV6:
@@ -324,17 +312,17 @@ def _wire_host(spec: AttachmentSpec, address: PodAddress, index: int, outside: R
     """Add the host's routes to the pod, and then the alias, which marks the attachment as complete."""
     # Reading the link makes the kernel notice at once that the pod's end is up.
     outside.perform(rtnetlink.get_link(host_ifname(spec.ident)), *_routes_to_pod(address, index, spec.pod_mac))
-    alias = alias_of(spec.ident, spec.label, address.ipv4, spec.pod_mac)
+    alias = model.alias_of(spec.ident, spec.label, address.ipv4, spec.pod_mac)
     outside.perform(rtnetlink.set_alias(index, alias))
 
 
 def _routes_to_pod(address: PodAddress, index: int, mac: str) -> list[Request]:
     return [
         request
-        for one in address.all()
+        for ip in address.all()
         for request in (
-            rtnetlink.add_route(rtnetlink.host_route(one, index), replace=True),
-            rtnetlink.add_neighbour(index, one, mac),
+            rtnetlink.add_route(rtnetlink.host_route(ip, index), replace=True),
+            rtnetlink.add_neighbour(index, ip, mac),
         )
     ]
 
@@ -342,22 +330,27 @@ def _routes_to_pod(address: PodAddress, index: int, mac: str) -> list[Request]:
 def _check_host(ours: Link, address: PodAddress, outside: RouteSocket) -> list[str]:
     findings = [] if ours.up else [f"{ours.name} is down"]
     return findings + [
-        f"the host has no route to {one} through {ours.name}"
-        for one in address.all()
-        if outside.index_towards(one) != ours.index
+        f"the host has no route to {ip} through {ours.name}"
+        for ip in address.all()
+        if outside.index_towards(ip) != ours.index
     ]
 
 
 def _check_pod(there: Link, address: PodAddress, inside: RouteSocket) -> list[str]:
     findings = [] if there.up else [f"{there.name} is down"]
-    held = {one.address.ip for one in inside.addresses(there.index)}
+    held = {assigned.address.ip for assigned in inside.addresses(there.index)}
     gateways = {route.gateway for route in inside.routes(protocol=None) if route.index == there.index}
-    for one in address.all():
-        if one not in held:
-            findings.append(f"{there.name} has no address {one}")
-        if gateway_of(one.version) not in gateways:
-            findings.append(f"{there.name} has no default route via {gateway_of(one.version)}")
+    for ip in address.all():
+        if ip not in held:
+            findings.append(f"{there.name} has no address {ip}")
+        if model.gateway_of(ip.version) not in gateways:
+            findings.append(f"{there.name} has no default route via {model.gateway_of(ip.version)}")
     return findings
+
+
+def has_pod_links() -> bool:
+    """Whether this host has an interface with the name of a pod's."""
+    return any(name.startswith(HOST_PREFIX) for _, name in socket.if_nameindex())
 
 
 def has_ipv6() -> bool:

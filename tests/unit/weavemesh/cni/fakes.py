@@ -10,23 +10,16 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 from weavemesh.base.codes import REFUSED
+from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.plugin import Plugin
+from weavemesh.cni.result import Dns
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.directory.model import Entry, container_entry
+from weavemesh.pods import model
 from weavemesh.pods.addresses import InvalidAddress
-from weavemesh.pods.model import (
-    DEFAULT_ROUTES,
-    HOST_MAC,
-    AttachmentSpec,
-    InterfaceExists,
-    PodAddress,
-    PodLink,
-    WiredPod,
-    WiringFailed,
-    host_ifname,
-)
+from weavemesh.pods.model import PodAddress, PodLink, WiringFailed, host_ifname
 from weavemesh.policy.service import NotEnforced
 
 MTU = 1380
@@ -63,7 +56,7 @@ class FakeAddresses:
             if wanted:
                 number = int(wanted[0]) - int(FIRST.ipv4)
                 if not 0 <= number < self.capacity:
-                    raise InvalidAddress(f"{wanted[0]} is not in the range")
+                    raise InvalidAddress(f"{wanted[0]} is not in the range", remedy="request another one")
             assert FIRST.ipv6 is not None
             self.held[ident] = PodAddress(FIRST.ipv4 + number, FIRST.ipv6 + number)
         return self.held[ident]
@@ -121,8 +114,8 @@ class FakeWiring:
     """Keeps interfaces in memory. If `failure` is set, calls raise it."""
 
     failure: WiringFailed | None = None
-    wired: dict[str, WiredPod] = field(default_factory=dict)
-    specs: dict[str, AttachmentSpec] = field(default_factory=dict)
+    wired: dict[str, model.WiredPod] = field(default_factory=dict)
+    specs: dict[str, model.AttachmentSpec] = field(default_factory=dict)
     findings: tuple[str, ...] = ()
     checked: list[PodAddress] = field(default_factory=list)
     checked_ifnames: list[str] = field(default_factory=list)
@@ -130,7 +123,7 @@ class FakeWiring:
     unfinished: set[str] = field(default_factory=set)
     """Names of host interfaces without an ident."""
 
-    async def attach(self, spec: AttachmentSpec, address: PodAddress) -> WiredPod:
+    async def attach(self, spec: model.AttachmentSpec, address: PodAddress) -> model.WiredPod:
         os.fstat(spec.netns_fd)  # raises OSError if it was closed too early
         if self.before_attach:
             self.before_attach()
@@ -138,9 +131,9 @@ class FakeWiring:
         if self.failure:
             raise self.failure
         if spec.ident in self.wired:
-            raise InterfaceExists(spec.ifname)
-        routes = DEFAULT_ROUTES if spec.is_default else spec.mesh
-        pod = WiredPod(host_ifname(spec.ident), HOST_MAC, spec.pod_mac, spec.mtu, address, routes)
+            raise model.InterfaceExists(spec.ifname)
+        routes = model.DEFAULT_ROUTES if spec.is_default else spec.mesh
+        pod = model.WiredPod(host_ifname(spec.ident), model.HOST_MAC, spec.pod_mac, spec.mtu, address, routes)
         self.wired[spec.ident] = pod
         self.specs[spec.ident] = spec
         return pod
@@ -168,6 +161,18 @@ class FakeWiring:
         return (*whole, *(PodLink(name, None, "", is_complete=False) for name in self.unfinished))
 
 
+class FakeDelegated:
+    """Accepts the pods of other plugins, and does not follow them."""
+
+    async def add(self, _ident, *, addresses, **_):
+        return addresses
+
+    async def refresh(self): ...
+
+    def without_veth(self):
+        return []
+
+
 @dataclass
 class FakeHost:
     """A host with fake addresses and interfaces."""
@@ -176,7 +181,14 @@ class FakeHost:
     wiring: FakeWiring = field(default_factory=FakeWiring)
 
     def plugin(self) -> Plugin:
-        return Plugin(addresses=self.addresses, wiring=self.wiring, mtu=MTU)
+        return Plugin(
+            addresses=self.addresses,
+            wiring=self.wiring,
+            mtu=MTU,
+            lock=KeyedLock(),
+            dns=Dns(),
+            delegated=FakeDelegated(),
+        )
 
     def is_empty(self) -> bool:
         return not self.addresses.held and not self.wiring.wired

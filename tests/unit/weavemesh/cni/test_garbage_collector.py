@@ -1,101 +1,70 @@
 import asyncio
-from collections.abc import Awaitable, Callable
 
 from tests.unit.weavemesh.cni.fakes import FIRST, FakeAddresses, FakeHost, call, netns
-from weavemesh.cni.garbage_collector import GarbageCollector
-from weavemesh.cni.plugin import Plugin
 from weavemesh.pods.model import WiringFailed, host_ifname
 
 IDENT = "net/c1/eth0"
 
 
-def run(host: FakeHost, scenario: Callable[[Plugin, GarbageCollector], Awaitable[None]]) -> None:
-    async def main() -> None:
-        plugin = host.plugin()
-        await scenario(plugin, plugin.garbage_collector)
-
-    asyncio.run(main())
+def add(host):
+    with netns() as fd:
+        asyncio.run(host.plugin().perform(call("ADD", netns_fd=fd)))
 
 
-def test_attachments_in_use_stay() -> None:
+def collect(host):
+    asyncio.run(host.plugin().garbage_collector.collect())
+
+
+def test_attachments_in_use_stay():
     host = FakeHost()
     host.addresses.held |= {"weavemesh:host": FIRST, "ipam:net/c2/eth0": FIRST, "by-hand": FIRST}
-
-    async def scenario(plugin: Plugin, garbage_collector: GarbageCollector) -> None:
-        with netns() as fd:
-            await plugin.perform(call("ADD", netns_fd=fd))
-        assert await garbage_collector.collect() == 0
-
-    run(host, scenario)
+    add(host)
+    collect(host)
     assert set(host.addresses.held) == {IDENT, "weavemesh:host", "ipam:net/c2/eth0", "by-hand"}
     assert set(host.wiring.wired) == {IDENT}
 
 
-def test_address_without_interface_is_released() -> None:
+def test_address_without_interface_is_released_also_after_a_failure():
     host = FakeHost()
     host.addresses.held[IDENT] = FIRST
-
-    async def scenario(_: Plugin, garbage_collector: GarbageCollector) -> None:
-        assert await garbage_collector.collect() == 1
-        assert await garbage_collector.collect() == 0
-
-    run(host, scenario)
+    host.wiring.failure = WiringFailed("device busy")
+    collect(host)
+    assert host.addresses.held
+    host.wiring.failure = None
+    collect(host)
     assert host.is_empty()
 
 
-def test_incomplete_interface_is_removed() -> None:
+def test_incomplete_interface_is_removed():
     host = FakeHost()
     host.wiring.unfinished.add(host_ifname(IDENT))
-
-    async def scenario(_: Plugin, garbage_collector: GarbageCollector) -> None:
-        assert await garbage_collector.collect() == 1
-
-    run(host, scenario)
+    collect(host)
     assert not host.wiring.unfinished
 
 
-def test_complete_interface_without_address_stays() -> None:
+def test_complete_interface_without_address_stays():
     host = FakeHost()
-
-    async def scenario(plugin: Plugin, garbage_collector: GarbageCollector) -> None:
-        with netns() as fd:
-            await plugin.perform(call("ADD", netns_fd=fd))
-        host.addresses.held.clear()
-        assert await garbage_collector.collect() == 0
-
-    run(host, scenario)
+    add(host)
+    host.addresses.held.clear()
+    collect(host)
     assert set(host.wiring.wired) == {IDENT}
 
 
-def test_running_add_is_not_disturbed() -> None:
+def test_running_add_is_not_disturbed():
     gate = asyncio.Event()
     host = FakeHost(addresses=FakeAddresses(gate=gate))
 
-    async def scenario(plugin: Plugin, garbage_collector: GarbageCollector) -> None:
+    async def main():
+        plugin = host.plugin()
         with netns() as fd:
             async with asyncio.TaskGroup() as group:
                 host.addresses.held[IDENT] = FIRST  # as if the ADD had allocated it and were making the interface
-                add = group.create_task(plugin.perform(call("ADD", netns_fd=fd)))
+                adding = group.create_task(plugin.perform(call("ADD", netns_fd=fd)))
                 await host.addresses.reached.wait()
-                collecting = group.create_task(garbage_collector.collect())
+                group.create_task(plugin.garbage_collector.collect())
                 await asyncio.sleep(0)
                 gate.set()
-        assert (add.result().status, collecting.result()) == (0, 0)
+        assert adding.result().status == 0
 
-    run(host, scenario)
-    assert set(host.wiring.wired) == {IDENT}
-
-
-def test_failed_release_is_tried_again() -> None:
-    host = FakeHost()
-    host.addresses.held[IDENT] = FIRST
-
-    async def scenario(_: Plugin, garbage_collector: GarbageCollector) -> None:
-        host.wiring.failure = WiringFailed("device busy")
-        assert await garbage_collector.collect() == 0
-        assert host.addresses.held
-        host.wiring.failure = None
-        assert await garbage_collector.collect() == 1
-
-    run(host, scenario)
-    assert host.is_empty()
+    asyncio.run(main())
+    assert set(host.wiring.wired) == set(host.addresses.held) == {IDENT}

@@ -6,18 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.unit.weavemesh.cni.fakes import (
-    FIRST,
-    MTU,
-    FakeAddresses,
-    FakeHost,
-    body_of,
-    call,
-    config,
-    encode_call,
-    environment,
-    netns,
-)
+from tests.unit.weavemesh.cni import fakes
+from tests.unit.weavemesh.cni.fakes import FIRST, FakeHost, body_of, call, config, netns
 from weavemesh.cni.deferred_deletes import SUFFIX
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.pods.model import WiringFailed
@@ -49,7 +39,7 @@ def test_add_allocates_an_address_and_del_releases_it() -> None:
     assert host.addresses.held == {IDENT: FIRST}
     assert host.wiring.specs[IDENT].label == "a/b"
     assert host.addresses.published == {IDENT: ("a/b", {})}
-    assert host.wiring.wired[IDENT].mtu == MTU
+    assert host.wiring.wired[IDENT].mtu == fakes.MTU
     assert perform(host, call("DEL", CNI_NETNS="")) == [Answer(0, b"")]
     assert host.is_empty() and not host.addresses.published
 
@@ -103,7 +93,7 @@ def test_second_add_fails_and_keeps_the_attachment() -> None:
 
 
 def test_add_without_free_address_can_be_tried_again() -> None:
-    host = FakeHost(addresses=FakeAddresses(capacity=0))
+    host = FakeHost(addresses=fakes.FakeAddresses(capacity=0))
     with netns() as fd:
         (answer,) = perform(host, call("ADD", netns_fd=fd))
     assert code_of(answer) == 11
@@ -145,7 +135,7 @@ def test_host_namespace_and_missing_namespace_are_refused() -> None:
             answers = perform(
                 host,
                 call("ADD", netns_fd=own),
-                Call(environment("ADD"), config(), netns_fd=fd, own_netns_fd=fd),
+                Call(fakes.environment("ADD"), config(), netns_fd=fd, own_netns_fd=fd),
                 call("ADD", netns_fd=None),
             )
     finally:
@@ -156,7 +146,7 @@ def test_host_namespace_and_missing_namespace_are_refused() -> None:
 
 def test_add_cancelled_while_waiting_for_an_address_leaves_nothing() -> None:
     async def main() -> None:
-        host = FakeHost(addresses=FakeAddresses(gate=asyncio.Event()))
+        host = FakeHost(addresses=fakes.FakeAddresses(gate=asyncio.Event()))
         plugin = host.plugin()
         with netns() as fd:
             async with asyncio.TaskGroup() as group:
@@ -172,7 +162,7 @@ def test_add_cancelled_while_waiting_for_an_address_leaves_nothing() -> None:
 
 def test_calls_for_one_attachment_run_one_after_the_other() -> None:
     async def main() -> None:
-        host = FakeHost(addresses=FakeAddresses(gate=asyncio.Event()))
+        host = FakeHost(addresses=fakes.FakeAddresses(gate=asyncio.Event()))
         plugin = host.plugin()
         with netns() as fd:
             async with asyncio.TaskGroup() as group:
@@ -418,7 +408,7 @@ def test_requested_address_of_an_ended_container_is_free_at_once() -> None:
 
 
 def test_ipam_add_fails_while_the_host_has_no_address() -> None:
-    host = FakeHost(addresses=FakeAddresses(own=None))
+    host = FakeHost(addresses=fakes.FakeAddresses(own=None))
     assert code_of(perform(host, call("ADD", is_ipam=True))[0]) == 11
     assert host.is_empty()
 
@@ -429,18 +419,17 @@ def test_error_has_the_version_of_the_call() -> None:
 
 
 def test_deferred_deletes_run_once_and_damaged_files_are_removed(tmp_path: Path) -> None:
-    (tmp_path / f"a{SUFFIX}").write_bytes(encode_call(environment("DEL", CNI_NETNS=""), config()))
+    (tmp_path / f"a{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("DEL", CNI_NETNS=""), config()))
     (tmp_path / f"b{SUFFIX}").write_bytes(b"garbage")
-    (tmp_path / f"c{SUFFIX}").write_bytes(encode_call(environment("DEL"), b"no JSON"))
-    (tmp_path / f"d{SUFFIX}").write_bytes(encode_call(environment("ADD", CNI_CONTAINERID="c9"), config()))
+    (tmp_path / f"c{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("DEL"), b"no JSON"))
+    (tmp_path / f"d{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("ADD", CNI_CONTAINERID="c9"), config()))
     host = FakeHost()
 
     async def main() -> None:
         plugin = host.plugin()
         with netns() as fd:
             await plugin.perform(call("ADD", netns_fd=fd))
-        assert await plugin.replay_deferred_deletes(tmp_path) == 4
-        assert await plugin.replay_deferred_deletes(tmp_path) == 0
+        await plugin.replay_deferred_deletes(tmp_path)
 
     asyncio.run(main())
     assert host.is_empty()
@@ -448,14 +437,12 @@ def test_deferred_deletes_run_once_and_damaged_files_are_removed(tmp_path: Path)
 
 
 def test_failed_deferred_delete_is_tried_again(tmp_path: Path) -> None:
-    (tmp_path / f"a{SUFFIX}").write_bytes(encode_call(environment("DEL"), config()))
+    (tmp_path / f"a{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("DEL"), config()))
     host = FakeHost()
     host.wiring.failure = WiringFailed("device busy")
 
-    async def main() -> None:
-        plugin = host.plugin()
-        assert await plugin.replay_deferred_deletes(tmp_path) == 0
-        host.wiring.failure = None
-        assert await plugin.replay_deferred_deletes(tmp_path) == 1
-
-    asyncio.run(main())
+    asyncio.run(host.plugin().replay_deferred_deletes(tmp_path))
+    assert list(tmp_path.iterdir())
+    host.wiring.failure = None
+    asyncio.run(host.plugin().replay_deferred_deletes(tmp_path))
+    assert not list(tmp_path.iterdir())

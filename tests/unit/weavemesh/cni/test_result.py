@@ -4,18 +4,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_interface
 import pytest
 from msgspec.structs import replace
 
-from weavemesh.cni.result import (
-    VERSIONS,
-    CniError,
-    Dns,
-    ErrorCode,
-    InterfaceResult,
-    IpamResult,
-    encode_error,
-    encode_interface_result,
-    encode_ipam_result,
-    encode_versions,
-)
+from weavemesh.cni import result
 from weavemesh.pods.model import DEFAULT_ROUTES, PodAddress, WiredPod
 
 POD = WiredPod(
@@ -25,7 +14,7 @@ POD = WiredPod(
     mtu=1380,
     address=PodAddress(IPv4Address("10.32.0.5"), IPv6Address("fd57::a20:5")),
 )
-ATTACHED = InterfaceResult(ifname="eth0", sandbox="/var/run/netns/cni-1", pod=POD, dns=Dns())
+ATTACHED = result.InterfaceResult(ifname="eth0", sandbox="/var/run/netns/cni-1", pod=POD, dns=result.Dns())
 
 HOST = {"name": "wmv0123456789", "mac": "ee:ee:ee:ee:ee:ee"}
 CONTAINER = {"name": "eth0", "mac": "02:00:00:00:00:01", "sandbox": "/var/run/netns/cni-1"}
@@ -56,34 +45,34 @@ SHAPES: dict[str, dict[str, object]] = {
 }
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", result.VERSIONS)
 def test_result_matches_each_version(version: str) -> None:
-    assert json.loads(encode_interface_result(ATTACHED, version)) == {"cniVersion": version, **SHAPES[version]}
+    assert json.loads(result.encode_interface_result(ATTACHED, version)) == {"cniVersion": version, **SHAPES[version]}
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", result.VERSIONS)
 def test_pod_without_ipv6_has_no_ipv6_in_the_result(version: str) -> None:
     alone = replace(ATTACHED, pod=replace(POD, address=PodAddress(POD.address.ipv4, None), routes=DEFAULT_ROUTES[:1]))
-    text = encode_interface_result(alone, version).decode()
+    text = result.encode_interface_result(alone, version).decode()
     assert "fe80" not in text
     assert "ip6" not in text
     assert "::/0" not in text
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", result.VERSIONS)
 def test_dns_settings_are_passed_on(version: str) -> None:
-    with_dns = replace(ATTACHED, dns=Dns(nameservers=["10.0.0.10"], search=["shop.svc"]))
-    assert json.loads(encode_interface_result(with_dns, version))["dns"] == {
+    with_dns = replace(ATTACHED, dns=result.Dns(nameservers=["10.0.0.10"], search=["shop.svc"]))
+    assert json.loads(result.encode_interface_result(with_dns, version))["dns"] == {
         "nameservers": ["10.0.0.10"],
         "search": ["shop.svc"],
     }
 
 
-RESULT = IpamResult(
+RESULT = result.IpamResult(
     addresses=(ip_interface("10.32.0.5/13"), ip_interface("fd57::a20:5/109")),
     gateways=(IPv4Address("10.47.0.1"), IPv6Address("fd57::a2f:1")),
     routes=({"dst": "10.32.0.0/12"}, {"dst": "fd57::a20:0/108"}),
-    dns=Dns(),
+    dns=result.Dns(),
 )
 RESULT_IPS: list[dict[str, object]] = [
     {"address": "10.32.0.5/13", "gateway": "10.47.0.1"},
@@ -91,35 +80,38 @@ RESULT_IPS: list[dict[str, object]] = [
 ]
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", result.VERSIONS)
 def test_ipam_result_has_no_interfaces(version: str) -> None:
-    result = json.loads(encode_ipam_result(RESULT, version))
-    assert result.pop("cniVersion") == version
+    decoded = json.loads(result.encode_ipam_result(RESULT, version))
+    assert decoded.pop("cniVersion") == version
     if version in ("0.1.0", "0.2.0"):
-        assert result == {
+        assert decoded == {
             "ip4": {"ip": "10.32.0.5/13", "gateway": "10.47.0.1", "routes": [RESULT.routes[0]]},
             "ip6": {"ip": "fd57::a20:5/109", "gateway": "fd57::a2f:1", "routes": [RESULT.routes[1]]},
             "dns": {},
         }
         return
-    assert result.pop("dns", None) == (None if version in ("1.0.0", "1.1.0") else {})
+    assert decoded.pop("dns", None) == (None if version in ("1.0.0", "1.1.0") else {})
     family = [{}, {}] if version in ("1.0.0", "1.1.0") else [{"version": "4"}, {"version": "6"}]
-    assert result == {
+    assert decoded == {
         "ips": [{**ip, **more} for ip, more in zip(RESULT_IPS, family, strict=True)],
         "routes": list(RESULT.routes),
     }
 
 
 def test_error_has_code_message_and_details() -> None:
-    error = CniError(ErrorCode.TRY_AGAIN_LATER, "no address", "no peer has one")
-    assert json.loads(encode_error(error, "0.4.0")) == {
+    error = result.CniError(result.ErrorCode.TRY_AGAIN_LATER, "no address", "no peer has one")
+    assert json.loads(result.encode_error(error, "0.4.0")) == {
         "cniVersion": "0.4.0",
         "code": 11,
         "msg": "no address",
         "details": "no peer has one",
     }
-    assert "details" not in json.loads(encode_error(CniError(ErrorCode.IO_FAILURE, "no"), "0.4.0"))
+    assert "details" not in json.loads(result.encode_error(result.CniError(result.ErrorCode.IO_FAILURE, "no"), "0.4.0"))
 
 
 def test_version_lists_all_versions() -> None:
-    assert json.loads(encode_versions("0.4.0")) == {"cniVersion": "0.4.0", "supportedVersions": list(VERSIONS)}
+    assert json.loads(result.encode_versions("0.4.0")) == {
+        "cniVersion": "0.4.0",
+        "supportedVersions": list(result.VERSIONS),
+    }

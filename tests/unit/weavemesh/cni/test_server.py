@@ -21,10 +21,11 @@ from weavemesh.cni.server import CALLS_MAX, CniServer
 async def serving(folder: Path, host: FakeHost) -> AsyncIterator[Path]:
     """A running server."""
     path = folder / "cni.sock"
-    server = CniServer.open(path, deferred_deletes=folder / "deferred")
+    plugin = host.plugin()
+    server = CniServer(path, lambda: plugin, deferred_deletes=folder / "deferred")
     try:
         async with asyncio.TaskGroup() as group:
-            task = group.create_task(server.serve(host.plugin()))
+            task = group.create_task(server.serve())
             yield path
             task.cancel()
     finally:
@@ -195,7 +196,7 @@ def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path: Path, internal_error
     asyncio.run(main())
 
 
-def test_deferred_deletes_run_before_the_first_call_and_before_each_add(tmp_path: Path) -> None:
+def test_deferred_deletes_run_before_each_add(tmp_path: Path) -> None:
     async def main() -> None:
         host = FakeHost()
         left = tmp_path / "deferred" / f"a{SUFFIX}"
@@ -212,14 +213,14 @@ def test_deferred_deletes_run_before_the_first_call_and_before_each_add(tmp_path
 
 def test_socket_of_a_running_agent_is_not_replaced(tmp_path: Path) -> None:
     path = tmp_path / "cni.sock"
-    first = CniServer.open(path, deferred_deletes=tmp_path)
+    first = CniServer(path, FakeHost().plugin, deferred_deletes=tmp_path)
     with pytest.raises(UserError, match="another weavemesh agent"):
-        CniServer.open(path, deferred_deletes=tmp_path)
+        CniServer(path, FakeHost().plugin, deferred_deletes=tmp_path)
     first.close()
     assert not path.exists()
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
-    second = CniServer.open(path, deferred_deletes=tmp_path)
+    second = CniServer(path, FakeHost().plugin, deferred_deletes=tmp_path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     first.close()
     assert path.exists(), "the socket of the second server stays"
@@ -229,6 +230,6 @@ def test_socket_of_a_running_agent_is_not_replaced(tmp_path: Path) -> None:
 
 def test_unusable_socket_paths_are_reported(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="too long"):
-        CniServer.open(tmp_path / ("x" * 200), deferred_deletes=tmp_path)
+        CniServer(tmp_path / ("x" * 200), FakeHost().plugin, deferred_deletes=tmp_path)
     with pytest.raises(UserError, match="cannot listen"):
-        CniServer.open(tmp_path / "missing" / "cni.sock", deferred_deletes=tmp_path)
+        CniServer(tmp_path / "missing" / "cni.sock", FakeHost().plugin, deferred_deletes=tmp_path)

@@ -30,5 +30,5 @@ def test_problem(bases: list[str], subnets: dict[str, str], expected: str | None
         msgspec.convert({"Id": name, "Name": name, "Driver": name, "IPAM": {"Config": [{"Subnet": subnet}]}}, Network)
         for name, subnet in {"weavemesh": MESH, **subnets}.items()
     ]
-    sentence = problem(IPv4Network(MESH), networks=networks, pools=[Pool(base, 24) for base in bases])
-    assert sentence is None if expected is None else expected in str(sentence)
+    conflict = problem(IPv4Network(MESH), networks=networks, pools=[Pool(base, 24) for base in bases])
+    assert conflict is None if expected is None else expected in str(conflict)

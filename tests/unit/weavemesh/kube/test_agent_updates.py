@@ -39,10 +39,10 @@ class Agent(DirectClient):
         self.pod_lists: list[tuple[PodDetails, ...]] = []
         self.cluster_policies: list[ClusterPoliciesRequest] = []
         self.is_starting = True
-        self.failures: tuple[str, ...] = ()
+        self.problems = ()
 
     def policies_failures(self, request: ClusterFailuresRequest) -> Changed:
-        self.failures = request.sentences
+        self.problems = request.problems
         return Changed()
 
     def pods(self, request: PodsRequest) -> Changed:
@@ -188,7 +188,7 @@ def test_all_labels_and_the_ports_of_sidecars_are_sent(cluster: FakeCluster) -> 
 def test_the_agent_knows_while_policies_do_not_arrive(cluster: FakeCluster) -> None:
     cluster.refused.add(NETWORK_POLICIES)
     agent = begin(cluster)
-    block_until(lambda: agent.failures)
-    assert "do not arrive from the API server" in agent.failures[0]
+    block_until(lambda: agent.problems)
+    assert agent.problems[0].code == "policies-outdated"
     cluster.refused.clear()
-    block_until(lambda: not agent.failures)
+    block_until(lambda: not agent.problems)

@@ -6,17 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.kube.fake_cluster import node
-from weavemesh.kube.decisions import (
-    TARGETS_MAX,
-    Member,
-    choose_founder,
-    founder_is_lost,
-    node_id,
-    nodes_to_dial,
-    peers_still_running,
-    peers_to_remove,
-    targets_of,
-)
+from weavemesh.kube import decisions
+from weavemesh.kube.decisions import Member
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import PEER, RING, Node
 
@@ -25,15 +16,21 @@ HAS_RING = {PEER: "p2", RING: "ring1"}
 
 def test_in_a_small_cluster_a_node_connects_to_all_others() -> None:
     nodes = [node("n3", "10.0.0.3"), node("n1", "10.0.0.1"), node("n2", "10.0.0.2", external=("198.51.100.2",))]
-    assert targets_of(nodes_to_dial("n1", nodes, founder="n1")) == ("10.0.0.2", "198.51.100.2", "10.0.0.3")
-    assert targets_of(nodes_to_dial("n1", nodes[1:2], founder="n1")) == ()
+    assert decisions.targets_of(decisions.nodes_to_dial("n1", nodes, founder="n1")) == (
+        "10.0.0.2",
+        "198.51.100.2",
+        "10.0.0.3",
+    )
+    assert decisions.targets_of(decisions.nodes_to_dial("n1", nodes[1:2], founder="n1")) == ()
 
 
 def test_in_a_large_cluster_a_few_connections_each_make_one_mesh() -> None:
     nodes = [node(f"n{number}", f"10.0.{number // 256}.{number % 256}") for number in range(300)]
     name_of = {one.endpoints()[0]: one.name for one in nodes}
-    dialled = {one.name: targets_of(nodes_to_dial(one.name, nodes, founder="n200")) for one in nodes}
-    assert all(len(chosen) == TARGETS_MAX for chosen in dialled.values())
+    dialled = {
+        one.name: decisions.targets_of(decisions.nodes_to_dial(one.name, nodes, founder="n200")) for one in nodes
+    }
+    assert all(len(chosen) == decisions.TARGETS_MAX for chosen in dialled.values())
     assert all("10.0.0.200" in chosen for name, chosen in dialled.items() if name != "n200")
     # Even without the founder, to which all nodes connect, this is one mesh.
     links: dict[str, set[str]] = {name: set() for name in dialled}
@@ -51,16 +48,19 @@ def test_in_a_large_cluster_a_few_connections_each_make_one_mesh() -> None:
 
 def test_the_order_of_the_nodes_does_not_change_the_targets() -> None:
     nodes = [node(f"n{number}", f"10.0.0.{number}") for number in range(100)]
-    chosen = targets_of(nodes_to_dial("n1", nodes, founder=None))
+    chosen = decisions.targets_of(decisions.nodes_to_dial("n1", nodes, founder=None))
     random.Random(1).shuffle(nodes)
-    assert targets_of(nodes_to_dial("n1", nodes, founder=None)) == chosen
+    assert decisions.targets_of(decisions.nodes_to_dial("n1", nodes, founder=None)) == chosen
 
 
 def test_the_first_peer_is_the_founder_unless_a_mesh_exists() -> None:
-    assert choose_founder([node("n1"), node("n2", annotations={PEER: "p2"})], own="n1", peer="p1") == ("p1", "n1")
-    assert choose_founder([node("n1"), node("n2", annotations=HAS_RING)], own="n1", peer="p1") == ("p2", "n2")
+    assert decisions.choose_founder([node("n1"), node("n2", annotations={PEER: "p2"})], own="n1", peer="p1") == (
+        "p1",
+        "n1",
+    )
+    assert decisions.choose_founder([node("n1"), node("n2", annotations=HAS_RING)], own="n1", peer="p1") == ("p2", "n2")
     old = node("n1", annotations={PEER: "p0", RING: "ring0"})  # of an earlier peer on this node
-    assert choose_founder([old], own="n1", peer="p1") == ("p1", "n1")
+    assert decisions.choose_founder([old], own="n1", peer="p1") == ("p1", "n1")
 
 
 @pytest.mark.parametrize(
@@ -77,38 +77,38 @@ def test_a_founder_is_lost_if_its_node_is_deleted_and_nobody_has_joined(
     founder: str, others: list[Node], *, lost: bool
 ) -> None:
     record = FounderRecord(founder="p0", node=founder, cluster="c", version="1")
-    assert founder_is_lost(record, "n1", [node("n1", annotations={RING: "stale"}), *others]) is lost
+    assert decisions.founder_is_lost(record, "n1", [node("n1", annotations={RING: "stale"}), *others]) is lost
 
 
 def members(**peers: str) -> list[Member]:
-    return [Member(peer, where if "/" in where else node_id("c", where)) for peer, where in peers.items()]
+    return [Member(peer, where if "/" in where else decisions.node_id("c", where)) for peer, where in peers.items()]
 
 
 def test_only_peers_of_deleted_nodes_are_removed() -> None:
     nodes = [node("n1"), node("n2", annotations={PEER: "p2"})]
     seen = members(p1="n1", p2="n2", p3="n3", other="elsewhere/n3")
-    assert peers_to_remove(seen, nodes, own="n1", cluster="c") == {"p3"}
+    assert decisions.peers_to_remove(seen, nodes, own="n1", cluster="c") == {"p3"}
 
 
 def test_the_annotation_decides_between_two_peers_of_a_node() -> None:
     nodes = [node("n1"), node("n2", annotations={PEER: "new"}), node("n3")]
     seen = members(old="n2", new="n2", silent="n3")
-    assert peers_to_remove(seen, nodes, own="n1", cluster="c") == {"old"}
+    assert decisions.peers_to_remove(seen, nodes, own="n1", cluster="c") == {"old"}
 
 
 def test_an_annotation_that_names_a_peer_of_another_node_is_ignored() -> None:
     nodes = [node("n1"), node("n2", annotations={PEER: "invented"}), node("n3", annotations={PEER: "p1"})]
-    assert peers_to_remove(members(p1="n1", p2="n2", p3="n3"), nodes, own="n1", cluster="c") == frozenset()
+    assert decisions.peers_to_remove(members(p1="n1", p2="n2", p3="n3"), nodes, own="n1", cluster="c") == frozenset()
 
 
 def test_a_reachable_peer_is_never_removed() -> None:
     nodes = [node("n1"), node("n2", annotations={PEER: "new"})]
     seen = [replace(one, is_reachable=True) for one in members(old="n2", new="n2", p3="n3", other="elsewhere/n3")]
-    assert peers_to_remove(seen, nodes, own="n1", cluster="c") == frozenset()
-    assert peers_still_running(seen, nodes, own="n1", cluster="c") == {"p3"}
-    assert peers_still_running(seen, [], own="n1", cluster="c") == frozenset()
+    assert decisions.peers_to_remove(seen, nodes, own="n1", cluster="c") == frozenset()
+    assert decisions.peers_still_running(seen, nodes, own="n1", cluster="c") == {"p3"}
+    assert decisions.peers_still_running(seen, [], own="n1", cluster="c") == frozenset()
 
 
 @pytest.mark.parametrize("nodes", [[], [node("n2")]])
 def test_a_list_without_our_own_node_is_ignored(nodes: list[Node]) -> None:
-    assert peers_to_remove(members(p1="n1", p3="n3"), nodes, own="n1", cluster="c") == frozenset()
+    assert decisions.peers_to_remove(members(p1="n1", p3="n3"), nodes, own="n1", cluster="c") == frozenset()

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
-from weavemesh.base.types import HOST_IDENT
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.pods.addresses import InvalidAddress, PodAddresses
 
 ULA = IPv6Network("fd00::/96")
@@ -30,6 +30,17 @@ def test_pod_gets_an_ipv6_address_if_the_mesh_has_a_prefix() -> None:
         assert addresses.idents() == ("net/pod/eth0",)
         await addresses.release("net/pod/eth0")
         assert addresses.address_of("net/pod/eth0") is None
+
+    run(scenario)
+
+
+def test_only_a_pod_ends_the_wait_for_pods():
+    async def scenario(addresses):
+        for ident in (HOST_IDENT, EXPOSED_IDENT):
+            await addresses.allocate(ident, (), deadline_s=60)
+        assert not addresses.has_pods()
+        async with asyncio.timeout(60):
+            await asyncio.gather(addresses.wait_for_pods(), addresses.allocate("net/pod/eth0", (), deadline_s=60))
 
     run(scenario)
 

@@ -1,0 +1,16 @@
+"""The kinds of problems with the addresses of pods, and with the exposed address."""
+
+from weavemesh.base.problem import Code
+
+POD_ADDRESS_LOST = Code(
+    name="pod-address-lost",
+    meaning="A running pod uses an address that this host no longer owns, so other hosts cannot reach the pod.",
+    cause="Usually this host has lost its state folder. `weavemesh status ipam` shows which peers own addresses.",
+    remedy="Create the pod again. If the owner is this host's former peer, `weavemesh rmpeer PEER` frees the address.",
+)
+EXPOSE_FAILED = Code(
+    name="expose-failed",
+    meaning="The kernel refuses the local route for the address of `weavemesh expose`, so packets to it are lost.",
+    cause="The message has the kernel's answer. `ip route show table local` lists the local routes.",
+    remedy="Check that the interface `lo` is up. The agent tries again every 30 s. `weavemesh hide` ends that.",
+)

@@ -60,3 +60,23 @@ def test_no_function_is_used_that_builds_of_python_lack() -> None:
     """conda-forge builds Python for old C libraries and kernels."""
     lacking = re.compile(r"\b(?:os|signal)\.(?:memfd_create|pidfd_\w+|eventfd|getrandom|copy_file_range|timerfd_\w+)\(")
     assert not [name for name in NAMES if lacking.search((PROJECT / name).read_text())]
+
+
+def test_families_of_types_are_imported_as_a_module() -> None:
+    """The `__init__` of a pure package lists what the package offers."""
+    paths = [path for path in (*MODULES, *(PROJECT / "tests").rglob("*.py")) if path.name != "__init__.py"]
+    long_imports = [
+        f"{path.relative_to(PROJECT)}: {node.module}"
+        for path in paths
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.ImportFrom) and node.end_lineno - node.lineno >= 5
+    ]
+    assert not long_imports
+
+
+def test_files_that_the_pages_for_contributors_name_exist() -> None:
+    pages = "".join((PROJECT / name).read_text() for name in ("ARCHITECTURE.md", "CONTRIBUTING.md"))
+    named = set(re.findall(r"`([a-z_]+/[a-z_/]+(?:\.py)?)`", pages))
+    assert not [
+        name for name in named if not any((folder / name).exists() for folder in (PROJECT, PROJECT / "weavemesh"))
+    ]

@@ -23,7 +23,6 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.dns.service import DnsService
 from weavemesh.docker.service import DockerService
 from weavemesh.flows.service import FlowService
-from weavemesh.host import Host
 from weavemesh.ipam.service import IpamService
 from weavemesh.linux import malloc
 from weavemesh.metrics.service import MetricsService
@@ -32,10 +31,10 @@ from weavemesh.pods.service import PodService
 from weavemesh.policy.service import PolicyService
 from weavemesh.status.service import StatusService
 
-BEFORE_THE_MESH: Sequence[Callable[[Host], Service]] = (PolicyService, LostFiles, PodService)
+BEFORE_THE_MESH = (PolicyService, LostFiles, PodService)
 """Policies are in force before pods are recovered, and pods have their addresses before any is given away."""
 
-CAPABILITIES: Sequence[Callable[[Host], Service]] = (
+CAPABILITIES = (
     CniService,
     DockerService,
     DnsService,

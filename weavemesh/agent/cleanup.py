@@ -4,12 +4,12 @@ It needs neither state nor a running agent. It recognises the tunnel device by i
 prefix, routes by our protocol number, and nftables tables by their names. It changes nothing else.
 """
 
-import asyncio
 import errno
 import socket
 from collections.abc import Sequence
 from pathlib import Path
 
+from weavemesh.agent.agent import CAPABILITIES
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.linux import nftables, original_settings, other_firewalls, rtnetlink
@@ -19,7 +19,6 @@ from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.rtnetlink import Link, RouteSocket
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
-from weavemesh.mirror import devices
 from weavemesh.pods.model import DOCKER_IDENT, pod_link_of
 
 
@@ -31,7 +30,8 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
     """
     try:
         removed = await rtnetlink.in_thread(_disconnect_pods if keep_pods else _remove_pods)
-        await asyncio.to_thread(devices.remove, devices.present())
+        for capability in CAPABILITIES:
+            await capability.clean_up()
         removed += await _remove_device(interface)
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)

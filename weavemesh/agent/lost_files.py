@@ -9,12 +9,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from weavemesh.base.problem import Problem, plain
+from weavemesh.base import codes
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.directory import document
 from weavemesh.host import Host
 from weavemesh.policy import kernel_table
 from weavemesh.policy import sources as policy_sources
+from weavemesh.policy.codes import POLICIES_LOST
 from weavemesh.policy.service import PolicyService
 
 CLOSING_POLICY: Final = "policies-were-lost"
@@ -45,7 +47,25 @@ class LostFiles(Service):
         self._folder.complete_copies()
 
     async def problems(self) -> Iterable[Problem]:
-        return plain(self.failures)
+        """The losses that no person has dealt with."""
+        problems = [
+            codes.STATE_LOST(
+                f"{self._folder.path / name} was damaged and had no usable copy, so {content} are lost",
+                remedy=f"{remedy}, and then remove {' '.join(kept)}",
+                subject=name,
+            )
+            for name, (content, remedy) in _LOSSES.items()
+            if (kept := [str(path) for path in self._lost[name] if path.exists()])
+        ]
+        if any(policy.name == CLOSING_POLICY for policy in self._sources.by_source.get(policy_sources.LOCAL, ())):
+            problems.append(
+                POLICIES_LOST(
+                    f"the network policies in {self._folder.path / policy_sources.FILE} were lost, so all connections "
+                    "of containers are denied that no policy allows",
+                    remedy=f"apply the policies again, and then run `weavemesh policy delete {CLOSING_POLICY}`",
+                )
+            )
+        return problems
 
     async def _close_if_policies_are_lost(self) -> None:
         """A node of Kubernetes keeps its rules until the API server has answered. UserError."""
@@ -55,23 +75,6 @@ class LostFiles(Service):
         if is_lost or await asyncio.to_thread(kernel_table.is_present):
             self._sources.apply([{"policies": {CLOSING_POLICY: {"for": "any", "in": "none", "out": "none"}}}])
             await self._sources.save()
-
-    @property
-    def failures(self) -> tuple[str, ...]:
-        """The losses that no person has dealt with, as sentences with the remedy."""
-        found = [
-            f"{self._folder.path / name} was damaged and had no usable copy, so {content} are lost; "
-            f"{remedy}, and then remove {' '.join(kept)}"
-            for name, (content, remedy) in _LOSSES.items()
-            if (kept := [str(path) for path in self._lost[name] if path.exists()])
-        ]
-        if any(policy.name == CLOSING_POLICY for policy in self._sources.by_source.get(policy_sources.LOCAL, ())):
-            found.append(
-                f"the network policies in {self._folder.path / policy_sources.FILE} were lost, so all connections of "
-                "containers are denied that no policy allows; apply the policies again, and then run "
-                f"`weavemesh policy delete {CLOSING_POLICY}`"
-            )
-        return tuple(found)
 
 
 def _has_published_policies(content: bytes | None) -> bool:

@@ -44,3 +44,9 @@ DISK_UNWRITABLE = Code(
     cause="The message names the file and the reason. `dmesg` shows errors of the disk.",
     remedy="Follow the remedy in the message. A running agent tries again by itself.",
 )
+STATE_LOST = Code(
+    name="state-lost",
+    meaning="A file of the state folder was damaged and had no usable copy. The agent runs without its content.",
+    cause="The message names the file and what it contained. Check the disk, for example with `dmesg`.",
+    remedy="Enter again what was lost, and then remove the damaged file, whose name ends with `.lost`.",
+)

@@ -20,7 +20,7 @@ logger: Final = logging.getLogger("weavemesh")
 
 
 class Event(StrEnum):
-    """The events that can be logged. New ones may be added, but none is renamed: people search for these words."""
+    """The events of the log, except those that a package keeps to itself. None is renamed: people search for them."""
 
     AGENT_STARTED = "agent-started"
     AGENT_STOPPED = "agent-stopped"
@@ -70,10 +70,9 @@ class Event(StrEnum):
     CLUSTER_FAILED = "cluster-failed"
     DOCKER_FAILED = "docker-failed"
     POLICY_INVALID = "policy-invalid"
-    MIRROR_ENDED = "mirror-ended"
 
 
-def log(level: int, event: Event, **fields: object) -> None:
+def log(level: int, event: str, **fields: object) -> None:
     """Log one event; `level` as in `logging`. Fields that are None are left out."""
     logger.log(level, event, extra={"fields": {name: value for name, value in fields.items() if value is not None}})
 

@@ -51,6 +51,7 @@ FILES: Final = (
     *_WRITTEN_OFTEN,
     *("policies", "mirrors", "relay", "ipv6-range", "state-folder", "kubernetes", EPOCH_FILE),
 )
+"""The files that earlier releases have written without a copy. A new sealed file needs no entry."""
 _WRITTEN_AT_EACH_START: Final = (EPOCH_FILE, "last-options.json")
 """Their first copies come from `complete_copies`, so that a start that is refused adds no file."""
 COPY, DAMAGED, LOST = ".copy", ".damaged", ".lost"

@@ -17,7 +17,7 @@ from weavemesh.base import supervision
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
-from weavemesh.base.logs import Event, log
+from weavemesh.base.logs import log
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.host import Host
@@ -148,7 +148,7 @@ class Mirrors:
         self._gone_since = {pod: self._gone_since.get(pod, now) for pod in gone}
         old = {pod for pod, since in self._gone_since.items() if now - since >= GONE_S}
         if old:
-            log(INFO, Event.MIRROR_ENDED, pods=", ".join(sorted(old)), reason="the pod or the collector is gone")
+            log(INFO, "mirror-ended", pods=", ".join(sorted(old)), reason="the pod or the collector is gone")
             with suppress(UserError):  # it is tried again
                 await self._set({pod: mirror for pod, mirror in self._mirrors.items() if pod not in old})
 

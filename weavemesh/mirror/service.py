@@ -1,5 +1,6 @@
 """Answers the requests about traffic mirrors, and reports them in the status."""
 
+import asyncio
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
@@ -43,6 +44,10 @@ class MirrorService(Service):
     async def run(self) -> None:
         mirrors = await self._mirrors.wait()
         await mirrors.run()
+
+    @staticmethod
+    async def clean_up() -> None:
+        await asyncio.to_thread(devices.remove, devices.present())
 
     def answers(self) -> Answers:
         return {requests.START: self.start, requests.STOP: self.stop}

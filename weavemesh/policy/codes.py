@@ -50,3 +50,9 @@ KUBE_PROXY_IPVS = Code(
     cause="This node has network policies, and the interface `kube-ipvs0`.",
     remedy="Set the mode of kube-proxy to nftables or iptables. Then remove `kube-ipvs0`, or restart the node.",
 )
+POLICIES_LOST = Code(
+    name="policies-lost",
+    meaning="The stored network policies of this host are lost. So it denies all connections that no policy allows.",
+    cause="The file `policies` of the state folder and its copy were damaged or removed.",
+    remedy="Apply the policies again, and then run `weavemesh policy delete policies-were-lost`.",
+)

@@ -1,13 +1,13 @@
 """Generates docs/reference from the code (`make docs`). A test checks that the pages are up to date."""
 
 import argparse
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from tests.unit.weavemesh.sample import ailing_report
+from weavemesh.cli.help import all_codes, sections
 from weavemesh.cli.parser import parser
 from weavemesh.config.options import variable
 from weavemesh.metrics.families import families
@@ -62,26 +62,30 @@ Metrics named `weave_…` have the same meaning as in Weave Net.
 | name | type | labels | meaning |
 |---|---|---|---|
 """
+PROBLEMS = """\
+# Problems
+
+Each problem has a code. `weavemesh status`, `weavemesh check`, their `--json`, the log and the metric
+`weavemesh_problem` show it. `weavemesh help CODE` prints the same text as this page. The remedy in the status is more
+exact, because it names your hosts, addresses and files.
+"""
 
 
 def pages() -> dict[str, str]:
     """The text of each page, by file name."""
-    return {"commands.md": commands_page(), "options.md": options_page(), "metrics.md": metrics_page()}
+    return {
+        "commands.md": commands_page(),
+        "options.md": options_page(),
+        "metrics.md": metrics_page(),
+        "problems.md": problems_page(),
+    }
 
 
 def commands_page() -> str:
     """The help of each command."""
     return COMMANDS + "".join(
-        f"\n## {command.prog}\n\n```text\n{_help(command)}```\n" for command in _commands(parser())
+        f"\n## {command.prog}\n\n```text\n{_help(command)}```\n" for command in parser().walk() if not command.commands
     )
-
-
-def _commands(command: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
-    """All commands below this one, without those that only group other commands."""
-    for action in command._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for below in action.choices.values():
-                yield from list(_commands(below)) or [below]
 
 
 def _help(command: argparse.ArgumentParser) -> str:
@@ -91,7 +95,7 @@ def _help(command: argparse.ArgumentParser) -> str:
 
 def options_page() -> str:
     """A table for each group of options of `weavemesh up`."""
-    up = next(_commands(parser()))
+    up = parser(["up"]).commands["up"]
     text = OPTIONS
     for group in up._action_groups[2:]:  # the first two are argparse's own
         rows = "".join(map(_option, group._group_actions))
@@ -107,11 +111,19 @@ def _option(action: argparse.Action) -> str:
 def metrics_page() -> str:
     """A table of all metrics."""
     rows = ""
-    for one in families(full_report()):
-        name = f"{one.name}_total" if one.kind == "counter" else one.name
-        labels = ", ".join(f"`{label}`" for label in one.samples[0].labels)
-        rows += f"| `{name}` | {one.kind} | {labels} | {one.help} |\n"
+    for family in families(full_report()):
+        name = f"{family.name}_total" if family.kind == "counter" else family.name
+        labels = ", ".join(f"`{label}`" for label in family.samples[0].labels)
+        rows += f"| `{name}` | {family.kind} | {labels} | {family.help} |\n"
     return METRICS + rows
+
+
+def problems_page() -> str:
+    """The help for each code."""
+    text = PROBLEMS
+    for code in all_codes():
+        text += f"\n## {code.name}\n\n" + "".join(f"- **{heading}:** {words}\n" for heading, words in sections(code))
+    return text
 
 
 def full_report() -> StatusReport:

@@ -130,7 +130,7 @@ def test_a_user_who_cannot_read_the_folders(pair: tuple[Machine, Machine]) -> No
     one, _ = pair
     one.run("install", "-d", "-m", "700", "/var/lib/weavemesh", "/run/bin")
     # The user changes after the imports, because only root may be able to read Python and the project.
-    program = "import os, sys, weavemesh.cli.cni, weavemesh.cli.down, weavemesh.cli.main as cli;"
+    program = "import os, sys, weavemesh.cli.main as cli;"
     program += "import weavemesh.config.folders; cli.parser(); os.seteuid(65534); sys.exit(cli.main())"
     for command in ("reset", "down --leave", "cni install --bin-dir /run/bin"):
         result = one.run(str(BIN / "python"), "-c", program, *command.split(), check=False)

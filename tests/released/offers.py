@@ -48,15 +48,7 @@ def all_offers() -> dict[str, Table]:
 
 def commands() -> Table:
     """All commands, with their options and positional arguments."""
-    return {command.prog: dict(_arguments(command)) for command in _commands(parser())}
-
-
-def _commands(command: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
-    yield command
-    for action in command._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for below in action.choices.values():
-                yield from _commands(below)
+    return {command.prog: dict(_arguments(command)) for command in parser().walk()}
 
 
 def _arguments(command: argparse.ArgumentParser) -> Iterator[tuple[str, str]]:

@@ -1,16 +1,34 @@
-"""`weavemesh check`: sends packets between pods, and shows where they stop."""
+"""Send packets between pods and to the outside, and show where they stop.
+
+Group: diagnosis
+"""
 
 import argparse
 
 from weavemesh.base.formatting import printable
+from weavemesh.base.problem import UNKNOWN
 from weavemesh.check.requests import CHECK, CheckLine, CheckReport, CheckRequest
-from weavemesh.cli.output import agent_of, print_json
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import agent_of, print_json
 from weavemesh.status.settled_status import settled_status
 
 _RESULTS = {True: "ok", False: "FAILED", None: "-"}
 
 
-def check(arguments: argparse.Namespace) -> int:
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh check web3",
+        more="The agent creates test pods on this host and on the others for some seconds. The exit status is 0 only "
+        "if all packets arrive and a test pod finds names.",
+    )
+    command.add_argument(
+        "peers", nargs="*", metavar="PEER", help="name or address of a peer, pod or container (default: all peers)"
+    )
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     """Let the agent send packets, and print the result. The exit status is 0 only if all packets arrive."""
     client = agent_of(arguments)
     settled_status(client, brief=True)
@@ -32,6 +50,8 @@ def _print(report: CheckReport) -> None:
         print(f"\nProblem: {printable(problem.sentence)}")
         if problem.remedy:
             print(f" Remedy: {printable(problem.remedy)}")
+        if problem.code != UNKNOWN:
+            print(f"   Help: weavemesh help {printable(problem.code)}")
 
 
 def _line(line: CheckLine, width: int) -> str:

@@ -1,19 +1,37 @@
-"""`weavemesh dns` and `weavemesh dns-args`: names in the mesh, and how containers look them up."""
+"""Add, remove or list names in the mesh.
+
+Group: containers
+"""
 
 import argparse
 
-from tabulate import tabulate
-
-from weavemesh.base.formatting import printable
-from weavemesh.cli.output import agent_of, print_json, print_note, print_sentences
+from weavemesh.cli.shared.command import Command, address
+from weavemesh.cli.shared.output import agent_of, print_json, print_note, print_sentences, print_table
 from weavemesh.directory.requests import ask_names
-from weavemesh.dns.client_options import NDOTS
 from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
-from weavemesh.pods.model import GATEWAY_IPV4
-from weavemesh.status.requests import BRIEF, STATUS
 
 
-def add(arguments: argparse.Namespace) -> int:
+def declare(command: Command) -> None:
+    command.has_commands(example="weavemesh dns list")
+    add = command.add_command("add", "add a name for an address")
+    add.runs(
+        _add,
+        example="weavemesh dns add printer 192.168.1.9",
+        more="Hosts and containers have names without it. An address of the mesh gets a name on the host that owns it.",
+    )
+    add.add_argument("name", metavar="NAME", help="the name, with or without the domain of the mesh")
+    add.add_argument("addresses", nargs="+", type=address, metavar="ADDRESS", help="an IPv4 address")
+    remove = command.add_command("remove", "remove a name that was added on this host")
+    remove.runs(_remove, example="weavemesh dns remove printer")
+    remove.add_argument("name", metavar="NAME")
+    remove.add_argument("address", nargs="?", type=address, metavar="ADDRESS", help="only from this one (default: all)")
+    show = command.add_command("list", "list the names that were added, on all hosts")
+    show.runs(_list_names, example="weavemesh dns list", more="`weavemesh ps --all` lists all names.")
+    for action in (add, remove, show):
+        action.add_json()
+
+
+def _add(arguments: argparse.Namespace) -> int:
     """Add a name for each address."""
     client = agent_of(arguments)
     sentences = [
@@ -25,7 +43,7 @@ def add(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def remove(arguments: argparse.Namespace) -> int:
+def _remove(arguments: argparse.Namespace) -> int:
     """Remove a name from one address or from all."""
     request = NameRequest(name=arguments.name, address=arguments.address)
     changed = agent_of(arguments).ask(REMOVE_NAME, request)
@@ -33,26 +51,15 @@ def remove(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def list_names(arguments: argparse.Namespace) -> int:
+def _list_names(arguments: argparse.Namespace) -> int:
     """List the names that were added, on all hosts."""
     names = ask_names(agent_of(arguments), added=True)
     if arguments.json:
         print_json(names)
     elif names:
-        headers = ["NAME", "ADDRESS", "ADDED ON", "NO ANSWER BECAUSE"][: 4 if any(one.conflict for one in names) else 3]
-        cells = ((one.name, one.addresses[0], one.nickname or one.peer, one.conflict or "") for one in names)
-        rows = [[printable(text) for text in row[: len(headers)]] for row in cells]
-        print(tabulate(rows, headers=headers, tablefmt="plain", disable_numparse=True))
+        columns = 4 if any(name.conflict for name in names) else 3
+        rows = [(name.name, name.addresses[0], name.nickname or name.peer, name.conflict or "") for name in names]
+        print_table(["NAME", "ADDRESS", "ADDED ON", "NO ANSWER BECAUSE"][:columns], [row[:columns] for row in rows])
     else:
         print_note("no names were added with `weavemesh dns add`; `weavemesh ps --all` lists hosts and containers")
-    return 0
-
-
-def dns_args(arguments: argparse.Namespace) -> int:
-    """Print the options with which a container looks up names at this host. Nothing if the host does not answer."""
-    dns = agent_of(arguments).ask(STATUS, BRIEF).dns
-    options = [] if dns is None else [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}", f"--dns-option={NDOTS}"]
-    if dns is None and not arguments.json:
-        print_note("this host runs no DNS server, so there are no options for containers")
-    print_json(options) if arguments.json else print(*options)
     return 0

@@ -1,4 +1,7 @@
-"""`weavemesh flows`: prints who talks with whom on this host, and what network policies deny."""
+"""List the connections of this host's pods and containers, and what network policies deny.
+
+Group: traffic
+"""
 
 import argparse
 import time
@@ -13,9 +16,10 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, protocol_and_port, size
 from weavemesh.base.request import Poll
-from weavemesh.cli.capture import pod_of_this_host
-from weavemesh.cli.output import NEWS_S, agent_of, print_json, print_note
-from weavemesh.cli.reader import ending_with_reader
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.find_pod import pod_of_this_host
+from weavemesh.cli.shared.output import NEWS_S, agent_of, print_json, print_note
+from weavemesh.cli.shared.reader import ending_with_reader
 from weavemesh.directory.requests import ask_names, names_called
 from weavemesh.flows.requests import FLOW_NEWS, FLOWS, Flow
 from weavemesh.status.explain import domain_of
@@ -30,7 +34,22 @@ NAMES_INTERVAL_S: Final = 2.0
 """With --follow, the addresses of a name are looked up again after this time."""
 
 
-def flows(arguments: argparse.Namespace) -> int:
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh flows --follow --pod shop/web",
+        more="It lists the connections that the kernel holds now, and the last denied ones. With --follow, it prints "
+        "connections when they begin and when the kernel forgets them, for TCP two minutes after their end. If "
+        "another host denies a connection, it is unanswered here, and denied there.",
+    )
+    command.add_argument("--follow", action="store_true", help="print what happens from now on, until interrupted")
+    command.add_argument("--pod", metavar="NAME", help="only from or to this pod, container or address")
+    command.add_argument("--to", metavar="NAME", help="only to this pod, container, host or address")
+    command.add_argument("--dropped", action="store_true", help="only what is denied or not answered")
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     """Print the connections that the kernel holds now, or with `--follow` what happens from now on."""
     client = agent_of(arguments)
     if arguments.follow:
@@ -38,16 +57,16 @@ def flows(arguments: argparse.Namespace) -> int:
             _follow(client, arguments)
     answer = client.ask(FLOWS)
     addresses = _addresses(client, arguments)
-    found = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
+    wanted = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
     if arguments.json:
-        print_json(found)
-    elif found:
-        print("\n".join(lines([HEADERS, *map(row, found)], [])))
+        print_json(wanted)
+    elif wanted:
+        print("\n".join(lines([HEADERS, *map(row, wanted)], [])))
     else:
         print_note("the pods of this host have no such connections")
-    if not found:
+    if not wanted:
         _note_other_names(client, arguments)
-    lost = next((flow for flow in found if flow.state == "unanswered" and not flow.protocol.isdigit()), None)
+    lost = next((flow for flow in wanted if flow.state == "unanswered" and not flow.protocol.isdigit()), None)
     if lost is not None and not arguments.json:
         question = f"{lost.source} {lost.destination} {protocol_and_port(lost.protocol, lost.port)}"
         print_note(f"for unanswered connections, ask why, for example `weavemesh why {question}`")
@@ -74,12 +93,12 @@ def _follow(client: ApiClient, arguments: argparse.Namespace) -> NoReturn:
                 print_note(note)
         if answer.flows and time.monotonic() >= next_names_at:
             addresses, next_names_at = _addresses(client, arguments), time.monotonic() + NAMES_INTERVAL_S
-        found = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
-        if found:
+        wanted = [flow for flow in answer.flows if _is_wanted(flow, arguments, addresses)]
+        if wanted:
             texts = (
-                [msgspec.json.encode(flow).decode() for flow in found]
+                [msgspec.json.encode(flow).decode() for flow in wanted]
                 if arguments.json
-                else lines(map(row, found), widths)
+                else lines(map(row, wanted), widths)
             )
             print("\n".join(texts), flush=True)
         missed += answer.missed
@@ -96,7 +115,7 @@ def _addresses(client: ApiClient, arguments: argparse.Namespace) -> Mapping[str,
         return {}
     names, domain = ask_names(client, *texts), domain_of(client.ask(STATUS, BRIEF))
     return {
-        text: {address for one in names_called(names, text, domain=domain) for address in one.addresses}
+        text: {address for name in names_called(names, text, domain=domain) for address in name.addresses}
         for text in texts
     }
 

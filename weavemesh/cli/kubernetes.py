@@ -1,6 +1,8 @@
-"""`weavemesh kubernetes …`: what the pods of the DaemonSets run, their probes, and the removal from a node.
+"""Commands that the pods of weavemesh run on Kubernetes (see `weavemesh manifest`).
 
 The logic is in `weavemesh.kube`. This module adds the folders, the CNI plugin and the process.
+
+Group: kubernetes
 """
 
 import argparse
@@ -14,15 +16,41 @@ from typing import NoReturn
 
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
-from weavemesh.cli import cni
-from weavemesh.cli.output import agent_of, print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.shared.command import Command, Run
+from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, run_dir, state_dir
+from weavemesh.cni import installation
 from weavemesh.config.options import environment_options
 
 POD_POLL_S = 2.0
 """Time between two checks whether all pods of the node are deleted."""
 
 
-def agent(arguments: argparse.Namespace) -> int:
+def declare(command: Command) -> None:
+    command.has_commands(
+        example="weavemesh kubernetes ready",
+        more="Options of `weavemesh up` are set as environment variables. The API server names the other nodes.",
+    )
+
+    def add_part(name: str, run: Run, summary: str) -> Command:
+        part = command.add_command(name, summary)
+        part.runs(run, example=f"weavemesh kubernetes {name}")
+        return part
+
+    agent = add_part("agent", _agent, "run the agent of this node")
+    wireguard = add_part("wireguard", _wireguard, "run wireguard-go for the agent if the kernel has no WireGuard")
+    wireguard.add_argument("--interface", default="wm0", help="name of the WireGuard device (default: wm0)")
+    add_part("alive", _alive, "check whether the agent of this node answers (liveness probe)")
+    add_part("ready", _ready, "check whether this node is in the mesh (startup probe)")
+    uninstall = add_part("uninstall", _uninstall, "remove weavemesh from this node when its pods are deleted")
+    uninstall.add_argument("--no-wait", dest="wait", action="store_false", help="do not wait for the pods")
+    uninstall.add_argument("--stay", action="store_true", help="then keep running, as a pod of a DaemonSet must")
+    for part in (agent, uninstall):
+        part.add_state_dir()
+        part.add_cni_folders()
+        part.set_defaults(interface=None)
+
+
+def _agent(arguments: argparse.Namespace) -> int:
     """Run the agent of this node until it is stopped."""
     from weavemesh.agent.agent import run_agent
     from weavemesh.config.weavenet import translate
@@ -34,7 +62,7 @@ def agent(arguments: argparse.Namespace) -> int:
     environment = dict(os.environ)  # the agent removes the secret from os.environ, and a restart needs it
     folders = Folders(state_dir(arguments), run_dir(arguments))
     installer = Installer(
-        executables=lambda: _print(cni.install_executables(Path(arguments.bin_dir))),
+        executables=lambda: _print(installation.install_executables(Path(arguments.bin_dir))),
         configuration=lambda: _install_configuration(arguments),
     )
     restart = run_on_node(
@@ -51,20 +79,20 @@ def agent(arguments: argparse.Namespace) -> int:
 
 
 def _install_configuration(arguments: argparse.Namespace) -> None:
-    chain, missing = cni.chained_plugins(Path(arguments.bin_dir))
-    _print([*missing, *cni.install_configuration(Path(arguments.conf_dir), force=True, chain=chain)])
+    chain, missing = installation.chained_plugins(Path(arguments.bin_dir))
+    _print([*missing, *installation.install_configuration(Path(arguments.conf_dir), force=True, chain=chain)])
 
 
 def _restart(arguments: argparse.Namespace, environment: dict[str, str], *, has_left: bool) -> NoReturn:
     """Run the same command with the same environment again; after leaving the mesh, without the old state."""
     if has_left:
-        from weavemesh.cli.down import remove_from_host
+        from weavemesh.cli.shared.removal import remove_from_host
 
         _print(["this peer has left the mesh and starts again as a new peer", *remove_from_host(arguments)])
     os.execve(sys.executable, sys.orig_argv, environment)
 
 
-def wireguard(arguments: argparse.Namespace) -> int:
+def _wireguard(arguments: argparse.Namespace) -> int:
     """Run wireguard-go for the agent of this node if the kernel has no WireGuard."""
     from weavemesh.kube.wireguard_pod import become_idle, become_wireguard, is_needed
 
@@ -75,38 +103,38 @@ def wireguard(arguments: argparse.Namespace) -> int:
     become_wireguard(arguments.interface)
 
 
-def alive(arguments: argparse.Namespace) -> int:
+def _alive(arguments: argparse.Namespace) -> int:
     """Liveness probe: the exit status is 0 if the agent answers."""
     agent_of(arguments).ask(READY)
     return 0
 
 
-def ready(arguments: argparse.Namespace) -> int:
+def _ready(arguments: argparse.Namespace) -> int:
     """Startup probe: the exit status is 0 if the agent is in the mesh. Otherwise it prints what the agent waits for."""
     readiness = agent_of(arguments).ask(READY)
     if readiness.refusal is not None:
-        raise UserError(readiness.refusal.sentence, remedy=readiness.refusal.remedy)
+        raise UserError.of(readiness.refusal)
     print_sentences(readiness.steps[-1:], as_json=False)
     return 0 if readiness.ready else 1
 
 
-def uninstall(arguments: argparse.Namespace) -> int:
+def _uninstall(arguments: argparse.Namespace) -> int:
     """Remove weavemesh from this node, in an order in which pods can still be deleted."""
     from weavemesh.agent.cleanup import pods_left
-    from weavemesh.cli.down import remove_from_host
+    from weavemesh.cli.shared.removal import remove_from_host
 
-    _print(cni.retire_configuration(Path(arguments.conf_dir)))
+    _print(installation.retire_configuration(Path(arguments.conf_dir)))
     # The kubelet can delete a pod only while the configuration and the executable exist.
     while left := asyncio.run(pods_left()):
         print_note(f"waiting for {left} {'pod' if left == 1 else 'pods'} of this node to be deleted")
         if not arguments.wait:
             break
         time.sleep(POD_POLL_S)
-    _print(cni.remove_configuration(Path(arguments.conf_dir), force=True))
+    _print(installation.remove_configuration(Path(arguments.conf_dir), force=True))
     _print(remove_from_host(arguments))
     if not left:
-        _print(cni.remove_executables(Path(arguments.bin_dir)))
-        _print(cni.remove_results(cni.RESULTS))
+        _print(installation.remove_executables(Path(arguments.bin_dir)))
+        _print(installation.remove_results(installation.RESULTS))
     _print(["weavemesh is removed from this node"])
     if arguments.stay:
         from weavemesh.kube.wireguard_pod import become_idle

@@ -3,18 +3,21 @@
 import argparse
 import errno
 import gc
-import importlib
 import io
 import os
 import sys
-from collections.abc import Callable, Sequence
-from typing import cast
+from collections.abc import Sequence
 
+from weavemesh.base import codes
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.cli.parser import UsageError, parser
+from weavemesh.base.problem import UNKNOWN
+from weavemesh.cli.parser import parser
+from weavemesh.cli.shared.command import UsageError
 
 INTERRUPTED_STATUS = 130
 """128 + SIGINT, as in shells."""
+_WITHOUT_HELP = (codes.WRONG_USAGE.name, codes.REFUSED.name, UNKNOWN)
+"""The help for these codes says no more than the error itself."""
 _SYSTEM_FOLDERS = ("/usr/sbin", "/sbin")
 """iptables and other programs are here. `su` and cron leave these folders out of PATH."""
 
@@ -28,10 +31,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     _prepare()
     try:
         arguments = _parse(sys.argv[1:] if argv is None else argv)
-        status = _command(arguments.run)(arguments)
+        status: int = arguments.run(arguments)
         sys.stdout.flush()
     except UserError as error:
         print(f"weavemesh: {error}", file=sys.stderr)
+        if error.problem.code not in _WITHOUT_HELP:
+            print(f"see also `weavemesh help {error.problem.code}`", file=sys.stderr)
         return error.exit_status
     except KeyboardInterrupt:
         print("weavemesh: interrupted", file=sys.stderr)
@@ -54,7 +59,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _prepare() -> None:
     """Complete PATH, and make sure that all characters can be printed."""
     folders = os.environ.get("PATH", os.defpath).split(os.pathsep)
-    os.environ["PATH"] = os.pathsep.join([*folders, *(one for one in _SYSTEM_FOLDERS if one not in folders)])
+    os.environ["PATH"] = os.pathsep.join([*folders, *(path for path in _SYSTEM_FOLDERS if path not in folders)])
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - None if the caller has closed it
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack characters of a nickname
@@ -62,21 +67,14 @@ def _prepare() -> None:
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
     """The parsed arguments. UserError if they are wrong; for a command of Weave Net, it names the command to use."""
-    if not argv or argv[0] == "help":
-        argv = [*argv[1:], "--help"]
+    command = [word for word in argv if not word.startswith("-")][:1]
     try:
-        return parser().parse_args(argv)
+        return parser(command).parse_args(argv or ["--help"])
     except UsageError as error:
-        from weavemesh.cli.weavenet import counterpart
+        from weavemesh.cli.shared.weavenet import counterpart
 
         if answer := counterpart(argv):
-            command, reason = answer
-            raise UserError(reason, remedy=f"type `{command}`", exit_status=2) from error
+            replacement, reason = answer
+            raise UserError(reason, remedy=f"type `{replacement}`", exit_status=2) from error
         sys.stderr.write(error.usage)
         raise
-
-
-def _command(run: str) -> Callable[[object], int]:
-    """The function of a command, from "module:function"."""
-    module, _, function = run.partition(":")
-    return cast("Callable[[object], int]", getattr(importlib.import_module(f"weavemesh.cli.{module}"), function))

@@ -1,7 +1,9 @@
-"""`weavemesh manifest`: prints the Kubernetes manifest with the given options, for `kubectl apply -f -`.
+"""Print the Kubernetes manifest that runs weavemesh on all nodes of a cluster.
 
 The options are checked like those of `weavemesh up`. The cluster secret comes from a file or from standard input, never
 from an argument: all users of a machine can see the arguments of a process.
+
+Group: kubernetes
 """
 
 import argparse
@@ -15,8 +17,9 @@ from msgspec.structs import replace
 import weavemesh
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
+from weavemesh.cli.shared.command import Command
 from weavemesh.config.agent_config import check
-from weavemesh.config.options import parsed_options, variable
+from weavemesh.config.options import add_flags, parsed_options, variable
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.kube.manifest import render
 
@@ -30,8 +33,31 @@ _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
 _STDIN_BYTES_MAX: Final = 8192
 
 
-def manifest(arguments: argparse.Namespace) -> int:
-    """Print the manifest."""
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh manifest --ipalloc-range 10.64.0.0/12 >weavemesh.yaml",
+        more="Other options can be added to the manifest, as environment variables of the agent.",
+    )
+    command.add_argument(
+        "--encryption-secret",
+        metavar="FILE",
+        help="include the cluster secret from this file (-: from standard input), and keep the output private",
+    )
+    command.add_argument(
+        "--force-weak-secret", action="store_true", default=None, help="accept a secret that a person chose"
+    )
+    command.add_argument(
+        "--own-node-policy",
+        action="store_true",
+        help="include a policy that lets each agent change only its own Node object (Kubernetes 1.30 or newer)",
+    )
+    command.add_argument("--namespace", default="weavemesh", help="namespace of the objects (default: weavemesh)")
+    command.add_argument("--image", help="name of the container image, as in your registry")
+    add_flags(command, only_common=True)
+
+
+def run(arguments: argparse.Namespace) -> int:
     given = replace(parsed_options(arguments), force_weak_secret=None)
     # The default nickname is the name of this machine, which has nothing to do with the nodes.
     node = replace(given, nickname="node")

@@ -1,22 +1,41 @@
-"""`weavemesh mirror`: copies the packets of a pod or container of this host to a collector."""
+"""Copy the packets of a pod or container of this host to a collector, or list all mirrors.
+
+Group: traffic
+"""
 
 import argparse
-
-from tabulate import tabulate
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.cli.capture import pod_of_this_host
-from weavemesh.cli.output import agent_of, print_json, print_note, print_sentences
+from weavemesh.cli.shared.command import Command, port
+from weavemesh.cli.shared.find_pod import pod_of_this_host
+from weavemesh.cli.shared.output import agent_of, print_json, print_note, print_sentences, print_table
 from weavemesh.directory.requests import ask_names, names_called
 from weavemesh.mirror.requests import LIST, START, STOP, MirrorRequest, UnmirrorRequest
 from weavemesh.status.explain import domain_of
 from weavemesh.status.requests import BRIEF, STATUS
 
 
-def mirror(arguments: argparse.Namespace) -> int:
-    """Start or stop a mirror, or list all mirrors of this host."""
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh mirror shop/web --to monitoring/suricata",
+        more="The collector gets all packets from and to the pod in VXLAN packets, at UDP port 4789, through the "
+        "encrypted mesh. This continues after a restart. It ends with --stop, or if the pod or the collector is gone "
+        "for 10 minutes.",
+    )
+    command.add_argument("name", nargs="?", metavar="NAME", help="name or address of a pod or container")
+    action = command.add_mutually_exclusive_group()
+    action.add_argument("--to", metavar="COLLECTOR", help="name or address of a host, pod or container in the mesh")
+    action.add_argument("--stop", action="store_true", help="no longer copy the packets of this pod")
+    command.add_argument(
+        "--port", type=port, metavar="PROTOCOL/PORT", help="copy only packets from or to this port, such as tcp/80"
+    )
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     client = agent_of(arguments)
     if arguments.name is None:
         if arguments.to or arguments.stop or arguments.port:
@@ -24,9 +43,9 @@ def mirror(arguments: argparse.Namespace) -> int:
         return _list(client, as_json=arguments.json)
     if arguments.stop:
         report = client.ask(STATUS)
-        mirrors = [one.pod for one in client.ask(LIST).mirrors]
-        found = names_called(ask_names(client, arguments.name), arguments.name, domain=domain_of(report))
-        addresses = {one.addresses[0] for one in found}
+        mirrors = [mirror.pod for mirror in client.ask(LIST).mirrors]
+        names = names_called(ask_names(client, arguments.name), arguments.name, domain=domain_of(report))
+        addresses = {name.addresses[0] for name in names}
         named = [pod for pod in mirrors if arguments.name in (pod, pod.rpartition("/")[2])] or [
             pod.pod for pod in report.pods if pod.pod and pod.addresses[0] in addresses
         ]
@@ -52,17 +71,16 @@ def _list(client: ApiClient, *, as_json: bool) -> int:
         names = {peer.name: peer.nickname or peer.name for peer in client.ask(STATUS, BRIEF).peers}
         rows = [
             (
-                one.pod,
-                one.port or "all",
-                one.collector,
-                names.get(one.host, one.host),
-                one.address or "gone",
-                one.vni or "",
+                mirror.pod,
+                mirror.port or "all",
+                mirror.collector,
+                names.get(mirror.host, mirror.host),
+                mirror.address or "gone",
+                mirror.vni or "",
             )
-            for one in mirrors
+            for mirror in mirrors
         ]
-        table = [[printable(str(cell)) for cell in row] for row in rows]
-        print(tabulate(table, headers=["POD", "PORT", "COLLECTOR", "HOST", "ADDRESS", "VNI"], tablefmt="plain"))
+        print_table(["POD", "PORT", "COLLECTOR", "HOST", "ADDRESS", "VNI"], rows)
     else:
         print_note("no packets are copied")
     return 0

@@ -1,17 +1,25 @@
-"""`weavemesh policy`: network policies on hosts without Kubernetes."""
+"""Restrict which containers can connect to each other.
+
+Group: traffic
+"""
 
 import argparse
 import glob
 import os
+import time
 from pathlib import Path
+from typing import Final, NoReturn
 
-from tabulate import tabulate
+import msgspec
 
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import printable
-from weavemesh.cli.output import agent_of, print_json, print_note, print_sentences
-from weavemesh.policy.requests import APPLY, DELETE, POLICIES, ApplyRequest, DeleteRequest
+from weavemesh.base.formatting import printable, protocol_and_port
+from weavemesh.base.request import Poll
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import NEWS_S, agent_of, print_json, print_note, print_sentences, print_table
+from weavemesh.cli.shared.reader import ending_with_reader
+from weavemesh.policy.requests import APPLY, DELETE, DENIALS, POLICIES, ApplyRequest, DeleteRequest, Denial, DeniedEnd
 
 _SUFFIXES = (".json", ".yaml", ".yml")
 _FILE_BYTES_MAX = 64 << 20
@@ -19,19 +27,66 @@ _FILE_BYTES_MAX = 64 << 20
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 
 
-def apply(arguments: argparse.Namespace) -> int:
+PAUSE_S: Final = 1.0
+"""Packets of the same connection within this time are one line."""
+_POLICY_EXAMPLE = """\
+weavemesh policy apply database.yaml
+
+  policies:                  # the short form, in database.yaml
+    database:
+      for: app=db            # labels, as `kubectl -l` reads them; `any` is every container
+      in:                    # or `any`, or `none`; `out` with `to` is for the other direction
+        - from: app=web      # or `any`, or networks: [10.0.0.0/8, "!10.1.0.0/16"]
+          ports: tcp/5432    # or several: [tcp/5000-5999, udp/53]
+"""
+
+
+def declare(command: Command) -> None:
+    command.has_commands(example="weavemesh policy apply database.yaml", more="On Kubernetes, use kubectl.")
+    apply = command.add_command("apply", "add network policies to this host, or replace those of the same name")
+    apply.runs(
+        _apply,
+        example=_POLICY_EXAMPLE,
+        more="A file can contain NetworkPolicies, ClusterNetworkPolicies, and policies in a short form, also in lists "
+        "as `kubectl get -o yaml` prints them. Other objects of Kubernetes are skipped. The policies count for "
+        "the containers of this host, and of hosts that run with `--policy-from` and the name of this host.",
+    )
+    apply.add_argument("-f", action="store_true", help=argparse.SUPPRESS)
+    apply.add_argument("--filename", action="append", help=argparse.SUPPRESS)
+    apply.add_argument("-R", "--recursive", action="store_true", help="also read the folders in a folder")
+    apply.add_argument(
+        "files", nargs="*", metavar="FILE", help="YAML or JSON: a file, a folder, or - for standard input"
+    )
+    apply.gets_stray_words = "files"  # `-f one -f other`, as for kubectl
+    delete = command.add_command("delete", "delete network policies that were applied on this host")
+    delete.runs(_delete, example="weavemesh policy delete database")
+    delete.add_argument("names", nargs="+", metavar="NAME")
+    show = command.add_command("list", "list the network policies that count on this host")
+    show.runs(_list_policies, example="weavemesh policy list")
+    watch = command.add_command("watch", "print connections that network policies deny, until interrupted")
+    watch.runs(
+        _watch,
+        example="weavemesh policy watch",
+        more="It begins with the last ones. A connection is denied on the host of the pod whose policies forbid it, so "
+        "run this there. The number at the end of a line counts the packets.",
+    )
+    for action in (apply, delete, show, watch):
+        action.add_json()
+
+
+def _apply(arguments: argparse.Namespace) -> int:
     """Add or replace the policies of some files, all or none."""
     from weavemesh.policy.files import PolicyFiles  # not at the top: YAML takes 20 ms to load
 
     names = [*arguments.files, *(arguments.filename or ())]
     if not names:
         raise UserError("no file is given", remedy="name one, or - for standard input", exit_status=2)
-    found = PolicyFiles()
+    files = PolicyFiles()
     for name in dict.fromkeys(file for given in names for file in _files(given, is_recursive=arguments.recursive)):
-        found.add(_text(name), name=_shown(name))
-    for note in found.notes():
+        files.add(_text(name), name=_shown(name))
+    for note in files.notes():
         print_note(note)
-    if not found.documents:
+    if not files.documents:
         has_folder = not arguments.recursive and any(map(os.path.isdir, names))
         raise UserError(
             f"no network policy is in {', '.join(map(_shown, names))}",
@@ -39,7 +94,7 @@ def apply(arguments: argparse.Namespace) -> int:
             if has_folder
             else "see `weavemesh policy apply --help`",
         )
-    applied = agent_of(arguments).ask(APPLY, ApplyRequest(documents=tuple(found.documents)))
+    applied = agent_of(arguments).ask(APPLY, ApplyRequest(documents=tuple(files.documents)))
     if arguments.json:
         print_json(applied)
     else:
@@ -47,7 +102,7 @@ def apply(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def delete(arguments: argparse.Namespace) -> int:
+def _delete(arguments: argparse.Namespace) -> int:
     """Delete policies that were applied on this host."""
     request = DeleteRequest(names=tuple(arguments.names))
     changed = agent_of(arguments).ask(DELETE, request)
@@ -55,20 +110,48 @@ def delete(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def list_policies(arguments: argparse.Namespace) -> int:
+def _list_policies(arguments: argparse.Namespace) -> int:
     """List the policies that count on this host."""
     policies = agent_of(arguments).ask(POLICIES)
     if arguments.json:
         print_json(policies)
     elif policies:
         rows = [
-            (printable(one.name), printable(one.selects), one.pods, _SOURCES.get(one.source) or printable(one.source))
-            for one in policies
+            (policy.name, policy.selects, policy.pods, _SOURCES.get(policy.source, policy.source))
+            for policy in policies
         ]
-        print(tabulate(rows, headers=["NAME", "SELECTS", "PODS HERE", "APPLIED ON"], tablefmt="plain"))
+        print_table(["NAME", "SELECTS", "PODS HERE", "APPLIED ON"], rows)
     else:
         print_note("no network policy counts on this host; `weavemesh policy apply FILE` adds one")
     return 0
+
+
+@ending_with_reader()
+def _watch(arguments: argparse.Namespace) -> NoReturn:
+    """Print the last denied connections, and then new ones until interrupted."""
+    client, known = agent_of(arguments), 0
+    if not arguments.json and not client.ask(DENIALS).denials:
+        print_note("no connection was denied on this host lately; waiting for the next one")
+    while True:
+        recent = client.ask(DENIALS, Poll(known=known, wait_s=NEWS_S))
+        for denial in recent.denials:
+            print(msgspec.json.encode(denial).decode() if arguments.json else denial_line(denial), flush=True)
+        known = recent.known
+        time.sleep(PAUSE_S)
+
+
+def denial_line(denial: Denial) -> str:
+    """A denied connection for people."""
+    at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(denial.last_at))
+    what = protocol_and_port(denial.protocol, denial.port)
+    verb = "denied" if denial.dropped else "would be denied"
+    why = f"{denial.direction} rules of {', '.join(denial.policies)}" if denial.policies else denial.reason
+    count = f"  \N{MULTIPLICATION SIGN}{denial.count}" if denial.count > 1 else ""
+    return printable(f"{at}  {_end(denial.client)} → {_end(denial.server)}  {what}  {verb}: {why}{count}")
+
+
+def _end(end: DeniedEnd) -> str:
+    return end.address if end.name is None else f"{end.name} ({end.address})"
 
 
 def _files(name: str, *, is_recursive: bool) -> list[str]:

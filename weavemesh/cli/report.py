@@ -1,7 +1,9 @@
-"""`weavemesh report`: prints the data for a bug report as JSON, without secrets. It also works if the agent is dead.
+"""Print the data for a bug report as JSON, without secrets.
 
 The report should contain no secret in the first place. To be sure, all secrets of this host are also searched for in
 the text and replaced.
+
+Group: diagnosis
 """
 
 import argparse
@@ -19,7 +21,8 @@ from weavemesh import __version__
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.cli.output import json_text, run_dir, state_dir
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import json_text, run_dir, state_dir
 from weavemesh.config.options import OPTIONS_FILE, environment_options, saved_options
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
 from weavemesh.status.requests import REPORT
@@ -35,7 +38,12 @@ _SECRET_CHARACTERS_MIN = 8
 _REDACTED = "[redacted]"
 
 
-def report(arguments: argparse.Namespace) -> int:
+def declare(command: Command) -> None:
+    command.runs(run, example="weavemesh report > report.json")
+    command.add_state_dir()
+
+
+def run(arguments: argparse.Namespace) -> int:
     """Print the report. The exit status is 3 if no agent runs, and 1 if it did not answer."""
     run, state = run_dir(arguments), state_dir(arguments)
     status, agent, failure = 0, None, None
@@ -110,11 +118,11 @@ def _release() -> str:
 def _libraries() -> dict[str, str]:
     from importlib.metadata import PackageNotFoundError, version
 
-    found: dict[str, str] = {}
+    versions: dict[str, str] = {}
     for name in ("pyroute2-minimal", "cryptography", "asyncio-dgram", "msgspec", "h11", "tabulate"):
         with suppress(PackageNotFoundError):
-            found[name] = version(name)
-    return found
+            versions[name] = version(name)
+    return versions
 
 
 def _options(state: Path) -> object:

@@ -1,13 +1,25 @@
-"""`weavemesh rotate-key`: replaces the WireGuard key of this host."""
+"""Replace the WireGuard key of this host; no packet is lost.
+
+Group: setup
+"""
 
 import argparse
 
-from weavemesh.cli.output import agent_of, print_sentences
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import agent_of, print_sentences
 from weavemesh.control.requests import ROTATE_KEY
 
 
-def rotate_key(arguments: argparse.Namespace) -> int:
-    """Let the agent make a new key and publish it."""
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh rotate-key",
+        more="With `weavemesh up --rotate-key-every 30d` this happens automatically.",
+    )
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     changed = agent_of(arguments).ask(ROTATE_KEY)
     print_sentences(changed.sentences, as_json=arguments.json)
     return 0

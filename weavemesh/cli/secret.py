@@ -1,6 +1,8 @@
-"""`weavemesh secret`: creates a cluster secret, shows its fingerprint, or replaces it.
+"""Create the cluster secret, show its fingerprint, or replace it.
 
 It never prints an existing secret. `weavemesh.credentials.accepted_secrets` explains how a secret is replaced.
+
+Group: setup
 """
 
 import argparse
@@ -9,15 +11,37 @@ from pathlib import Path
 
 from weavemesh.api.client import AgentNotRunning
 from weavemesh.base.errors import UserError
-from weavemesh.cli.output import agent_of, print_json, print_sentences, state_dir
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import agent_of, print_json, print_sentences, state_dir
 from weavemesh.config.kept import last_options
 from weavemesh.control.requests import RELOAD_SECRETS
-from weavemesh.credentials import accepted_secrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
 
 
-def secret(arguments: argparse.Namespace) -> int:
-    """Create a secret, show a fingerprint, or do one step of a rotation."""
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh secret --write && weavemesh secret fingerprint",
+        more="A host needs the cluster secret to join the mesh. All hosts have the same one. `rotate` replaces it "
+        "while the mesh runs: it creates a second secret, and both are accepted. Copy its file to all hosts, and run "
+        "`rotate` there, too. When `weavemesh status` says that all hosts accept it, run `rotate --forget` on each "
+        "host.",
+    )
+    command.add_argument("action", nargs="?", choices=("new", "fingerprint", "rotate"), default="new")
+    command.add_argument(
+        "--write",
+        nargs="?",
+        const="",
+        metavar="FILE",
+        help="write the secret to a file that only root can read (default: /etc/weavemesh/secret)",
+    )
+    command.add_argument("--force", action="store_true", help="replace an existing file")
+    command.add_argument("--secret-file", metavar="FILE", help="fingerprint, rotate: the file with the secret")
+    command.add_argument("--forget", action="store_true", help="rotate: accept only the new secret")
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     if arguments.action == "rotate":
         return _rotate(arguments)
     if arguments.forget:
@@ -47,6 +71,8 @@ def _file(arguments: argparse.Namespace) -> Path:
 
 
 def _rotate(arguments: argparse.Namespace) -> int:
+    from weavemesh.credentials import accepted_secrets  # not at the top: it loads cryptography
+
     if arguments.write is not None:
         raise UserError("'secret rotate' takes no --write", remedy="leave out --write", exit_status=2)
     path = _file(arguments)

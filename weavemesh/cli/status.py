@@ -1,16 +1,31 @@
-"""`weavemesh status`: shows the state of the mesh, or one part of it."""
+"""Show the state of this host and of the mesh, and all problems.
+
+Group: diagnosis
+"""
 
 import argparse
 import sys
 
-from weavemesh.cli.output import agent_of, print_json
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import agent_of, print_json
 from weavemesh.status import text
 from weavemesh.status.report import StatusReport
 from weavemesh.status.requests import ALL_FIELDS
 from weavemesh.status.settled_status import settled_status
 
 
-def status(arguments: argparse.Namespace) -> int:
+def declare(command: Command) -> None:
+    command.runs(run, example="weavemesh status peers", more="The exit status is 0 only if all is well.")
+    command.add_argument(
+        "part",
+        nargs="?",
+        choices=("peers", "connections", "targets", "ipam", "pods"),
+        help="show only this part, in full",
+    )
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     """Print the status. The exit status is 0 only if all is well, whichever part is shown."""
     client = agent_of(arguments)
     report = settled_status(client, brief=arguments.part in (None, "targets", "pods"))

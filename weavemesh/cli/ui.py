@@ -1,17 +1,28 @@
-"""`weavemesh ui`: serves the live map until it is interrupted, or its ssh or `kubectl exec` has ended."""
+"""Show the hosts, tunnels and containers of the mesh in a browser.
+
+Group: diagnosis
+"""
 
 import argparse
 import asyncio
 import gc
 
-from weavemesh.cli.output import agent_of
-from weavemesh.cli.reader import STDERR, ending_with_reader
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import agent_of
+from weavemesh.cli.shared.reader import STDERR, ending_with_reader
 from weavemesh.status.requests import BRIEF, STATUS
 from weavemesh.ui.server import MapServer
 
 
-def ui(arguments: argparse.Namespace) -> int:
-    """Print the address of the page, and serve it."""
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh ui",
+        more="It prints the address of the page, which only browsers on this host can open, and runs until Ctrl-C.",
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
     agent = agent_of(arguments)
     agent.ask(STATUS, BRIEF)  # an error is better seen here than in the browser
     server = MapServer(agent)

@@ -1,8 +1,10 @@
-"""`weavemesh up`: starts the agent, or connects a running one to more hosts.
+"""Start the agent and join the mesh, or connect a running agent to more hosts.
 
 It checks all options before it starts anything. To run the agent in the background, it starts itself again with
 `--foreground` (`weavemesh.agent.background`) and waits until that process is ready. If a systemd service is in charge
 of the agent, it starts that instead (`weavemesh.agent.systemd_service`).
+
+Group: setup
 """
 
 import argparse
@@ -26,12 +28,22 @@ from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Poll
 from weavemesh.base.state_folder import DEFAULT_FOLDER
-from weavemesh.cli.connect import normalized
-from weavemesh.cli.output import agent_of, print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.parser import parser
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.shared.targets import normalized
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing
 from weavemesh.config.kept import KEPT, kept_options, last_options
-from weavemesh.config.options import Options, discard_start, environment_options, flag_of, merge, parsed_options
+from weavemesh.config.options import (
+    Options,
+    add_flags,
+    discard_start,
+    environment_options,
+    flag_of,
+    merge,
+    parsed_options,
+)
 from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.status.requests import BRIEF, STATUS
@@ -46,8 +58,36 @@ _NO_RESTART_STATUS = 2
 """systemd does not restart the service after this exit status, which wrong options also have."""
 
 
-def up(arguments: argparse.Namespace) -> int:
-    """Start the agent and wait until it is ready."""
+def declare(command: Command) -> None:
+    command.runs(
+        run,
+        example="weavemesh up host1 host2:7000 --nickname web3",
+        more="Hosts, address ranges, port, interface, state folder and secret file are kept from the last start. All "
+        "other options count only if they are given again. Where the systemd service is enabled, it starts the "
+        "service, whose options are in /etc/weavemesh/options. A first start without hosts creates a new mesh. "
+        "Hosts that name each other create one mesh together. Each option can also be set as an environment variable: "
+        "--ipalloc-range as WEAVEMESH_IPALLOC_RANGE.",
+    )
+    command.add_argument(
+        "targets", nargs="*", metavar="HOST[:PORT]", help="a host of the mesh; the other hosts are found automatically"
+    )
+    command.add_argument(
+        "--foreground", action="store_true", help="run the agent in this process, as in a systemd service"
+    )
+    command.add_argument("--no-resume", action="store_true", help="do not use the kept hosts and options")
+    command.add_argument(
+        "--wait",
+        type=_seconds,
+        default=30.0,
+        metavar="SECONDS",
+        help="wait at most this long until the agent is ready; 0: do not wait (default: 30)",
+    )
+    command.add_json()
+    command.add_state_dir()
+    add_flags(command)
+
+
+def run(arguments: argparse.Namespace) -> int:
     from weavemesh.agent.foreground import REPORT_ENV
 
     _check_rights()
@@ -189,14 +229,12 @@ def _start_service(arguments: argparse.Namespace, written: Options, service: Ser
 
 def _service_options(written: Options, service: Service) -> Options:
     """The options that the service gets. UserError for a written one that the next boot would lose."""
-    from weavemesh.cli.parser import parser
-
     own = environment_options(service.environment)
     if "--foreground" in (command := service.unit.command):
         with suppress(UserError, ValueError):
             # systemd shows variables in the command without their values.
             words = [word for word in command[command.index("up") :] if "$" not in word]
-            own = merge(parsed_options(parser().parse_args(words)), own)
+            own = merge(parsed_options(parser(["up"]).parse_args(words)), own)
     options = _with_request(own, written.only(KEPT))
     if names := set(differing(options, wanted=merge(written, options))) - {"targets"}:
         raise UserError(
@@ -325,7 +363,7 @@ def _await_running(
         known = readiness.known
         last = readiness.steps[-1] if readiness.steps else last
         if readiness.refusal is not None:
-            raise UserError(readiness.refusal.sentence, remedy=readiness.refusal.remedy)
+            raise UserError.of(readiness.refusal)
         if readiness.ready:
             print_sentences([*sentences, _ready(last)], as_json=arguments.json)
             return 0
@@ -361,3 +399,10 @@ def _ready(sentence: str) -> str:
 
 def _progress() -> Callable[[str], None] | None:
     return (lambda step: print_note(f"  {step} …")) if sys.stderr.isatty() else None
+
+
+def _seconds(text: str) -> float:
+    value = float(text)
+    if not 0 <= value <= 86400:
+        raise ValueError("not between 0 and 86400")
+    return value

@@ -1,14 +1,22 @@
-"""`weavemesh version`: prints the version of this command. `weavemesh status` shows that of the running agent."""
+"""Print the version.
+
+Group: diagnosis
+"""
 
 import argparse
 import platform
 
 from weavemesh import __version__
-from weavemesh.cli.output import print_json
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.output import print_json
 
 
-def version(arguments: argparse.Namespace) -> int:
-    """Print the version."""
+def declare(command: Command) -> None:
+    command.runs(run, example="weavemesh version --json")
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json({"version": __version__, "python": platform.python_version()})
     else:

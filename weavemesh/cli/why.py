@@ -1,32 +1,42 @@
-"""`weavemesh why` and `weavemesh netcheck`: explain paths and NATs in sentences."""
+"""Explain the path between two peers or pods, and whether network policies allow a connection.
+
+Group: diagnosis
+"""
 
 import argparse
 import os
 
-from weavemesh.cli.output import agent_of, print_json
-from weavemesh.status.explain import netcheck
-from weavemesh.status.settled_status import settled_status
+from weavemesh.cli.shared.command import Command, port
+from weavemesh.cli.shared.output import agent_of, print_json
 from weavemesh.status.why import explain
 
 
-def explain_path(arguments: argparse.Namespace) -> int:
-    """Print why packets between two peers take their path, and whether policies allow them."""
-    client = agent_of(arguments)
-    if arguments.other and "KUBERNETES_SERVICE_HOST" in os.environ and "WEAVEMESH_NODE_NAME" in os.environ:
+def declare(command: Command) -> None:
+    command.runs(run, example="weavemesh why shop/web shop/db tcp/5432")
+    command.add_argument("source", metavar="A", help="name or address of a peer, pod or container")
+    command.add_argument(
+        "destination",
+        nargs="?",
+        metavar="B",
+        help="the other end of the path, on Kubernetes also a Service (default: this host)",
+    )
+    command.add_argument(
+        "port",
+        nargs="?",
+        type=port,
+        metavar="PROTOCOL/PORT",
+        help="also say which network policies allow or deny connections from A to this port of B",
+    )
+    command.add_json()
+
+
+def run(arguments: argparse.Namespace) -> int:
+    question = (agent_of(arguments), arguments.source, arguments.destination, arguments.port)
+    if arguments.destination and "KUBERNETES_SERVICE_HOST" in os.environ and "WEAVEMESH_NODE_NAME" in os.environ:
         from weavemesh.kube.why import explain_on_node
 
-        return _print(arguments, explain_on_node(client, arguments.one, arguments.other, arguments.port))
-    return _print(arguments, explain(client, arguments.one, arguments.other, arguments.port))
-
-
-def check_network(arguments: argparse.Namespace) -> int:
-    """Print at which addresses other peers see this host."""
-    return _print(arguments, netcheck(settled_status(agent_of(arguments))))
-
-
-def _print(arguments: argparse.Namespace, sentences: list[str]) -> int:
-    if arguments.json:
-        print_json(sentences)
+        sentences = explain_on_node(*question)
     else:
-        print("\n".join(sentences))
+        sentences = explain(*question)
+    print_json(sentences) if arguments.json else print(*sentences, sep="\n")
     return 0

@@ -113,6 +113,13 @@ def _of_agent(report: StatusReport) -> Iterator[Family]:
     yield _gauge("weavemesh_ready", "Whether the agent is ready: 1 or 0.", agent.ready)
     yield _gauge("weavemesh_ok", "Whether `weavemesh status` finds no problem: 1 or 0.", report.ok)
     yield _gauge("weavemesh_problems", "Number of problems that `weavemesh status` finds.", len(report.problems))
+    codes = Counter(problem.code for problem in report.problems)
+    yield _by(
+        "weavemesh_problem",
+        "Those problems by their code, which `weavemesh help CODE` explains. A code without a problem is missing.",
+        "code",
+        sorted(codes.items()),
+    )
     yield _gauge(
         "weavemesh_own_problems", "Those problems that are about this host, not about others.", len(report.own_problems)
     )

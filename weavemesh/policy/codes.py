@@ -19,14 +19,14 @@ POLICY_UNSUPPORTED = Code(
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",
     meaning="A host that `--policy-from` names has not joined the mesh yet, so its network policies do not count here.",
-    cause="`weavemesh peers` lists the hosts of the mesh with their names.",
+    cause="`weavemesh status peers` lists the hosts of the mesh with their names.",
     remedy="Start that host, or correct the name in `--policy-from`.",
 )
 POLICY_HOST_AMBIGUOUS = Code(
     name="policy-host-ambiguous",
     meaning="Several hosts have a nickname that `--policy-from` names. Only the policies of the host that had it first "
     "count, or none if this host cannot tell.",
-    cause="The message has the names of their peers. `weavemesh peers` shows their addresses.",
+    cause="The message has the names of their peers. `weavemesh status peers` shows their addresses.",
     remedy="Rename the other hosts, or give the name of the right peer to `--policy-from`.",
 )
 LABELS_UNKNOWN = Code(

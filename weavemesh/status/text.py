@@ -173,6 +173,8 @@ def _problem(problem: Problem) -> Iterator[Line]:
     yield "Problem", problem.sentence
     if problem.remedy:
         yield "Remedy", problem.remedy
+    if problem.code != UNKNOWN:
+        yield "Help", f"weavemesh help {problem.code}"
 
 
 def _labelled(lines: Iterable[Line]) -> str:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import peers, sound_report
 from weavemesh.base.errors import UserError
-from weavemesh.cli.capture import pod_of_this_host
+from weavemesh.cli.shared.find_pod import pod_of_this_host
 from weavemesh.directory.requests import NameStatus
 from weavemesh.status.report import StatusReport
 

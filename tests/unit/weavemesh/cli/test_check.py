@@ -29,8 +29,3 @@ def test_lost_packets_are_shown_with_the_remedy(tmp_path: Path, capsys: pytest.C
     assert "FAILED  a pod on n3" in shown and "Problem: n3 drops them\n Remedy: mend n3" in shown
     assert checked(tmp_path, "n3", "--json") == 1
     assert [problem["remedy"] for problem in json.loads(capsys.readouterr().out)["problems"]] == ["mend n3"]
-
-
-def test_without_an_agent_the_command_fails(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["check", "--run-dir", str(tmp_path)]) == 3
-    assert "no weavemesh agent runs here" in capsys.readouterr().err

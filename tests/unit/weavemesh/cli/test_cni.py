@@ -7,25 +7,25 @@ from pathlib import Path
 
 import pytest
 
-from weavemesh.cli import cni
 from weavemesh.cli.main import main
+from weavemesh.cni import installation
 
 FIRST, SECOND = b"#!/bin/sh\n# WMC1\nexec sleep 60\n", b"#!/bin/sh\n# WMC1, another\n"
 
 
 @pytest.fixture(autouse=True)
 def _no_files_of_this_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cni, "FOLDERS_FILE", tmp_path / "folders")
-    monkeypatch.setattr(cni, "USUAL_FOLDERS", ())
-    monkeypatch.setattr(cni, "RESULTS", tmp_path / "results")
+    monkeypatch.setattr(installation, "FOLDERS_FILE", tmp_path / "folders")
+    monkeypatch.setattr(installation, "USUAL_FOLDERS", ())
+    monkeypatch.setattr(installation, "RESULTS", tmp_path / "results")
 
 
 @pytest.fixture
 def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "plugin").write_bytes(FIRST)
     (tmp_path / "10-weavemesh.conflist").write_text("{}")
-    monkeypatch.setattr(cni, "EXECUTABLES", (tmp_path / "nowhere", tmp_path / "plugin"))
-    monkeypatch.setattr(cni, "CONFIGURATIONS", (tmp_path / "10-weavemesh.conflist",))
+    monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "nowhere", tmp_path / "plugin"))
+    monkeypatch.setattr(installation, "CONFIGURATIONS", (tmp_path / "10-weavemesh.conflist",))
     return tmp_path
 
 
@@ -149,18 +149,18 @@ def test_the_plugin_is_removed_from_all_folders_and_users_lose_no_file(package: 
     (second / "conf" / "10-weavemesh.conflist").write_text('{"mine": 1}')
     (second / "conf" / "blue.conflist").write_text('{"ipam": {"type": "weavemesh-ipam"}}')
     (second / "conf" / "podman.conflist").write_text('{"type": "bridge"}')
-    sentences = cni.remove_everywhere()
+    sentences = installation.remove_everywhere()
     assert listing(first / "bin") == listing(first / "conf") == listing(second / "bin") == []
     assert listing(second / "conf") == ["10-weavemesh.conflist.disabled", "blue.conflist", "podman.conflist"]
     assert [sentence.partition(",")[0] for sentence in sentences if sentence.startswith("kept")] == [
         f"kept {second}/conf/blue.conflist"
     ]
-    assert cni.remove_everywhere() == []
+    assert installation.remove_everywhere() == []
 
 
 def test_the_magic_bytes_are_those_of_the_source() -> None:
-    source = Path(cni.__file__).parents[1] / "cni" / "shim.c"
-    assert cni.MAGIC.decode() in source.read_text()
+    source = Path(installation.__file__).parents[1] / "cni" / "shim.c"
+    assert installation.MAGIC.decode() in source.read_text()
 
 
 def test_only_cached_results_of_our_network_are_removed(tmp_path: Path) -> None:
@@ -174,9 +174,9 @@ def test_only_cached_results_of_our_network_are_removed(tmp_path: Path) -> None:
     }
     for name, text in results.items():
         (tmp_path / name).write_text(text)
-    assert cni.remove_results(tmp_path) == [f"removed 2 cached results of deleted pods from {tmp_path}"]
+    assert installation.remove_results(tmp_path) == [f"removed 2 cached results of deleted pods from {tmp_path}"]
     assert listing(tmp_path) == ["bridge-1-eth0", "weavemesh-blue-1-eth0", "weavemesh-broken", "weavemesh-list"]
-    assert cni.remove_results(tmp_path) == [] == cni.remove_results(tmp_path / "missing")
+    assert installation.remove_results(tmp_path) == [] == installation.remove_results(tmp_path / "missing")
 
 
 OURS = {"type": "weavemesh"}
@@ -190,7 +190,7 @@ RELEASED = {**PLAIN, "cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The real configuration after `cni install`."""
     (tmp_path / "plugin").write_bytes(FIRST)
-    monkeypatch.setattr(cni, "EXECUTABLES", (tmp_path / "plugin",))
+    monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "plugin",))
     assert run("install", tmp_path) == 0
     return tmp_path / "conf" / "10-weavemesh.conflist"
 

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.weavemesh import program
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.state_folder import StateFolder, seal
-from weavemesh.cli.down import KEY_HEAD, SEALED_HEAD
 from weavemesh.cli.main import main
+from weavemesh.cli.shared.removal import KEY_HEAD, SEALED_HEAD
 from weavemesh.config.options import Options, save_options
 from weavemesh.credentials.identity import IDENTITY_FILE, Identity
 

@@ -7,8 +7,10 @@ import pytest
 
 from tests.unit.weavemesh.program import starting
 from weavemesh.agent import cleanup
-from weavemesh.cli import cni, down, kubernetes
+from weavemesh.cli import kubernetes
 from weavemesh.cli.main import main
+from weavemesh.cli.shared import removal
+from weavemesh.cni import installation
 
 FOLDERS = ("--run-dir", "--state-dir", "--bin-dir", "--conf-dir")
 
@@ -23,24 +25,18 @@ def test_probes_answer_with_their_exit_status(tmp_path: Path, behaviour: str, al
         assert main(["kubernetes", "ready", *run]) == ready
 
 
-@pytest.mark.parametrize("probe", ["alive", "ready"])
-def test_without_an_agent_the_probes_fail(tmp_path: Path, probe: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["kubernetes", probe, "--run-dir", str(tmp_path)]) == 3
-    assert "no weavemesh agent runs here" in capsys.readouterr().err
-
-
 def test_the_executables_stay_while_there_are_pods(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "plugin").write_bytes(b"WMC1")
     (tmp_path / "10-weavemesh.conflist").write_text('{"plugins": [{"type": "weavemesh"}]}')
-    monkeypatch.setattr(cni, "EXECUTABLES", (tmp_path / "plugin",))
-    monkeypatch.setattr(cni, "CONFIGURATIONS", (tmp_path / "10-weavemesh.conflist",))
+    monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "plugin",))
+    monkeypatch.setattr(installation, "CONFIGURATIONS", (tmp_path / "10-weavemesh.conflist",))
     binary, config = tmp_path / "bin" / "weavemesh", tmp_path / "conf" / "10-weavemesh.conflist"
-    retired = config.with_name(cni.RETIRED)
-    cni.install_executables(binary.parent)
-    chain, _ = cni.chained_plugins(binary.parent)
-    cni.install_configuration(config.parent, force=True, chain=chain)
+    retired = config.with_name(installation.RETIRED)
+    installation.install_executables(binary.parent)
+    chain, _ = installation.chained_plugins(binary.parent)
+    installation.install_configuration(config.parent, force=True, chain=chain)
     pods = [2, 1, 0]
 
     async def pods_left() -> int:
@@ -53,9 +49,9 @@ def test_the_executables_stay_while_there_are_pods(
         return ["removed the tunnel device wm0"]
 
     monkeypatch.setattr(cleanup, "pods_left", pods_left)
-    monkeypatch.setattr(down, "remove_from_host", remove_from_host)
+    monkeypatch.setattr(removal, "remove_from_host", remove_from_host)
     monkeypatch.setattr(kubernetes, "POD_POLL_S", 0.01)
-    monkeypatch.setattr(cni, "RESULTS", tmp_path / "results")
+    monkeypatch.setattr(installation, "RESULTS", tmp_path / "results")
     (tmp_path / "results").mkdir()
     (tmp_path / "results" / "weavemesh-1-eth0").write_text('{"networkName": "weavemesh"}')
     places = [str(tmp_path / name) for name in ("run", "state", "bin", "conf")]

@@ -8,9 +8,20 @@ from pathlib import Path
 import pytest
 
 from tests.unit.weavemesh.program import PROJECT
+from weavemesh.base.errors import missing_package
 from weavemesh.cli.main import main
 
-SLOW = ("asyncio", "cryptography", "pyroute2", "hashlib", "ssl", "subprocess", "tempfile", "logging")
+SLOW = (
+    "asyncio",
+    "cryptography",
+    "pyroute2.netlink",
+    "hashlib",
+    "ssl",
+    "subprocess",
+    "tempfile",
+    "logging",
+    "weavemesh.cli.up",
+)
 """Modules that `weavemesh status` does not need. Each import takes milliseconds."""
 
 
@@ -28,6 +39,24 @@ def test_an_error_is_one_line_with_the_remedy(tmp_path: Path, capsys: pytest.Cap
         f"weavemesh: no weavemesh agent runs here (nobody listens on {tmp_path}/agent.sock); "
         "start one with `weavemesh up`\n"
     )
+
+
+@pytest.mark.parametrize(
+    "typed",
+    ["check", "why n1", "netcheck", "rotate-key", "expose", "hide", "ps", "kubernetes alive", "kubernetes ready"],
+)
+def test_without_an_agent_a_command_fails(typed, tmp_path, capsys):
+    assert main([*typed.split(), "--run-dir", str(tmp_path)]) == 3
+    assert "no weavemesh agent runs here" in capsys.readouterr().err
+
+
+def test_an_error_with_a_code_of_its_own_names_its_help(monkeypatch, capsys):
+    def fail(_):
+        raise missing_package("some", needed_by="it")
+
+    monkeypatch.setattr("weavemesh.cli.version.run", fail)
+    assert main(["version"]) == 1
+    assert capsys.readouterr().err.splitlines()[1:] == ["see also `weavemesh help missing-package`"]
 
 
 def test_the_module_can_be_run_as_the_command(tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     assert main(["manifest", *words]) in (1, 2)
     out, err = capsys.readouterr()
     assert out == ""
-    assert err.count("\n") == 1
+    assert err.count("weavemesh: ") == 1
     return err
 
 

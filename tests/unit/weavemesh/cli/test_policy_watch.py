@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from weavemesh.cli.policy_watch import line
+from weavemesh.cli.policy import denial_line
 from weavemesh.policy.requests import Denial, DeniedEnd
 
 DENIAL = Denial(
@@ -22,7 +22,7 @@ DENIAL = Denial(
 
 def text(denial: Denial) -> str:
     """The line without the time, which depends on the time zone."""
-    return line(denial).split("  ", 1)[1]
+    return denial_line(denial).split("  ", 1)[1]
 
 
 def test_a_line_has_both_ends_and_the_policies() -> None:

@@ -12,8 +12,3 @@ def test_the_answer_of_the_agent_is_printed(tmp_path: Path, capsys: pytest.Captu
     with program.running(tmp_path):
         assert main(["rotate-key", "--run-dir", str(tmp_path / "run")]) == 0
     assert capsys.readouterr().out == "the key is another one\n"
-
-
-def test_without_an_agent_the_command_fails(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["rotate-key", "--run-dir", str(tmp_path)]) == 3
-    assert "no weavemesh agent runs here" in capsys.readouterr().err

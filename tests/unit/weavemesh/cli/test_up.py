@@ -43,7 +43,7 @@ def test_wrong_options_are_refused_before_anything_starts(
         assert out == ""
         assert err.startswith("weavemesh: ")
         assert sentence in err
-        assert len(err.splitlines()) == 1
+        assert len(err.partition("see also `weavemesh help ")[0].splitlines()) == 1
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["secret"]
 
 

@@ -6,9 +6,9 @@ import shlex
 
 import pytest
 
-from weavemesh.cli import weavenet
 from weavemesh.cli.main import main
 from weavemesh.cli.parser import parser
+from weavemesh.cli.shared import weavenet
 
 
 @pytest.mark.parametrize(

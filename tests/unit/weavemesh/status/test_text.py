@@ -88,10 +88,13 @@ AILING_OVERVIEW = """\
         Problem: the route to 10.40.0.0/14 was refused
         Problem: cccccccccccccccc(n3) is unreachable, last seen 2 min 12 s ago
          Remedy: check that weavemesh runs there and that TCP port 6783 is open between the hosts
+           Help: weavemesh help peer-unreachable
         Problem: no connection to host9:6783: connection refused
          Remedy: check that weavemesh runs there and that the port is open, or run `weavemesh forget host9:6783`
+           Help: weavemesh help target-unreachable
         Problem: k8s/4567/eth0 has waited 8 s for an address: no peer with free addresses answered
          Remedy: start hosts that own free addresses, or remove some pods
+           Help: weavemesh help no-free-address
 
         Version: 0.1.0
 

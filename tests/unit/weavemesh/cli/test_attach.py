@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from weavemesh.cli import pod
 from weavemesh.cli.main import main
+from weavemesh.cli.shared import attaching
 
 
 def engine(folder: Path, name: str, script: str) -> None:
@@ -18,7 +18,9 @@ def engine(folder: Path, name: str, script: str) -> None:
 def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("PATH", f"{tmp_path}:/bin:/usr/bin")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    monkeypatch.setattr(pod, "ENGINES", {"docker": pod.ENGINES["docker"], "nerdctl": pod.ENGINES["nerdctl"]})
+    monkeypatch.setattr(
+        attaching, "ENGINES", {"docker": attaching.ENGINES["docker"], "nerdctl": attaching.ENGINES["nerdctl"]}
+    )
     return tmp_path
 
 
@@ -62,8 +64,6 @@ def test_a_missing_namespace_is_an_error_in_one_line(
     assert len(capsys.readouterr().err.splitlines()) == 1
 
 
-def test_without_an_agent_all_commands_fail(programs: Path) -> None:
+def test_without_an_agent_it_fails(programs: Path) -> None:
     for word in (str(os.getpid()), "/proc/self/ns/net"):
         assert attach(programs, word) == 3
-    for command in (["expose"], ["hide"], ["ps"]):
-        assert main([*command, "--run-dir", str(programs)]) == 3

@@ -3,7 +3,7 @@
 import argparse
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import cache
 from pathlib import Path
 
@@ -11,6 +11,7 @@ import msgspec
 
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import STARTING_S, ApiClient
+from weavemesh.base.formatting import printable
 from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR
 
@@ -64,6 +65,15 @@ def print_sentences(sentences: Sequence[str], *, as_json: bool) -> None:
         return
     for sentence in sentences:
         print(sentence, flush=True)
+
+
+def print_table(headers: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
+    """Print a table. Columns of numbers are aligned to the right."""
+    from tabulate import tabulate  # not at the top: it takes 20 ms to load
+
+    cells = [[cell if isinstance(cell, int) else printable(str(cell)) for cell in row] for row in rows]
+    alignment = ["right" if isinstance(cell, int) else "left" for cell in cells[0]]
+    print(tabulate(cells, headers=headers, tablefmt="plain", disable_numparse=True, colalign=alignment))
 
 
 def print_note(sentence: str) -> None:

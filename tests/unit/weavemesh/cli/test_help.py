@@ -1,0 +1,68 @@
+"""`weavemesh help CODE`, and the texts of all codes."""
+
+import json
+import re
+from importlib import import_module
+
+import pytest
+
+from tests.unit.weavemesh.program import PROJECT
+from weavemesh.base.problem import UNKNOWN, Code
+from weavemesh.cli.help import ALL_CODES, all_codes
+from weavemesh.cli.main import main
+from weavemesh.cli.parser import parser
+
+CODES = all_codes()
+NAMES = [code.name for code in CODES]
+TOP = parser()
+
+
+def test_the_names_of_codes_are_distinct_and_well_formed():
+    assert [name for name in NAMES if NAMES.count(name) > 1] == []
+    assert [name for name in NAMES if not re.fullmatch(r"[a-z][a-z0-9]*(-[a-z0-9]+)*", name)] == []
+    assert not {*TOP.commands, ALL_CODES, UNKNOWN} & set(NAMES)
+
+
+@pytest.mark.parametrize("code", CODES, ids=NAMES)
+def test_the_texts_are_sentences_and_name_only_commands_and_options_that_exist(code):
+    for text in (code.meaning, code.cause, code.remedy):
+        assert text.endswith(".") and text.count("`") % 2 == 0
+        for line in re.findall(r"`(?:sudo )?weavemesh ([^`|>]*)", text):
+            command, words = TOP, line.split()
+            while command.commands and words:
+                command = command.commands[words.pop(0)]
+            assert {word for word in words if word.startswith("--")} <= set(command._option_string_actions)
+            if command.prog == "weavemesh help":
+                assert all(word in (*NAMES, *TOP.commands, ALL_CODES) or word.isupper() for word in words)
+
+
+def test_each_code_is_used():
+    paths = list((PROJECT / "weavemesh").rglob("*.py"))
+    used = set(re.findall(r"\w+", "\n".join(path.read_text() for path in paths if path.name != "codes.py")))
+    for path in (path for path in paths if path.name == "codes.py"):
+        declarations = vars(import_module(f"weavemesh.{path.parent.name}.codes"))
+        assert {name for name, value in declarations.items() if isinstance(value, Code)} <= used
+
+
+def test_a_code_is_explained(capsys):
+    code = CODES[0]
+    assert main(["help", code.name]) == 0
+    assert " ".join(capsys.readouterr().out.split()) == (
+        f"{code.name} What it means: {code.meaning} How to find the cause: {code.cause} What to do: {code.remedy}"
+    )
+
+
+def test_all_codes_are_listed(capsys):
+    assert main(["help", "problems"]) == 0
+    assert re.findall(r"^[a-z].*", capsys.readouterr().out, re.MULTILINE) == NAMES
+    assert main(["help", "problems", "--json"]) == 0
+    assert list(json.loads(capsys.readouterr().out)) == NAMES
+
+
+@pytest.mark.parametrize(
+    ("typed", "hint"),
+    [("internal", "internal-error"), ("stauts", "status"), ("launch", "weavemesh up"), ("zzz", "help problems")],
+)
+def test_an_unknown_word_gets_a_hint(typed, hint, capsys):
+    assert main(["help", typed]) == 2
+    assert hint in capsys.readouterr().err

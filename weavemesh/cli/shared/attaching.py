@@ -1,0 +1,151 @@
+"""For `attach` and `detach`: finds the network namespace that a person means, and sends CNI requests for it.
+
+The agent gets the same requests as from a container runtime. So it checks, shows and cleans up these containers like
+any pod.
+"""
+
+import argparse
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+from weavemesh.api.client import AgentNotRunning
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import program_error
+from weavemesh.cli.shared.output import run_dir
+from weavemesh.cni.frame import Answer, FrameError, decode_answer, encode_request
+from weavemesh.docker import engine_api
+from weavemesh.docker.engine_api import Container
+
+CNI_SOCKET = "cni.sock"
+REQUEST_TIMEOUT_S = 60.0
+INSPECT_TIMEOUT_S = 20.0
+NETNS_FOLDER = Path("/run/netns")
+ENGINES: dict[str, Callable[[str], list[str]]] = {
+    "docker": lambda name: ["docker", "inspect", "--type=container", "-f", "{{.State.Pid}}", name],
+    "podman": lambda name: ["podman", "inspect", "--type=container", "-f", "{{.State.Pid}}", name],
+    "nerdctl": lambda name: ["nerdctl", "inspect", "-f", "{{.State.Pid}}", name],
+    "crictl": lambda name: ["crictl", "inspect", "-o", "go-template", "--template", "{{.info.pid}}", name],
+}
+"""Programs that print the id of a container's first process."""
+
+_UNKNOWN_CONTAINER = re.compile(r"(?i)no such (container|object)|not ?found")
+
+_RECEIVE_BYTES = 65536
+
+
+def container_id(container: Container | None, netns: int) -> str:
+    return container.id if container else f"netns-{os.fstat(netns).st_ino}"
+
+
+async def docker_container(word: str, netns: int | None) -> Container | None:
+    """The Docker container with this namespace, or with this name or id if `netns` is None. None without Docker."""
+    try:
+        named = None if "/" in word else await engine_api.inspect(word)
+        if netns is None or (named and _has_netns(named, netns)):
+            return named
+        for listed in await engine_api.containers():
+            container = await engine_api.inspect(listed.id)
+            if container and _has_netns(container, netns):
+                return container
+    except (OSError, TimeoutError):
+        pass
+    return None
+
+
+def _has_netns(container: Container, netns: int) -> bool:
+    return container.netns is not None and os.path.samestat(container.netns.stat(), os.fstat(netns))
+
+
+@contextmanager
+def opened(word: str) -> Iterator[int]:
+    """A descriptor of the network namespace that a path, a name, a process id or a container stands for."""
+    path = _path_of(word)
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+    except OSError as error:
+        if isinstance(error, PermissionError):
+            raise _not_root() from error
+        raise UserError(
+            f"{path} cannot be opened ({error.strerror})",
+            remedy="name an existing network namespace, process or container",
+        ) from error
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _path_of(word: str) -> Path:
+    if "/" in word:
+        return Path(word)
+    if (NETNS_FOLDER / word).exists():
+        return NETNS_FOLDER / word
+    if re.fullmatch(r"[1-9][0-9]{0,9}", word):
+        return Path(f"/proc/{word}/ns/net")
+    return Path(f"/proc/{_process_of(word)}/ns/net")
+
+
+def _process_of(container: str) -> int:
+    """The id of a container's first process, from one of the container engines on this host. UserError."""
+    installed = [name for name in ENGINES if shutil.which(name)]
+    if container.startswith("-"):  # the engines would read it as an option
+        installed = []
+    failures = []
+    for program in installed:
+        try:
+            done = subprocess.run(
+                ENGINES[program](container), capture_output=True, text=True, timeout=INSPECT_TIMEOUT_S, check=False
+            )
+        except (OSError, subprocess.SubprocessError) as error:
+            failures.append(f"{program}: {getattr(error, 'strerror', None) or 'it does not answer'}")
+            continue
+        if done.returncode != 0 and done.stderr and not _UNKNOWN_CONTAINER.search(done.stderr):
+            failures.append(f"{program}: {program_error(done.stderr, status=done.returncode)}")
+        if done.returncode == 0 and re.fullmatch(r"[1-9][0-9]*", done.stdout.strip()):
+            return int(done.stdout)
+    if os.geteuid() != 0:  # the engines may have refused to answer
+        raise _not_root()
+    engines = f", nor a running container of {' or '.join(installed)}" if installed else ""
+    engines += "".join(f" ({failure})" for failure in failures)
+    raise UserError(
+        f"{container!r} is neither a network namespace nor a process id{engines}",
+        remedy="give a path, a name of `ip netns`, a process id or a container",
+    )
+
+
+def _not_root() -> UserError:
+    return UserError("only root can attach and detach", remedy="run it as root")
+
+
+def send(arguments: argparse.Namespace, call: tuple[Mapping[str, str], bytes], netns: int | None = None) -> Answer:
+    """Send a CNI request to the agent, as a container runtime does. UserError if it fails."""
+    path = run_dir(arguments) / CNI_SOCKET
+    request = encode_request(*call, has_netns=netns is not None)
+    try:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(REQUEST_TIMEOUT_S)
+            connection.connect(os.fspath(path))
+            socket.send_fds(connection, [request], [] if netns is None else [netns])
+            frame = b""
+            while (answer := decode_answer(frame)) is None:
+                chunk = connection.recv(_RECEIVE_BYTES)
+                if not chunk:
+                    raise FrameError("the agent stopped before it answered")
+                frame += chunk
+    except (FileNotFoundError, NotADirectoryError, ConnectionRefusedError) as error:
+        raise AgentNotRunning(path) from error
+    except PermissionError as error:
+        raise _not_root() from error
+    except (OSError, FrameError) as error:
+        raise UserError(f"the agent did not answer: {error}", remedy="see `weavemesh status`") from error
+    if answer.status != 0:
+        failure = json.loads(answer.stdout)
+        raise UserError(failure["msg"], remedy=failure.get("details") or "see the agent's log")
+    return answer

@@ -1,0 +1,117 @@
+"""The parser of one command, with the arguments that several commands have."""
+
+import argparse
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, NoReturn
+
+from weavemesh.base.errors import UserError
+
+EXIT_STATUSES = (
+    "0 all is well",
+    "1 there is a problem",
+    "2 the command was used wrongly",
+    "3 no agent runs on this host",
+)
+
+Run = Callable[[argparse.Namespace], int]
+"""Does what a command is for, and returns the exit status. It may raise UserError."""
+
+
+class UsageError(UserError):
+    """The command line is wrong."""
+
+    def __init__(self, command: argparse.ArgumentParser, sentence: str) -> None:
+        super().__init__(sentence, remedy=f"see `{command.prog} --help`", exit_status=2)
+        self.usage = command.format_usage()
+
+
+class Command(argparse.ArgumentParser):
+    """Its declaration begins with `runs` or `has_commands`. It raises UsageError instead of ending the process."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings, formatter_class=_Formatter, allow_abbrev=False, add_help=False)
+        self.commands: dict[str, Command] = {}
+        """Those below this one."""
+        self.gets_stray_words: str | None = None
+        """The name of a positional argument whose words may also stand between the options."""
+
+    def runs(self, run: Run, *, example: str, more: str = "", help_flags: Sequence[str] = ("-h", "--help")) -> None:
+        """Name the function of the command. `more` follows the summary in its help."""
+        self._describe(more, f"example: {example}\nexit status: {', '.join(EXIT_STATUSES)}", help_flags)
+        self.set_defaults(run=run)
+        self.add_argument("--run-dir", metavar="DIR", help="sockets and log of the agent (default: /run/weavemesh)")
+
+    def has_commands(self, *, example: str, more: str = "") -> None:
+        """Make it a command that only has others below it."""
+        self._describe(more, f"example: {example}", ("-h", "--help"))
+        self._below = self.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=Command)
+
+    def _describe(self, more: str, epilog: str, help_flags: Sequence[str]) -> None:
+        self.description, self.epilog = f"{self.description} {more}".strip(), epilog
+        self.add_argument(*help_flags, action="help", help="show this help message and exit")
+
+    def add_command(self, name: str, summary: str) -> "Command":
+        """Add a command below this one. The summary begins in lower case, and has no full stop."""
+        description = f"{summary[0].upper()}{summary[1:]}."
+        self.commands[name] = self._below.add_parser(name, help=summary, description=description)
+        return self.commands[name]
+
+    def walk(self) -> list["Command"]:
+        """This command and all below it."""
+        return [self, *(command for below in self.commands.values() for command in below.walk())]
+
+    def add_json(self) -> None:
+        self.add_argument("--json", action="store_true", help="print JSON")
+
+    def add_state_dir(self) -> None:
+        self.add_argument(
+            "--state-dir",
+            metavar="DIR",
+            help="identity and addresses; kept for later commands (default: /var/lib/weavemesh)",
+        )
+
+    def add_cni_folders(self) -> None:
+        self.add_argument(
+            "--bin-dir", default="/opt/cni/bin", metavar="DIR", help="folder of CNI executables (default: /opt/cni/bin)"
+        )
+        self.add_argument(
+            "--conf-dir",
+            default="/etc/cni/net.d",
+            metavar="DIR",
+            help="folder of CNI configurations (default: /etc/cni/net.d)",
+        )
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        # argparse would report unknown arguments with the usage of the whole program, not with that of the command.
+        arguments, unknown = super().parse_known_args(args, namespace)
+        if self.gets_stray_words:
+            words = [word for word in unknown if word == "-" or not word.startswith("-")]
+            setattr(arguments, self.gets_stray_words, [*getattr(arguments, self.gets_stray_words), *words])
+            unknown = [word for word in unknown if word not in words]
+        if unknown:
+            self.error(f"unrecognized arguments: {' '.join(unknown)}")
+        return arguments, unknown
+
+    def error(self, message: str) -> NoReturn:
+        raise UsageError(self, message.partition(" (choose from")[0])  # the usage or the help lists the choices
+
+
+class _Formatter(argparse.HelpFormatter):
+    """Wraps text, but leaves text that already has several lines as it is."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        return text if "\n" in text else super()._fill_text(text, width, indent)
+
+
+def port(text: str) -> tuple[str, int | None]:
+    """The type of an argument such as tcp/80."""
+    match = re.fullmatch(r"(tcp|udp|sctp)/(\d{1,5})|icmp|icmpv6", text)
+    if match is None or int(match[2] or 0) > 65535:
+        raise argparse.ArgumentTypeError("write it like tcp/80, udp/53 or icmp")
+    return match[1] or text, int(match[2]) if match[2] else None
+
+
+def address(text: str) -> str:
+    """The type of an address. It drops the prefix length, which Weave Net requires and weavemesh knows."""
+    return text.partition("/")[0]

@@ -1,0 +1,70 @@
+"""Finds the pod or container of this host that a person means."""
+
+import os
+import shlex
+from typing import Final
+
+from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
+from weavemesh.directory.requests import NameStatus, ask_names, names_called
+from weavemesh.pods.model import short_container_id
+from weavemesh.pods.requests import PodStatus
+from weavemesh.status.explain import domain_of
+from weavemesh.status.report import StatusReport
+from weavemesh.status.requests import STATUS
+
+PODS_MAX: Final = 3
+"""As many are named if several have the same name."""
+
+
+def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> PodStatus:
+    """The pod or container of this host with this name, address or id.
+
+    UserError if there is none. If it runs on another host, the remedy says how to run `weavemesh COMMAND` there.
+    """
+    report = client.ask(STATUS)
+    named = names_called(ask_names(client, text), text, domain=domain_of(report))
+    addresses = {name.addresses[0] for name in named if name.peer == report.agent.name}
+    pods = [pod for pod in report.pods if text in _names(pod)] or [
+        pod for pod in report.pods if pod.addresses[0] in addresses
+    ]
+    if len(pods) > 1:
+        both = " and ".join(pod.addresses[0] for pod in pods)
+        raise UserError(f"{both} are both called {text!r}", remedy="use the address")
+    if not pods:
+        raise _elsewhere(report, named, text, command)
+    if pods[0].host_interface == "none":
+        raise UserError(f"{text!r} has no network interface now", remedy="start it, and try again")
+    return pods[0]
+
+
+def _names(pod: PodStatus) -> tuple[str, ...]:
+    title = pod.pod or ""
+    return (title, title.rpartition("/")[2], *pod.addresses, pod.ident, short_container_id(pod.ident))
+
+
+def _elsewhere(report: StatusReport, named: list[NameStatus], text: str, command: tuple[str, ...]) -> UserError:
+    pods = [name for name in named if name.kind in ("pod", "container")]
+    if not pods:
+        reason = "is not a pod or container" if named else "is unknown in the mesh"
+        return UserError(f"{text!r} {reason}", remedy="`weavemesh ps --all` lists all names and addresses")
+    if len(pods) > 1:
+        ends = " and ".join(
+            f"{name.addresses[0]} on {printable(name.nickname or name.peer)}" for name in pods[:PODS_MAX]
+        )
+        return UserError(f"{len(pods)} pods are called {text!r}: {ends}", remedy="use the address")
+    there = next((peer for peer in report.peers if peer.name == pods[0].peer), None)
+    host = printable(pods[0].nickname or pods[0].peer)
+    again = shlex.join(("weavemesh", *command))
+    if there is None or there.node is None:
+        return UserError(f"{text!r} runs on {host}", remedy=f"run this there: {again}")
+    return UserError(f"{text!r} runs on {host}", remedy=f"run this: {_on_node(there.node.rpartition('/')[2], again)}")
+
+
+def _on_node(node: str, command: str) -> str:
+    """The command line that runs a command in the agent's pod on another node of Kubernetes."""
+    namespace = shlex.quote(os.environ.get("WEAVEMESH_POD_NAMESPACE", "weavemesh"))
+    chosen = f"-l app.kubernetes.io/component=agent --field-selector spec.nodeName={shlex.quote(printable(node))}"
+    pod = f"$(kubectl get pod -n {namespace} {chosen} -o name)"
+    return f"kubectl exec -i -n {namespace} {pod} -c agent -- {command}"

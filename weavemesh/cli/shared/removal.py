@@ -1,0 +1,169 @@
+"""Stops the agent, and removes what it has made on this host.
+
+This also works if the agent was killed, hangs, or never ran. It finds the process by its lock
+(`weavemesh.api.agent_process`), and devices, routes and rules by their names and marks (`weavemesh.agent.cleanup`).
+If a systemd service is in charge of the agent, it stops that (`weavemesh.agent.systemd_service`).
+"""
+
+import argparse
+import asyncio
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+from weavemesh.agent import systemd_service
+from weavemesh.agent.systemd_service import Service
+from weavemesh.api.agent_process import RunningAgent
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import TEMPORARY_SUFFIX
+from weavemesh.base.state_folder import LOCK_FILE, StateFolder, is_state_name
+from weavemesh.cli.shared.output import run_dir, state_dir
+from weavemesh.config.folders import forget_state_dir
+from weavemesh.config.kept import last_options
+from weavemesh.config.options import OPTIONS_FILE, environment_options
+
+SEALED_HEAD = b"weavemesh-state "
+"""First bytes of the files that `weavemesh.base.state_folder` writes."""
+
+KEY_HEAD = b"weavemesh "
+"""First bytes of the key files that `weavemesh.credentials.identity` writes."""
+
+OWN_STATE_FOLDERS = ("cni",)
+"""Folders that the agent makes in the state folder."""
+
+RUN_FILES = (
+    *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
+    *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
+)
+"""All files that the agent makes in the run folder."""
+
+_SOCKETS = ("agent.sock", "agent.sock.new", "cni.sock", "cni.sock.new")
+
+
+def refuse_foreign_files(state: Path) -> None:
+    if foreign := _foreign_files(state):
+        raise UserError(
+            f"the state folder {state} contains files that are not from weavemesh: {', '.join(foreign[:5])}",
+            remedy="move them, or name the right folder with --state-dir; nothing was removed",
+        )
+
+
+def remove_from_host(arguments: argparse.Namespace) -> list[str]:
+    """Remove everything of weavemesh from this host, except its secret. Returns sentences that say what was done.
+
+    UserError.
+    """
+    state, run = state_dir(arguments), run_dir(arguments)
+    sentences = down(arguments)
+    if state.is_dir():
+        with StateFolder.open(state):  # fails if an agent with another run folder uses it
+            removed = _empty(state)
+        with suppress(OSError):  # in a container the folder is a mount, which cannot be removed
+            state.rmdir() if not state.is_symlink() else state.unlink()
+        sentences.append(f"removed {state} with {removed} {'file' if removed == 1 else 'files'}")
+    forget_state_dir(run, state_dir=state)
+    sentences += remove_run_files(run)
+    return sentences + remove_deferred_deletes()
+
+
+def stop_agent(run: Path) -> list[str]:
+    agent = RunningAgent.find(run)
+    service = Service.in_charge(run, agent_pid=agent.pid if agent else None)
+    if service is not None:
+        service.stop()
+    sentences = [agent.end() if agent else "no agent was running"]
+    if service is not None:
+        name = service.unit.name
+        boot = f" or the next boot; `systemctl disable {name}` prevents the start at boot"
+        sentences.append(f"{name} is stopped until `weavemesh up`{boot if service.unit.is_enabled else ''}")
+    return sentences
+
+
+def require_root() -> None:
+    if os.geteuid() != 0:
+        raise UserError("only root can remove tunnels", remedy="try: sudo weavemesh …")
+
+
+def down(arguments: argparse.Namespace, *, keep_pods: bool = False) -> list[str]:
+    require_root()
+    return stop_agent(run_dir(arguments)) + remove_network(arguments, keep_pods=keep_pods, all_docker_networks=False)
+
+
+def remove_network(arguments: argparse.Namespace, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
+    from weavemesh.agent.cleanup import remove_everything, restore_settings
+    from weavemesh.docker import driver as docker
+
+    removed = asyncio.run(docker.remove_networks(also_of_users=all_docker_networks))
+    removed += asyncio.run(remove_everything(_interface(arguments), keep_pods=keep_pods))
+    removed += restore_settings(run_dir(arguments))
+    for name in _SOCKETS:
+        (run_dir(arguments) / name).unlink(missing_ok=True)
+    return removed or ["there were no tunnels, routes or rules to remove"]
+
+
+def _interface(arguments: argparse.Namespace) -> str:
+    """The name of the WireGuard device at the last start. Unreadable options must not prevent its removal."""
+    if arguments.interface:
+        return str(arguments.interface)
+    return environment_options(os.environ).interface or last_options(state_dir(arguments)).interface or "wm0"
+
+
+def _foreign_files(state: Path) -> list[str]:
+    """The names of all files in the state folder that weavemesh has not written, sorted."""
+    if not state.is_dir():
+        return []
+    entries = sorted(state.iterdir())
+    others = [entry.name for entry in entries if not _is_ours(entry)]
+    # A damaged file has only its name, which counts in a folder with other files of ours.
+    return others if len(others) == len(entries) else [name for name in others if not is_state_name(name)]
+
+
+def _is_ours(entry: Path) -> bool:
+    if entry.is_symlink():
+        return False
+    if entry.is_dir():
+        return entry.name in OWN_STATE_FOLDERS
+    if entry.name in (LOCK_FILE, OPTIONS_FILE) or entry.name.endswith(TEMPORARY_SUFFIX):
+        return True
+    try:
+        with entry.open("rb") as file:
+            head = file.read(len(SEALED_HEAD))
+    except OSError:
+        return False
+    return head.startswith((SEALED_HEAD, KEY_HEAD))
+
+
+def _empty(folder: Path) -> int:
+    entries = list(folder.iterdir())
+    for entry in entries:
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
+    return len(entries)
+
+
+def remove_run_files(run: Path) -> list[str]:
+    present = [run / name for name in RUN_FILES if (run / name).exists()]
+    for path in present:
+        path.unlink()
+    if not run.is_dir():
+        return []
+    left = sorted(entry.name for entry in run.iterdir() if entry.name != systemd_service.STOPPED_FILE)
+    if left:
+        return [f"kept {run}, which contains other files: {', '.join(left[:5])}"]
+    with suppress(OSError):
+        run.rmdir()
+        return [f"removed {run}"]
+    return []
+
+
+def remove_deferred_deletes() -> list[str]:
+    """Remove the requests that the CNI executable has stored for the next agent."""
+    from weavemesh.cni import deferred_deletes
+
+    if not deferred_deletes.FOLDER.is_dir():
+        return []
+    shutil.rmtree(deferred_deletes.FOLDER, ignore_errors=True)  # it may be a mount
+    return [f"removed {deferred_deletes.FOLDER}"]

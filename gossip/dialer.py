@@ -5,43 +5,29 @@ The agent makes the connections. An address that is a target is never dialled by
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable
 
+from gossip.context import Context
 from gossip.discovery import SAMPLE_MAX, Discovery, links_wanted
-from gossip.link import LINKS_MAX, Link, LinkTable, count_networks, network_of
-from gossip.outbox import Outbox
-from gossip.record_store import RecordStore
-from gossip.shares import Shares
+from gossip.link import LINKS_MAX, Link, count_networks, network_of
 from gossip.targets import TargetTable
-from gossip.types import MeshOptions, PeerName, Reason, Target
+from gossip.types import PeerName, Reason, Target
 from gossip.wire import OTHERS_MAX
 
 
 class Dialer:
     """All dials of this peer."""
 
-    def __init__(
-        self,
-        *,
-        me: PeerName,
-        options: MeshOptions,
-        rng: random.Random,
-        store: RecordStore,
-        links: LinkTable,
-        shares: Shares,
-        outbox: Outbox,
-        now: float,
-    ) -> None:
-        self._me = me
-        self._rng = rng
-        self._options = options
-        self._store = store
-        self._links = links
-        self._shares = shares
-        self._outbox = outbox
-        self.targets = TargetTable(rng, may_rest=options.discovery)
-        self.discovery = Discovery(me=me, rng=rng, is_enabled=options.discovery, now=now)
+    def __init__(self, context: Context, *, now: float) -> None:
+        self._me = context.me
+        self._rng = context.rng
+        self._options = context.options
+        self._store = context.store
+        self._links = context.links
+        self._shares = context.shares
+        self._outbox = context.outbox
+        self.targets = TargetTable(context.rng, may_rest=context.options.discovery)
+        self.discovery = Discovery(me=context.me, rng=context.rng, is_enabled=context.options.discovery, now=now)
 
     def found(self, target: Target | None, peer: PeerName, now: float) -> None:
         """A link to `peer` was opened: by our dial of `target`, or by the peer if that is None."""
@@ -119,7 +105,7 @@ class Dialer:
         peers = [peer for peer in self._store if peer not in (but, self._me) and is_reachable(peer)]
         proven = [peer for peer in peers if not self._shares.is_unproven(peer)]
         unproven = [peer for peer in peers if self._shares.is_unproven(peer)]
-        drawn = [peer for some in (proven, unproven) for peer in self._rng.sample(some, min(SAMPLE_MAX, len(some)))]
+        drawn = [peer for group in (proven, unproven) for peer in self._rng.sample(group, min(SAMPLE_MAX, len(group)))]
         wanted = links_wanted(len(self._store))
         drawn.sort(key=lambda peer: (self._shares.is_unproven(peer), self._load(peer) > wanted))
         return tuple(addresses[0] for peer in drawn[:OTHERS_MAX] if (addresses := self._known_addresses(peer)))

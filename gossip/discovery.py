@@ -195,7 +195,7 @@ class Discovery:
         ]
         count = max(0, count - len(hinted))
         drawn = sorted(
-            candidates[: count * CANDIDATES_PER_DIAL], key=lambda it: (self._known[it].is_unproven, load(it))
+            candidates[: count * CANDIDATES_PER_DIAL], key=lambda peer: (self._known[peer].is_unproven, load(peer))
         )
         started = hinted + self._start(drawn, addresses, count, now)
         if started:
@@ -236,7 +236,9 @@ class Discovery:
 
     def _draw(self, is_reachable: Callable[[PeerName], bool], now: float, *, is_alone: bool) -> list[PeerName]:
         """Return some random peers, the proven ones first."""
-        proven, unproven = (self._rng.sample(it, min(SAMPLE_MAX, len(it))) for it in (self._proven, self._unproven))
+        proven, unproven = (
+            self._rng.sample(group, min(SAMPLE_MAX, len(group))) for group in (self._proven, self._unproven)
+        )
         if is_alone or now >= self._unproven_at:
             self._unproven_at = now + UNPROVEN_INTERVAL_S
             return proven + unproven

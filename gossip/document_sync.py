@@ -27,29 +27,20 @@ from typing import assert_never
 
 from msgspec import Struct
 
+from gossip import wire
+from gossip.context import Context
 from gossip.document import DOCUMENT_BYTES_MAX, Document, is_authentic, write_document
 from gossip.errors import LocalMisuse, RemoteViolation
 from gossip.events import DocumentChanged
-from gossip.link import Link, LinkTable
-from gossip.outbox import Outbox
+from gossip.link import Link
 from gossip.own_record import OVERTAKEN_INTERVAL_S
-from gossip.record import RANK_NONE, Rank, Signer, Verify
+from gossip.record import RANK_NONE, Rank
 from gossip.record_store import FINGERPRINT_BYTES, rank_hash
 from gossip.record_sync import FORGED_MAX, FORWARD_DELAY_S, FRESH_S, PENDING_MAX, RECORDS_FRAME_BYTES
-from gossip.shares import BYTE_US, ENTRY_US, SIGNED_US, Room, Shares
+from gossip.shares import BYTE_US, ENTRY_US, SIGNED_US, Room
 from gossip.token_bucket import TokenBucket
 from gossip.types import LinkId, PeerName
-from gossip.views import Counters
 from gossip.wanted_documents import WantedDocuments
-from gossip.wire import (
-    DOCUMENTS_FEATURE,
-    DigestEntry,
-    DocumentDigest,
-    DocumentFrame,
-    DocumentRequest,
-    Documents,
-    encode,
-)
 
 WRITE_INTERVAL_S = 0.05
 """The least time between two documents of this peer. Pods often start together."""
@@ -94,27 +85,16 @@ class Known(Struct):
 class DocumentSync:
     """The documents of all peers. It writes our own."""
 
-    def __init__(
-        self,
-        *,
-        signer: Signer,
-        verify: Verify,
-        weigh: Callable[[bytes], int],
-        epoch: int,
-        links: LinkTable,
-        shares: Shares,
-        outbox: Outbox,
-        counters: Counters,
-    ) -> None:
-        self._signer = signer
-        self._me = signer.name
-        self._verify = verify
-        self._links = links
-        self._outbox = outbox
-        self._counters = counters
-        self._weigh = weigh
-        self._shares = shares
-        self._room = Room(shares, what="names", usual_bytes=USUAL_BYTES)
+    def __init__(self, context: Context) -> None:
+        self._signer = context.signer
+        self._me = context.me
+        self._verify = context.verify
+        self._links = context.links
+        self._outbox = context.outbox
+        self._counters = context.counters
+        self._weigh = context.options.document_weight
+        self._shares = context.shares
+        self._room = Room(context.shares, what="names", usual_bytes=USUAL_BYTES)
         self._absent: set[PeerName] = set()
         """The peers whose documents are not wanted while they are unreachable."""
         self._buckets: dict[PeerName, TokenBucket] = {}
@@ -123,11 +103,11 @@ class DocumentSync:
         self._fingerprint = 0
         self._content: bytes | None = None
         """What our document should say; None if it was not published in this run."""
-        self._last_version = (epoch, 0)
+        self._last_version = (context.own_record.epoch, 0)
         """The greatest (epoch, version) of our document that was ever seen."""
         self._written = TokenBucket(capacity=WRITE_BYTES_BURST, per_second=WRITE_BYTES_PER_SECOND)
         self._not_before = -inf
-        self._wanted = WantedDocuments(links, shares, ready_at=self._ready_at)
+        self._wanted = WantedDocuments(context.links, context.shares, ready_at=self._ready_at)
         self._unannounced: dict[PeerName, dict[PeerName, None]] = {}
         """For each neighbour, the origins of the documents that are new for it."""
         self._news_at = -inf
@@ -206,19 +186,19 @@ class DocumentSync:
             self._digest_at = now
             self._send_digest(link, [*self._known], now, is_complete=True)
 
-    def frame_received(self, link: Link, frame: DocumentFrame, now: float) -> None:
+    def frame_received(self, link: Link, frame: wire.DocumentFrame, now: float) -> None:
         """Handle a frame about documents."""
         match frame:
-            case DocumentDigest():
+            case wire.DocumentDigest():
                 self._digest_received(link, frame, now)
-            case DocumentRequest():
+            case wire.DocumentRequest():
                 self._request_received(link, frame, now)
-            case Documents():
+            case wire.Documents():
                 self._documents_received(link, frame, now)
             case _:
                 assert_never(frame)
 
-    def _digest_received(self, link: Link, frame: DocumentDigest, now: float) -> None:
+    def _digest_received(self, link: Link, frame: wire.DocumentDigest, now: float) -> None:
         """Remember what is missing here, and announce what is missing there."""
         self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * len(frame.entries))
         for entry in frame.entries:
@@ -229,7 +209,7 @@ class DocumentSync:
             if newer:
                 self._send_digest(link, newer, now, is_complete=False)
 
-    def _request_received(self, link: Link, frame: DocumentRequest, now: float) -> None:
+    def _request_received(self, link: Link, frame: wire.DocumentRequest, now: float) -> None:
         """Send the requested documents, within the limit of the link."""
         batch: list[Document] = []
         batch_bytes, work_us = 0, float(ENTRY_US * len(frame.origins))
@@ -243,13 +223,13 @@ class DocumentSync:
             batch.append(known.document)
             batch_bytes += cost
             if batch_bytes >= RECORDS_FRAME_BYTES:
-                self._outbox.send(link.ident, Documents(tuple(batch)))
+                self._outbox.send(link.ident, wire.Documents(tuple(batch)))
                 batch, batch_bytes = [], 0
         if batch:
-            self._outbox.send(link.ident, Documents(tuple(batch)))
+            self._outbox.send(link.ident, wire.Documents(tuple(batch)))
         self._shares.spend(self._shares.of_link(link), now, work_us=work_us)
 
-    def _documents_received(self, link: Link, frame: Documents, now: float) -> None:
+    def _documents_received(self, link: Link, frame: wire.Documents, now: float) -> None:
         """Store documents that were requested, if there is time for them."""
         self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * len(frame.documents))
         for document in frame.documents:
@@ -303,7 +283,7 @@ class DocumentSync:
             self._write_at = inf
             self._write(now)
         for ident, origins in self._wanted.take_requests(now).items():
-            self._outbox.send(ident, DocumentRequest(tuple(origins)))
+            self._outbox.send(ident, wire.DocumentRequest(tuple(origins)))
         if now >= self._announce_at:
             self._announce_at = inf
             self._send_announcements()
@@ -346,7 +326,7 @@ class DocumentSync:
                 continue
             key = tuple(origins)
             if key not in encoded:
-                encoded[key] = encode(DocumentDigest(self._entries(key), is_complete=False))
+                encoded[key] = wire.encode(wire.DocumentDigest(self._entries(key), is_complete=False))
             self._outbox.send_encoded(link.ident, encoded[key])
 
     # -- parts ---------------------------------------------------------------------------------------------------------
@@ -366,7 +346,7 @@ class DocumentSync:
         rank = self._rank(origin)
         for link in self._links.currents():
             has_it = link.peer == origin or known_on.get(link.ident, RANK_NONE) >= rank
-            if DOCUMENTS_FEATURE in link.features and not has_it:
+            if wire.DOCUMENTS_FEATURE in link.features and not has_it:
                 self._unannounced.setdefault(link.peer, {})[origin] = None
         self._announce_at = min(self._announce_at, when)
 
@@ -374,8 +354,8 @@ class DocumentSync:
         """Store a document if there is room for it. Ours always has room."""
         origin = document.origin
         lost = [] if origin == self._me else self._room.put(origin, document.rank, weight)
-        for other in lost:
-            self._forget(other)
+        for loser in lost:
+            self._forget(loser)
         if origin in lost:
             return
         if (before := self._known.get(origin)) is not None:
@@ -396,18 +376,18 @@ class DocumentSync:
 
     def _is_open(self, ident: LinkId) -> bool:
         link = self._links.get(ident)
-        return link is not None and DOCUMENTS_FEATURE in link.features and not link.is_blocked
+        return link is not None and wire.DOCUMENTS_FEATURE in link.features and not link.is_blocked
 
     def _rank(self, origin: PeerName) -> Rank:
         known = self._known.get(origin)
         return self._room.refused_rank(origin) if known is None else known.rank
 
-    def _entries(self, origins: Iterable[PeerName]) -> tuple[DigestEntry, ...]:
-        return tuple(DigestEntry(origin, *self._known[origin].rank) for origin in origins if origin in self._known)
+    def _entries(self, origins: Iterable[PeerName]) -> tuple[wire.DigestEntry, ...]:
+        return tuple(wire.DigestEntry(origin, *self._known[origin].rank) for origin in origins if origin in self._known)
 
     def _send_digest(self, link: Link, origins: list[PeerName], now: float, *, is_complete: bool) -> None:
         self._shares.spend(self._shares.of_link(link), now, work_us=ENTRY_US * len(self._known))
-        self._outbox.send(link.ident, DocumentDigest(self._entries(origins), is_complete))
+        self._outbox.send(link.ident, wire.DocumentDigest(self._entries(origins), is_complete))
 
 
 def _work_us(weight: int) -> float:

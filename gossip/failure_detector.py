@@ -16,17 +16,14 @@ the channel MESH_CHANNEL.
 
 from __future__ import annotations
 
-import random
 from typing import assert_never
 
 import msgspec
 
-from gossip.adaptive_timeout import AdaptiveTimeout
-from gossip.link import HEARTBEAT_INTERVAL_S, Link, LinkTable
+from gossip.context import Context
+from gossip.link import HEARTBEAT_INTERVAL_S, Link
 from gossip.record import Count, Name
-from gossip.record_store import RecordStore
 from gossip.router import Router
-from gossip.shares import Shares
 from gossip.types import PeerName
 
 SUSPECT_S = 2.75
@@ -73,22 +70,14 @@ _decoder: msgspec.msgpack.Decoder[IndirectPing | IndirectAck] = msgspec.msgpack.
 class FailureDetector:
     """Our own suspicions, and the indirect pings of others."""
 
-    def __init__(
-        self,
-        *,
-        store: RecordStore,
-        links: LinkTable,
-        router: Router,
-        shares: Shares,
-        rng: random.Random,
-        timeouts: AdaptiveTimeout,
-    ) -> None:
-        self._shares = shares
-        self._store = store
-        self._links = links
+    def __init__(self, context: Context, *, router: Router) -> None:
+        self._me = context.me
+        self._shares = context.shares
+        self._store = context.store
+        self._links = context.links
         self._router = router
-        self._rng = rng
-        self._timeouts = timeouts
+        self._rng = context.rng
+        self._timeouts = context.timeouts
         self._number = 0
         self._to_ask: list[Link] = []
 
@@ -118,7 +107,7 @@ class FailureDetector:
         self._to_ask.append(link)
         self._router.avoid(self._suspects())
 
-    def send_indirect_pings(self, *, epoch: int) -> None:
+    def send_indirect_pings(self) -> None:
         """Ask other peers about the neighbours that have become suspect since the last call."""
         to_ask, self._to_ask = self._to_ask, []
         for link in to_ask:
@@ -126,9 +115,9 @@ class FailureDetector:
             helpers = [peer for peer in (known.links if known else ()) if self._can_help(peer)]
             question = _encoder.encode(IndirectPing(link.peer, link.suspicion))
             for helper in self._rng.sample(helpers, min(HELPERS, len(helpers))):
-                self._router.send_own(helper, question, epoch)
+                self._router.send_own(helper, question)
 
-    def heard(self, link: Link, now: float, *, epoch: int) -> None:
+    def heard(self, link: Link, now: float) -> None:
         """A frame has arrived on this link. End the suspicion, and answer waiting indirect pings."""
         link.heard_at = now
         if link.suspicion:
@@ -137,13 +126,13 @@ class FailureDetector:
         if link.requesters:
             requesters, link.requesters = link.requesters, {}
             for requester, number in requesters.items():
-                self._router.send_own(requester, _encoder.encode(IndirectAck(link.peer, number)), epoch)
+                self._router.send_own(requester, _encoder.encode(IndirectAck(link.peer, number)))
 
     def gone(self) -> None:
         """A link has ended whose peer may have been suspect."""
         self._router.avoid(self._suspects())
 
-    def message_received(self, source: PeerName, payload: bytes, now: float, *, epoch: int) -> Link | None:
+    def message_received(self, source: PeerName, payload: bytes, now: float) -> Link | None:
         """Process a message on MESH_CHANNEL. Return the link to ping now, if the answer needs that."""
         try:
             message = _decoder.decode(payload)
@@ -159,7 +148,7 @@ class FailureDetector:
                 return None
             case IndirectPing():
                 if now - link.heard_at <= FRESH_S:
-                    self._router.send_own(source, _encoder.encode(IndirectAck(link.peer, message.number)), epoch)
+                    self._router.send_own(source, _encoder.encode(IndirectAck(link.peer, message.number)))
                     return None
                 link.requesters[source] = message.number
                 if len(link.requesters) > REQUESTERS_MAX:
@@ -170,7 +159,7 @@ class FailureDetector:
 
     def _can_help(self, peer: PeerName) -> bool:
         link = self._links.current(peer)
-        return self._router.is_reachable(peer) and not self._router.is_me(peer) and not (link and link.suspicion)
+        return self._router.is_reachable(peer) and peer != self._me and not (link and link.suspicion)
 
     def _suspects(self) -> tuple[PeerName, ...]:
         return tuple(link.peer for link in self._links.currents() if link.suspicion)

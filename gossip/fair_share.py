@@ -123,7 +123,7 @@ class FairShare(Generic[Key]):
         member: Key | _Group[Key] = self._all
         while isinstance(member, _Group):
             sizes = member.sizes
-            member = max((*(it for it in own if it in sizes), *reversed(sizes)), key=sizes.__getitem__)
+            member = max((*(user for user in own if user in sizes), *reversed(sizes)), key=sizes.__getitem__)
         return member
 
 

@@ -9,23 +9,19 @@ from __future__ import annotations
 from typing import assert_never
 
 from gossip import wire
-from gossip.clone_watch import CloneWatch
+from gossip.context import Context
 from gossip.dialer import Dialer
 from gossip.document_sync import DocumentSync
 from gossip.errors import RemoteViolation
 from gossip.events import Recalled
-from gossip.failure_detector import FailureDetector
-from gossip.link import Link, LinkTable
+from gossip.link import Link
 from gossip.link_manager import LinkManager
-from gossip.outbox import Outbox
-from gossip.own_record import OwnRecord
 from gossip.record import Record, open_body
-from gossip.record_store import BODY_BYTE_US, Merged, RecordStore
+from gossip.record_store import BODY_BYTE_US, Merged
 from gossip.record_sync import FORGED_MAX, RecordSync
 from gossip.router import Router
-from gossip.shares import FRAME_US, SIGNED_US, Shares
-from gossip.types import LinkId, PeerName
-from gossip.views import Counters
+from gossip.shares import FRAME_US, SIGNED_US
+from gossip.types import LinkId
 
 
 class FrameHandler:
@@ -33,36 +29,28 @@ class FrameHandler:
 
     def __init__(
         self,
+        context: Context,
         *,
-        me: PeerName,
-        store: RecordStore,
-        links: LinkTable,
-        own_record: OwnRecord,
         dialer: Dialer,
         record_sync: RecordSync,
         document_sync: DocumentSync,
         router: Router,
-        failure_detector: FailureDetector,
         link_manager: LinkManager,
-        clones: CloneWatch,
-        shares: Shares,
-        outbox: Outbox,
-        counters: Counters,
     ) -> None:
-        self._me = me
-        self._store = store
-        self._links = links
-        self._own_record = own_record
+        self._me = context.me
+        self._store = context.store
+        self._links = context.links
+        self._own_record = context.own_record
         self._dialer = dialer
         self._record_sync = record_sync
         self._document_sync = document_sync
         self._router = router
-        self._failure_detector = failure_detector
+        self._failure_detector = link_manager.failure_detector
         self._link_manager = link_manager
-        self._clones = clones
-        self._shares = shares
-        self._outbox = outbox
-        self._counters = counters
+        self._clones = context.clones
+        self._shares = context.shares
+        self._outbox = context.outbox
+        self._counters = context.counters
 
     def frame_received(self, ident: LinkId, encoded: bytes, now: float) -> None:
         """Handle a frame. Frames of a closed link are ignored."""
@@ -70,7 +58,7 @@ class FrameHandler:
         if link is None:
             self._self_link_received(ident, encoded, now)
             return
-        self._link_manager.heard(link, now)
+        self._failure_detector.heard(link, now)
         if link.is_confirmed and not self._has_time(link, encoded, now):
             self._counters.hurried += 1
             return
@@ -171,6 +159,6 @@ class FrameHandler:
         ours = self._router.unicast_received(link, unicast, now)
         if ours is None:
             return
-        asked = self._failure_detector.message_received(ours.source, ours.payload, now, epoch=self._own_record.epoch)
+        asked = self._failure_detector.message_received(ours.source, ours.payload, now)
         if asked is not None:
             self._link_manager.ping(asked, now)

@@ -17,21 +17,17 @@ from __future__ import annotations
 
 from math import inf
 
-from gossip.clone_watch import CloneWatch
+from gossip.context import Context
 from gossip.dialer import Dialer
 from gossip.document_sync import DocumentSync
 from gossip.errors import LocalMisuse, RemoteViolation
 from gossip.events import LinkOpened
 from gossip.failure_detector import SILENCE_MAX_S, FailureDetector
-from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX, Link, LinkTable
+from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX, Link
 from gossip.link_trimmer import LinkTrimmer
-from gossip.outbox import Outbox
-from gossip.own_record import OwnRecord
-from gossip.record_store import RecordStore
 from gossip.record_sync import RecordSync
 from gossip.router import Router
-from gossip.shares import Shares
-from gossip.types import LinkId, PeerName, Reason
+from gossip.types import LinkId, Reason
 from gossip.wire import FEATURES, WIRE_NEWEST, WIRE_OLDEST, Bye, ByeCode, Hello, Ping, Pong, Records, bye
 
 SURPLUS_REASON = "there are enough links"
@@ -49,34 +45,27 @@ class LinkManager:
 
     def __init__(
         self,
+        context: Context,
         *,
-        me: PeerName,
-        store: RecordStore,
-        links: LinkTable,
-        own_record: OwnRecord,
         dialer: Dialer,
         record_sync: RecordSync,
         document_sync: DocumentSync,
         router: Router,
-        failure_detector: FailureDetector,
-        link_trimmer: LinkTrimmer,
-        clones: CloneWatch,
-        shares: Shares,
-        outbox: Outbox,
+        now: float,
     ) -> None:
-        self._me = me
-        self._store = store
-        self._links = links
-        self._own_record = own_record
+        self._me = context.me
+        self._store = context.store
+        self._links = context.links
+        self._own_record = context.own_record
         self._dialer = dialer
         self._record_sync = record_sync
         self._document_sync = document_sync
         self._router = router
-        self._failure_detector = failure_detector
-        self._link_trimmer = link_trimmer
-        self._clones = clones
-        self._shares = shares
-        self._outbox = outbox
+        self.failure_detector = FailureDetector(context, router=router)
+        self._link_trimmer = LinkTrimmer(context, router=router, targets=dialer.targets, now=now)
+        self._clones = context.clones
+        self._shares = context.shares
+        self._outbox = context.outbox
         self._serial = 0
         self._self_links: dict[LinkId, tuple[LinkOpened, float]] = {}
 
@@ -165,20 +154,20 @@ class LinkManager:
         """A link has ended."""
         self._links.remove(link)
         if link.suspicion:
-            self._failure_detector.gone()
+            self.failure_detector.gone()
         self._dialer.unlinked(link, reason, is_reachable=self._router.is_reachable(link.peer), now=now)
         self._publish_neighbours(matters=not link.is_surplus, now=now)
 
     def tick(self, now: float) -> None:
         """Send the pings that are due, suspect silent peers, and close dead and surplus links."""
         for link in self._links:
-            if now >= self._failure_detector.gives_up_at(link):
-                self.close(link, self._failure_detector.close_reason(link, now), now)
+            if now >= self.failure_detector.gives_up_at(link):
+                self.close(link, self.failure_detector.close_reason(link, now), now)
                 continue
             if not link.is_established:
                 continue
-            if now >= self._failure_detector.suspect_at(link):
-                self._failure_detector.suspect(link, now)
+            if now >= self.failure_detector.suspect_at(link):
+                self.failure_detector.suspect(link, now)
             if now >= link.ping_due_at():
                 self.ping(link, now)
         for ident, (_, opened_at) in list(self._self_links.items()):
@@ -187,10 +176,6 @@ class LinkManager:
         for surplus in self._link_trimmer.choose(now):
             surplus.is_surplus = True
             self.close(surplus, SURPLUS_REASON, now, ByeCode.SURPLUS)
-
-    def heard(self, link: Link, now: float) -> None:
-        """A frame has arrived on a link."""
-        self._failure_detector.heard(link, now, epoch=self._own_record.epoch)
 
     def ping(self, link: Link, now: float) -> None:
         """Send a heartbeat now."""
@@ -206,9 +191,9 @@ class LinkManager:
         """Return when `tick` is due; None without links."""
         due = [opened_at + SILENCE_MAX_S for _, opened_at in self._self_links.values()]
         for link in self._links:
-            suspect_at = inf if link.suspicion or not link.is_established else self._failure_detector.suspect_at(link)
+            suspect_at = inf if link.suspicion or not link.is_established else self.failure_detector.suspect_at(link)
             pinged_at = link.ping_due_at() if link.is_established else inf
-            due.append(min(self._failure_detector.gives_up_at(link), suspect_at, pinged_at))
+            due.append(min(self.failure_detector.gives_up_at(link), suspect_at, pinged_at))
         if (trim_at := self._link_trimmer.deadline()) is not None:
             due.append(trim_at)
         return min(due, default=None)

@@ -22,11 +22,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
+from gossip.context import Context
 from gossip.discovery import LINKS_WANTED_MIN, links_wanted
-from gossip.link import Link, LinkTable, count_networks, network_of
-from gossip.record_store import RecordStore
+from gossip.link import Link, count_networks, network_of
 from gossip.router import Router
-from gossip.shares import Shares
 from gossip.targets import TargetTable
 from gossip.types import PeerName
 
@@ -57,23 +56,13 @@ UNPROVEN_AGE_S = 10.0
 class LinkTrimmer:
     """Chooses the links to close."""
 
-    def __init__(
-        self,
-        *,
-        store: RecordStore,
-        links: LinkTable,
-        router: Router,
-        shares: Shares,
-        targets: TargetTable,
-        is_enabled: bool,
-        now: float,
-    ) -> None:
-        self._store = store
-        self._links = links
+    def __init__(self, context: Context, *, router: Router, targets: TargetTable, now: float) -> None:
+        self._store = context.store
+        self._links = context.links
         self._router = router
-        self._shares = shares
+        self._shares = context.shares
         self._targets = targets
-        self._is_enabled = is_enabled
+        self._is_enabled = context.options.discovery
         self._next_check_at = now
         self._trimmed_at = now
 

@@ -5,6 +5,7 @@ Time comes in as `now`, in monotonic seconds, and randomness as `rng`.
 
 Modules
 -------
+    context.py            the state that all these parts share
     link_manager.py       opens, checks and closes links; link.py is one link
     failure_detector.py   which silent neighbours are dead; adaptive_timeout.py
     dialer.py             dials targets.py (given by the user) and discovery.py (other peers)
@@ -16,7 +17,7 @@ Modules
     shares.py             the limits that all peers share; fair_share.py: who loses if one is full
     router.py             which peers are reachable, over which neighbour; unicasts
     frame_handler.py      handles the frames of other peers
-    build_views.py         the peers as the caller sees them; clone_watch.py: another machine with our identity
+    clone_watch.py        another machine with our identity
 
 Invalid frames of other peers never raise an exception. They are ignored and counted, and may close the link. The agent
 decides who may join, by authenticating links and checking membership proofs.
@@ -25,51 +26,29 @@ decides who may join, by authenticating links and checking membership proofs.
 from __future__ import annotations
 
 import random
-from typing import assert_never
+from typing import Annotated, assert_never
 
+import msgspec
 from msgspec.structs import replace
 
-from gossip import wire
-from gossip.adaptive_timeout import AdaptiveTimeout
-from gossip.build_views import PeerViews
-from gossip.clone_watch import CloneWatch
+from gossip import events, wire
+from gossip.context import Context
 from gossip.dialer import Dialer
+from gossip.document import Document
 from gossip.document_sync import DocumentSync
-from gossip.events import (
-    ConnectTargets,
-    DialFailed,
-    ForgetTargets,
-    FrameReceived,
-    GossipNews,
-    Input,
-    LinkBlocked,
-    LinkClosed,
-    LinkFree,
-    LinkOpened,
-    NameOwners,
-    Output,
-    PublishAddresses,
-    PublishDocument,
-    PublishSummary,
-    ReportPaths,
-    SendUnicast,
-    TargetResolved,
-)
-from gossip.failure_detector import FailureDetector
+from gossip.errors import SnapshotCorrupt
 from gossip.frame_handler import FrameHandler
-from gossip.link import LINKS_MAX, LinkTable
+from gossip.link import LINKS_MAX
 from gossip.link_manager import LinkManager
-from gossip.link_trimmer import LinkTrimmer
-from gossip.outbox import Outbox
-from gossip.own_record import OwnRecord
-from gossip.record import IsMember, Signer, Verify, is_authentic
-from gossip.record_store import Merged, RecordStore
+from gossip.record import IsMember, Record, Signer, Verify
+from gossip.record_store import Merged
 from gossip.record_sync import Gossiper, RecordSync
 from gossip.router import Router
-from gossip.shares import Shares
-from gossip.snapshot import decode_snapshot, encode_snapshot
-from gossip.types import MeshOptions, PeerName
+from gossip.targets import TARGETS_MAX
+from gossip.types import MeshOptions, PeerName, Target
 from gossip.views import CloneView, Counters, LinkView, PeerView, TargetView
+
+SNAPSHOT_FORMAT = 1
 
 STALL_S = 0.25
 """If a timer is later than this, this process did not run. That time does not count as silence of other peers."""
@@ -83,22 +62,43 @@ REPAIR_INTERVAL_S = 3.0
 REPAIR_JITTER = 0.2
 """So that the peers do not all do it at the same time."""
 
-Report = LinkOpened | LinkClosed | LinkBlocked | LinkFree | DialFailed
+Report = events.LinkOpened | events.LinkClosed | events.LinkBlocked | events.LinkFree | events.DialFailed
 """Inputs from the network, except frames."""
 
 Order = (
-    PublishSummary
-    | PublishAddresses
-    | PublishDocument
-    | ConnectTargets
-    | ForgetTargets
-    | TargetResolved
-    | GossipNews
-    | SendUnicast
-    | NameOwners
-    | ReportPaths
+    events.PublishSummary
+    | events.PublishAddresses
+    | events.PublishDocument
+    | events.ConnectTargets
+    | events.ForgetTargets
+    | events.TargetResolved
+    | events.GossipNews
+    | events.SendUnicast
+    | events.NameOwners
+    | events.ReportPaths
 )
 """Inputs from this host."""
+
+
+class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """What is kept for the next run. Without it, only the targets are lost: the rest comes from other peers again."""
+
+    format: int
+    records: Annotated[tuple[Record, ...], msgspec.Meta(max_length=wire.RECORDS_MAX)]
+    """Ours is among them, so that the next run starts with a greater epoch."""
+    targets: Annotated[tuple[Target, ...], msgspec.Meta(max_length=TARGETS_MAX)]
+    documents: Annotated[tuple[Document, ...], msgspec.Meta(max_length=wire.RECORDS_MAX)] = ()
+
+
+def decode_snapshot(encoded: bytes) -> Snapshot:
+    """Read what `Mesh.snapshot` has returned; raises SnapshotCorrupt."""
+    try:
+        snapshot = msgspec.msgpack.decode(encoded, type=Snapshot)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise SnapshotCorrupt(f"not a gossip snapshot: {error}") from error
+    if snapshot.format != SNAPSHOT_FORMAT:
+        raise SnapshotCorrupt(f"gossip snapshot of format {snapshot.format}, this release reads {SNAPSHOT_FORMAT}")
+    return snapshot
 
 
 class Mesh:
@@ -120,122 +120,26 @@ class Mesh:
 
         `epoch`: the number of this run. It must be greater than that of any earlier run with the same identity.
         """
-        self._me = signer.name
-        self._rng = rng
+        context = Context(signer=signer, verify=verify, is_member=is_member, epoch=epoch, options=options, rng=rng)
+        self._context = context
+        self._me, self._store, self._links = context.me, context.store, context.links
+        self._shares, self._own_record, self._outbox = context.shares, context.own_record, context.outbox
         self._now = now
         self._repair_at = now
         self._deadline: float | None = None
-        self._counters = Counters()
-        self._outbox = Outbox()
-        self._links = LinkTable()
-        self._shares = Shares(self._links)
-        self._clones = CloneWatch()
-        self._timeouts = AdaptiveTimeout()
-        self._own_record = OwnRecord(signer, epoch)
-        self._store = RecordStore(
-            is_authentic=lambda record: is_authentic(record, verify),
-            is_member=is_member,
-            shares=self._shares,
-            me=self._me,
-            counters=self._counters,
-            stated_time=options.stated_time,
+        self._record_sync = records = RecordSync(context)
+        self._document_sync = documents = DocumentSync(context)
+        self._router = router = Router(context, record_sync=records, now=now)
+        self._dialer = dialer = Dialer(context, now=now)
+        self._link_manager = manager = LinkManager(
+            context, dialer=dialer, record_sync=records, document_sync=documents, router=router, now=now
         )
-        self._record_sync = RecordSync(
-            store=self._store, links=self._links, shares=self._shares, outbox=self._outbox, counters=self._counters
+        self._frame_handler = FrameHandler(
+            context, dialer=dialer, record_sync=records, document_sync=documents, router=router, link_manager=manager
         )
-        self._document_sync = DocumentSync(
-            signer=signer,
-            verify=verify,
-            weigh=options.document_weight,
-            epoch=epoch,
-            links=self._links,
-            shares=self._shares,
-            outbox=self._outbox,
-            counters=self._counters,
-        )
-        self._router = Router(
-            signer=signer,
-            verify=verify,
-            store=self._store,
-            links=self._links,
-            record_sync=self._record_sync,
-            shares=self._shares,
-            outbox=self._outbox,
-            counters=self._counters,
-            now=now,
-        )
-        self._dialer = Dialer(
-            me=self._me,
-            options=options,
-            rng=rng,
-            store=self._store,
-            links=self._links,
-            shares=self._shares,
-            outbox=self._outbox,
-            now=now,
-        )
-        self._build_parts(trims=options.discovery)
         if snapshot is not None:
             self._restore(snapshot, now)
         self._settle(now)
-
-    def _build_parts(self, *, trims: bool) -> None:
-        """Create the parts that use the others."""
-        self._failure_detector = FailureDetector(
-            store=self._store,
-            links=self._links,
-            router=self._router,
-            shares=self._shares,
-            rng=self._rng,
-            timeouts=self._timeouts,
-        )
-        link_trimmer = LinkTrimmer(
-            store=self._store,
-            links=self._links,
-            router=self._router,
-            shares=self._shares,
-            targets=self._dialer.targets,
-            is_enabled=trims,
-            now=self._now,
-        )
-        self._link_manager = LinkManager(
-            me=self._me,
-            store=self._store,
-            links=self._links,
-            own_record=self._own_record,
-            dialer=self._dialer,
-            record_sync=self._record_sync,
-            document_sync=self._document_sync,
-            router=self._router,
-            failure_detector=self._failure_detector,
-            link_trimmer=link_trimmer,
-            clones=self._clones,
-            shares=self._shares,
-            outbox=self._outbox,
-        )
-        self._frame_handler = FrameHandler(
-            me=self._me,
-            store=self._store,
-            links=self._links,
-            own_record=self._own_record,
-            dialer=self._dialer,
-            record_sync=self._record_sync,
-            document_sync=self._document_sync,
-            router=self._router,
-            failure_detector=self._failure_detector,
-            link_manager=self._link_manager,
-            clones=self._clones,
-            shares=self._shares,
-            outbox=self._outbox,
-            counters=self._counters,
-        )
-        self._build_views = PeerViews(
-            me=self._me,
-            store=self._store,
-            links=self._links,
-            router=self._router,
-            discovery=self._dialer.discovery,
-        )
 
     def register(self, channel: str, gossiper: Gossiper) -> None:
         """Register a channel, once, and before the first link; otherwise this raises LocalMisuse."""
@@ -243,13 +147,19 @@ class Mesh:
 
     # -- inputs and outputs --------------------------------------------------------------------------------------------
 
-    def receive(self, event: Input, now: float) -> None:
+    def receive(self, event: events.Input, now: float) -> None:
         """Process one input. Raises LocalMisuse for mistakes of the caller, never because of other peers."""
         now = self._enter(now)
         match event:
-            case FrameReceived(ident, frame):
+            case events.FrameReceived(ident, frame):
                 self._frame_handler.frame_received(ident, frame, now)
-            case LinkOpened() | LinkClosed() | LinkBlocked() | LinkFree() | DialFailed():
+            case (
+                events.LinkOpened()
+                | events.LinkClosed()
+                | events.LinkBlocked()
+                | events.LinkFree()
+                | events.DialFailed()
+            ):
                 self._report(event, now)
             case _:
                 self._order(event, now)
@@ -271,7 +181,7 @@ class Mesh:
         """Return when `tick` is due, in monotonic seconds; None if only an input can change anything."""
         return self._deadline
 
-    def outputs(self) -> list[Output]:
+    def outputs(self) -> list[events.Output]:
         """Return what the caller has to do, in order. Each output is returned once."""
         return self._outbox.take()
 
@@ -279,15 +189,17 @@ class Mesh:
 
     def peers(self) -> tuple[PeerView, ...]:
         """Return all peers that are known or have a link: this peer first, then by name."""
-        return self._build_views.peers(self._now)
+        return tuple(map(self._view, self.names()))
 
     def names(self) -> tuple[PeerName, ...]:
         """Return the names of `peers`, for a caller that reads them one by one."""
-        return self._build_views.names()
+        known = {*self._store, *self._links.neighbours()}
+        return (self._me, *sorted(known - {self._me}))
 
     def peer(self, name: PeerName) -> PeerView | None:
         """Return one peer; None if it is unknown and has no link."""
-        return self._build_views.peer(name, self._now)
+        is_known = name in self._store or self._links.current(name) is not None
+        return self._view(name) if is_known else None
 
     def reachable(self) -> tuple[PeerName, ...]:
         """Return all other reachable peers, the nearest first. This is much cheaper than `peers`."""
@@ -303,7 +215,7 @@ class Mesh:
 
     def clone(self) -> CloneView | None:
         """Return what is known of another machine with our identity; None if there is none."""
-        return self._clones.view(self._now)
+        return self._context.clones.view(self._now)
 
     def document(self, peer: PeerName) -> bytes | None:
         """Return the document of a peer (`PublishDocument`); None if it is unknown.
@@ -314,7 +226,7 @@ class Mesh:
 
     def counters(self) -> Counters:
         """Return a copy of the error counters."""
-        return replace(self._counters)
+        return replace(self._context.counters)
 
     def fingerprint(self) -> bytes:
         """Return a hash of all known records. Two peers with equal fingerprints know the same mesh."""
@@ -323,7 +235,9 @@ class Mesh:
     def snapshot(self) -> bytes:
         """Return the snapshot for the next run."""
         records = tuple(known.record for origin in self._store if (known := self._store.get(origin)) is not None)
-        return encode_snapshot(records, self._dialer.targets.names(), self._document_sync.documents())
+        targets, documents = self._dialer.targets.names(), self._document_sync.documents()
+        snapshot = Snapshot(format=SNAPSHOT_FORMAT, records=records, targets=targets, documents=documents)
+        return msgspec.msgpack.encode(snapshot)
 
     def check(self) -> list[str]:
         """Return violated invariants as sentences. There are none unless this package has a bug."""
@@ -342,24 +256,49 @@ class Mesh:
         }
         return [law for law, holds in laws.items() if not holds]
 
+    def _view(self, peer: PeerName) -> PeerView:
+        known = self._store.get(peer)
+        route = self._router.route(peer)
+        link = self._links.current(peer)
+        heard = (known.heard_at if known else None, link.heard_at if link else None, self._router.reachable_until(peer))
+        is_me = peer == self._me
+        return PeerView(
+            name=peer,
+            summary=known.body.summary if known else None,
+            epoch=known.record.epoch if known else 0,
+            version=known.record.version if known else 0,
+            is_member=known is not None and known.is_member,
+            proofs=known.body.proofs if known else (),
+            addresses=known.body.addresses if known else b"",
+            reachable=is_me or route is not None,
+            hops=route.hops if route else None,
+            next_hop=route.next_hop if route else None,
+            linked=link.view() if link else None,
+            last_heard=self._now if is_me else max((when for when in heard if when is not None), default=None),
+            links=tuple(sorted(known.links)) if known else (),
+            reports=known.body.reports if known else (),
+            dial_failure=self._dialer.discovery.failure(peer),
+            found_instead=self._dialer.discovery.found_instead(peer),
+        )
+
     # -- kinds of inputs -----------------------------------------------------------------------------------------------
 
     def _report(self, event: Report, now: float) -> None:
         """Process an input from the network."""
         match event:
-            case LinkOpened():
+            case events.LinkOpened():
                 self._link_manager.opened(event, now)
-            case LinkClosed(ident, reason):
+            case events.LinkClosed(ident, reason):
                 if (link := self._links.get(ident)) is not None:
                     self._link_manager.gone(link, reason, now)
                 else:
                     self._link_manager.self_link_received(ident, None, now)
-            case DialFailed(target, reason):
+            case events.DialFailed(target, reason):
                 self._dialer.failed(target, reason, now)
-            case LinkBlocked(ident):
+            case events.LinkBlocked(ident):
                 if (link := self._links.get(ident)) is not None:
                     self._record_sync.block(link)
-            case LinkFree(ident):
+            case events.LinkFree(ident):
                 if (link := self._links.get(ident)) is not None:
                     self._record_sync.unblock(link)
                     self._document_sync.unblock()
@@ -369,22 +308,22 @@ class Mesh:
     def _order(self, event: Order, now: float) -> None:
         """Process an input from this host."""
         match event:
-            case PublishSummary() | PublishAddresses() | ReportPaths():
+            case events.PublishSummary() | events.PublishAddresses() | events.ReportPaths():
                 self._say(event)
-            case ConnectTargets() | ForgetTargets() | TargetResolved():
+            case events.ConnectTargets() | events.ForgetTargets() | events.TargetResolved():
                 self._change_targets(event, now)
-            case GossipNews(channel, payload):
+            case events.GossipNews(channel, payload):
                 self._record_sync.spread(channel, payload)
-            case SendUnicast():
-                self._router.send(event, self._own_record.epoch)
-            case PublishDocument(content):
+            case events.SendUnicast():
+                self._router.send(event)
+            case events.PublishDocument(content):
                 self._document_sync.publish(content)
-            case NameOwners():
+            case events.NameOwners():
                 self._name_owners(event, now)
             case _:
                 assert_never(event)
 
-    def _name_owners(self, event: NameOwners, now: float) -> None:
+    def _name_owners(self, event: events.NameOwners, now: float) -> None:
         is_first = not self._shares.owners
         changed = self._shares.name_owners({peer: event.lineages.get(peer) or (peer,) for peer in sorted(event.peers)})
         if not changed:
@@ -398,28 +337,30 @@ class Mesh:
                 if not is_first and not self._shares.is_unproven(peer):
                     self._outbox.persist()
 
-    def _change_targets(self, event: ConnectTargets | ForgetTargets | TargetResolved, now: float) -> None:
+    def _change_targets(
+        self, event: events.ConnectTargets | events.ForgetTargets | events.TargetResolved, now: float
+    ) -> None:
         match event:
-            case ConnectTargets(targets, replace=is_whole):
+            case events.ConnectTargets(targets, replace=is_whole):
                 if self._dialer.targets.connect(targets, replace=is_whole, now=now):
                     self._outbox.persist()
-            case ForgetTargets(targets):
+            case events.ForgetTargets(targets):
                 if self._dialer.targets.forget(targets):
                     self._outbox.persist()
-            case TargetResolved(target, addresses):
+            case events.TargetResolved(target, addresses):
                 self._dialer.targets.resolved(target, addresses, now)
             case _:
                 assert_never(event)
 
-    def _say(self, event: PublishSummary | PublishAddresses | ReportPaths) -> None:
+    def _say(self, event: events.PublishSummary | events.PublishAddresses | events.ReportPaths) -> None:
         """Change our record."""
         match event:
-            case PublishSummary(summary, proofs):
+            case events.PublishSummary(summary, proofs):
                 if self._own_record.set_summary(summary, proofs):
                     self._frame_handler.recheck_members()
-            case PublishAddresses(addresses):
+            case events.PublishAddresses(addresses):
                 self._own_record.set_addresses(addresses)
-            case ReportPaths(reports):
+            case events.ReportPaths(reports):
                 self._own_record.set_reports(reports)
             case _:
                 assert_never(event)
@@ -439,14 +380,14 @@ class Mesh:
     def _enter(self, now: float) -> float:
         """Return `now`, but never less than before. If this process was stalled, correct the times of all links."""
         now = max(now, self._now)
-        late_s = self._timeouts.timer_fired(self._deadline, now)
+        late_s = self._context.timeouts.timer_fired(self._deadline, now)
         if late_s > STALL_S:
             self._link_manager.ignore_stall(late_s)
         self._now = now
         return now
 
     def _slowdown_s(self) -> float:
-        return self._timeouts.slowdown_s() if len(self._store) >= SLOWDOWN_PEERS_MIN else 0.0
+        return self._context.timeouts.slowdown_s() if len(self._store) >= SLOWDOWN_PEERS_MIN else 0.0
 
     def _repair(self, now: float) -> None:
         """Send a state hash to a random neighbour, and review the limits."""
@@ -454,10 +395,10 @@ class Mesh:
         for excess in self._shares.review():
             self._outbox.deliver(excess)
         self._store.have_non_owners_changed = True  # Some of them may not be neighbours any more.
-        self._repair_at = now + REPAIR_INTERVAL_S * self._rng.uniform(1 - REPAIR_JITTER, 1 + REPAIR_JITTER)
+        self._repair_at = now + REPAIR_INTERVAL_S * self._context.rng.uniform(1 - REPAIR_JITTER, 1 + REPAIR_JITTER)
         neighbours = [link for link in self._links.currents() if not link.is_blocked]
         if neighbours:
-            self._record_sync.state_hash(self._rng.choice(neighbours), self._document_sync.fingerprint())
+            self._record_sync.state_hash(self._context.rng.choice(neighbours), self._document_sync.fingerprint())
 
     def _settle(self, now: float) -> None:
         """Do what follows from every input: write our record, update the routes, dial, send records. Then set the
@@ -475,7 +416,7 @@ class Mesh:
             self._forget(surplus)
         if lost := self._router.search(now):
             self._dialer.targets.lost(lost, now, mesh_size=len(self._store))
-        self._failure_detector.send_indirect_pings(epoch=self._own_record.epoch)
+        self._link_manager.failure_detector.send_indirect_pings()
         self._dialer.dial_targets(self._router.is_reachable, now)
         self._record_sync.flush(now, slowdown_s=self._slowdown_s())
         self._document_sync.settle(now)

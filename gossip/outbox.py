@@ -2,18 +2,7 @@
 
 from __future__ import annotations
 
-from gossip.events import (
-    CloseLink,
-    Delivered,
-    Dial,
-    DocumentChanged,
-    Excess,
-    Output,
-    PeerChanged,
-    Persist,
-    Recalled,
-    SendFrame,
-)
+from gossip import events
 from gossip.types import LinkId, PeerName, Target
 from gossip.wire import Frame, encode
 
@@ -22,7 +11,7 @@ class Outbox:
     """Outputs in the order in which they must be performed. PeerChanged and Persist come last, and only once each."""
 
     def __init__(self) -> None:
-        self._outputs: list[Output] = []
+        self._outputs: list[events.Output] = []
         self._changed: dict[PeerName, None] = {}
         self._is_persist_wanted = False
 
@@ -31,15 +20,15 @@ class Outbox:
 
     def send_encoded(self, ident: LinkId, frame: bytes) -> None:
         """Send a frame that was encoded once for several links."""
-        self._outputs.append(SendFrame(ident, frame))
+        self._outputs.append(events.SendFrame(ident, frame))
 
     def dial(self, target: Target) -> None:
-        self._outputs.append(Dial(target))
+        self._outputs.append(events.Dial(target))
 
     def close(self, ident: LinkId, reason: str) -> None:
-        self._outputs.append(CloseLink(ident, reason))
+        self._outputs.append(events.CloseLink(ident, reason))
 
-    def deliver(self, delivered: Delivered | Recalled | DocumentChanged | Excess) -> None:
+    def deliver(self, delivered: events.Delivered | events.Recalled | events.DocumentChanged | events.Excess) -> None:
         """Pass a message or a document to the caller."""
         self._outputs.append(delivered)
 
@@ -51,13 +40,13 @@ class Outbox:
         """Report a changed snapshot."""
         self._is_persist_wanted = True
 
-    def take(self) -> list[Output]:
+    def take(self) -> list[events.Output]:
         """Return all outputs, and forget them."""
         outputs, self._outputs = self._outputs, []
         if self._changed:
-            outputs.extend(PeerChanged(peer) for peer in sorted(self._changed))
+            outputs.extend(events.PeerChanged(peer) for peer in sorted(self._changed))
             self._changed = {}
         if self._is_persist_wanted:
-            outputs.append(Persist())
+            outputs.append(events.Persist())
             self._is_persist_wanted = False
         return outputs

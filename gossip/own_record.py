@@ -10,19 +10,9 @@ from math import inf
 
 import msgspec
 
+from gossip import record
 from gossip.errors import LocalMisuse
-from gossip.record import (
-    ADDRESSES_BYTES_MAX,
-    COUNT_MAX,
-    REPORTS_MAX,
-    SUMMARY_BYTES_MAX,
-    PathReport,
-    Proofs,
-    Record,
-    RecordBody,
-    Signer,
-    seal,
-)
+from gossip.record import PathReport, Proofs, Record, RecordBody, Signer, seal
 from gossip.token_bucket import TokenBucket
 from gossip.types import PeerName
 
@@ -66,7 +56,7 @@ class OwnRecord:
     """Writes the records of one run."""
 
     def __init__(self, signer: Signer, epoch: int) -> None:
-        if not 0 <= epoch < COUNT_MAX:
+        if not 0 <= epoch < record.COUNT_MAX:
             raise LocalMisuse(f"epoch {epoch} is out of range")
         self._signer = signer
         self.epoch = epoch
@@ -81,8 +71,8 @@ class OwnRecord:
 
     def set_summary(self, summary: bytes, proofs: Proofs) -> bool:
         """Set the summary and the proofs. Return whether the proofs have changed."""
-        if len(summary) > SUMMARY_BYTES_MAX:
-            raise LocalMisuse(f"a summary of {len(summary)} bytes exceeds {SUMMARY_BYTES_MAX}")
+        if len(summary) > record.SUMMARY_BYTES_MAX:
+            raise LocalMisuse(f"a summary of {len(summary)} bytes exceeds {record.SUMMARY_BYTES_MAX}")
         if proofs != self._body.proofs:
             self._change(0.0, summary=summary, proofs=proofs)
             return True
@@ -92,8 +82,8 @@ class OwnRecord:
 
     def set_addresses(self, addresses: bytes) -> None:
         """Set what the record says about addresses."""
-        if len(addresses) > ADDRESSES_BYTES_MAX:
-            raise LocalMisuse(f"{len(addresses)} bytes about addresses exceed {ADDRESSES_BYTES_MAX}")
+        if len(addresses) > record.ADDRESSES_BYTES_MAX:
+            raise LocalMisuse(f"{len(addresses)} bytes about addresses exceed {record.ADDRESSES_BYTES_MAX}")
         if addresses != self._body.addresses:
             self._change(ADDRESSES_INTERVAL_S if self._body.addresses else 0.0, addresses=addresses)
 
@@ -115,15 +105,15 @@ class OwnRecord:
 
     def set_reports(self, reports: tuple[PathReport, ...]) -> None:
         """Set the peers without a direct path; only the first REPORTS_MAX are published."""
-        reports = reports[:REPORTS_MAX]
+        reports = reports[: record.REPORTS_MAX]
         if reports != self._body.reports:
             self._change(REPORT_INTERVAL_S, reports=reports)
 
-    def overtaken(self, record: Record, now: float) -> None:
-        """Start an epoch above that of `record`, which has our name but was not written in this run."""
-        if record.epoch < self.epoch or record.epoch + 1 >= COUNT_MAX:
+    def overtaken(self, foreign: Record, now: float) -> None:
+        """Start an epoch above that of `foreign`, which has our name but was not written in this run."""
+        if foreign.epoch < self.epoch or foreign.epoch + 1 >= record.COUNT_MAX:
             return
-        self.epoch = record.epoch + 1
+        self.epoch = foreign.epoch + 1
         self._version = 0
         self._written = None
         self._change(0.0)

@@ -202,19 +202,23 @@ class RecordStore:
         if not self.have_non_owners_changed:
             return ()
         self.have_non_owners_changed = False
-        counts, known = self._non_owner_counts, self._known
+        counts = self._non_owner_counts
         self._last_non_owner, room = None, NON_OWNERS_MAX
         if sum(counts.values()) >= NON_OWNERS_MAX:
-            for place in sorted([known[origin].place for origin in counts if known[origin].is_member]):
+            for place in sorted([self._known[origin].place for origin in counts if self._known[origin].is_member]):
                 if (room := room - counts[place[1]]) <= 0:
                     self._last_non_owner = place
                     break
         last, others = self._last_non_owner, list[PeerName]()
         for origin in counts:
-            it = known[origin]
-            if it.is_shared != (last is None or it.place <= last):
-                self._classify(origin, it)
-            if not (it.is_shared and it.is_member) and not is_near(origin) and self._host_of(origin, it.links) is None:
+            known = self._known[origin]
+            if known.is_shared != (last is None or known.place <= last):
+                self._classify(origin, known)
+            if (
+                not (known.is_shared and known.is_member)
+                and not is_near(origin)
+                and self._host_of(origin, known.links) is None
+            ):
                 others.append(origin)
         return others
 

@@ -24,28 +24,15 @@ from collections.abc import Iterable
 from math import inf
 from typing import Protocol
 
+from gossip import wire
+from gossip.context import Context
 from gossip.errors import LocalMisuse
 from gossip.events import Delivered
-from gossip.link import LINKS_MAX, Link, LinkTable
-from gossip.outbox import Outbox
+from gossip.link import LINKS_MAX, Link
 from gossip.record import Record
-from gossip.record_store import Merged, RecordStore
-from gossip.shares import BYTE_US, ENTRY_US, IGNORED_US, Shares
+from gossip.record_store import Merged
+from gossip.shares import BYTE_US, ENTRY_US, IGNORED_US
 from gossip.types import LinkId, PeerName
-from gossip.views import Counters
-from gossip.wire import (
-    CHANNELS_MAX,
-    MESH_CHANNEL,
-    PAYLOAD_BYTES_MAX,
-    ChannelDigest,
-    Digest,
-    News,
-    Records,
-    Request,
-    State,
-    StateHash,
-    encode,
-)
 
 RECORDS_FRAME_BYTES = 256 * 1024
 """The approximate size of a frame with records. Heartbeats can be sent between two of them."""
@@ -106,14 +93,12 @@ class Gossiper(Protocol):
 class RecordSync:
     """Push and repair, for records and channels."""
 
-    def __init__(
-        self, *, store: RecordStore, links: LinkTable, shares: Shares, outbox: Outbox, counters: Counters
-    ) -> None:
-        self._shares = shares
-        self._store = store
-        self._links = links
-        self._outbox = outbox
-        self._counters = counters
+    def __init__(self, context: Context) -> None:
+        self._shares = context.shares
+        self._store = context.store
+        self._links = context.links
+        self._outbox = context.outbox
+        self._counters = context.counters
         self._channels: dict[str, Gossiper] = {}
         self._news_at = -inf
         self._pending_links: dict[LinkId, Link] = {}
@@ -127,8 +112,8 @@ class RecordSync:
 
     def register(self, channel: str, gossiper: Gossiper) -> None:
         """Register a channel; raises LocalMisuse if the name is taken or invalid, or if there are too many."""
-        is_well_named = 1 <= len(channel) <= 32 and channel != MESH_CHANNEL
-        if not is_well_named or channel in self._channels or len(self._channels) >= CHANNELS_MAX:
+        is_well_named = 1 <= len(channel) <= 32 and channel != wire.MESH_CHANNEL
+        if not is_well_named or channel in self._channels or len(self._channels) >= wire.CHANNELS_MAX:
             raise LocalMisuse(f"channel {channel!r} cannot be registered: taken, badly named, or one too many")
         self._channels[channel] = gossiper
 
@@ -147,10 +132,10 @@ class RecordSync:
 
     def state_hash(self, link: Link, documents: bytes) -> None:
         """Send the hash of all that we know. `documents`: the hash of all documents."""
-        digests = tuple(ChannelDigest(channel, gossiper.digest()) for channel, gossiper in self._channels.items())
-        self._outbox.send(link.ident, StateHash(self._store.fingerprint(), digests, documents))
+        digests = tuple(wire.ChannelDigest(channel, gossiper.digest()) for channel, gossiper in self._channels.items())
+        self._outbox.send(link.ident, wire.StateHash(self._store.fingerprint(), digests, documents))
 
-    def state_hash_received(self, link: Link, frame: StateHash, now: float) -> None:
+    def state_hash_received(self, link: Link, frame: wire.StateHash, now: float) -> None:
         """Answer a state hash that differs from ours."""
         if frame.fingerprint == self._store.fingerprint() or link.is_blocked:
             link.state_hashes_skipped = 0
@@ -159,13 +144,13 @@ class RecordSync:
         elif link.may_repair("state hash", frame.fingerprint + self._store.fingerprint(), now):
             link.state_hashes_skipped = 0
             self._spend(link, now, entries=len(self._store))
-            self._outbox.send(link.ident, Digest(self._store.digest()))
+            self._outbox.send(link.ident, wire.Digest(self._store.digest()))
         for theirs in frame.channels:
             gossiper = self._channels.get(theirs.channel)
             if gossiper is not None and gossiper.digest() != theirs.digest:
                 self._send_state(link, theirs.channel, gossiper, answer=True, now=now)
 
-    def digest_received(self, link: Link, frame: Digest, now: float) -> None:
+    def digest_received(self, link: Link, frame: wire.Digest, now: float) -> None:
         """Send the records that are missing there, and request those that are missing here."""
         if link.is_blocked or not link.may_answer("digest", now):
             return
@@ -173,15 +158,15 @@ class RecordSync:
         self._spend(link, now, entries=len(frame.entries) + len(self._store), sent_bytes=sent_bytes)
         lacking = self._store.older_than(frame.entries, now)
         if lacking:
-            self._outbox.send(link.ident, Request(lacking))
+            self._outbox.send(link.ident, wire.Request(lacking))
 
-    def request_received(self, link: Link, frame: Request, now: float) -> None:
+    def request_received(self, link: Link, frame: wire.Request, now: float) -> None:
         """Send the requested records."""
         if not link.is_blocked and link.may_answer("request", now):
             sent_bytes = self._send_records(link, dict.fromkeys(frame.origins))
             self._spend(link, now, entries=len(frame.origins), sent_bytes=sent_bytes)
 
-    def records_received(self, link: Link, frame: Records, now: float) -> list[tuple[Record, Merged]]:
+    def records_received(self, link: Link, frame: wire.Records, now: float) -> list[tuple[Record, Merged]]:
         """Merge records, send new ones on, and return these."""
         news: list[tuple[Record, Merged]] = []
         ignored = 0
@@ -217,9 +202,9 @@ class RecordSync:
         hosts = (self._store.get(origin) for origin in origins if not self._shares.is_unproven(origin))
         named = (peer for host in hosts if host is not None for peer in host.links[:LINKS_MAX])
         if missing := [peer for peer in named if peer not in self._store]:
-            self._outbox.send(link.ident, Request(tuple(missing[:LINKS_MAX])))
+            self._outbox.send(link.ident, wire.Request(tuple(missing[:LINKS_MAX])))
 
-    def state_received(self, link: Link, frame: State, now: float) -> None:
+    def state_received(self, link: Link, frame: wire.State, now: float) -> None:
         """Deliver the state of a channel, and send our own if the other end wants it."""
         gossiper = self._channels.get(frame.channel)
         if gossiper is None:
@@ -229,7 +214,7 @@ class RecordSync:
         if frame.answer:
             self._send_state(link, frame.channel, gossiper, answer=False, now=now)
 
-    def news_received(self, link: Link, frame: News) -> None:
+    def news_received(self, link: Link, frame: wire.News) -> None:
         """Deliver a message of a channel. Its receiver decides whether to send it on."""
         if frame.channel not in self._channels:
             self._counters.unregistered += 1
@@ -238,9 +223,9 @@ class RecordSync:
 
     def spread(self, channel: str, payload: bytes) -> None:
         """Send a message of a channel to all neighbours. A blocked link gets the whole state later."""
-        if channel not in self._channels or len(payload) > PAYLOAD_BYTES_MAX:
+        if channel not in self._channels or len(payload) > wire.PAYLOAD_BYTES_MAX:
             raise LocalMisuse(f"{len(payload)} bytes of news for channel {channel!r}: not registered, or too many")
-        encoded = encode(News(channel, payload))
+        encoded = wire.encode(wire.News(channel, payload))
         for link in self._links.currents():
             if link.is_blocked:
                 link.pending_channels[channel] = None
@@ -342,12 +327,12 @@ class RecordSync:
             batch.append(record)
             batch_bytes += len(record.body) + len(record.public_key) + len(record.signature) + RECORD_OVERHEAD_BYTES
             if batch_bytes >= RECORDS_FRAME_BYTES:
-                frames.append(encode(Records(tuple(batch))))
+                frames.append(wire.encode(wire.Records(tuple(batch))))
                 batch, batch_bytes = [], 0
                 if len(frames) >= RECORDS_FRAMES_MAX:
                     break
         if batch:
-            frames.append(encode(Records(tuple(batch))))
+            frames.append(wire.encode(wire.Records(tuple(batch))))
         return frames
 
     def _send_state(self, link: Link, channel: str, gossiper: Gossiper, *, answer: bool, now: float) -> None:
@@ -359,7 +344,7 @@ class RecordSync:
 
     def _post_state(self, link: Link, channel: str, gossiper: Gossiper, *, answer: bool) -> None:
         payload = gossiper.state()
-        if len(payload) > PAYLOAD_BYTES_MAX:
+        if len(payload) > wire.PAYLOAD_BYTES_MAX:
             self._counters.oversized += 1
             return
-        self._outbox.send(link.ident, State(channel, payload, answer))
+        self._outbox.send(link.ident, wire.State(channel, payload, answer))

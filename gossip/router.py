@@ -13,20 +13,17 @@ from math import inf
 
 import msgspec
 
+from gossip.context import Context
 from gossip.errors import LocalMisuse
 from gossip.events import Delivered, SendUnicast
 from gossip.fair_share import Lineage
-from gossip.link import Link, LinkTable
-from gossip.outbox import Outbox
-from gossip.record import Signer, Verify
-from gossip.record_store import RecordStore
+from gossip.link import Link
 from gossip.record_sync import RecordSync
-from gossip.shares import FORWARDED, SIGNED_US, Shares
+from gossip.shares import FORWARDED, SIGNED_US
 from gossip.token_bucket import TokenBucket
 from gossip.topology import Route, RoutingTable, Topology
 from gossip.types import PeerName
 from gossip.unicast import ReplayWindow, is_authentic_unicast, write_unicast
-from gossip.views import Counters
 from gossip.wire import MESH_CHANNEL, PAYLOAD_BYTES_MAX, Unicast
 
 ROUTES_INTERVAL_S = 0.1
@@ -51,28 +48,17 @@ UNICAST_BYTE_US = 0.2
 class Router:
     """The routes from this peer to all others."""
 
-    def __init__(
-        self,
-        *,
-        signer: Signer,
-        verify: Verify,
-        store: RecordStore,
-        links: LinkTable,
-        record_sync: RecordSync,
-        shares: Shares,
-        outbox: Outbox,
-        counters: Counters,
-        now: float,
-    ) -> None:
-        self._me = signer.name
-        self._signer = signer
-        self._verify = verify
-        self._store = store
-        self._links = links
+    def __init__(self, context: Context, *, record_sync: RecordSync, now: float) -> None:
+        self._me = context.me
+        self._signer = context.signer
+        self._verify = context.verify
+        self._store = context.store
+        self._links = context.links
+        self._own_record = context.own_record
         self._record_sync = record_sync
-        self._shares = shares
-        self._outbox = outbox
-        self._counters = counters
+        self._shares = context.shares
+        self._outbox = context.outbox
+        self._counters = context.counters
         self._topology = Topology()
         self._routes = RoutingTable(self._topology, self._me)
         self._avoided: tuple[PeerName, ...] = ()
@@ -160,9 +146,6 @@ class Router:
         soonest = min(self._search_at if self._is_stale else inf, self._report_at if self._unreported else inf)
         return None if soonest == inf else soonest
 
-    def is_me(self, peer: PeerName) -> bool:
-        return peer == self._me
-
     def has_other_route(self, neighbour: PeerName) -> bool:
         """Return whether `neighbour` is reachable without our link to it."""
         return self._topology.has_other_route(self._me, neighbour)
@@ -191,18 +174,18 @@ class Router:
         """Return the number of known peers without a route."""
         return len(self._store) - len(self._routes)
 
-    def send(self, event: SendUnicast, epoch: int) -> None:
+    def send(self, event: SendUnicast) -> None:
         """Sign and send a unicast; raises LocalMisuse if its channel is unknown or it is too large."""
         if not self._record_sync.is_registered(event.channel) or len(event.payload) > PAYLOAD_BYTES_MAX:
             raise LocalMisuse(f"{len(event.payload)} bytes for channel {event.channel!r}: not registered, or too many")
         if event.destination == self._me:
             self._outbox.deliver(Delivered(event.channel, self._me, event.payload, unicast=True))
             return
-        self._write(event.channel, event.destination, event.payload, epoch)
+        self._write(event.channel, event.destination, event.payload)
 
-    def send_own(self, destination: PeerName, payload: bytes, epoch: int) -> None:
+    def send_own(self, destination: PeerName, payload: bytes) -> None:
         """Sign and send a unicast on MESH_CHANNEL."""
-        self._write(MESH_CHANNEL, destination, payload, epoch)
+        self._write(MESH_CHANNEL, destination, payload)
 
     def unicast_received(self, link: Link, unicast: Unicast, now: float) -> Unicast | None:
         """Deliver a unicast for this peer, once, or send it on to its destination.
@@ -259,8 +242,9 @@ class Router:
         hops = {route.next_hop for route in routes if route is not None}
         return self._is_stale or all(hop is not None and self._links.current(hop) is not None for hop in hops)
 
-    def _write(self, channel: str, destination: PeerName, payload: bytes, epoch: int) -> None:
+    def _write(self, channel: str, destination: PeerName, payload: bytes) -> None:
         self._sequence += 1
+        epoch = self._own_record.epoch
         self._forward(write_unicast(self._signer, channel, destination, payload, epoch=epoch, sequence=self._sequence))
 
     def _forward(self, unicast: Unicast) -> None:

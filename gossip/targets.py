@@ -98,7 +98,9 @@ class TargetTable:
         if len(wanted | kept) > TARGETS_MAX:
             raise LocalMisuse(f"more than {TARGETS_MAX} targets")
         before = self.names()
-        self._given = {target: found for target, found in self._given.items() if target in wanted or target in kept}
+        self._given = {
+            target: addresses for target, addresses in self._given.items() if target in wanted or target in kept
+        }
         for target in wanted:
             self._given.setdefault(target, ())
             state = self._states.setdefault(target, _State(Backoff(now)))

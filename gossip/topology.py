@@ -70,11 +70,11 @@ class Topology:
         """Return the neighbours of `peer` in the graph. Do not change the result."""
         return self._mutual.get(peer, {})
 
-    def has_other_route(self, one: PeerName, other: PeerName) -> bool:
+    def has_other_route(self, first: PeerName, second: PeerName) -> bool:
         """Return whether two neighbours can reach each other without the link between them."""
-        queue = deque(peer for peer in self.neighbours(one) if peer != other)
-        seen = {one, other, *queue}
-        ends = self.neighbours(other)
+        queue = deque(peer for peer in self.neighbours(first) if peer != second)
+        seen = {first, second, *queue}
+        ends = self.neighbours(second)
         while queue:
             peer = queue.popleft()
             if peer in ends:
@@ -139,22 +139,22 @@ class RoutingTable:
             self._extend(queue)
         return [peer for peer in was_reached if peer not in self._hops]
 
-    def gained(self, one: PeerName, other: PeerName) -> list[PeerName]:
+    def gained(self, first: PeerName, second: PeerName) -> list[PeerName]:
         """Add a link. Return the peers that become reachable."""
         known = len(self._hops)
-        to_one, to_other = self._hops.get(one, known + 1), self._hops.get(other, known + 1)
-        if abs(to_one - to_other) <= 1:
+        to_first, to_second = self._hops.get(first, known + 1), self._hops.get(second, known + 1)
+        if abs(to_first - to_second) <= 1:
             return []
         self._next_hops = {}
-        nearer, farther = (one, other) if to_one < to_other else (other, one)
+        nearer, farther = (first, second) if to_first < to_second else (second, first)
         self._hops[farther], self._before[farther] = self._hops[nearer] + 1, nearer
         self._extend(deque([farther]))
         # New entries are at the end. `farther` is one of them, unless it had a longer route before.
         return list(islice(reversed(self._hops), len(self._hops) - known))
 
-    def lost(self, one: PeerName, other: PeerName) -> list[PeerName]:
+    def lost(self, first: PeerName, second: PeerName) -> list[PeerName]:
         """Remove a link, after all new ones were added. Return the peers that become unreachable."""
-        for upper, lower in ((one, other), (other, one)):
+        for upper, lower in ((first, second), (second, first)):
             if self._before.get(lower) == upper:
                 self._next_hops = {}
                 orphans = self._orphans(lower)
@@ -187,13 +187,15 @@ class RoutingTable:
         hops, before = self._hops, self._before
         for peer in orphans:
             del hops[peer], before[peer]
-        offers = [(hops[other] + 1, peer, other) for peer in orphans for other in self._visit(peer) if other in hops]
+        offers = [
+            (hops[parent] + 1, peer, parent) for peer in orphans for parent in self._visit(peer) if parent in hops
+        ]
         heapify(offers)  # the shortest first, so each peer gets a route only once
         while offers:
-            length, peer, other = heappop(offers)
+            length, peer, parent = heappop(offers)
             self.steps += STEPS_PER_PEER
             if peer not in hops:
-                hops[peer], before[peer] = length, other
+                hops[peer], before[peer] = length, parent
                 for neighbour in self._visit(peer):
                     if neighbour not in hops:
                         heappush(offers, (length + 1, neighbour, peer))

@@ -255,7 +255,7 @@ def is_about_link(encoded: bytes) -> bool:
 
 def bye(reason: str, code: ByeCode = ByeCode.OTHER, others: tuple[Target, ...] = ()) -> Bye:
     """Return a Bye with as much of `reason` and `others` as there is room for."""
-    named = tuple(other for other in others if 0 < len(other) <= ADDRESS_CHARACTERS_MAX)
+    named = tuple(address for address in others if 0 < len(address) <= ADDRESS_CHARACTERS_MAX)
     return Bye(reason[:REASON_CHARACTERS_MAX], code.value, named[:OTHERS_MAX])
 
 

@@ -21,17 +21,7 @@ with atheris.instrument_imports(
     include=["gossip", "ipam_crdt", "weavemesh.control.transport", "weavemesh.credentials.certificates"]
 ):
     import gossip
-    from gossip import (
-        FrameReceived,
-        LinkId,
-        LinkOpened,
-        Mesh,
-        MeshOptions,
-        NameOwners,
-        PublishDocument,
-        PublishSummary,
-        wire,
-    )
+    from gossip import LinkId, Mesh, MeshOptions, wire
     from gossip.document import write_document
     from gossip.record import RecordBody, seal
     from ipam_crdt import Allocate, Allocator, Electorate, MessageReceived, Owner, PeersReachable, RingReceived
@@ -115,17 +105,19 @@ def mesh_target() -> Callable[[bytes], None]:
             now=0.0,
         )
         mesh.register("ipam", State())
-        mesh.receive(PublishSummary(b"mine"), 0.0)
-        mesh.receive(NameOwners(frozenset({me.name, ann.name})), 0.0)
-        mesh.receive(PublishDocument(b"mine"), 0.0)
+        mesh.receive(gossip.PublishSummary(b"mine"), 0.0)
+        mesh.receive(gossip.NameOwners(frozenset({me.name, ann.name})), 0.0)
+        mesh.receive(gossip.PublishDocument(b"mine"), 0.0)
         for number, signer in ((1, ann), (2, bob)):
-            mesh.receive(LinkOpened(LinkId(number), signer.name, "192.0.2.1:1", outbound=False, target=None), 0.0)
-            mesh.receive(FrameReceived(LinkId(number), seeds[0]), 0.0)
+            mesh.receive(
+                gossip.LinkOpened(LinkId(number), signer.name, "192.0.2.1:1", outbound=False, target=None), 0.0
+            )
+            mesh.receive(gossip.FrameReceived(LinkId(number), seeds[0]), 0.0)
         mesh.outputs()
         now, said = 0.0, pieces(data, seeds)
         for number, piece in enumerate(said):
             now += 0.1 * (number % 7 == 0)
-            mesh.receive(FrameReceived(LinkId(1 + number % 2), piece), now)
+            mesh.receive(gossip.FrameReceived(LinkId(1 + number % 2), piece), now)
             mesh.tick(now)
         answered = sum(len(output.frame) for output in mesh.outputs() if isinstance(output, gossip.SendFrame))
         assert answered <= ANSWER_BYTES_PER_PIECE_MAX * (1 + len(said)), "an answer out of proportion"

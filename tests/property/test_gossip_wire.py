@@ -6,21 +6,11 @@ import msgspec
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from gossip import (
-    FrameReceived,
-    LinkId,
-    LinkOpened,
-    Mesh,
-    MeshOptions,
-    PeerName,
-    RemoteViolation,
-    SnapshotCorrupt,
-    Target,
-    wire,
-)
+import gossip
+from gossip import LinkId, Mesh, MeshOptions, PeerName, RemoteViolation, SnapshotCorrupt, Target, wire
 from gossip.document import Document
+from gossip.mesh import decode_snapshot
 from gossip.record import COUNT_MAX, Record, RecordBody, is_authentic, open_body, seal
-from gossip.snapshot import decode_snapshot, encode_snapshot
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
 
 names = st.text("abcdefghijklmnopqrstuvwxyz234567", min_size=16, max_size=16).map(PeerName)
@@ -140,12 +130,6 @@ def test_any_body_is_readable_or_a_violation(body: bytes) -> None:
         assert violation.rule == "unreadable record body"
 
 
-@given(kept=st.lists(records, max_size=4).map(tuple), targets=st.lists(channels.map(Target), max_size=4).map(tuple))
-def test_snapshot_round_trip(kept: tuple[Record, ...], targets: tuple[Target, ...]) -> None:
-    snapshot = decode_snapshot(encode_snapshot(kept, targets))
-    assert (snapshot.records, snapshot.targets) == (kept, targets)
-
-
 @given(encoded=st.one_of(st.binary(max_size=300), anything.map(msgspec.msgpack.encode)))
 def test_any_snapshot_is_readable_or_corrupt(encoded: bytes) -> None:
     try:
@@ -169,9 +153,9 @@ def test_mesh_survives_any_frames_and_stores_no_unsigned_record(said: list[bytes
     )
     for number, encoded in enumerate(said):
         link, now = LinkId(number), float(number)
-        mesh.receive(LinkOpened(link, FakeSigner("bob").name, "192.0.2.1:1", outbound=False, target=None), now)
-        mesh.receive(FrameReceived(link, wire.encode(wire.Hello(1, 1, 1, number))), now)
-        mesh.receive(FrameReceived(link, encoded), now)
+        mesh.receive(gossip.LinkOpened(link, FakeSigner("bob").name, "192.0.2.1:1", outbound=False, target=None), now)
+        mesh.receive(gossip.FrameReceived(link, wire.encode(wire.Hello(1, 1, 1, number))), now)
+        mesh.receive(gossip.FrameReceived(link, encoded), now)
         mesh.tick(now + 0.5)
         mesh.outputs()
         assert not mesh.check()

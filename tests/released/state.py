@@ -6,7 +6,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from gossip.snapshot import decode_snapshot
+from gossip.mesh import decode_snapshot
 from ipam_crdt.snapshot import read_snapshot
 from tests.released.messages import plain
 from tests.toolkit.agent import SECRET_FILE, file_of, wait_until_well

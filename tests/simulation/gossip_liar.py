@@ -3,19 +3,8 @@
 from collections.abc import Callable, Iterable
 from itertools import count, cycle, islice
 
-from gossip import (
-    ConnectTargets,
-    Dial,
-    FrameReceived,
-    Input,
-    LinkClosed,
-    LinkId,
-    LinkOpened,
-    Output,
-    PeerName,
-    SendFrame,
-    wire,
-)
+import gossip
+from gossip import LinkId, PeerName, wire
 from gossip.document import Document, write_document
 from gossip.record import Record, RecordBody, seal
 from gossip.unicast import write_unicast
@@ -42,22 +31,22 @@ class Liar:
         self._documents: dict[PeerName, Document] = {}
         self._versions, self._turns = count(1), cycle(self.ghosts)
         self._sizes = ((ghost, 12_000 >> max(0, number) // 2) for number, ghost in enumerate(self.ghosts, start=-20))
-        self._outputs: list[Output] = []
+        self._outputs: list[gossip.Output] = []
         self._due_at, self._is_introduced = 0.0, True
 
     # -- as a core
 
-    def receive(self, event: Input, _: float, /) -> None:
+    def receive(self, event: gossip.Input, _: float, /) -> None:
         match event:
-            case ConnectTargets(targets):
-                self._outputs += map(Dial, targets)
-            case LinkOpened(link, peer):
+            case gossip.ConnectTargets(targets):
+                self._outputs += map(gossip.Dial, targets)
+            case gossip.LinkOpened(link, peer):
                 self._links[link] = peer
-                self._outputs.append(SendFrame(link, wire.encode(wire.Hello(1, 1, 1, link, wire.FEATURES))))
+                self._outputs.append(gossip.SendFrame(link, wire.encode(wire.Hello(1, 1, 1, link, wire.FEATURES))))
                 self._is_introduced = False
-            case LinkClosed(link):
+            case gossip.LinkClosed(link):
                 self._links.pop(link, None)
-            case FrameReceived(link, encoded):
+            case gossip.FrameReceived(link, encoded):
                 self._hear(link, wire.decode(encoded))
 
     def tick(self, now: float) -> None:
@@ -71,7 +60,7 @@ class Liar:
     def deadline(self) -> float:
         return self._due_at
 
-    def outputs(self) -> list[Output]:
+    def outputs(self) -> list[gossip.Output]:
         outputs, self._outputs = self._outputs, []
         return outputs
 
@@ -81,7 +70,7 @@ class Liar:
     def _hear(self, link: LinkId, frame: wire.Frame) -> None:
         if isinstance(frame, wire.DocumentRequest):
             asked = (wire.Documents((self._documents[it],)) for it in frame.origins if it in self._documents)
-            self._outputs += (SendFrame(link, wire.encode(answer)) for answer in asked)
+            self._outputs += (gossip.SendFrame(link, wire.encode(answer)) for answer in asked)
         elif isinstance(frame, wire.Unicast):
             self.overheard.append(frame)
 
@@ -89,7 +78,7 @@ class Liar:
 
     def tell(self, frame: wire.Frame) -> None:
         encoded = wire.encode(frame)
-        self._outputs += (SendFrame(link, encoded) for link in self._links)
+        self._outputs += (gossip.SendFrame(link, encoded) for link in self._links)
 
     def introduce(self) -> None:
         """Publish its own record and those of all ghosts. They are all reachable through it."""

@@ -10,35 +10,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 
-from gossip import (
-    CloseLink,
-    ConnectTargets,
-    Delivered,
-    Dial,
-    DialFailed,
-    DocumentChanged,
-    FrameReceived,
-    GossipNews,
-    Input,
-    LinkBlocked,
-    LinkClosed,
-    LinkFree,
-    LinkId,
-    LinkOpened,
-    Mesh,
-    MeshOptions,
-    NameOwners,
-    Output,
-    PeerChanged,
-    PeerName,
-    Persist,
-    PublishDocument,
-    PublishSummary,
-    Reason,
-    SendFrame,
-    SendUnicast,
-    Target,
-)
+import gossip
+from gossip import LinkId, Mesh, MeshOptions, PeerName, Reason, Target
 from gossip.record import Verify
 from tests.toolkit.simulator import Clock, Host, Simulator
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
@@ -79,7 +52,7 @@ class Pipe:
     life: int
     """The run of the receiver. After a crash, nothing arrives any more."""
     arrives_at: float = 0.0
-    held: list[Input] = field(default_factory=list)
+    held: list[gossip.Input] = field(default_factory=list)
     """Frames that wait for the end of a cut."""
 
 
@@ -148,7 +121,7 @@ class GossipSimulator(Simulator[GossipHost]):
         if not host.is_up:
             super().start(host)
             if targets:
-                self.feed(host, ConnectTargets(targets, replace=False))
+                self.feed(host, gossip.ConnectTargets(targets, replace=False))
 
     def start_all(self, *targets: Target) -> None:
         """Start all hosts with these targets, or with the first host as target."""
@@ -158,31 +131,31 @@ class GossipSimulator(Simulator[GossipHost]):
     def clog(self, host: GossipHost, *, is_clogged: bool) -> None:
         """Report all links of a host as blocked or free."""
         for link in host.pipes:
-            self.feed(host, LinkBlocked(link) if is_clogged else LinkFree(link))
+            self.feed(host, gossip.LinkBlocked(link) if is_clogged else gossip.LinkFree(link))
 
     def describe(self, host: GossipHost, text: bytes) -> None:
         """Let a host publish its address and a text."""
         summary = host.target.encode() + b" " + text
         host.said.add(summary)
-        self.feed(host, PublishSummary(summary))
+        self.feed(host, gossip.PublishSummary(summary))
 
     def publish_document(self, host: GossipHost, content: bytes) -> None:
         """Let a host publish a document that it has never published before."""
         host.documents.append(content)
-        self.feed(host, PublishDocument(content))
+        self.feed(host, gossip.PublishDocument(content))
 
     def name_owners(self, *owners: GossipHost) -> None:
         """Tell all running hosts who owns addresses."""
         for host in self.alive():
-            self.feed(host, NameOwners(frozenset(owner.name for owner in owners)))
+            self.feed(host, gossip.NameOwners(frozenset(owner.name for owner in owners)))
 
     def say(self, host: GossipHost, word: bytes) -> None:
         """Let a host spread a word."""
-        self.feed(host, GossipNews(CHANNEL, host.words.learn(word)))
+        self.feed(host, gossip.GossipNews(CHANNEL, host.words.learn(word)))
 
     def unicast(self, host: GossipHost, destination: GossipHost, payload: bytes) -> None:
         """Let a host send a unicast."""
-        self.feed(host, SendUnicast(CHANNEL, destination.name, payload))
+        self.feed(host, gossip.SendUnicast(CHANNEL, destination.name, payload))
 
     # -- state of the mesh ---------------------------------------------------------------------------------------------
 
@@ -252,7 +225,7 @@ class GossipSimulator(Simulator[GossipHost]):
     def join(self, host: GossipHost) -> None:
         self.describe(host, b"life %d" % host.life)
         if self._has_documents:
-            self.feed(host, NameOwners(frozenset(self._by_name)))
+            self.feed(host, gossip.NameOwners(frozenset(self._by_name)))
             self.publish_document(host, b"pods of life %d" % host.life)
 
     def crash(self, host: GossipHost, *, is_silent: bool = False) -> None:
@@ -262,31 +235,31 @@ class GossipSimulator(Simulator[GossipHost]):
         super().crash(host)
         for pipe in host.pipes.values():
             if not is_silent:
-                self._send(host, pipe, LinkClosed(pipe.ident, Reason("connection reset")))
+                self._send(host, pipe, gossip.LinkClosed(pipe.ident, Reason("connection reset")))
         host.pipes = {}
 
-    def perform(self, host: GossipHost, output: Output) -> None:
+    def perform(self, host: GossipHost, output: gossip.Output) -> None:
         match output:
-            case SendFrame(link, frame):
+            case gossip.SendFrame(link, frame):
                 host.frames_sent += 1
                 host.bytes_sent += len(frame)
                 if (pipe := host.pipes.get(link)) is not None:
-                    self._send(host, pipe, FrameReceived(pipe.ident, frame))
-            case Dial(target):
+                    self._send(host, pipe, gossip.FrameReceived(pipe.ident, frame))
+            case gossip.Dial(target):
                 self._dial(host, target)
-            case CloseLink(link):
+            case gossip.CloseLink(link):
                 if (pipe := host.pipes.pop(link, None)) is not None:
-                    self._send(host, pipe, LinkClosed(pipe.ident, Reason("connection closed")))
-            case Delivered(_, source, payload, unicast):
+                    self._send(host, pipe, gossip.LinkClosed(pipe.ident, Reason("connection closed")))
+            case gossip.Delivered(_, source, payload, unicast):
                 self.deliver(host, source, payload, is_unicast=unicast)
-            case PeerChanged(peer):
+            case gossip.PeerChanged(peer):
                 if self._is_small or self.steps % RECORDS_CHECKED_EVERY == 0:
                     self._check_record(host, peer)
-            case DocumentChanged(peer):
+            case gossip.DocumentChanged(peer):
                 self._check_document(host, peer)
-            case Persist() if self._is_small:
+            case gossip.Persist() if self._is_small:
                 self._persist(host)
-            case Persist():
+            case gossip.Persist():
                 host.is_disk_due = True
 
     def deliver(self, host: GossipHost, source: PeerName, payload: bytes, *, is_unicast: bool) -> None:
@@ -295,7 +268,7 @@ class GossipSimulator(Simulator[GossipHost]):
             assert (source, payload) not in host.unicasts, f"{host.name} got a unicast twice"
             host.unicasts.append((source, payload))
         elif new := host.words.learn(payload):
-            self.at(self.now, partial(self.feed, host, GossipNews(CHANNEL, new)), host=host)
+            self.at(self.now, partial(self.feed, host, gossip.GossipNews(CHANNEL, new)), host=host)
 
     @staticmethod
     def _persist(host: GossipHost) -> None:
@@ -323,14 +296,14 @@ class GossipSimulator(Simulator[GossipHost]):
     def _dial(self, host: GossipHost, target: Target) -> None:
         callee = self._by_target.get(target)
         if callee is not None and callee.is_up and self.is_parted(host, callee):
-            when, action = DIAL_TIMEOUT_S, partial(self.feed, host, DialFailed(target, Reason("timed out")))
+            when, action = DIAL_TIMEOUT_S, partial(self.feed, host, gossip.DialFailed(target, Reason("timed out")))
         else:
             when, action = self._delay(), partial(self._connect, host, callee, target)
         self.at(self.now + when, action, host=host)
 
     def _connect(self, caller: GossipHost, callee: GossipHost | None, target: Target) -> None:
         if callee is None or not callee.is_up:
-            self.feed(caller, DialFailed(target, Reason("connection refused")))
+            self.feed(caller, gossip.DialFailed(target, Reason("connection refused")))
             return
         here, there = LinkId(self._link_count + 1), LinkId(self._link_count + 2)
         self._link_count += 2
@@ -339,20 +312,20 @@ class GossipSimulator(Simulator[GossipHost]):
         caller.links_opened += 1
         callee.links_opened += 1
         # The handshake is complete, so both ends get this in spite of a later cut.
-        self._arrive(inward, LinkOpened(here, callee.name, f"{callee.name}:1", outbound=True, target=target))
-        self._arrive(outward, LinkOpened(there, caller.name, f"{caller.name}:2", outbound=False, target=None))
+        self._arrive(inward, gossip.LinkOpened(here, callee.name, f"{callee.name}:1", outbound=True, target=target))
+        self._arrive(outward, gossip.LinkOpened(there, caller.name, f"{caller.name}:2", outbound=False, target=None))
 
-    def _send(self, sender: GossipHost, pipe: Pipe, event: Input) -> None:
+    def _send(self, sender: GossipHost, pipe: Pipe, event: gossip.Input) -> None:
         if pipe.held or self.is_parted(sender, pipe.receiver):
             pipe.held.append(event)
         else:
             self._arrive(pipe, event)
 
-    def _arrive(self, pipe: Pipe, event: Input) -> None:
+    def _arrive(self, pipe: Pipe, event: gossip.Input) -> None:
         """Deliver this to the other end after everything that was sent before."""
 
         def arrive() -> None:
-            if isinstance(event, LinkClosed):
+            if isinstance(event, gossip.LinkClosed):
                 pipe.receiver.pipes.pop(pipe.ident, None)
             self.feed(pipe.receiver, event)
 

@@ -9,28 +9,13 @@ from functools import partial
 import msgspec
 import pytest
 
-from gossip import (
-    DOCUMENT_BYTES_MAX,
-    Counters,
-    SendFrame,
-    TargetPhase,
-    discovery,
-    document,
-    document_sync,
-    failure_detector,
-    link,
-    own_record,
-    record,
-    record_store,
-    record_sync,
-    wanted_documents,
-    wire,
-)
+import gossip
+from gossip import Counters, TargetPhase, discovery, document, document_sync, link, record, record_sync, wire
 from gossip.discovery import LINKS_WANTED_MIN, links_wanted
 from gossip.document import write_document
 from gossip.link_trimmer import SPARE_LINKS
+from gossip.mesh import decode_snapshot
 from gossip.record import RecordBody
-from gossip.snapshot import decode_snapshot
 from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
 from tests.toolkit.simulator import each_seed, trace_in_another_process
 from tests.unit.gossip.fake_signer import FakeSigner
@@ -249,7 +234,7 @@ def lie(sim: GossipSimulator, liar: GossipHost, rng: random.Random, invented: li
     for number in liar.pipes:
         told = rng.sample(invented, len(invented) // 2)
         for first in range(0, len(told), 500):
-            sim.perform(liar, SendFrame(number, wire.encode(wire.Records(tuple(told[first : first + 500])))))
+            sim.perform(liar, gossip.SendFrame(number, wire.encode(wire.Records(tuple(told[first : first + 500])))))
 
 
 def bytes_in(sim: GossipSimulator, seconds: float) -> int:
@@ -275,7 +260,7 @@ def test_invented_peers_cost_little_and_keep_no_new_peer_out(seed: int) -> None:
         invented = [record.seal(signer, life, 1, RecordBody(bytes(500), (liar.name,))) for signer in signers]
         lie(sim, liar, rng, invented)
         sim.run(5)
-        assert max(len(host.core.peers()) for host in owners) <= len(sim.hosts) + record_store.NON_OWNERS_MAX
+        assert max(len(host.core.peers()) for host in owners) <= len(sim.hosts) + gossip.record_store.NON_OWNERS_MAX
 
     sim.start(newcomer, owners[1].target)
     sim.run_until(lambda: newcomer.name in owners[1].core.reachable(), at_most_s=5)
@@ -303,7 +288,7 @@ def tell_all(sim: GossipSimulator, liar: GossipHost, *frames: wire.Frame) -> Non
     """Send frames to all neighbours of a liar."""
     for number in [*liar.pipes]:
         for frame in frames:
-            sim.perform(liar, SendFrame(number, wire.encode(frame)))
+            sim.perform(liar, gossip.SendFrame(number, wire.encode(frame)))
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -334,7 +319,7 @@ def test_flood_of_documents_is_limited() -> None:
     liar.has_lost_count = True  # its core replaces these documents with its own
     flood_s, sent = 60, sum(host.bytes_sent for host in honest)
     for number in range(10 * flood_s):
-        flood = write_document(liar.signer, 99, number, number.to_bytes(2, "big") * (DOCUMENT_BYTES_MAX // 2))
+        flood = write_document(liar.signer, 99, number, number.to_bytes(2, "big") * (gossip.DOCUMENT_BYTES_MAX // 2))
         liar.documents.append(flood.content)
         entries = (wire.DigestEntry(liar.name, *flood.rank),)
         tell_all(sim, liar, wire.DocumentDigest(entries, is_complete=False), wire.Documents((flood,)))
@@ -371,7 +356,7 @@ def test_later_release_works_with_this_one(monkeypatch: pytest.MonkeyPatch) -> N
     for host in sim.hosts:
         with monkeypatch.context() as patch:
             if host.index in (0, 3):
-                patch.setattr(own_record, "RecordBody", FutureBody)
+                patch.setattr(gossip.own_record, "RecordBody", FutureBody)
             sim.start(host, *([sim.hosts[host.index - 1].target] if host.index else []))
     sim.run_until(sim.agrees, at_most_s=10)
     first, *_, last = sim.hosts
@@ -478,7 +463,7 @@ def ignores_rank(patch: pytest.MonkeyPatch) -> None:
 def believes_all(patch: pytest.MonkeyPatch) -> None:
     """A summary that was never published is accepted."""
     original = record.open_body
-    patch.setattr(record_store, "open_body", lambda it: record.RecordBody(b"invented", original(it).links))
+    patch.setattr(gossip.record_store, "open_body", lambda it: record.RecordBody(b"invented", original(it).links))
 
 
 def never_pushes(patch: pytest.MonkeyPatch) -> None:
@@ -487,7 +472,7 @@ def never_pushes(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_gives_up(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(failure_detector, "SILENCE_MAX_S", 1e9)
+    patch.setattr(gossip.failure_detector, "SILENCE_MAX_S", 1e9)
 
 
 def never_explores(patch: pytest.MonkeyPatch) -> None:
@@ -511,7 +496,7 @@ def ignores_rank_of_documents(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_requests_documents(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(wanted_documents.WantedDocuments, "_request", lambda *_args: {})
+    patch.setattr(gossip.wanted_documents.WantedDocuments, "_request", lambda *_args: {})
 
 
 def never_repairs_documents(patch: pytest.MonkeyPatch) -> None:

@@ -9,22 +9,8 @@ from typing import Any, cast
 
 import pytest
 
-from gossip import (
-    UNPROVEN,
-    Excess,
-    FairBucket,
-    FairShare,
-    Lineage,
-    Mesh,
-    NameOwners,
-    Output,
-    PeerName,
-    document_sync,
-    record_store,
-    router,
-    shares,
-    wanted_documents,
-)
+import gossip
+from gossip import UNPROVEN, FairBucket, Lineage, Mesh, PeerName, document_sync, record_store, shares, wanted_documents
 from gossip.link import Link
 from tests.simulation.gossip_liar import Liar
 from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
@@ -82,7 +68,7 @@ class Attacked(GossipSimulator):
 
     def tell_owners(self, host: GossipHost) -> None:
         lineages = {PeerName(lineage[-1]): lineage for lineage in self.lineages()}
-        self.feed(host, NameOwners(frozenset(lineages), lineages))
+        self.feed(host, gossip.NameOwners(frozenset(lineages), lineages))
 
     def build(self, host: GossipHost) -> Mesh:
         return cast("Mesh", self.liar) if host is self.liars_host else super().build(host)
@@ -92,8 +78,8 @@ class Attacked(GossipSimulator):
             super().join(host)
             self.tell_owners(host)
 
-    def perform(self, host: GossipHost, output: Output) -> None:
-        if isinstance(output, Excess):
+    def perform(self, host: GossipHost, output: gossip.Output) -> None:
+        if isinstance(output, gossip.Excess):
             self.blamed.add(output.largest)
         super().perform(host, output)
 
@@ -212,7 +198,7 @@ def work_is_global(patch: pytest.MonkeyPatch) -> None:
 
 
 def first_comer_keeps_room(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(FairShare, "_loser", lambda _self, own: own[0])
+    patch.setattr(gossip.FairShare, "_loser", lambda _self, own: own[0])
 
 
 def early_announcements_are_global(patch: pytest.MonkeyPatch) -> None:
@@ -240,7 +226,7 @@ def unicasts_count_for_the_stated_source(patch: pytest.MonkeyPatch) -> None:
         has_time: bool = self._shares.take(self._shares.of(unicast.source), now, work_us=shares.SIGNED_US)
         return has_time and unicast.payload not in (b"forged", b"hello")
 
-    patch.setattr(router.Router, "_admits", admits)
+    patch.setattr(gossip.router.Router, "_admits", admits)
 
 
 @pytest.mark.slow

@@ -16,8 +16,8 @@ from typing import Final, Self
 import msgspec
 
 import gossip
+from gossip.mesh import decode_snapshot
 from gossip.record import open_body
-from gossip.snapshot import decode_snapshot
 from ipam_crdt import Allocator, Electorate, Owner, RemoteViolation
 from ipam_crdt.block import Block
 from ipam_crdt.wire import Statement, decode_statement

@@ -14,6 +14,7 @@ from gossip import Delivered, Gossiper, Mesh, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.service import Service
 from weavemesh.control.links import ControlLinks, LinkInput
 from weavemesh.control.transport.interface import Listener, Transport
@@ -56,8 +57,8 @@ class MeshService(Service):
         self.links = ControlLinks(transport, self._receive_link_event)
         self._autosave = Autosave(core.snapshot, save)
         self._channels: dict[str, Callable[[Delivered], None]] = {}
-        self._on_recalled: Callable[[gossip.Recalled], None] = lambda _: None
-        self._on_document: Callable[[PeerName], None] = lambda _: None
+        self._recalls = Notifier[gossip.Recalled]("a recalled statement")
+        self._documents = Notifier[PeerName]("news of a document")
 
     async def open(self) -> None:
         """Listen for other peers. UserError if the port is taken."""
@@ -97,7 +98,7 @@ class MeshService(Service):
 
     def watch_documents(self, act: Callable[[PeerName], None]) -> None:
         """Call `act` with each peer whose document has changed. `core.document` returns it."""
-        self._on_document = act
+        self._documents.watch(act)
 
     def send(self, channel: str, peer: PeerName, content: bytes) -> None:
         """Send one message to one peer. It may get lost."""
@@ -110,7 +111,7 @@ class MeshService(Service):
 
     def listen_recalled(self, receive: Callable[[gossip.Recalled], None]) -> None:
         """Call `receive` if other peers still have a statement that this peer made before its restart."""
-        self._on_recalled = receive
+        self._recalls.watch(receive)
 
     def _perform(self, output: gossip.Output) -> None:
         match output:
@@ -119,7 +120,7 @@ class MeshService(Service):
             case gossip.PeerChanged(peer=peer):
                 self._peers.changed(peer)
             case gossip.DocumentChanged(peer=peer):
-                self._on_document(peer)
+                self._documents.notify(peer)
             case gossip.Persist():
                 self._autosave.changed()
             case Delivered(channel=channel):
@@ -127,7 +128,7 @@ class MeshService(Service):
             case gossip.Excess(largest=largest, what=what):
                 self._peers.excess.note(largest, what)
             case gossip.Recalled():
-                self._on_recalled(output)
+                self._recalls.notify(output)
 
     def _receive_link_event(self, event: LinkInput) -> None:
         self._runner.feed(event)

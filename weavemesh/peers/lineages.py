@@ -55,7 +55,7 @@ class Lineages:
         for peer in before.keys() - donors.keys():
             self.placed.pop(peer, None)
             self._places.remove(peer)
-        self._place(peer for peer, its in donors.items() if before.get(peer) != its)
+        self._place(peer for peer, lineage in donors.items() if before.get(peer) != lineage)
 
     def note_answer(self, peer: PeerName) -> bool:
         """The tunnel to a peer has answered. Returns whether that is news."""

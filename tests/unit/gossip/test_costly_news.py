@@ -6,27 +6,8 @@ from itertools import count
 
 import pytest
 
-from gossip import (
-    NO_ADDRESSES,
-    UNPROVEN,
-    Excess,
-    FrameReceived,
-    Input,
-    LinkBlocked,
-    LinkClosed,
-    LinkId,
-    LinkOpened,
-    Mesh,
-    MeshOptions,
-    NameOwners,
-    Output,
-    PeerChanged,
-    PeerName,
-    Reason,
-    Recalled,
-    SendFrame,
-    wire,
-)
+import gossip
+from gossip import NO_ADDRESSES, UNPROVEN, LinkId, Mesh, MeshOptions, PeerName, Reason, wire
 from gossip.document import write_document
 from gossip.record import Record, RecordBody, seal
 from gossip.topology import Topology
@@ -43,7 +24,7 @@ class Observer:
 
     def __init__(self) -> None:
         self.now = 0.0
-        self.outputs: list[Output] = []
+        self.outputs: list[gossip.Output] = []
         self._versions = count(1)
         self.mesh = Mesh(
             signer=ME,
@@ -63,21 +44,21 @@ class Observer:
         self.say(wire.Records(tuple(self.record(it, MALLORY, *chain[at : at + 3]) for at, it in enumerate(GHOSTS))))
         self.outputs.clear()
 
-    def feed(self, event: Input) -> None:
+    def feed(self, event: gossip.Input) -> None:
         self.mesh.receive(event, self.now)
         self.outputs += self.mesh.outputs()
 
     def name_owners(self, proven: Iterable[FakeSigner], unproven: Iterable[FakeSigner]) -> None:
         lineages: dict[PeerName, tuple[str, ...]] = {it.name: (FIRST.name, it.name) for it in proven}
         lineages |= {it.name: (UNPROVEN, FIRST.name, MALLORY.name, it.name) for it in unproven}
-        self.feed(NameOwners(frozenset(lineages), lineages))
+        self.feed(gossip.NameOwners(frozenset(lineages), lineages))
 
     def link(self, link: LinkId, peer: FakeSigner) -> None:
-        self.feed(LinkOpened(link, peer.name, f"192.0.2.{link}:1", outbound=False, target=None))
+        self.feed(gossip.LinkOpened(link, peer.name, f"192.0.2.{link}:1", outbound=False, target=None))
         self.say(wire.Hello(1, 1, 1, 1, wire.FEATURES), link)
 
     def say(self, frame: wire.Frame, link: LinkId = TO_ANNE) -> None:
-        self.feed(FrameReceived(link, wire.encode(frame)))
+        self.feed(gossip.FrameReceived(link, wire.encode(frame)))
 
     def record(self, signer: FakeSigner, *links: FakeSigner) -> Record:
         return seal(signer, 1, next(self._versions), RecordBody(b"", tuple(it.name for it in links)))
@@ -95,10 +76,10 @@ class Observer:
                     self.say(wire.Ping(1), link.link)
 
     def blamed(self) -> set[str]:
-        return {name for output in self.outputs if isinstance(output, Excess) for name in output.largest[-1:]}
+        return {name for output in self.outputs if isinstance(output, gossip.Excess) for name in output.largest[-1:]}
 
     def sent(self, link: LinkId) -> list[wire.Frame]:
-        return [wire.decode(it.frame) for it in self.outputs if isinstance(it, SendFrame) and it.link == link]
+        return [wire.decode(it.frame) for it in self.outputs if isinstance(it, gossip.SendFrame) and it.link == link]
 
 
 @pytest.fixture
@@ -114,7 +95,7 @@ def test_member_that_opens_and_closes_its_link_to_an_honest_peer_costs_little_an
     observer.run(300, lambda second: observer.publish(ANNE, ME, *[MALLORY] * (second % 2)))
     assert not observer.blamed()
     assert observer.mesh.counters().hurried == 0
-    assert sum(isinstance(output, PeerChanged) for output in observer.outputs) < 100 * len(GHOSTS)
+    assert sum(isinstance(output, gossip.PeerChanged) for output in observer.outputs) < 100 * len(GHOSTS)
 
 
 def test_last_change_of_many_peers_is_always_reported() -> None:
@@ -123,7 +104,9 @@ def test_last_change_of_many_peers_is_always_reported() -> None:
     observer.outputs.clear()
     observer.publish(ANNE, ME)
     observer.run(10)
-    assert {it.peer for it in observer.outputs if isinstance(it, PeerChanged)} >= {ghost.name for ghost in GHOSTS}
+    assert {it.peer for it in observer.outputs if isinstance(it, gossip.PeerChanged)} >= {
+        ghost.name for ghost in GHOSTS
+    }
 
 
 def test_record_whose_links_each_shorten_all_routes_costs_a_few_searches(visits: "count[int]") -> None:
@@ -170,7 +153,7 @@ def test_answers_that_a_member_gets_from_an_honest_peer_do_not_count_against_tha
 def test_little_waits_for_a_neighbour_that_never_reads() -> None:
     observer = Observer()
     observer.link(TO_MALLORY, MALLORY)
-    observer.feed(LinkBlocked(TO_MALLORY))
+    observer.feed(gossip.LinkBlocked(TO_MALLORY))
 
     def replace_hosts(second: int) -> None:
         hosts = [FakeSigner(f"{second} {number}") for number in range(15)]
@@ -224,8 +207,8 @@ def test_records_in_our_own_name_count_for_their_link() -> None:
     for link in map(LinkId, range(2, 250)):
         observer.link(link, MALLORY)
         observer.say(old, link)
-        observer.feed(LinkClosed(link, Reason("reset")))
-    assert 64 <= sum(isinstance(output, Recalled) for output in observer.outputs) < 10_000
+        observer.feed(gossip.LinkClosed(link, Reason("reset")))
+    assert 64 <= sum(isinstance(output, gossip.Recalled) for output in observer.outputs) < 10_000
 
 
 def test_new_guests_count_with_the_peer_that_names_them() -> None:
@@ -238,4 +221,4 @@ def test_new_guests_count_with_the_peer_that_names_them() -> None:
         observer.say(wire.Records(tuple(seal(guest, 1, 1, body) for guest in guests)))
 
     observer.run(45, invent_guests)
-    assert Excess((UNPROVEN, NO_ADDRESSES, MALLORY.name), "messages") in observer.outputs
+    assert gossip.Excess((UNPROVEN, NO_ADDRESSES, MALLORY.name), "messages") in observer.outputs

@@ -1,14 +1,5 @@
-from gossip import PeerName, Reason, Target
-from gossip.discovery import (
-    DIAL_FALLBACK_S,
-    DIALS_MAX,
-    DISCOVERY_INTERVAL_S,
-    EXPLORE_INTERVAL_S,
-    OVERLOADED_EXPLORE_INTERVAL_S,
-    SAMPLE_MAX,
-    Discovery,
-    links_wanted,
-)
+from gossip import PeerName, Reason, Target, discovery
+from gossip.discovery import Discovery, links_wanted
 from tests.unit.gossip.transcript import FixedRandom
 
 ME = PeerName("m")
@@ -62,15 +53,15 @@ def test_missing_links_are_dialled() -> None:
 def test_peer_with_the_smaller_name_dials_first() -> None:
     scene = Scene("a", "z")
     assert scene.choose(0.0) == ["z"]
-    assert scene.choose(DIAL_FALLBACK_S - 0.1) == []
-    assert scene.choose(DIAL_FALLBACK_S + DISCOVERY_INTERVAL_S) == ["a"]
+    assert scene.choose(discovery.DIAL_FALLBACK_S - 0.1) == []
+    assert scene.choose(discovery.DIAL_FALLBACK_S + discovery.DISCOVERY_INTERVAL_S) == ["a"]
 
 
 def test_peer_with_the_larger_name_waits_after_a_lost_link() -> None:
     scene = Scene("a")
     scene.discovery.unlinked(PeerName("a"), Reason("reset"), lived_s=100.0, now=60.0)
     assert scene.choose(61.0) == []
-    assert scene.choose(60.0 + DIAL_FALLBACK_S) == ["a:2"], "its other address this time"
+    assert scene.choose(60.0 + discovery.DIAL_FALLBACK_S) == ["a:2"], "its other address this time"
 
 
 def test_new_record_ends_the_backoff() -> None:
@@ -148,24 +139,27 @@ def test_with_enough_links_only_unreachable_peers_are_dialled() -> None:
     scene.linked = ["n", "o", "p"]
     assert scene.choose(10.0) == [], "all are reachable"
     scene.reachable = ["n", "o", "p", "q"]
-    first = scene.choose(10.0 + EXPLORE_INTERVAL_S)
+    first = scene.choose(10.0 + discovery.EXPLORE_INTERVAL_S)
     assert len(first) == 1
     assert first[0] in "rst"
-    assert scene.choose(10.5 + EXPLORE_INTERVAL_S) == []
+    assert scene.choose(10.5 + discovery.EXPLORE_INTERVAL_S) == []
 
 
 def test_overloaded_peer_rarely_dials_those_that_seem_unreachable() -> None:
     scene = Scene(*"nopxyz")
     scene.linked, scene.reachable, scene.is_overloaded = [*"nop"], [*"nop"], True
     dialled = [second for second in range(60) if scene.choose(second)]
-    assert dialled == [EXPLORE_INTERVAL_S, EXPLORE_INTERVAL_S + OVERLOADED_EXPLORE_INTERVAL_S]
+    assert dialled == [
+        discovery.EXPLORE_INTERVAL_S,
+        discovery.EXPLORE_INTERVAL_S + discovery.OVERLOADED_EXPLORE_INTERVAL_S,
+    ]
 
 
 def test_dials_are_limited() -> None:
     scene = Scene(*(f"n{number}" for number in range(2000)))
-    under_way = [len(scene.choose(DISCOVERY_INTERVAL_S * number)) for number in range(20)]
+    under_way = [len(scene.choose(discovery.DISCOVERY_INTERVAL_S * number)) for number in range(20)]
     assert under_way[:3] == [3, 1, 1], "the first at once, then one by one"
-    assert sum(under_way) == DIALS_MAX
+    assert sum(under_way) == discovery.DIALS_MAX
     scene = Scene(*(f"n{number}" for number in range(2000)))
     assert len(scene.choose(0.0, room=2)) == 2
 
@@ -188,7 +182,7 @@ def test_check_looks_at_a_limited_sample() -> None:
         room=64,
         now=0.0,
     )
-    assert len(asked) == SAMPLE_MAX
+    assert len(asked) == discovery.SAMPLE_MAX
 
 
 def test_no_deadline_while_both_conditions_are_fine() -> None:
@@ -198,7 +192,7 @@ def test_no_deadline_while_both_conditions_are_fine() -> None:
     assert scene.deadline() == 0.0
     scene.linked = ["n"]
     assert scene.deadline() is None
-    assert scene.deadline(unreachable_count=1) == EXPLORE_INTERVAL_S
+    assert scene.deadline(unreachable_count=1) == discovery.EXPLORE_INTERVAL_S
 
 
 def test_disabled_discovery_does_nothing() -> None:

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from gossip import Counters, PublishAddresses, PublishSummary, wire
 from gossip.link import FAILED_CHECKS_BURST
+from gossip.mesh import decode_snapshot
 from gossip.record import open_body
-from gossip.snapshot import decode_snapshot
 from gossip.unicast import write_unicast
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 

@@ -5,21 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from gossip import (
-    Counters,
-    FrameReceived,
-    GossipNews,
-    LinkId,
-    LinkOpened,
-    LocalMisuse,
-    PublishSummary,
-    Reason,
-    SendUnicast,
-    SnapshotCorrupt,
-    Target,
-    TargetPhase,
-    wire,
-)
+import gossip
+from gossip import Counters, LinkId, LocalMisuse, Reason, SnapshotCorrupt, Target, TargetPhase, wire
 from gossip.discovery import links_wanted
 from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX
 from gossip.link_trimmer import EXTRA_LINKS_MAX
@@ -153,7 +140,7 @@ def test_news_goes_to_all_neighbours_except_its_sender() -> None:
     conversation.say(1, wire.Records((record("eve", 1, 1, ["ann"]),)))
     conversation.say(2, wire.Records((record("eve", 1, 1, ["ann"]),)))
     conversation.pass_time(FORWARD_DELAY_S)
-    conversation.feed(GossipNews("words", b"hear"))
+    conversation.feed(gossip.GossipNews("words", b"hear"))
     conversation.say(2, wire.News("words", b"hear too"))
     conversation.reads("""
         >> 1: records eve@1.1[ann]
@@ -177,10 +164,10 @@ def test_changes_of_our_record_are_collected() -> None:
     conversation.pass_time(0.5)
     conversation.pass_time(0.5)
     conversation.forget()
-    conversation.feed(PublishSummary(b"h:1"))
-    conversation.feed(PublishSummary(b"h:1"))
-    conversation.feed(PublishSummary(b"h:2"))
-    conversation.feed(PublishSummary(b"h:3"))
+    conversation.feed(gossip.PublishSummary(b"h:1"))
+    conversation.feed(gossip.PublishSummary(b"h:1"))
+    conversation.feed(gossip.PublishSummary(b"h:2"))
+    conversation.feed(gossip.PublishSummary(b"h:3"))
     conversation.tick()
     conversation.reads("""
         >> PublishSummary(summary=b'h:1', proofs=())
@@ -456,8 +443,8 @@ def test_fields_of_a_later_release_are_forwarded() -> None:
     conversation.meet(1, "bob", later)
     again = Conversation(snapshot=conversation.mesh.snapshot(), epoch=2)
     again.open(1, "cat")
-    again.mesh.receive(FrameReceived(LinkId(1), wire.encode(wire.Hello(1, 1, 1, 1))), again.now)
-    again.mesh.receive(FrameReceived(LinkId(1), wire.encode(wire.Request((NAMES["bob"],)))), again.now)
+    again.mesh.receive(gossip.FrameReceived(LinkId(1), wire.encode(wire.Hello(1, 1, 1, 1))), again.now)
+    again.mesh.receive(gossip.FrameReceived(LinkId(1), wire.encode(wire.Request((NAMES["bob"],)))), again.now)
     frames = [wire.decode(output.frame) for output in again.mesh.outputs() if hasattr(output, "frame")]
     assert wire.Records((later,)) in frames
     view = again.mesh.peer(NAMES["bob"])
@@ -473,9 +460,9 @@ def test_unicasts_are_forwarded_and_arrive_once() -> None:
     conversation.meet(2, "dan", record("dan", 1, 2, ["me"]))
     conversation.pass_time(0.1)
     conversation.forget()
-    conversation.feed(SendUnicast("words", NAMES["cat"], b"near"))
-    conversation.feed(SendUnicast("words", NAMES["eve"], b"no route"))
-    conversation.feed(SendUnicast("words", NAMES["me"], b"to myself"))
+    conversation.feed(gossip.SendUnicast("words", NAMES["cat"], b"near"))
+    conversation.feed(gossip.SendUnicast("words", NAMES["eve"], b"no route"))
+    conversation.feed(gossip.SendUnicast("words", NAMES["me"], b"to myself"))
     through = write_unicast(SIGNERS["dan"], "words", NAMES["cat"], b"through", epoch=1, sequence=1)
     conversation.say(2, through)
     last = write_unicast(SIGNERS["dan"], "words", NAMES["cat"], b"through", epoch=1, sequence=2)
@@ -520,13 +507,13 @@ def test_violation_closes_only_its_link(frame: bytes, reason: str) -> None:
     conversation = Conversation()
     conversation.meet(1, "bob")
     conversation.meet(2, "cat")
-    conversation.mesh.receive(FrameReceived(LinkId(1), frame), conversation.now)
+    conversation.mesh.receive(gossip.FrameReceived(LinkId(1), frame), conversation.now)
     bye = wire.decode(conversation.mesh.outputs()[0].frame)  # type: ignore[union-attr]  # the Bye comes first
     assert isinstance(bye, wire.Bye)
     assert bye.reason.startswith(reason)
     assert [view.link for view in conversation.mesh.links()] == [2]
     assert conversation.mesh.counters() == Counters(violations=1)
-    conversation.mesh.receive(FrameReceived(LinkId(1), frame), conversation.now)
+    conversation.mesh.receive(gossip.FrameReceived(LinkId(1), frame), conversation.now)
     assert conversation.mesh.counters() == Counters(violations=1), "frames of a closed link are ignored"
 
 
@@ -600,7 +587,9 @@ def test_links_are_limited() -> None:
     conversation.pass_time(0.2)
     room = links_wanted(2) + EXTRA_LINKS_MAX
     for link in range(2, room + 1):
-        opened = LinkOpened(LinkId(link), FakeSigner(f"peer {link}").name, f"h{link}:1", outbound=False, target=None)
+        opened = gossip.LinkOpened(
+            LinkId(link), FakeSigner(f"peer {link}").name, f"h{link}:1", outbound=False, target=None
+        )
         conversation.mesh.receive(opened, conversation.now)
     conversation.mesh.outputs()
     conversation.connect("h:1")
@@ -617,7 +606,9 @@ def test_links_without_discovery_are_limited() -> None:
     conversation = Conversation(discovery=False)
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], b"bob:1"))
     for link in range(2, LINKS_MAX + 1):
-        opened = LinkOpened(LinkId(link), FakeSigner(f"peer {link}").name, f"h{link}:1", outbound=False, target=None)
+        opened = gossip.LinkOpened(
+            LinkId(link), FakeSigner(f"peer {link}").name, f"h{link}:1", outbound=False, target=None
+        )
         conversation.mesh.receive(opened, conversation.now)
     conversation.mesh.outputs()
     conversation.connect("h:1")
@@ -656,7 +647,7 @@ def test_records_are_limited() -> None:
         records.append(Record(signer.name, 1, 1, signer.public_key, body, signature))
     for first in range(0, len(records), 1000):
         frame = wire.encode(wire.Records(tuple(records[first : first + 1000])))
-        conversation.mesh.receive(FrameReceived(LinkId(1), frame), conversation.now)
+        conversation.mesh.receive(gossip.FrameReceived(LinkId(1), frame), conversation.now)
         conversation.mesh.outputs()
     assert len(conversation.mesh.peers()) == RECORDS_MAX + 1, "bob is linked, though there was no room for his record"
     assert conversation.mesh.counters() == Counters(refused=11)
@@ -671,13 +662,13 @@ def test_mistakes_of_the_caller_change_nothing() -> None:
     with pytest.raises(LocalMisuse):
         conversation.open(1, "bob")
     with pytest.raises(LocalMisuse):
-        conversation.feed(GossipNews("unheard", b""))
+        conversation.feed(gossip.GossipNews("unheard", b""))
     with pytest.raises(LocalMisuse):
-        conversation.feed(GossipNews("words", bytes(wire.PAYLOAD_BYTES_MAX + 1)))
+        conversation.feed(gossip.GossipNews("words", bytes(wire.PAYLOAD_BYTES_MAX + 1)))
     with pytest.raises(LocalMisuse):
-        conversation.feed(SendUnicast("unheard", NAMES["bob"], b""))
+        conversation.feed(gossip.SendUnicast("unheard", NAMES["bob"], b""))
     with pytest.raises(LocalMisuse):
-        conversation.feed(PublishSummary(bytes(10_000)))
+        conversation.feed(gossip.PublishSummary(bytes(10_000)))
     with pytest.raises(LocalMisuse):
         conversation.connect(*(f"h:{port}" for port in range(2000)))
     assert conversation.mesh.snapshot() == before

@@ -1,16 +1,8 @@
 import pytest
 
+import gossip.own_record
 from gossip import SUMMARY_BYTES_MAX, LocalMisuse
-from gossip.own_record import (
-    LOST_LINK_INTERVAL_S,
-    MINOR_INTERVAL_S,
-    MINOR_WAIT_S,
-    NEW_LINK_INTERVAL_S,
-    NEW_LINK_WAIT_S,
-    OVERTAKEN_INTERVAL_S,
-    SUMMARY_INTERVAL_S,
-    OwnRecord,
-)
+from gossip.own_record import OwnRecord
 from gossip.record import COUNT_MAX, open_body
 from tests.unit.gossip.transcript import NAMES, SIGNERS, record
 
@@ -50,9 +42,9 @@ def test_burst_of_changes_becomes_one_record() -> None:
     it.set_summary(b"one", ())
     it.set_neighbours((NAMES["ann"],), matters=False, now=0.0)
     it.set_summary(b"two", ())
-    assert it.deadline() == SUMMARY_INTERVAL_S
-    assert it.write(SUMMARY_INTERVAL_S / 2) is None
-    second = it.write(SUMMARY_INTERVAL_S)
+    assert it.deadline() == gossip.own_record.SUMMARY_INTERVAL_S
+    assert it.write(gossip.own_record.SUMMARY_INTERVAL_S / 2) is None
+    second = it.write(gossip.own_record.SUMMARY_INTERVAL_S)
     assert second is not None
     assert (second.version, open_body(second).summary, open_body(second).links) == (3, b"two", (NAMES["ann"],))
 
@@ -60,15 +52,17 @@ def test_burst_of_changes_becomes_one_record() -> None:
 def test_important_changes_are_written_sooner() -> None:
     it, names = own_record(), tuple(NAMES[nickname] for nickname in ("eve", "ann", "cat"))
     it.set_neighbours(names[:1], matters=True, now=0.1)
-    assert it.deadline() == 0.1 + NEW_LINK_WAIT_S, "the first link"
+    assert it.deadline() == 0.1 + gossip.own_record.NEW_LINK_WAIT_S, "the first link"
     assert it.write(1.0) is not None
     it.set_neighbours(names, matters=False, now=1.1)
-    assert it.deadline() == 1.0 + max(MINOR_INTERVAL_S, 0.1 + MINOR_WAIT_S), "a link that changes no reachability"
+    assert it.deadline() == 1.0 + max(gossip.own_record.MINOR_INTERVAL_S, 0.1 + gossip.own_record.MINOR_WAIT_S), (
+        "a link that changes no reachability"
+    )
     it.set_neighbours(names[:2], matters=True, now=1.1)
-    assert it.deadline() == 1.0 + LOST_LINK_INTERVAL_S, "a lost one"
+    assert it.deadline() == 1.0 + gossip.own_record.LOST_LINK_INTERVAL_S, "a lost one"
     assert it.write(2.0) is not None
     it.set_neighbours(names, matters=True, now=2.1)
-    assert it.deadline() == 2.0 + NEW_LINK_INTERVAL_S, "a link that makes a peer reachable"
+    assert it.deadline() == 2.0 + gossip.own_record.NEW_LINK_INTERVAL_S, "a link that makes a peer reachable"
 
 
 def test_foreign_record_in_our_name_raises_the_epoch_slowly() -> None:
@@ -78,8 +72,8 @@ def test_foreign_record_in_our_name_raises_the_epoch_slowly() -> None:
     it.overtaken(record("me", 7, 9), 1.0)
     first = it.write(1.0)
     it.overtaken(record("me", 9, 1), 1.1)
-    assert it.deadline() == pytest.approx(1.0 + OVERTAKEN_INTERVAL_S)
-    second = it.write(1.0 + OVERTAKEN_INTERVAL_S)
+    assert it.deadline() == pytest.approx(1.0 + gossip.own_record.OVERTAKEN_INTERVAL_S)
+    second = it.write(1.0 + gossip.own_record.OVERTAKEN_INTERVAL_S)
     assert first is not None
     assert second is not None
     assert [(first.epoch, first.version), (second.epoch, second.version)] == [(8, 1), (10, 1)]

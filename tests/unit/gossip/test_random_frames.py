@@ -4,25 +4,8 @@ import random
 
 import pytest
 
-from gossip import (
-    UNPROVEN,
-    FrameReceived,
-    Input,
-    LinkBlocked,
-    LinkClosed,
-    LinkFree,
-    LinkId,
-    LinkOpened,
-    Mesh,
-    MeshOptions,
-    NameOwners,
-    PublishDocument,
-    Reason,
-    document_sync,
-    record_store,
-    shares,
-    wire,
-)
+import gossip
+from gossip import UNPROVEN, LinkId, Mesh, MeshOptions, Reason, document_sync, record_store, shares, wire
 from gossip.document import write_document
 from gossip.record import RecordBody, seal
 from gossip.unicast import write_unicast
@@ -74,21 +57,28 @@ def random_frame(rng: random.Random, step: int) -> wire.Frame:
     return rng.choice(others)
 
 
-def random_owners(rng: random.Random) -> NameOwners:
+def random_owners(rng: random.Random) -> gossip.NameOwners:
     owners = rng.sample(NAMES, rng.randint(0, len(NAMES)))
     groups = ((), (NAMES[1],), (NAMES[1], NAMES[2]), (UNPROVEN, NAMES[1]), (UNPROVEN, NAMES[1], NAMES[2]))
-    return NameOwners(frozenset(owners), {owner: (*rng.choice(groups), owner) for owner in owners})
+    return gossip.NameOwners(frozenset(owners), {owner: (*rng.choice(groups), owner) for owner in owners})
 
 
-def random_inputs(rng: random.Random, step: int, links: list[LinkId]) -> list[Input]:
+def random_inputs(rng: random.Random, step: int, links: list[LinkId]) -> list[gossip.Input]:
     if len(links) < 3 or rng.random() < 0.02:
         link, hello = LinkId(step + 1), wire.Hello(1, 1, 1, step, wire.FEATURES)
-        opened = LinkOpened(link, rng.choice(NAMES), f"192.0.2.{rng.randrange(4)}:1", outbound=False, target=None)
-        return [opened, FrameReceived(link, wire.encode(hello))]
+        opened = gossip.LinkOpened(
+            link, rng.choice(NAMES), f"192.0.2.{rng.randrange(4)}:1", outbound=False, target=None
+        )
+        return [opened, gossip.FrameReceived(link, wire.encode(hello))]
     link = rng.choice(links)
     if rng.random() < 0.85:
-        return [FrameReceived(link, wire.encode(random_frame(rng, step)))]
-    others = (LinkClosed(link, Reason("reset")), LinkBlocked(link), LinkFree(link), PublishDocument(bytes(step)))
+        return [gossip.FrameReceived(link, wire.encode(random_frame(rng, step)))]
+    others = (
+        gossip.LinkClosed(link, Reason("reset")),
+        gossip.LinkBlocked(link),
+        gossip.LinkFree(link),
+        gossip.PublishDocument(bytes(step)),
+    )
     return [rng.choice((*others, random_owners(rng), random_owners(rng)))]
 
 

@@ -5,29 +5,15 @@ import random
 import msgspec
 import pytest
 
-from gossip import (
-    Counters,
-    Delivered,
-    FrameReceived,
-    LinkId,
-    LocalMisuse,
-    Output,
-    PeerChanged,
-    SendFrame,
-    SendUnicast,
-    wire,
-)
-from gossip.link import Link, LinkTable
-from gossip.outbox import Outbox
-from gossip.record import is_authentic
-from gossip.record_store import RecordStore
+import gossip
+from gossip import Counters, LinkId, LocalMisuse, wire
+from gossip.link import Link
 from gossip.record_sync import RecordSync
 from gossip.router import ROUTES_INTERVAL_S, Router
-from gossip.shares import Shares
 from gossip.topology import Route
 from gossip.unicast import is_authentic_unicast, write_unicast
 from tests.unit.gossip.fake_signer import fake_verify
-from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, Words, record
+from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, Words, context_with, record
 
 ME, ANN, BOB, CAT = (NAMES[nickname] for nickname in ("me", "ann", "bob", "cat"))
 
@@ -36,33 +22,11 @@ class Bench:
     """The router of "me" with a link to bob, which has one to cat. Ann is known and unreachable."""
 
     def __init__(self) -> None:
-        self.counters = Counters()
-        self.outbox = Outbox()
-        self.links = LinkTable()
-        shares = Shares(self.links)
-        store = RecordStore(
-            shares=shares,
-            is_authentic=lambda it: is_authentic(it, fake_verify),
-            is_member=lambda _name, _proofs: True,
-            counters=self.counters,
-        )
-        for nickname in ("me", "ann", "bob", "cat"):
-            store.merge(record(nickname, 1, 1), 0.0)
-        record_sync = RecordSync(
-            store=store, links=self.links, shares=shares, outbox=self.outbox, counters=self.counters
-        )
+        context = context_with(*(record(nickname, 1, 1) for nickname in ("me", "ann", "bob", "cat")))
+        self.counters, self.links, self.outbox = context.counters, context.links, context.outbox
+        record_sync = RecordSync(context)
         record_sync.register("words", Words())
-        self.router = Router(
-            signer=SIGNERS["me"],
-            verify=fake_verify,
-            store=store,
-            links=self.links,
-            record_sync=record_sync,
-            shares=shares,
-            outbox=self.outbox,
-            counters=self.counters,
-            now=0.0,
-        )
+        self.router = Router(context, record_sync=record_sync, now=0.0)
         self.link = Link(
             ident=LinkId(1),
             peer=BOB,
@@ -81,7 +45,7 @@ class Bench:
         self.router.search(0.0)
         self.outbox.take()
 
-    def hear(self, unicast: wire.Unicast) -> list[Output]:
+    def hear(self, unicast: wire.Unicast) -> list[gossip.Output]:
         """Receive a unicast, and return the outputs."""
         self.router.unicast_received(self.link, unicast, 0.0)
         return self.outbox.take()
@@ -108,7 +72,7 @@ def test_unreachable_peer_is_reported_after_all_changes() -> None:
     assert bench.router.search(2.0) == (CAT,)
     assert not bench.router.is_reachable(CAT)
     assert bench.router.reachable_until(CAT) == 2.0
-    assert bench.outbox.take() == [PeerChanged(CAT)]
+    assert bench.outbox.take() == [gossip.PeerChanged(CAT)]
     assert bench.router.deadline() is None
 
 
@@ -123,15 +87,15 @@ def test_search_around_avoided_links_is_rate_limited() -> None:
     bench.router.search(ROUTES_INTERVAL_S)
     assert not bench.router.is_reachable(CAT)
     assert bench.router.reachable_until(CAT) == ROUTES_INTERVAL_S
-    assert bench.outbox.take() == [PeerChanged(CAT)]
+    assert bench.outbox.take() == [gossip.PeerChanged(CAT)]
 
 
 def test_unicast_is_signed_and_sent_to_the_next_hop() -> None:
     bench = Bench()
     for sequence in (1, 2):
-        bench.router.send(SendUnicast("words", CAT, b"hi"), epoch=7)
+        bench.router.send(gossip.SendUnicast("words", CAT, b"hi"))
         (output,) = bench.outbox.take()
-        assert isinstance(output, SendFrame)
+        assert isinstance(output, gossip.SendFrame)
         unicast = wire.decode(output.frame)
         assert isinstance(unicast, wire.Unicast)
         assert (output.link, unicast.hops, unicast.epoch, unicast.sequence) == (1, wire.HOPS_MAX - 1, 7, sequence)
@@ -140,32 +104,33 @@ def test_unicast_is_signed_and_sent_to_the_next_hop() -> None:
 
 def test_unicast_to_ourselves_is_delivered() -> None:
     bench = Bench()
-    bench.router.send(SendUnicast("words", ME, b"hi"), epoch=1)
-    assert bench.outbox.take() == [Delivered("words", ME, b"hi", unicast=True)]
+    bench.router.send(gossip.SendUnicast("words", ME, b"hi"))
+    assert bench.outbox.take() == [gossip.Delivered("words", ME, b"hi", unicast=True)]
 
 
 def test_unicast_without_a_route_is_counted() -> None:
     bench = Bench()
-    bench.router.send(SendUnicast("words", ANN, b"hi"), epoch=1)
+    bench.router.send(gossip.SendUnicast("words", ANN, b"hi"))
     assert bench.outbox.take() == []
     assert bench.counters == Counters(unroutable=1)
 
 
 @pytest.mark.parametrize(
-    "event", [SendUnicast("other", BOB, b""), SendUnicast("words", BOB, bytes(wire.PAYLOAD_BYTES_MAX + 1))]
+    "event",
+    [gossip.SendUnicast("other", BOB, b""), gossip.SendUnicast("words", BOB, bytes(wire.PAYLOAD_BYTES_MAX + 1))],
 )
-def test_invalid_unicast_of_the_caller_is_rejected(event: SendUnicast) -> None:
+def test_invalid_unicast_of_the_caller_is_rejected(event: gossip.SendUnicast) -> None:
     bench = Bench()
     with pytest.raises(LocalMisuse):
-        bench.router.send(event, epoch=1)
+        bench.router.send(event)
     assert bench.outbox.take() == []
 
 
 def test_unicast_is_delivered_once() -> None:
     bench = Bench()
-    assert bench.hear(to_me()) == [Delivered("words", CAT, b"hi", unicast=True)]
+    assert bench.hear(to_me()) == [gossip.Delivered("words", CAT, b"hi", unicast=True)]
     assert bench.hear(to_me()) == []
-    assert bench.hear(to_me("bob")) == [Delivered("words", BOB, b"hi", unicast=True)]
+    assert bench.hear(to_me("bob")) == [gossip.Delivered("words", BOB, b"hi", unicast=True)]
     assert bench.counters == Counters(replayed=1)
 
 
@@ -186,7 +151,7 @@ def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit() -> None:
     bench = Bench()
     passing = write_unicast(SIGNERS["ann"], "other", CAT, b"hi", epoch=1, sequence=1)
     assert bench.hear(msgspec.structs.replace(passing, hops=1)) == [
-        SendFrame(LinkId(1), wire.encode(msgspec.structs.replace(passing, hops=0)))
+        gossip.SendFrame(LinkId(1), wire.encode(msgspec.structs.replace(passing, hops=0)))
     ]
     last = write_unicast(SIGNERS["ann"], "other", CAT, b"hi", epoch=1, sequence=2)
     assert bench.hear(msgspec.structs.replace(last, hops=0)) == []
@@ -225,7 +190,7 @@ def test_unicast_prefers_a_direct_link() -> None:
     conversation.meet(2, "cat")
     conversation.pass_time(0.1)
     conversation.forget()
-    conversation.feed(SendUnicast("words", NAMES["cat"], b"straight"))
+    conversation.feed(gossip.SendUnicast("words", NAMES["cat"], b"straight"))
     conversation.reads("""
         >> unicast on words to cat: straight
         << 2: unicast on words me to cat, 31 hops left: straight
@@ -248,7 +213,7 @@ def test_pending_records_are_sent_before_a_unicast() -> None:
     conversation.forget()
     # The shell may take the outputs of several inputs at once.
     news = wire.encode(wire.Records((record("eve", 1, 1),)))
-    conversation.mesh.receive(FrameReceived(LinkId(1), news), conversation.now)
+    conversation.mesh.receive(gossip.FrameReceived(LinkId(1), news), conversation.now)
     unicast = msgspec.structs.replace(write_unicast(SIGNERS["eve"], "words", CAT, b"hear", epoch=1, sequence=1), hops=5)
     conversation.say(1, unicast)
     conversation.reads("""

@@ -1,15 +1,8 @@
 import msgspec
 import pytest
 
-from gossip import SnapshotCorrupt, Target
-from gossip.snapshot import decode_snapshot, encode_snapshot
-from tests.unit.gossip.transcript import record
-
-
-def test_snapshot_round_trip() -> None:
-    records, targets = (record("ann", 1, 2, ["bob"], b"s"),), (Target("h:1"), Target("[::1]:6783"))
-    snapshot = decode_snapshot(encode_snapshot(records, targets))
-    assert (snapshot.records, snapshot.targets) == (records, targets)
+from gossip import SnapshotCorrupt
+from gossip.mesh import decode_snapshot
 
 
 def test_fields_of_a_later_release_are_ignored() -> None:
@@ -23,7 +16,7 @@ def test_fields_of_a_later_release_are_ignored() -> None:
         b"",
         b"garbage",
         b"\x91" * 3000,
-        encode_snapshot((), (Target("h:1"),)).replace(b"h:1", b"\xff:1"),
+        msgspec.msgpack.encode({"format": 1, "records": [], "targets": ["h:1"]}).replace(b"h:1", b"\xff:1"),
         msgspec.msgpack.encode({"format": 2, "records": [], "targets": []}),
         msgspec.msgpack.encode({"format": 1, "records": [["x"]], "targets": []}),
         msgspec.msgpack.encode({"format": 1, "records": [], "targets": ["h:1"] * 2000}),

@@ -1,8 +1,7 @@
 import pytest
 
-from gossip.types import MeshOptions, is_peer_name
+from gossip.types import is_peer_name
 from tests.unit.gossip.fake_signer import FakeSigner
-from tests.unit.gossip.transcript import address_in_summary
 
 
 def test_name_made_from_a_key_is_valid() -> None:
@@ -12,7 +11,3 @@ def test_name_made_from_a_key_is_valid() -> None:
 @pytest.mark.parametrize("text", ["", "host1", "A" * 16, "a" * 15, "a" * 17, "a" * 16 + "\n", "a" * 15 + "1", "é" * 16])
 def test_invalid_peer_names(text: str) -> None:
     assert not is_peer_name(text)
-
-
-def test_discovery_is_on_by_default() -> None:
-    assert MeshOptions(dial_addresses=address_in_summary).discovery

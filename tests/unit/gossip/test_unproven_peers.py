@@ -4,8 +4,8 @@ from gossip import UNPROVEN, LinkId, LinkOpened, NameOwners, PeerName, wire
 from gossip.document import write_document
 from gossip.link import LINKS_MAX
 from gossip.link_trimmer import UNPROVEN_AGE_S
+from gossip.mesh import decode_snapshot
 from gossip.record import RecordBody, seal
-from gossip.snapshot import decode_snapshot
 from tests.unit.gossip.fake_signer import FakeSigner
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 

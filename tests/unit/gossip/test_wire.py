@@ -1,52 +1,41 @@
 import msgspec
 import pytest
 
-from gossip import RemoteViolation, Target
+from gossip import RemoteViolation, Target, wire
 from gossip.record import BODY_BYTES_MAX, COUNT_MAX, KEY_BYTES_MAX, SIGNATURE_BYTES_MAX, Record
-from gossip.wire import (
-    ADDRESS_CHARACTERS_MAX,
-    FRAME_BYTES_MAX,
-    HOPS_MAX,
-    OTHERS_MAX,
-    PAYLOAD_BYTES_MAX,
-    REASON_CHARACTERS_MAX,
-    RECORDS_MAX,
-    Bye,
-    ByeCode,
-    Hello,
-    News,
-    Ping,
-    Records,
-    Unicast,
-    bye,
-    decode,
-    encode,
-)
 from tests.unit.gossip.transcript import NAMES
 
 
 def test_appended_elements_are_ignored() -> None:
-    assert decode(msgspec.msgpack.encode([0, 1, 2, 3, 4, [], {"more": []}])) == Hello(1, 2, 3, 4)
-    assert decode(msgspec.msgpack.encode([2, 7, 9, "future"])) == Ping(7, 9)
+    assert wire.decode(msgspec.msgpack.encode([0, 1, 2, 3, 4, [], {"more": []}])) == wire.Hello(1, 2, 3, 4)
+    assert wire.decode(msgspec.msgpack.encode([2, 7, 9, "future"])) == wire.Ping(7, 9)
 
 
 def test_missing_elements_have_defaults() -> None:
-    assert decode(msgspec.msgpack.encode([0, 1, 2, 3, 4])) == Hello(1, 2, 3, 4, ())
-    assert decode(msgspec.msgpack.encode([2, 7])) == Ping(7, 0)
-    assert decode(msgspec.msgpack.encode([1, "gone"])) == Bye("gone", 0, ())
+    assert wire.decode(msgspec.msgpack.encode([0, 1, 2, 3, 4])) == wire.Hello(1, 2, 3, 4, ())
+    assert wire.decode(msgspec.msgpack.encode([2, 7])) == wire.Ping(7, 0)
+    assert wire.decode(msgspec.msgpack.encode([1, "gone"])) == wire.Bye("gone", 0, ())
 
 
 def test_numbers_of_frame_kinds_do_not_change() -> None:
-    assert encode(Hello(1, 1, 2, 3)) == bytes([0x96, 0, 1, 1, 2, 3, 0x90])
-    assert encode(Ping(5)) == bytes([0x93, 2, 5, 0])
-    assert encode(News("c", b"p")) == bytes([0x93, 9, 0xA1, ord("c"), 0xC4, 1, ord("p")])
+    assert wire.encode(wire.Hello(1, 1, 2, 3)) == bytes([0x96, 0, 1, 1, 2, 3, 0x90])
+    assert wire.encode(wire.Ping(5)) == bytes([0x93, 2, 5, 0])
+    assert wire.encode(wire.News("c", b"p")) == bytes([0x93, 9, 0xA1, ord("c"), 0xC4, 1, ord("p")])
 
 
 def test_largest_payload_fits_into_a_frame() -> None:
-    largest = Unicast(
-        "c" * 32, NAMES["ann"], NAMES["bob"], HOPS_MAX, 2**62, 2**62, bytes(64), bytes(PAYLOAD_BYTES_MAX), bytes(128)
+    largest = wire.Unicast(
+        "c" * 32,
+        NAMES["ann"],
+        NAMES["bob"],
+        wire.HOPS_MAX,
+        2**62,
+        2**62,
+        bytes(64),
+        bytes(wire.PAYLOAD_BYTES_MAX),
+        bytes(128),
     )
-    assert decode(encode(largest)) == largest
+    assert wire.decode(wire.encode(largest)) == largest
 
 
 @pytest.mark.parametrize(
@@ -55,16 +44,16 @@ def test_largest_payload_fits_into_a_frame() -> None:
         b"",
         b"\xc1",
         b"\x91" * 3000,
-        bytes(FRAME_BYTES_MAX + 1),
+        bytes(wire.FRAME_BYTES_MAX + 1),
         msgspec.msgpack.encode([11]),
         msgspec.msgpack.encode(["ping", 1]),
         msgspec.msgpack.encode([2]),
         msgspec.msgpack.encode([2, -1]),
         msgspec.msgpack.encode([2, 2**63]),
         msgspec.msgpack.encode([2, 1]) + b"\x00",
-        msgspec.msgpack.encode([1, "x" * (REASON_CHARACTERS_MAX + 1)]),
+        msgspec.msgpack.encode([1, "x" * (wire.REASON_CHARACTERS_MAX + 1)]),
         msgspec.msgpack.encode([6, ["not a name"]]),
-        msgspec.msgpack.encode([6, [NAMES["ann"]] * (RECORDS_MAX + 1)]),
+        msgspec.msgpack.encode([6, [NAMES["ann"]] * (wire.RECORDS_MAX + 1)]),
         msgspec.msgpack.encode([9, "c" * 33, b""]),
         msgspec.msgpack.encode([9, "", b""]),
     ],
@@ -72,7 +61,7 @@ def test_largest_payload_fits_into_a_frame() -> None:
 )
 def test_invalid_frame_is_a_violation(frame: bytes) -> None:
     with pytest.raises(RemoteViolation):
-        decode(frame)
+        wire.decode(frame)
 
 
 @pytest.mark.parametrize(
@@ -91,20 +80,20 @@ def test_each_field_of_a_record_is_limited(change: dict[str, object]) -> None:
     largest = Record(
         NAMES["ann"], COUNT_MAX, COUNT_MAX, bytes(KEY_BYTES_MAX), bytes(BODY_BYTES_MAX), bytes(SIGNATURE_BYTES_MAX)
     )
-    assert decode(encode(Records((largest,)))) == Records((largest,))
+    assert wire.decode(wire.encode(wire.Records((largest,)))) == wire.Records((largest,))
     with pytest.raises(RemoteViolation):
-        decode(encode(Records((msgspec.structs.replace(largest, **change),))))
+        wire.decode(wire.encode(wire.Records((msgspec.structs.replace(largest, **change),))))
 
 
 def test_addresses_in_a_bye_are_limited() -> None:
-    longest = Target("h" * ADDRESS_CHARACTERS_MAX)
-    assert decode(encode(Bye("", ByeCode.BUSY, (longest,) * OTHERS_MAX))) is not None
-    for others in ((Target(longest + "h"),), (longest,) * (OTHERS_MAX + 1)):
+    longest = Target("h" * wire.ADDRESS_CHARACTERS_MAX)
+    assert wire.decode(wire.encode(wire.Bye("", wire.ByeCode.BUSY, (longest,) * wire.OTHERS_MAX))) is not None
+    for others in ((Target(longest + "h"),), (longest,) * (wire.OTHERS_MAX + 1)):
         with pytest.raises(RemoteViolation):
-            decode(encode(Bye("", ByeCode.BUSY, others)))
+            wire.decode(wire.encode(wire.Bye("", wire.ByeCode.BUSY, others)))
 
 
 def test_long_bye_is_shortened() -> None:
-    assert len(bye("x" * 1000).reason) == REASON_CHARACTERS_MAX
+    assert len(wire.bye("x" * 1000).reason) == wire.REASON_CHARACTERS_MAX
     others = tuple(Target(text) for text in ("", "x" * 1000, *(f"h:{port}" for port in range(9))))
-    assert bye("busy", ByeCode.BUSY, others).others == ("h:0", "h:1", "h:2", "h:3")[:OTHERS_MAX]
+    assert wire.bye("busy", wire.ByeCode.BUSY, others).others == ("h:0", "h:1", "h:2", "h:3")[: wire.OTHERS_MAX]

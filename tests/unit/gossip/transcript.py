@@ -12,32 +12,9 @@ from typing import Any
 
 import msgspec
 
-from gossip import (
-    CloseLink,
-    ConnectTargets,
-    Delivered,
-    Dial,
-    DialFailed,
-    DocumentChanged,
-    Excess,
-    FrameReceived,
-    Input,
-    LinkClosed,
-    LinkId,
-    LinkOpened,
-    Mesh,
-    MeshOptions,
-    Output,
-    PeerChanged,
-    PeerName,
-    Persist,
-    Reason,
-    Recalled,
-    SendFrame,
-    SendUnicast,
-    Target,
-    wire,
-)
+import gossip
+from gossip import LinkId, Mesh, MeshOptions, PeerName, Reason, Target, wire
+from gossip.context import Context
 from gossip.record import Record, RecordBody, seal
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
 
@@ -70,6 +47,21 @@ class FixedRandom(random.Random):
 
     def sample(self, population: Sequence[Any], k: int, *, counts: object = None) -> list[Any]:  # noqa: ARG002 - the signature of random.Random
         return list(population[:k])
+
+
+def context_with(*records: Record) -> Context:
+    """Return the context of "me" for a test of a single part."""
+    context = Context(
+        signer=SIGNERS["me"],
+        verify=fake_verify,
+        is_member=lambda _name, _proofs: True,
+        epoch=7,
+        options=MeshOptions(dial_addresses=address_in_summary),
+        rng=FixedRandom(1),
+    )
+    for known in records:
+        context.store.merge(known, 0.0)
+    return context
 
 
 class Words:
@@ -109,7 +101,7 @@ class Conversation:
 
     # -- inputs --------------------------------------------------------------------------------------------------------
 
-    def feed(self, event: Input) -> None:
+    def feed(self, event: gossip.Input) -> None:
         """Pass one input."""
         self._lines.append(f">> {_input_text(event)}")
         self.mesh.receive(event, self.now)
@@ -130,25 +122,27 @@ class Conversation:
 
     def connect(self, *targets: str, replace: bool = False) -> None:
         """Add targets."""
-        self.feed(ConnectTargets(tuple(Target(target) for target in targets), replace=replace))
+        self.feed(gossip.ConnectTargets(tuple(Target(target) for target in targets), replace=replace))
 
     def fail(self, target: str, reason: str = "refused") -> None:
         """Let a dial fail."""
-        self.feed(DialFailed(Target(target), Reason(reason)))
+        self.feed(gossip.DialFailed(Target(target), Reason(reason)))
 
     def open(self, link: int, peer: str, *, target: str | None = None, outbound: bool = False) -> None:
         """Open a link, outbound if a target is given."""
         dialled = Target(target) if target is not None else None
         is_outbound = outbound or target is not None
-        self.feed(LinkOpened(LinkId(link), NAMES[peer], f"192.0.2.{link}:6783", outbound=is_outbound, target=dialled))
+        self.feed(
+            gossip.LinkOpened(LinkId(link), NAMES[peer], f"192.0.2.{link}:6783", outbound=is_outbound, target=dialled)
+        )
 
     def close(self, link: int, reason: str = "reset") -> None:
         """Close a link."""
-        self.feed(LinkClosed(LinkId(link), Reason(reason)))
+        self.feed(gossip.LinkClosed(LinkId(link), Reason(reason)))
 
     def say(self, link: int, frame: wire.Frame) -> None:
         """Let the other end of a link send a frame."""
-        self.feed(FrameReceived(LinkId(link), wire.encode(frame)))
+        self.feed(gossip.FrameReceived(LinkId(link), wire.encode(frame)))
 
     def meet(
         self,
@@ -193,44 +187,44 @@ def nickname(name: str) -> str:
     return next((nick for nick, peer in NAMES.items() if peer == name), name)
 
 
-def _input_text(event: Input) -> str:
+def _input_text(event: gossip.Input) -> str:
     match event:
-        case LinkOpened(link, peer, _, outbound, target):
+        case gossip.LinkOpened(link, peer, _, outbound, target):
             return f"link {link} opened to {nickname(peer)}" + (f", dialled {target}" if outbound else "")
-        case LinkClosed(link, reason):
+        case gossip.LinkClosed(link, reason):
             return f"link {link} closed: {reason}"
-        case DialFailed(target, reason):
+        case gossip.DialFailed(target, reason):
             return f"dial {target} failed: {reason}"
-        case FrameReceived(link, frame):
+        case gossip.FrameReceived(link, frame):
             return f"{link}: {frame_text(wire.decode(frame))}"
-        case ConnectTargets(targets, replace):
+        case gossip.ConnectTargets(targets, replace):
             return f"connect {' '.join(targets)}" + (" only" if replace else "")
-        case SendUnicast(channel, destination, payload):
+        case gossip.SendUnicast(channel, destination, payload):
             return f"unicast on {channel} to {nickname(destination)}: {payload.decode()}"
         case _:
             return str(event)
 
 
-def _output_text(output: Output) -> str:
+def _output_text(output: gossip.Output) -> str:
     match output:
-        case Dial(target):
+        case gossip.Dial(target):
             return f"dial {target}"
-        case SendFrame(link, frame):
+        case gossip.SendFrame(link, frame):
             return f"{link}: {frame_text(wire.decode(frame))}"
-        case CloseLink(link, reason):
+        case gossip.CloseLink(link, reason):
             return f"close {link}: {reason}"
-        case PeerChanged(peer):
+        case gossip.PeerChanged(peer):
             return f"changed {nickname(peer)}"
-        case Delivered(channel, source, payload, unicast):
+        case gossip.Delivered(channel, source, payload, unicast):
             how = "unicast" if unicast else "news"
             return f"{how} on {channel} from {nickname(source)}: {payload.decode()}"
-        case Recalled(addresses, is_member):
+        case gossip.Recalled(addresses, is_member):
             return f"recalled {addresses.decode()}{'' if is_member else ', not by a member'}"
-        case DocumentChanged(peer):
+        case gossip.DocumentChanged(peer):
             return f"document of {nickname(peer)} changed"
-        case Excess(largest, what):
+        case gossip.Excess(largest, what):
             return f"too many {what} from {'/'.join(map(nickname, largest))}"
-        case Persist():
+        case gossip.Persist():
             return "persist"
 
 

@@ -21,17 +21,8 @@ from typing import Final, Protocol, cast
 from gossip import PeerName
 from gossip.link import network_of
 from weavemesh.base.host_port import join_address
+from weavemesh.control.transport import framing
 from weavemesh.control.transport.failure import Failure, LinkFailed
-from weavemesh.control.transport.framing import (
-    Frame,
-    FrameDecoder,
-    FrameViolation,
-    Goodbye,
-    Hello,
-    decode_message,
-    encode_frame,
-    encode_message,
-)
 from weavemesh.control.transport.interface import Inbox
 from weavemesh.control.transport.rate_limit import PAUSE_S_MAX, LinkBudget, RateLimit
 from weavemesh.control.transport.tls import TlsChannel
@@ -98,7 +89,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         self._peer: PeerName | None = None
         self._has_received = False
         self._frames_taken = 0
-        self._decoder = FrameDecoder()
+        self._decoder = framing.FrameDecoder()
         self._inbox = Inbox(hold=partial(self._pause_reading, "inbox"), release=partial(self._resume_reading, "inbox"))
         self._budget = budget
         self._rate_limit: RateLimit
@@ -129,7 +120,7 @@ class StreamConnection(asyncio.BufferedProtocol):
     def send(self, frame: bytes) -> None:
         if self._state is not _State.OPEN:
             return
-        self._write(encode_frame(frame))
+        self._write(framing.encode_frame(frame))
         self._count_buffers()
 
     def close(self, reason: str) -> None:
@@ -193,7 +184,7 @@ class StreamConnection(asyncio.BufferedProtocol):
             plaintext = self._channel.receive(_received[:nbytes])
             if self._peer is None and self._channel.peer is not None:
                 self._peer = self._channel.peer
-                self._channel.write(encode_message(Hello(_FEATURES)))
+                self._channel.write(framing.encode_message(framing.Hello(_FEATURES)))
             self._flush()
             self._take(plaintext)
             self._limit_rate(nbytes)
@@ -231,7 +222,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         try:
             for frame in self._decoder.feed(plaintext):
                 self._take_frame(frame)
-        except FrameViolation as error:
+        except framing.FrameViolation as error:
             raise LinkFailed(f"it violated the protocol: {error}", Failure.VIOLATION) from error
 
     def _limit_rate(self, size: int) -> None:
@@ -274,7 +265,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         if self._congestion_changed is not None:
             asyncio.get_running_loop().call_soon(self._congestion_changed, is_congested)
 
-    def _take_frame(self, frame: Frame) -> None:
+    def _take_frame(self, frame: framing.Frame) -> None:
         self._frames_taken += 1
         if self._state is _State.ENDED:
             return
@@ -286,14 +277,14 @@ class StreamConnection(asyncio.BufferedProtocol):
             raise LinkFailed("it violated the protocol: a frame before its hello", Failure.VIOLATION)
 
     def _take_message(self, content: bytes) -> None:
-        match decode_message(content):
-            case Hello(features=features) if self._state is _State.HANDSHAKE:
+        match framing.decode_message(content):
+            case framing.Hello(features=features) if self._state is _State.HANDSHAKE:
                 self.features = frozenset(features)
                 self._state = _State.OPEN
                 if self._timer is not None:
                     self._timer.cancel()
                 self._observer.handshake_ended(self)
-            case Goodbye(reason=reason):
+            case framing.Goodbye(reason=reason):
                 raise LinkFailed(f"it closed the link: {reason}", Failure.CLOSED_BY_PEER)
             case _:
                 pass  # a message of a later release, or a second hello
@@ -315,7 +306,7 @@ class StreamConnection(asyncio.BufferedProtocol):
             self._timer.cancel()
         if self._channel is not None and self._channel.peer is not None and failure.kind is not Failure.LOST:
             if failure.kind is not Failure.CLOSED_BY_PEER:
-                self._channel.write(encode_message(Goodbye(_goodbye_reason(failure))))
+                self._channel.write(framing.encode_message(framing.Goodbye(_goodbye_reason(failure))))
             self._channel.end()
         rest = self._channel.outgoing() if self._channel is not None else b""
         self._channel = None  # frees some 30 KiB now, and not at the next garbage collection

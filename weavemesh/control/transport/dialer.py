@@ -108,10 +108,10 @@ async def _resolve(host: str, port: int, *, timeout_s: float) -> list[Address]:
     loop = asyncio.get_running_loop()
     try:
         if _is_ip_address(host):
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+            answers = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
         else:
             async with asyncio.timeout(timeout_s):
-                found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+                answers = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except TimeoutError as error:
         raise LinkFailed(f"the name server did not answer within {timeout_s:.1f} s", Failure.DNS) from error
     except socket.gaierror as error:
@@ -119,7 +119,7 @@ async def _resolve(host: str, port: int, *, timeout_s: float) -> list[Address]:
         raise LinkFailed(why, Failure.DNS) from error
     except (OSError, UnicodeError) as error:
         raise LinkFailed(f"its name cannot be resolved ({error})", Failure.DNS) from error
-    addresses: list[Address] = [(family, cast("tuple[str, int]", sockaddr)) for family, _, _, _, sockaddr in found]
+    addresses: list[Address] = [(family, cast("tuple[str, int]", sockaddr)) for family, _, _, _, sockaddr in answers]
     return list(dict.fromkeys(addresses))[:DIAL_ADDRESSES_MAX]
 
 

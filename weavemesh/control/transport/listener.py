@@ -119,11 +119,11 @@ class ControlListener:
         """
         self._half_open[connection] = network_of(connection.remote_address)
         if len(self._half_open) > HALF_OPEN_MAX:
-            silent = [one for one in self._half_open if not one.has_received]
-            active = [one for one in self._half_open if one.has_received]
+            silent = [waiting for waiting in self._half_open if not waiting.has_received]
+            active = [waiting for waiting in self._half_open if waiting.has_received]
             candidates = silent if len(silent) > SILENT_MIN else active
-            [(busiest, _)] = Counter(self._half_open[one] for one in candidates).most_common(1)
-            victim = next(one for one in candidates if self._half_open[one] == busiest)
+            [(busiest, _)] = Counter(self._half_open[waiting] for waiting in candidates).most_common(1)
+            victim = next(waiting for waiting in candidates if self._half_open[waiting] == busiest)
             victim.fail(LinkFailed(f"more than {HALF_OPEN_MAX} unfinished handshakes", Failure.BUSY))
             victim.abort()
             self._half_open.pop(victim, None)

@@ -1,17 +1,7 @@
 import pytest
 
-from weavemesh.control.transport.rate_limit import (
-    COST_BURST,
-    COST_PER_FRAME,
-    COST_PER_S,
-    LINK_COST_BURST,
-    LINK_COST_PER_S,
-    NETWORK_COST_BURST,
-    NETWORK_COST_PER_S,
-    PAUSE_S_MAX,
-    LinkBudget,
-    RateLimit,
-)
+from weavemesh.control.transport import rate_limit
+from weavemesh.control.transport.rate_limit import LinkBudget, RateLimit
 
 
 def flood(limits: list[RateLimit], *, size: int, frames: int, seconds: float) -> float:
@@ -20,7 +10,9 @@ def flood(limits: list[RateLimit], *, size: int, frames: int, seconds: float) ->
     while (now := min(free_at)) < seconds:
         at = free_at.index(now)
         free_at[at] += limits[at].take(size=size, frames=frames, now=now)
-        cost += (size + frames * COST_PER_FRAME) * (free_at[at] <= min(seconds, now + PAUSE_S_MAX))
+        cost += (size + frames * rate_limit.COST_PER_FRAME) * (
+            free_at[at] <= min(seconds, now + rate_limit.PAUSE_S_MAX)
+        )
     return cost
 
 
@@ -35,8 +27,12 @@ def test_state_of_a_large_mesh_is_not_limited() -> None:
 def test_many_links_are_hardly_faster_than_one(size: int, frames: int, networks: int) -> None:
     budget = LinkBudget()
     limits = [RateLimit(budget, f"192.0.2.{number % networks}") for number in range(10)]
-    shared = 1.25 * COST_BURST + 60 * COST_PER_S if networks > 1 else NETWORK_COST_BURST + 60 * NETWORK_COST_PER_S
-    most = shared + 10 * (LINK_COST_BURST + 60 * LINK_COST_PER_S)
+    shared = (
+        1.25 * rate_limit.COST_BURST + 60 * rate_limit.COST_PER_S
+        if networks > 1
+        else rate_limit.NETWORK_COST_BURST + 60 * rate_limit.NETWORK_COST_PER_S
+    )
+    most = shared + 10 * (rate_limit.LINK_COST_BURST + 60 * rate_limit.LINK_COST_PER_S)
     assert flood(limits, size=size, frames=frames, seconds=60) < 1.1 * most
     assert all(limit.is_excessive for limit in limits)
 

@@ -1,0 +1,50 @@
+"""The state that all parts of `Mesh` share."""
+
+from __future__ import annotations
+
+import random
+
+from gossip.adaptive_timeout import AdaptiveTimeout
+from gossip.clone_watch import CloneWatch
+from gossip.link import LinkTable
+from gossip.outbox import Outbox
+from gossip.own_record import OwnRecord
+from gossip.record import IsMember, Signer, Verify, is_authentic
+from gossip.record_store import RecordStore
+from gossip.shares import Shares
+from gossip.types import MeshOptions
+from gossip.views import Counters
+
+
+class Context:
+    """Who this peer is, and its tables. No attribute is replaced during a run."""
+
+    def __init__(
+        self,
+        *,
+        signer: Signer,
+        verify: Verify,
+        is_member: IsMember,
+        epoch: int,
+        options: MeshOptions,
+        rng: random.Random,
+    ) -> None:
+        self.me = signer.name
+        self.signer, self.verify = signer, verify
+        self.options = options
+        self.rng = rng
+        self.counters = Counters()
+        self.outbox = Outbox()
+        self.links = LinkTable()
+        self.shares = Shares(self.links)
+        self.clones = CloneWatch()
+        self.timeouts = AdaptiveTimeout()
+        self.own_record = OwnRecord(signer, epoch)
+        self.store = RecordStore(
+            is_authentic=lambda record: is_authentic(record, verify),
+            is_member=is_member,
+            shares=self.shares,
+            me=self.me,
+            counters=self.counters,
+            stated_time=options.stated_time,
+        )

@@ -192,7 +192,7 @@ def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
         raise UserError(outcome.sentence, remedy=outcome.remedy)
     if isinstance(outcome, NotYet):
         return _not_ready(arguments, starting.pid, outcome.sentence)
-    print_sentences([_ready(outcome.sentence)], as_json=arguments.json)
+    print_sentences([outcome.sentence], as_json=arguments.json)
     return 0
 
 
@@ -365,7 +365,7 @@ def _await_running(
         if readiness.refusal is not None:
             raise UserError.of(readiness.refusal)
         if readiness.ready:
-            print_sentences([*sentences, _ready(last)], as_json=arguments.json)
+            print_sentences([*sentences, last], as_json=arguments.json)
             return 0
         if left == 0.0:
             if sentences:
@@ -391,10 +391,6 @@ def _first_problem(arguments: argparse.Namespace) -> str | None:
     except UserError:
         return None
     return report.problems[0].sentence if report.problems and report.problems[0] != report.agent.problem else None
-
-
-def _ready(sentence: str) -> str:
-    return sentence if sentence.startswith("ready") else f"ready: {sentence}"
 
 
 def _progress() -> Callable[[str], None] | None:

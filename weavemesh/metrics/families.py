@@ -204,7 +204,7 @@ def _of_policy(policy: PolicyStatus) -> Iterator[Family]:
 def _of_peers(others: Sequence[PeerStatus]) -> Iterator[Family]:
     shown = sorted((peer for peer in others if peer.foremost), key=lambda peer: (peer.rank, peer.name))[:PEERS_MAX]
 
-    def each(name: str, help_: str, value: Callable[[PeerStatus], float | None], *, kind: Kind = "gauge") -> Family:
+    def per_peer(name: str, help_: str, value: Callable[[PeerStatus], float | None], *, kind: Kind = "gauge") -> Family:
         values = ((peer, value(peer)) for peer in shown)
         return Family(
             name, kind, help_, tuple(Sample(got, {"peer": peer.name}) for peer, got in values if got is not None)
@@ -217,26 +217,30 @@ def _of_peers(others: Sequence[PeerStatus]) -> Iterator[Family]:
         "Nickname of another peer, to join with the metrics below.",
         tuple(Sample(1, {"peer": peer.name, "nickname": _cut(peer.nickname)}) for peer in shown),
     )
-    yield each("weavemesh_peer_live", "Whether its tunnel answers: 1 or 0.", lambda peer: peer.tunnel == "live")
-    yield each(
+    yield per_peer("weavemesh_peer_live", "Whether its tunnel answers: 1 or 0.", lambda peer: peer.tunnel == "live")
+    yield per_peer(
         "weavemesh_peer_relayed",
         "Whether the path to it uses a relay: 1 or 0. Missing if there is no path.",
         lambda peer: None if peer.via is None else peer.via != "direct",
     )
-    yield each(
+    yield per_peer(
         "weavemesh_peer_rtt_seconds",
         "Round-trip time through the tunnel.",
         lambda peer: None if peer.rtt_ms is None else peer.rtt_ms / 1000,
     )
-    yield each(
-        "weavemesh_peer_loss", "Share of the last probes through the tunnel that were lost, 0 to 1.", lambda p: p.loss
+    yield per_peer(
+        "weavemesh_peer_loss",
+        "Share of the last probes through the tunnel that were lost, 0 to 1.",
+        lambda peer: peer.loss,
     )
-    yield each("weavemesh_peer_mtu_bytes", "MTU of the path to it.", lambda p: p.mtu)
-    yield each(
-        "weavemesh_peer_handshake_age_seconds", "Time since the last WireGuard handshake.", lambda p: p.last_handshake_s
+    yield per_peer("weavemesh_peer_mtu_bytes", "MTU of the path to it.", lambda peer: peer.mtu)
+    yield per_peer(
+        "weavemesh_peer_handshake_age_seconds",
+        "Time since the last WireGuard handshake.",
+        lambda peer: peer.last_handshake_s,
     )
-    yield each("weavemesh_peer_rx_bytes", "Bytes received from it.", lambda peer: peer.rx_bytes, kind="counter")
-    yield each("weavemesh_peer_tx_bytes", "Bytes sent to it.", lambda peer: peer.tx_bytes, kind="counter")
+    yield per_peer("weavemesh_peer_rx_bytes", "Bytes received from it.", lambda peer: peer.rx_bytes, kind="counter")
+    yield per_peer("weavemesh_peer_tx_bytes", "Bytes sent to it.", lambda peer: peer.tx_bytes, kind="counter")
 
 
 def _cut(text: str) -> str:

@@ -22,7 +22,6 @@ class StatusCollector(Collector):
         self._report = report
 
     def collect(self) -> Iterator[Metric]:
-        """See Collector."""
         for family in families(self._report):
             kind = CounterMetricFamily if family.kind == "counter" else GaugeMetricFamily
             names = tuple(family.samples[0].labels) if family.samples else ()

@@ -5,13 +5,7 @@ from dataclasses import dataclass, field
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
 from weavemesh.ipam.requests import (
-    AllocateRequest,
-    ClaimRequest,
     Holder,
-    LookupRequest,
-    ReleaseRequest,
-    RemoveRequest,
-    YieldRequest,
 )
 from weavemesh.ipam.service import IpamService
 
@@ -26,7 +20,7 @@ class SampleRing:
 
     answers = IpamService.answers
 
-    async def remove(self, request: RemoveRequest) -> Changed:
+    async def remove(self, request) -> Changed:
         if request.peer == "busy":
             raise UserError("busy is up", remedy="stop it first")
         self.removed.append(request.peer)
@@ -37,26 +31,26 @@ class SampleRing:
             raise UserError("nobody can be reached", remedy="try `weavemesh down`")
         return Changed(sentences=("this peer has left the mesh",))
 
-    async def lookup(self, request: LookupRequest) -> Holder:
+    async def lookup(self, request) -> Holder:
         for ident, address in self.held.items():
             if request.subject in (ident, address):
                 return holder(address, ident)
         return holder(request.subject, None)
 
-    async def allocate(self, request: AllocateRequest) -> Holder:
+    async def allocate(self, request) -> Holder:
         self.held[request.ident] = f"10.32.0.{len(self.held) + 1}"
         return holder(self.held[request.ident], request.ident)
 
-    async def claim(self, request: ClaimRequest) -> Holder:
+    async def claim(self, request) -> Holder:
         if request.address in self.held.values():
             raise UserError(f"{request.address} is in use", remedy="claim another")
         self.held[request.ident] = request.address
         return holder(request.address, request.ident)
 
-    async def release(self, request: ReleaseRequest) -> Changed:
+    async def release(self, request) -> Changed:
         return Changed(sentences=(f"{self.held.pop(request.ident, 'nothing')} is free again",))
 
-    async def yield_range(self, request: YieldRequest) -> Changed:
+    async def yield_range(self, request) -> Changed:
         return Changed(sentences=(f"{request.range} belongs to {request.peer}",))
 
 

@@ -1,13 +1,11 @@
 """A list without entries says so. Programs that read its standard output still find nothing there."""
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
-from tests.unit.weavemesh.local_api import serving
+from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent
-from weavemesh.cli.main import main
 from weavemesh.policy.requests import PolicySummary
 
 
@@ -28,15 +26,10 @@ def test_empty_list_says_so(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str, note: str
 ) -> None:
     agent = SampleAgent()
-    agent.named = ()
     monkeypatch.setattr(agent.policy_api, "policies", no_policies)
 
-    async def run(*options: str) -> int:
-        async with serving(tmp_path, agent):
-            return await asyncio.to_thread(main, [*command.split(), *options, "--run-dir", str(tmp_path)])
-
-    assert asyncio.run(run()) == 0
+    assert run(tmp_path, agent, *command.split()) == 0
     printed = capsys.readouterr()
     assert printed.out == "" and printed.err.startswith(note)
-    assert asyncio.run(run("--json")) == 0
+    assert run(tmp_path, agent, *command.split(), "--json") == 0
     assert tuple(capsys.readouterr()) == ("[]\n", "")

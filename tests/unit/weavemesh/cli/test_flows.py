@@ -1,17 +1,15 @@
 """What `weavemesh flows` prints."""
 
-import asyncio
 import json
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from tests.unit.weavemesh.local_api import serving
+from tests.unit.weavemesh.cli import commands
 from tests.unit.weavemesh.sample import SampleAgent
 from tests.unit.weavemesh.sample_flow_api import FLOW
 from weavemesh.cli.flows import row
-from weavemesh.cli.main import main
 from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flow, Flows
 
@@ -37,15 +35,10 @@ UNANSWERED = replace(FLOW, state="unanswered", source="10.32.0.7", source_name="
 def run(folder: Path, *words: str, held: Flows | None = None, news: tuple[Flows, ...] = ()) -> int:
     """The exit status of `weavemesh flows` when the agent answers this."""
 
-    async def serve() -> int:
-        agent = SampleAgent()
-        agent.named = (WEB,)
-        agent.flow_api.held = held or Flows(flows=(FLOW, DENIED, UNANSWERED))
-        agent.flow_api.news_answers += news
-        async with serving(folder, agent):
-            return await asyncio.to_thread(main, ["flows", *words, "--run-dir", str(folder)])
-
-    return asyncio.run(serve())
+    agent = SampleAgent(named=(WEB,))
+    agent.flow_api.held = held or Flows(flows=(FLOW, DENIED, UNANSWERED))
+    agent.flow_api.news_answers += news
+    return commands.run(folder, agent, "flows", *words)
 
 
 def test_a_table_shows_who_talks_with_whom(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,14 +1,12 @@
 """What `weavemesh mirror` asks for. tests/e2e/test_captures.py copies packets."""
 
-import asyncio
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from tests.unit.weavemesh.local_api import serving
+from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent, peers
-from weavemesh.cli.main import main
 from weavemesh.directory.requests import NameStatus
 
 THERE = peers()[1]
@@ -17,28 +15,17 @@ DB = NameStatus(
 )
 
 
-def run(folder: Path, *words: str) -> int:
-    """The exit status of `weavemesh mirror` when `shop/db` runs on another host."""
-
-    async def serve() -> int:
-        agent = SampleAgent()
-        agent.named = (replace(DB, peer=THERE.name),)
-        async with serving(folder, agent):
-            return await asyncio.to_thread(main, ["mirror", *words, "--run-dir", str(folder)])
-
-    return asyncio.run(serve())
-
-
 @pytest.mark.parametrize("words", [["--stop"], ["--to", "db"], ["--port", "tcp/80"]])
 def test_without_a_pod_nothing_can_be_changed(
     tmp_path: Path, words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(tmp_path, *words) == 2
+    assert run(tmp_path, SampleAgent(), "mirror", *words) == 2
     assert "the pod is missing" in capsys.readouterr().err
 
 
 def test_the_command_for_the_other_host_copies_the_same_packets(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(tmp_path, "db", "--to", "suricata", "--port", "tcp/80") == 1
+    agent = SampleAgent(named=(replace(DB, peer=THERE.name),))
+    assert run(tmp_path, agent, "mirror", "db", "--to", "suricata", "--port", "tcp/80") == 1
     assert "run this there: weavemesh mirror db --to suricata --port tcp/80" in capsys.readouterr().err

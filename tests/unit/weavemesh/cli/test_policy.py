@@ -1,6 +1,5 @@
 """`weavemesh policy`, and `weavemesh why` with a port, with a simulated agent."""
 
-import asyncio
 import io
 import json
 import sys
@@ -10,7 +9,7 @@ import pytest
 import yaml
 
 from tests.toolkit.saved_text import WAYS
-from tests.unit.weavemesh.local_api import serving
+from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.cli.main import main
 from weavemesh.policy.read import read
@@ -28,16 +27,6 @@ kind: ClusterNetworkPolicy
 metadata: {name: c}
 spec: {tier: Admin, priority: 1, subject: {namespaces: {}}}
 """
-
-
-def run(folder: Path, agent: SampleAgent, *words: str) -> int:
-    """The exit status of a command."""
-
-    async def scenario() -> int:
-        async with serving(folder, agent):
-            return await asyncio.to_thread(main, [*words, "--run-dir", str(folder)])
-
-    return asyncio.run(scenario())
 
 
 def test_all_documents_of_all_files_are_applied_together(

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import msgspec
 
 from tests.unit.weavemesh.sample import A, B, ailing_report
+from weavemesh.base.problem import Problem
 from weavemesh.metrics.families import LABEL_CHARACTERS_MAX, PEERS_MAX, Family, families
 from weavemesh.status.report import IpamGone, StatusReport
 
@@ -29,6 +30,12 @@ def test_metrics_of_weave_net_have_its_names() -> None:
         "weave_ipam_pending_allocates",
         "weave_ipam_pending_claims",
     }
+
+
+def test_problems_are_counted_by_code():
+    problems = [Problem(code=code, sentence="", remedy="") for code in ("no-tunnel", "disk-full", "no-tunnel")]
+    family = named(msgspec.structs.replace(ailing_report(), problems=problems))["weavemesh_problem"]
+    assert {sample.labels["code"]: sample.value for sample in family.samples} == {"no-tunnel": 2, "disk-full": 1}
 
 
 def test_each_connection_state_has_a_value() -> None:

@@ -5,22 +5,20 @@ import socket
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable
-from ipaddress import ip_address
 from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.weavemesh.local_api import host_with
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.api import http_server
 from weavemesh.api.http_server import CONNECTIONS_MAX, HEAD_BYTES_MAX
 from weavemesh.base.errors import UserError
 from weavemesh.base.supervision import InternalErrors
-from weavemesh.base.types import Endpoint
-from weavemesh.metrics import server
-from weavemesh.metrics.server import MetricsServer
-from weavemesh.status.report import StatusReport
+from weavemesh.config.options import Options
+from weavemesh.metrics import codes, service
+from weavemesh.status.service import StatusService
 
-LOCAL = ip_address("127.0.0.1")
 GET = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
@@ -35,11 +33,15 @@ class Asked:
 
     def __init__(self) -> None:
         self.times = 0
-        self.report: Callable[[], StatusReport] = ailing_report
+        self.make_report = ailing_report
 
-    async def status(self) -> StatusReport:
+    async def report(self, **_):
         self.times += 1
-        return self.report()
+        return self.make_report()
+
+
+def service_at(address, agent=None):
+    return service.MetricsService(host_with({StatusService: agent}, options=Options(metrics_addr=address)))
 
 
 def served(scenario: Callable[[int, Asked], Awaitable[None]]) -> None:
@@ -47,12 +49,15 @@ def served(scenario: Callable[[int, Asked], Awaitable[None]]) -> None:
 
     async def run() -> None:
         agent, port = Asked(), free_port()
-        with MetricsServer.open(Endpoint(LOCAL, port)) as listening:
-            assert listening.port == port
+        metrics = service_at(f"127.0.0.1:{port}", agent)
+        await metrics.open()
+        try:
             async with asyncio.TaskGroup() as group:
-                serving = group.create_task(listening.serve(agent.status))
+                serving = group.create_task(metrics.run())
                 await scenario(port, agent)
                 serving.cancel()
+        finally:
+            await metrics.close()
 
     asyncio.run(run())
 
@@ -101,17 +106,17 @@ def test_other_requests_are_refused_without_asking_the_agent(raw: bytes, code: b
 
 def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors: InternalErrors) -> None:
     async def scenario(port: int, agent: Asked) -> None:
-        healthy, agent.report = agent.report, Mock(side_effect=KeyError)
+        healthy, agent.make_report = agent.make_report, Mock(side_effect=KeyError)
         assert b" 500 " in await ask(port, GET)
         assert internal_errors.count == 1
-        agent.report = healthy
+        agent.make_report = healthy
         assert b" 200 " in await ask(port, GET)
 
     served(scenario)
 
 
 def test_flood_of_requests_asks_the_agent_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "FRESH_S", 3600.0)
+    monkeypatch.setattr(service, "FRESH_S", 3600.0)
 
     async def scenario(port: int, agent: Asked) -> None:
         for _ in range(5):
@@ -185,34 +190,23 @@ def test_taken_metrics_port_is_reported() -> None:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port = int(other.getsockname()[1])
-        with pytest.raises(
-            UserError, match=rf"metrics cannot be served at 127\.0\.0\.1:{port}: Address already in use"
-        ):
-            MetricsServer.open(Endpoint(LOCAL, port))
+        with pytest.raises(UserError, match="Address already in use") as caught:
+            asyncio.run(service_at(f"127.0.0.1:{port}").open())
+    assert caught.value.problem.code == codes.METRICS_PORT_TAKEN.name
 
 
 def test_metrics_address_of_another_host_is_refused() -> None:
-    with pytest.raises(
-        UserError, match=r"metrics cannot be served at 192\.0\.2\.1:6782: Cannot assign requested address"
-    ):
-        MetricsServer.open(Endpoint(ip_address("192.0.2.1"), 6782))
+    with pytest.raises(UserError, match="Cannot assign requested address"):
+        asyncio.run(service_at("192.0.2.1:6782").open())
 
 
-def test_nothing_is_served_without_an_address() -> None:
-    async def run() -> None:
-        with MetricsServer.open(None) as listening:
-            assert listening.port is None
-            serving = asyncio.ensure_future(listening.serve(Asked().status))  # noqa: TID251 - ended right below
-            await asyncio.sleep(0)
-            assert not serving.done()
-            serving.cancel()
-
-    asyncio.run(run())
-
-
-def test_libraries_are_not_loaded_without_metrics() -> None:
-    code = "import sys, weavemesh.agent.agent; print(sorted({'prometheus_client', 'h11'} & {*sys.modules}))"
-    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "[]\n"
+def test_without_an_address_nothing_runs_and_nothing_is_loaded() -> None:
+    idle = service_at(None)
+    for step in (idle.open, idle.run, idle.close):
+        asyncio.run(step())
+    code = "import sys, weavemesh.agent.agent; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert not {"prometheus_client", "h11", "weavemesh.metrics.families"} & set(loaded)
 
 
 def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -220,4 +214,4 @@ def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr("weavemesh.metrics.prometheus", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     with pytest.raises(UserError, match="needs the Python package prometheus-client, which is not installed"):
-        MetricsServer.open(Endpoint(LOCAL, free_port()))
+        asyncio.run(service_at(f"127.0.0.1:{free_port()}").open())

@@ -9,7 +9,7 @@ from weavemesh.credentials.cluster_secret import ClusterSecret
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def refused(machine: Machine, *arguments: str, says: str, leaves: bool = False) -> str:
+def refused(machine: Machine, *arguments: str, says: str, leaves: bool = False, code=None) -> str:
     """`weavemesh …` fails with one line that contains `says`. Nothing is left behind, unless `leaves`."""
     result = machine.weavemesh(*arguments, check=False)
     assert result.returncode not in (0, 3), result.stdout
@@ -18,6 +18,7 @@ def refused(machine: Machine, *arguments: str, says: str, leaves: bool = False) 
     assert "Traceback" not in result.stderr
     assert says in lines[0], lines[0]
     assert ";" in lines[0], f"the remedy is missing: {lines[0]}"
+    assert code is None or f"`weavemesh help {code}`" in result.stderr
     if not leaves:
         assert leftovers(machine) == []
     return lines[0]
@@ -27,7 +28,7 @@ def test_a_wrong_secret(pair: tuple[Machine, Machine]) -> None:
     one, other = pair
     one.weavemesh("up")
     other.write_file(SECRET_FILE, ClusterSecret.generate().text())
-    refused(other, "up", "192.0.2.1", says="another cluster secret")
+    refused(other, "up", "192.0.2.1", says="another cluster secret", code="wrong-secret")
 
 
 def test_no_secret(pair: tuple[Machine, Machine]) -> None:

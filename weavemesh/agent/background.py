@@ -25,6 +25,7 @@ from weavemesh.api.client import STARTING_S, AgentNotRunning, ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, PRIVATE_MODE, make_folder, unwritable
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
 
 LOG_NAME = "agent.log"
@@ -50,13 +51,6 @@ class NotYet(Struct, frozen=True):
     """The agent is running but not ready yet. The sentence says what it waits for."""
 
     sentence: str
-
-
-class Refused(Struct, frozen=True):
-    """The agent is running but will never be ready. The sentence says why."""
-
-    sentence: str
-    remedy: str
 
 
 class StartingAgent:
@@ -98,11 +92,11 @@ class StartingAgent:
             os.close(theirs)
         return cls(process, ours, run_dir)
 
-    def wait(self, *, timeout_s: float, on_progress: Callable[[str], None] | None) -> Ready | NotYet | Refused:
+    def wait(self, *, timeout_s: float, on_progress: Callable[[str], None] | None) -> Ready | NotYet | Problem:
         """Wait until the agent is ready or has failed, for at most `timeout_s`. After that, the agent continues alone.
 
         It waits longer if the agent does not answer other commands yet. UserError with the agent's own error if its
-        start failed, or with the last line of its log if it died.
+        start failed, or with the last line of its log if it died. A Problem if it runs, but will never be ready.
         """
         began = time.monotonic()
         while (waited_s := time.monotonic() - began) < timeout_s or (not self._listens and waited_s < STARTING_S):
@@ -127,7 +121,7 @@ class StartingAgent:
         os.close(self._pipe)
         self._process.returncode = 0  # otherwise Popen warns at exit that the process is still running
 
-    def _check_progress(self, on_progress: Callable[[str], None] | None) -> Refused | None:
+    def _check_progress(self, on_progress: Callable[[str], None] | None) -> Problem | None:
         try:
             readiness = self._api.ask(READY, Poll(known=self._known, wait_s=0.0))
         except UserError as error:
@@ -140,8 +134,7 @@ class StartingAgent:
             self._last_step = step
             if on_progress is not None and not readiness.ready:
                 on_progress(step)
-        refusal = readiness.refusal
-        return None if refusal is None else Refused(refusal.sentence, refusal.remedy)
+        return readiness.refusal
 
     def _outcome(self) -> Ready:
         with open(self._pipe, "rb", closefd=False) as pipe:
@@ -152,7 +145,8 @@ class StartingAgent:
         if report.remedy is None:
             return Ready(report.sentence)
         self._process.wait()
-        raise UserError(report.sentence, remedy=report.remedy, exit_status=report.exit_status)
+        problem = Problem(code=report.code, sentence=report.sentence, remedy=report.remedy)
+        raise UserError.of(problem, exit_status=report.exit_status)
 
     def _unreported(self, status: int) -> UserError:
         """The error for a process that has ended without a report."""

@@ -16,6 +16,7 @@ import msgspec
 from weavemesh.agent import systemd_service
 from weavemesh.api.agent_process import AgentLock
 from weavemesh.base.errors import NewerState, UserError
+from weavemesh.base.problem import UNKNOWN
 from weavemesh.base.state_folder import LOCK_FILE, LOST, StateFolder, set_aside, write_file
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig
 from weavemesh.config.folders import keep_state_dir
@@ -37,6 +38,7 @@ class StartReport(msgspec.Struct, frozen=True, kw_only=True):
 
     sentence: str
     remedy: str | None = None
+    code: str = UNKNOWN
     exit_status: int = 0
 
 
@@ -65,7 +67,8 @@ def run_in_foreground(
     try:
         _run(config, options, run_agent, reporter, say)
     except UserError as error:
-        reporter.report(StartReport(sentence=error.sentence, remedy=error.remedy, exit_status=error.exit_status))
+        code, status = error.problem.code, error.exit_status
+        reporter.report(StartReport(sentence=error.sentence, remedy=error.remedy, code=code, exit_status=status))
         raise
     finally:
         reporter.notify("STOPPING=1")

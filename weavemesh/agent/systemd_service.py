@@ -14,6 +14,7 @@ import msgspec
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder, write_private
+from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options
 from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
@@ -43,6 +44,7 @@ class _Failure(msgspec.Struct, frozen=True):
     sentence: str
     remedy: str
     exit_status: int
+    code: str = UNKNOWN
 
 
 class Service:
@@ -107,7 +109,8 @@ class Service:
         """Why the agent has ended since `start`. None if it has not."""
         unit = Unit.named(self.unit.name)
         if (failure := _read(self._run_dir / FAILURE_FILE, _Failure)) is not None:
-            return UserError(failure.sentence, remedy=failure.remedy, exit_status=failure.exit_status)
+            problem = Problem(code=failure.code, sentence=failure.sentence, remedy=failure.remedy)
+            return UserError.of(problem, exit_status=failure.exit_status)
         if unit is not None and unit.is_started and not unit.awaits_restart:
             return None
         return UserError(
@@ -141,7 +144,7 @@ def start_request(run_dir: Path) -> StartRequest:
 def report_failure(run_dir: Path, *, error: UserError) -> None:
     """Tell a waiting `weavemesh up` why the agent ends."""
     with suppress(UserError):
-        _write(run_dir / FAILURE_FILE, _Failure(error.sentence, error.remedy, error.exit_status))
+        _write(run_dir / FAILURE_FILE, _Failure(error.sentence, error.remedy, error.exit_status, error.problem.code))
 
 
 def forget_start(run_dir: Path) -> None:

@@ -18,7 +18,7 @@ INTERNAL_ERROR = Code(
     name="internal-error",
     meaning="The agent had an unexpected exception in the last minute. It ended one link, request or event.",
     cause="The lines with `event=internal-error` in the agent's log have the traceback.",
-    remedy="Report it with those lines, or with the archive of `weavemesh report`. The agent continues meanwhile.",
+    remedy="Report it with those lines, or with the output of `weavemesh report`. The agent continues meanwhile.",
 )
 NEWER_STATE = Code(
     name="newer-state",

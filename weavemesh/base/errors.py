@@ -36,9 +36,9 @@ class UserError(Exception):
         """Only a person can end it, so systemd need not start the agent again."""
 
     @staticmethod
-    def of(problem: Problem) -> "UserError":
+    def of(problem: Problem, *, exit_status: int = 1) -> "UserError":
         """The error that has this problem."""
-        error = UserError(problem.sentence, remedy=problem.remedy)
+        error = UserError(problem.sentence, remedy=problem.remedy, exit_status=exit_status)
         error.problem = problem
         return error
 

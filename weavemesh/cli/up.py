@@ -26,6 +26,7 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import STARTING_S, ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
 from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.cli.parser import parser
@@ -170,7 +171,7 @@ def _foreground(config: AgentConfig) -> int:
 
 
 def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
-    from weavemesh.agent.background import NotYet, Refused, StartingAgent, agent_command, agent_environment
+    from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
 
     folders = ["--run-dir", str(config.run_dir)]
     if not config.is_state_dir_kept:
@@ -188,8 +189,8 @@ def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
         _interrupted(config)
         raise
     starting.leave()
-    if isinstance(outcome, Refused):
-        raise UserError(outcome.sentence, remedy=outcome.remedy)
+    if isinstance(outcome, Problem):
+        raise UserError.of(outcome)
     if isinstance(outcome, NotYet):
         return _not_ready(arguments, starting.pid, outcome.sentence)
     print_sentences([outcome.sentence], as_json=arguments.json)

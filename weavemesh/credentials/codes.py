@@ -7,7 +7,8 @@ SECRET_UNUSABLE = Code(
     meaning="The cluster secret is missing, damaged or weak. An agent does not start with it; one that runs keeps the "
     "secret that it had.",
     cause="The message says what is wrong. `weavemesh secret fingerprint` reads the file in the same way.",
-    remedy="Copy the file again from another host of the mesh. Only for a new mesh, make one with `weavemesh secret`.",
+    remedy="Copy the file again from another host of the mesh. Only for a new mesh, make one with "
+    "`weavemesh secret --write`.",
 )
 KEY_DAMAGED = Code(
     name="key-damaged",

@@ -11,7 +11,7 @@ import pytest
 
 from tests.unit.weavemesh import program
 from weavemesh.agent import background
-from weavemesh.agent.background import LOG_NAME, NotYet, Ready, Refused, StartingAgent, agent_command, agent_environment
+from weavemesh.agent.background import LOG_NAME, NotYet, Ready, StartingAgent, agent_command, agent_environment
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 
@@ -47,7 +47,7 @@ def test_waiting_agent_continues_alone(tmp_path: Path) -> None:
 def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path: Path) -> None:
     with program.starting("removed", tmp_path) as agent:
         outcome = agent.wait(timeout_s=15.0, on_progress=None)
-        assert outcome == Refused("this peer was removed", "begin as a new peer")
+        assert (outcome.sentence, outcome.remedy) == ("this peer was removed", "begin as a new peer")
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
         assert found.pid == agent.pid

@@ -139,7 +139,7 @@ def test_bug_is_shown_completely_even_with_a_user_error(tmp_path: Path) -> None:
     ("agent", "report"),
     [
         (gets_ready, StartReport(sentence="ready: all")),
-        (fails, StartReport(sentence="no", remedy="yes", exit_status=1)),
+        (fails, StartReport(sentence="no", remedy="yes", code="refused", exit_status=1)),
         (fails_later, StartReport(sentence="ready")),
     ],
 )

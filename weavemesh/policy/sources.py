@@ -372,7 +372,7 @@ def _published(content: bytes | None) -> Source:
 
 @lru_cache(maxsize=4)
 def _readable(content: bytes | None) -> Policies:
-    """Each `weavemesh status` asks for those of the hosts that get mirrored packets."""
+    """Cached, because each `weavemesh status` may ask for them."""
     try:
         return Policies(_published(content).read(LOCAL)[0])
     except msgspec.DecodeError:

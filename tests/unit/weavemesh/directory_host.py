@@ -17,7 +17,7 @@ from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, said
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.connectivity.path_mtu import PathMtus
-from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
+from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.connectivity.tunnel_prober import Prober, TunnelHealth
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.mesh_service import MeshService
@@ -41,16 +41,12 @@ class Probes(TunnelProbes):
         super().__init__(Prober(rng=Random(1)), PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1)))
         self.at_once: list[ProbeName] = []
         self.last_answer: float | None = None
-        self.tell: Callable[[TunnelNews], None] = lambda _: None
 
     def health(self, name: str) -> TunnelHealth | None:  # noqa: ARG002
         return TunnelHealth(0.001, self.last_answer, 0.0)
 
     def probe_now(self, peer: ProbeName) -> None:
         self.at_once.append(peer)
-
-    def listen(self, hear: Callable[[TunnelNews], None]) -> None:
-        self.tell = hear
 
 
 class Documents(MeshService):

@@ -74,26 +74,31 @@ def test_host_is_believed_only_for_its_own_addresses(host: Host) -> None:
 
 
 def test_names_of_a_host_end_some_time_after_its_tunnel(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(presence, "SILENT_S", 0.2)
+    monkeypatch.setattr(presence, "SILENT_S", 600)
     alive = TunnelAlive(ProbeName(OTHER), 0.001, is_first=True)
 
     async def scenario(directory: Directory, _: AddressPool) -> None:
         host.say(OTHER, Entry(FAR, "web", "container"))
         assert names(directory) == ["web"], "this agent has just started"
-        await asyncio.sleep(0.3)
+        monkeypatch.setattr(presence, "SILENT_S", 0)
         assert names(directory) == [], "it is neither reachable nor has its tunnel answered"
         host.documents.reachable = (OTHER,)
         host.table.notify()
         await until(lambda: names(directory) == ["web"])
-        host.probes.tell(alive)
+        host.probes.news.notify(alive)
         host.probes.last_answer = 1.0
         host.documents.reachable = ()
         host.table.notify()
         await until(lambda: host.probes.at_once == [ProbeName(OTHER)])
-        host.probes.tell(TunnelDead(ProbeName(OTHER)))
+        monkeypatch.setattr(presence, "SILENT_S", 600)
+        host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
         assert names(directory) == ["web"], "its agent may be restarting"
-        assert await directory.changed.wait_until(lambda: names(directory) == [])
-        host.probes.tell(alive)
+        monkeypatch.setattr(presence, "SILENT_S", 0)
+        seen = []
+        directory.changed.watch(lambda: seen.append(names(directory)))
+        host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
+        await until(lambda: [] in seen)
+        host.probes.news.notify(alive)
         assert names(directory) == ["web"]
 
     asyncio.run(host.run(scenario))

@@ -109,7 +109,7 @@ def test_outside_address_never_answers_for_a_name_of_the_mesh(play: Play, name: 
             OTHER, (document.encode([], stopped=[db]) if state == "stopped" else document.encode([db]))[0]
         )
         if state == "silent":
-            mesh.host.probes.tell(TunnelDead(ProbeName(OTHER)))
+            mesh.host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
             mesh.host.documents.reachable = (LIAR,)
             mesh.call({})
         mesh.say(LIAR, Entry(OUTSIDE, name, "custom"), Entry(OUTSIDE, "printer", "custom"))

@@ -36,34 +36,13 @@ from itertools import islice
 from random import Random
 from typing import assert_never
 
-from ipam_crdt import findings
+from ipam_crdt import events, findings
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.bootstrap import Bootstrap
 from ipam_crdt.clock import Clock, Reading
 from ipam_crdt.donor_selection import DonorSelection
 from ipam_crdt.errors import LocalMisuse, RemoteViolation
-from ipam_crdt.events import (
-    Allocate,
-    Claim,
-    ClockChanged,
-    ElectorateChanged,
-    Gone,
-    InitialPeers,
-    Input,
-    Leave,
-    MessageReceived,
-    Output,
-    OwnershipChanged,
-    PeersProven,
-    PeersReachable,
-    Persist,
-    Publish,
-    Refused,
-    Release,
-    RingReceived,
-    StatementReceived,
-    Yield,
-)
+from ipam_crdt.events import Gone, InitialPeers, Leave, Output, PeersProven, PeersReachable, StatementReceived, Yield
 from ipam_crdt.handover import Handover
 from ipam_crdt.joining import Joining
 from ipam_crdt.paxos import Election
@@ -162,24 +141,24 @@ class Allocator:
 
     # Inputs and outputs
 
-    def receive(self, event: Input, now: float) -> None:
+    def receive(self, event: events.Input, now: float) -> None:
         """Process one input. `outputs()` has the results."""
         self._now = self._clock.now = now
         match event:
-            case Allocate(ident, deadline):
+            case events.Allocate(ident, deadline):
                 self._request(PendingRequest(ident, None, deadline, now))
-            case Claim(ident, address, deadline):
+            case events.Claim(ident, address, deadline):
                 self._request(PendingRequest(ident, int(address), deadline, now))
-            case Release(ident):
+            case events.Release(ident):
                 self._outputs += self._pending.cancel(ident)
                 self._state.release(ident)
-            case RingReceived() | StatementReceived() | MessageReceived():
+            case events.RingReceived() | StatementReceived() | events.MessageReceived():
                 self._receive_from_peer(event)
             case PeersReachable() | PeersProven() | InitialPeers():
                 self._set_peers(event)
-            case ElectorateChanged(electorate):
+            case events.ElectorateChanged(electorate):
                 self._bootstrap.set_electorate(electorate, now)
-            case ClockChanged(unix_offset):
+            case events.ClockChanged(unix_offset):
                 self._clock.set_wall(unix_offset)
             case Gone() | Leave() | Yield():
                 self._command(event)
@@ -211,9 +190,9 @@ class Allocator:
             self._unix, is_heard=self._reclaim.is_heard, wall_ahead_s=int(self._clock.ahead_s)
         )
         snapshot = self._state.take_snapshot()
-        first: list[Output] = [] if snapshot is None else [Persist(snapshot)]
+        first: list[Output] = [] if snapshot is None else [events.Persist(snapshot)]
         if statement is not None:
-            first.append(Publish(statement))
+            first.append(events.Publish(statement))
         outputs = first + self._outputs
         self._outputs.clear()
         return outputs
@@ -317,7 +296,7 @@ class Allocator:
 
     def _request(self, pending: PendingRequest) -> None:
         if self._handover.is_leaving:
-            self._outputs.append(Refused(pending.ident, LEFT))
+            self._outputs.append(events.Refused(pending.ident, LEFT))
         else:
             self._outputs += self._pending.add(pending)
 
@@ -392,7 +371,7 @@ class Allocator:
         ring = self._joining.choose(self._now)
         if ring is not None and self._state.ring is None:
             self._state.set_ring(ring)
-            self._outputs.append(OwnershipChanged())
+            self._outputs.append(events.OwnershipChanged())
 
     def _transfer(self, block: Block, to: Owner) -> None:
         """Transfer one of our blocks to another peer."""
@@ -404,7 +383,7 @@ class Allocator:
         self._state.apply(changes, self._unix)
         moved = [change for change in changes if change.before.owner != change.after.owner]
         if moved:
-            self._outputs.append(OwnershipChanged())
+            self._outputs.append(events.OwnershipChanged())
         for change in moved:
             self._postponed.wake(change.after.owner)
             self._statements.note_new_block(change.after.owner)
@@ -417,17 +396,17 @@ class Allocator:
     # Inputs from other peers
 
     def _receive_from_peer(
-        self, event: RingReceived | StatementReceived | MessageReceived, *, is_new: bool = True
+        self, event: events.RingReceived | StatementReceived | events.MessageReceived, *, is_new: bool = True
     ) -> None:
         if not is_owner_name(event.source):
             return
         try:
             match event:
-                case RingReceived(source, payload):
+                case events.RingReceived(source, payload):
                     self._receive_ring(source, payload)
                 case StatementReceived():
                     self._receive_statement(event, is_new=is_new)
-                case MessageReceived(source, payload):
+                case events.MessageReceived(source, payload):
                     self._receive_message(source, payload)
         except RemoteViolation as violation:
             self._rejected.add_violation(event.source, violation)

@@ -45,9 +45,9 @@ class Block(NamedTuple):
         """Whether the numbers are a valid CIDR range: a prefix length, and a start without host bits."""
         return 0 <= self.length <= ADDRESS_BITS and self.start >= 0 and self.start % self.size == 0
 
-    def covers(self, other: "Block") -> bool:
+    def covers(self, block: "Block") -> bool:
         """Whether the other block is completely within this one."""
-        return self.length <= other.length and self.start <= other.start < self.end
+        return self.length <= block.length and self.start <= block.start < self.end
 
     def holds(self, address: int) -> bool:
         """Whether the address is in this block."""
@@ -59,9 +59,9 @@ class Block(NamedTuple):
         length = self.length + 1
         return Block(self.start, length), Block(self.start + (self.size >> 1), length)
 
-    def is_buddy_of(self, other: "Block") -> bool:
+    def is_buddy_of(self, block: "Block") -> bool:
         """Whether the two are the halves of one block."""
-        return self.length == other.length and self.start ^ other.start == self.size
+        return self.length == block.length and self.start ^ block.start == self.size
 
     def parent(self) -> "Block":
         """Return the block of which this one is a half."""

@@ -79,11 +79,11 @@ class BlockMap(Generic[Value]):
         """Return violated invariants as sentences. There are none unless this module has a bug."""
         blocks = [block for block, _ in self._entries]
         violations = [f"{block} is not aligned" for block in blocks if not block.is_aligned]
-        violations += [f"{one} and {other} overlap" for one, other in pairwise(blocks) if one.end > other.start]
+        violations += [f"{lower} and {upper} overlap" for lower, upper in pairwise(blocks) if lower.end > upper.start]
         violations += [
-            f"{one[0]} and its other half are two entries"
-            for one, other in pairwise(self._entries)
-            if one[1] == other[1] and one[0].is_buddy_of(other[0])
+            f"{lower[0]} and its other half are two entries"
+            for lower, upper in pairwise(self._entries)
+            if lower[1] == upper[1] and lower[0].is_buddy_of(upper[0])
         ]
         if self._starts != [block.start for block in blocks]:
             violations.append("the index is not that of the entries")
@@ -94,13 +94,13 @@ class BlockMap(Generic[Value]):
         while True:
             block, value = self._entries[index]
             size = 1 << (ADDRESS_BITS - block.length)
-            other = index - 1 if block.start & size else index + 1
-            if not 0 <= other < len(self._entries) or self._entries[other] != (
+            buddy_index = index - 1 if block.start & size else index + 1
+            if not 0 <= buddy_index < len(self._entries) or self._entries[buddy_index] != (
                 (block.start ^ size, block.length),
                 value,
             ):
                 return
-            index = min(index, other)
+            index = min(index, buddy_index)
             self._replace(index, index + 2, [(block.parent(), value)])
 
     def _replace(self, first: int, last: int, entries: list[tuple[Block, Value]]) -> None:

@@ -97,37 +97,48 @@ class Clock:
 
     def keep_only(self, peers: Collection[Owner]) -> None:
         """Forget the clocks of all but these peers and the reachable ones."""
-        self._readings = {peer: it for peer, it in self._readings.items() if peer in peers or peer in self._reachable}
+        self._readings = {
+            peer: reading for peer, reading in self._readings.items() if peer in peers or peer in self._reachable
+        }
 
     def is_ahead_of_all(self) -> bool:
         """Whether the time is later than the clocks of all reachable peers. Ours may have been wrong from the start."""
         readings = self._present().values()
-        return bool(readings) and all(self.offset > it.offset and not it.agrees_with(self.offset) for it in readings)
+        return bool(readings) and all(
+            self.offset > reading.offset and not reading.agrees_with(self.offset) for reading in readings
+        )
 
     def have_all_passed(self, unix: float) -> bool:
         """Whether the time of all reachable peers is later than this, whatever ours is."""
         readings = self._present().values()
-        return bool(readings) and all(self.now + it.offset - (it.ahead_s or 0) >= unix for it in readings)
+        return bool(readings) and all(
+            self.now + reading.offset - (reading.ahead_s or 0) >= unix for reading in readings
+        )
 
     def is_confirmed(self) -> bool:
         """Whether the time, our wall clock and that of a reachable peer agree."""
-        return not self.ahead_s and any(it.agrees_with(self.offset) for it in self._present().values())
+        return not self.ahead_s and any(reading.agrees_with(self.offset) for reading in self._present().values())
 
     def wrong_clocks(self) -> list[WrongClock]:
         """Return the clocks that differ from the others."""
         present = self._present()
-        apart = {peer: it for peer, it in present.items() if not it.agrees_with(self.wall_offset)}
-        admitting = {peer for peer, it in apart.items() if abs(it.ahead_s or 0) > STEP_S_MAX}
+        apart = {peer: reading for peer, reading in present.items() if not reading.agrees_with(self.wall_offset)}
+        admitting = {peer for peer, reading in apart.items() if abs(reading.ahead_s or 0) > STEP_S_MAX}
         is_alone = len(apart) == len(present)
         if apart and is_alone and (self.ahead_s or len(apart.keys() - admitting) > 1):
             return [
-                WrongClock(None, self.ahead_s or min((self.wall_offset - it.offset for it in apart.values()), key=abs))
+                WrongClock(
+                    None,
+                    self.ahead_s or min((self.wall_offset - reading.offset for reading in apart.values()), key=abs),
+                )
             ]
         return [
-            WrongClock(peer, it.offset - self.wall_offset, not is_alone or peer in admitting, it.ahead_s is None)
-            for peer, it in apart.items()
+            WrongClock(
+                peer, reading.offset - self.wall_offset, not is_alone or peer in admitting, reading.ahead_s is None
+            )
+            for peer, reading in apart.items()
             # A peer of release 0.1.0 that comes back shows its old statement for some seconds.
-            if it.ahead_s is not None or it.offset > self.wall_offset
+            if reading.ahead_s is not None or reading.offset > self.wall_offset
         ]
 
     def _present(self) -> dict[Owner, Reading]:

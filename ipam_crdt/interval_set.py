@@ -48,10 +48,10 @@ class IntervalSet:
         index = bisect_right(self._ends, number)
         return max(number, self._starts[index]) if index < len(self._starts) else None
 
-    def minus(self, other: "IntervalSet") -> list[tuple[int, int]]:
+    def minus(self, removed: "IntervalSet") -> list[tuple[int, int]]:
         """Return the intervals that are in this set and not in the other one."""
         rest = IntervalSet(self)
-        for start, end in other:
+        for start, end in removed:
             rest.discard(start, end)
         return list(rest)
 

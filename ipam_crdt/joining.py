@@ -45,7 +45,7 @@ class Joining:
         rings = [ring for ring in self._rings.values() if ring.ring_id == ring_id]
         ownerships = _most_shown(rings[0].universe, [OwnershipMap(ring) for ring in rings])
         # A peer of release 0.1.0 sends no donors.
-        donors = [ring.donors for ring in rings if any(its for _, its in ring.donors)]
+        donors = [ring.donors for ring in rings if any(lineage for _, lineage in ring.donors)]
         return Ring(ring_id, rings[0].universe, ownerships, _most_shown(rings[0].universe, donors) if donors else ())
 
     def deadline(self) -> float | None:

@@ -43,26 +43,13 @@ from random import Random
 
 from msgspec.structs import replace
 
+import ipam_crdt.votes
 from ipam_crdt.electorate import explain, voters
 from ipam_crdt.errors import LocalMisuse, RemoteViolation, SnapshotTooNew
 from ipam_crdt.reason import Reason, Title
 from ipam_crdt.ring import RING_ID_BYTES
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner, is_owner_name
-from ipam_crdt.votes import (
-    COUNTER_MAX,
-    JOINING,
-    NAMES_MAX,
-    NO_BALLOT,
-    PARTICIPANTS_MAX,
-    Accepted,
-    Ballot,
-    Decree,
-    Electorate,
-    ElectorateKind,
-    Vote,
-    decode_votes,
-    encode_votes,
-)
+from ipam_crdt.votes import JOINING, PARTICIPANTS_MAX, Decree, Vote
 
 FIRST_DELAY_S = (0.1, 0.6)
 """A random delay before the first ballot, longer than a round trip. So mostly only one peer starts a ballot."""
@@ -78,7 +65,13 @@ class Election:
     """The part of one peer. A peer that only joins does not vote, but it stores and forwards the votes of others."""
 
     def __init__(
-        self, owner: Owner, *, electorate: Electorate | None, snapshot: bytes | None, rng: Random, now: float
+        self,
+        owner: Owner,
+        *,
+        electorate: ipam_crdt.votes.Electorate | None,
+        snapshot: bytes | None,
+        rng: Random,
+        now: float,
     ) -> None:
         """Continue from a snapshot (a `state()`), or start without one. `electorate` is None for a peer that only
         joins.
@@ -113,7 +106,7 @@ class Election:
         """Process the votes of another peer; raises RemoteViolation, and ignores all of them in this case."""
         if payload == self.state():
             return
-        heard = decode_votes(payload)
+        heard = ipam_crdt.votes.decode_votes(payload)
         merged = dict(self._votes)
         for vote in heard:
             held = merged.get(vote.name)
@@ -128,14 +121,14 @@ class Election:
     def set_known(self, names: Iterable[Owner], now: float) -> None:
         """Add names of peers at the given addresses. By count or to join, this has no effect."""
         own = self._own
-        if own is None or own.electorate.kind is not ElectorateKind.ADDRESSES:
+        if own is None or own.electorate.kind is not ipam_crdt.votes.ElectorateKind.ADDRESSES:
             return
         known = tuple(sorted({*own.known, *names}))
         if known != own.known and len(known) <= PARTICIPANTS_MAX:
             self._write(replace(own, known=known))
             self._advance(now)
 
-    def set_electorate(self, electorate: Electorate, now: float) -> None:
+    def set_electorate(self, electorate: ipam_crdt.votes.Electorate, now: float) -> None:
         """Continue as after a restart with this electorate. A peer that only joins keeps doing so."""
         own = self._own
         if own is not None and self._electorate not in (JOINING, electorate):
@@ -183,7 +176,7 @@ class Election:
         disk.
         """
         if self._encoded is None:
-            self._encoded = encode_votes(self._votes.values())
+            self._encoded = ipam_crdt.votes.encode_votes(self._votes.values())
         return self._encoded
 
     def votes(self) -> tuple[Vote, ...]:
@@ -245,7 +238,7 @@ class Election:
         own = self._own
         if own is None:
             own = Vote(self._owner, 0, self._electorate, (self._owner,))
-        if not own.serial <= heard.serial < COUNTER_MAX or heard == own:
+        if not own.serial <= heard.serial < ipam_crdt.votes.COUNTER_MAX or heard == own:
             return
         known = {*own.known, *heard.known} if heard.electorate == own.electorate else {*own.known}
         joined = Vote(
@@ -277,7 +270,7 @@ class Election:
 
         for vote in sorted(votes.values(), key=urgency):
             mentioned = names | vote.names()
-            if len(kept) < PARTICIPANTS_MAX and len(mentioned) <= NAMES_MAX:
+            if len(kept) < PARTICIPANTS_MAX and len(mentioned) <= ipam_crdt.votes.NAMES_MAX:
                 kept[vote.name], names = vote, mentioned
         return kept
 
@@ -300,10 +293,10 @@ class Election:
         """Accept and promise what others ask for, as far as our promises allow."""
         others = [vote for vote in self._voters() if vote.name != self._owner]
         vote = own
-        for accepted in sorted(other.proposal for other in others if other.proposal is not None):
+        for accepted in sorted(peer_vote.proposal for peer_vote in others if peer_vote.proposal is not None):
             if accepted.ballot >= vote.promised and accepted.ballot > vote.accepted_ballot:
                 vote = replace(vote, promised=accepted.ballot, accepted=accepted)
-        greatest = max((other.own_ballot for other in others), default=vote.promised)
+        greatest = max((peer_vote.own_ballot for peer_vote in others), default=vote.promised)
         if greatest > vote.promised:
             vote = replace(vote, promised=greatest)
         if vote != own:
@@ -316,8 +309,8 @@ class Election:
         if own is None or not counting:
             return
         number = max(max(vote.promised.number for vote in counting), own.promised.number) + 1
-        if number <= COUNTER_MAX:
-            self._write(replace(own, promised=Ballot(number, self._owner)))
+        if number <= ipam_crdt.votes.COUNTER_MAX:
+            self._write(replace(own, promised=ipam_crdt.votes.Ballot(number, self._owner)))
 
     def _propose_decree(self) -> None:
         """Propose a decree once a majority has promised our ballot."""
@@ -326,7 +319,7 @@ class Election:
             return
         promisers = [vote for vote in self._voters() if vote.promised == own.promised]
         if len(promisers) >= own.electorate.quorum:
-            self._write(replace(own, accepted=Accepted(own.promised, self._choose(promisers))))
+            self._write(replace(own, accepted=ipam_crdt.votes.Accepted(own.promised, self._choose(promisers))))
 
     def _choose(self, promisers: list[Vote]) -> Decree:
         """Return the decree that may already be decided, if there is one. Otherwise return a new ring for all present
@@ -341,9 +334,9 @@ class Election:
     def _majority_decree(self) -> Decree | None:
         """Return the decree that a majority has accepted in one ballot; None if there is none."""
         own, accepted = self._own, [vote.accepted for vote in self._voters() if vote.accepted is not None]
-        for one in accepted:
-            if own is not None and accepted.count(one) >= own.electorate.quorum:
-                return one.decree
+        for proposal in accepted:
+            if own is not None and accepted.count(proposal) >= own.electorate.quorum:
+                return proposal.decree
         return None
 
     def _schedule_attempt(self, now: float) -> None:
@@ -354,7 +347,7 @@ class Election:
             self._attempt_at = None
             return
         is_whole = len(present) == self._electorate.expected
-        is_first = self._own is not None and self._own.promised == NO_BALLOT
+        is_first = self._own is not None and self._own.promised == ipam_crdt.votes.NO_BALLOT
         if self._attempt_at is None or (is_whole and is_first and self._attempt_at > now + FIRST_DELAY_S[1]):
             self._attempt_at = now + self._rng.uniform(*FIRST_DELAY_S) + (0.0 if is_whole else ABSENT_S)
 
@@ -363,11 +356,14 @@ class Election:
 
 
 def _are_within_limits(votes: Collection[Vote]) -> bool:
-    return len(votes) <= PARTICIPANTS_MAX and len({name for vote in votes for name in vote.names()}) <= NAMES_MAX
+    return (
+        len(votes) <= PARTICIPANTS_MAX
+        and len({name for vote in votes for name in vote.names()}) <= ipam_crdt.votes.NAMES_MAX
+    )
 
 
 def _restored(snapshot: bytes) -> dict[Owner, Vote]:
     try:
-        return {vote.name: vote for vote in decode_votes(snapshot)}
+        return {vote.name: vote for vote in ipam_crdt.votes.decode_votes(snapshot)}
     except RemoteViolation as violation:
         raise SnapshotTooNew(str(violation)) from violation  # the checksum of the file is right

@@ -254,7 +254,9 @@ class Reclaim:
     def free_in_s(self, owner: Owner) -> float:
         """Return the least time until others use the addresses of a peer that is gone."""
         stated, unix = self._statements.of(owner), self._clock.unix
-        has_successor = any(it == self._state.owner or it in self._state.reachable for it in stated.successors)
+        has_successor = any(
+            successor == self._state.owner or successor in self._state.reachable for successor in stated.successors
+        )
         leases = RECLAIM_LEASES * (1 if has_successor else self._statements.orphaned_leases(owner))
         return _used_at(stated, max(unix, stated.written_at + leases * stated.lease_s)) - unix
 

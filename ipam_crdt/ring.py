@@ -187,7 +187,10 @@ class Ring:
         def crowd(donors: Donors) -> list[int]:
             return [behind[beginning] for beginning in _beginnings(donors)]
 
-        return {owner: min(it, key=crowd) if len(it) > 1 else next(iter(it)) for owner, it in choices.items()}
+        return {
+            owner: min(lineages, key=crowd) if len(lineages) > 1 else next(iter(lineages))
+            for owner, lineages in choices.items()
+        }
 
     def put(self, block: Block, ownership: Ownership) -> None:
         """Set the ownership of a block."""

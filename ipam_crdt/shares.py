@@ -53,7 +53,7 @@ def _divide(lineages: Iterable[Donors]) -> dict[Owner, float]:
     peers = dict.fromkeys(lineages)
     groups = {group[:length] for group in {lineage[:-1] for lineage in peers} for length in range(len(group) + 1)}
     members = Counter(lineage[:-1] for lineage in (*peers, *groups) if lineage)
-    each: dict[Donors, float] = {(): 1 / max(1, members[()])}
+    member_share: dict[Donors, float] = {(): 1 / max(1, members[()])}
     for group in sorted(groups - {()}, key=len):
-        each[group] = each[group[:-1]] / members[group]
-    return {lineage[-1]: each[lineage[:-1]] for lineage in peers}
+        member_share[group] = member_share[group[:-1]] / members[group]
+    return {lineage[-1]: member_share[lineage[:-1]] for lineage in peers}

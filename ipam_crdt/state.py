@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from ipam_crdt import wire
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.block_map import BlockMap
 from ipam_crdt.block_size import block_size
@@ -21,15 +22,7 @@ from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring, smallest_lengt
 from ipam_crdt.snapshot import Snapshot, read_snapshot, write_snapshot, write_votes
 from ipam_crdt.space import Space
 from ipam_crdt.types import Owner
-from ipam_crdt.wire import (
-    GONE_MAX,
-    LEASE_S_MAX,
-    STATEMENT_BLOCKS_MAX,
-    DenyReason,
-    Statement,
-    encode_ring,
-    encode_statement,
-)
+from ipam_crdt.wire import STATEMENT_BLOCKS_MAX, DenyReason, Statement
 
 ASKED_S = 3_600
 """How long a block from a peer that we asked is accepted. An answer takes seconds, or hours if the peer is cut off."""
@@ -224,7 +217,7 @@ class AllocatorState:
         """
         assert self.ring is not None
         for block, (version, owner) in [*self._stated] if len(self._stated) > TRANSFERS_PLANNED else ():
-            if version < unix - LEASE_S_MAX and owner not in self.ring:
+            if version < unix - wire.LEASE_S_MAX and owner not in self.ring:
                 self._stated.remove(block)
                 self._must_persist = self._must_publish = True
         changes: list[Change] = []
@@ -300,7 +293,7 @@ class AllocatorState:
             self.written_at,
             self.lease_s,
             self.successors,
-            self.gone[:GONE_MAX],
+            self.gone[: wire.GONE_MAX],
             self.are_non_members_gone,
         )
 
@@ -424,7 +417,11 @@ class AllocatorState:
             return write_votes(self._votes) if self._votes else None
         allocations, freed = self.space.allocations, [*self.space.freed]
         reclaimed = [(*block, former, until) for block, (former, until) in self.reclaimed.items()]
-        ring, statement, more_gone = self.ring_payload(), encode_statement(self.statement), self.gone[GONE_MAX:]
+        ring, statement, more_gone = (
+            self.ring_payload(),
+            wire.encode_statement(self.statement),
+            self.gone[wire.GONE_MAX :],
+        )
         return write_snapshot(
             Snapshot(self.owner, ring, statement, allocations, freed, reclaimed, more_gone, self._asked)
         )
@@ -438,14 +435,14 @@ class AllocatorState:
             self._must_persist |= self.lease_s != self.wanted_lease_s
             self.written_at, self.lease_s = unix, self.wanted_lease_s
         clock = max(0, unix + wall_ahead_s), wall_ahead_s
-        return encode_statement(replace(self.statement, written_at=self.written_at or unix, clock=clock))
+        return wire.encode_statement(replace(self.statement, written_at=self.written_at or unix, clock=clock))
 
     def ring_payload(self) -> bytes:
         """Return our ring, encoded, for new peers. Without a ring, return the votes, or else our universe."""
         if self.ring is None:
-            return self._votes or encode_ring(None, self.universe)
+            return self._votes or wire.encode_ring(None, self.universe)
         if self._ring_payload is None:
-            self._ring_payload = encode_ring(self.ring, self.universe)
+            self._ring_payload = wire.encode_ring(self.ring, self.universe)
         return self._ring_payload
 
     def check(self) -> list[str]:

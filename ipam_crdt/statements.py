@@ -153,7 +153,7 @@ class Statements:
                 differing.append((block, stated))
                 theirs = self._ring.owned_within(source, block)
                 news += [part for part, ownership in theirs if ownership < stated]
-                if stated.owner == source and any(stated.version <= latest < it.version for _, it in theirs):
+                if stated.owner == source and any(stated.version <= latest < known.version for _, known in theirs):
                     self._state.redate_ring(block, stated, latest)
         return news, differing
 
@@ -177,7 +177,7 @@ class Statements:
         """Whether the ring may have to follow an entry later. That is assumed if it covers many blocks."""
         present = self._ring.within(block)
         return len(present) > DISPUTED_MAX or any(
-            it < stated or it.owner != source == stated.owner for _, it in present
+            known < stated or known.owner != source == stated.owner for _, known in present
         )
 
     def _limit_disputed(self) -> None:
@@ -221,7 +221,9 @@ class Statements:
                 if stated and (source == owner or self.is_silent(owner)):
                     due += (block for block, _ in self._outdated(stated, owner))
         claims = (entry for source in members[:DISPUTED_MAX] for entry in self._latest[source].blocks)
-        newest = OwnershipMap(sorted((it for it in claims if it[1].version <= self._clock.latest), key=itemgetter(1)))
+        newest = OwnershipMap(
+            sorted((claim for claim in claims if claim[1].version <= self._clock.latest), key=itemgetter(1))
+        )
         due += (block for block, ownership in self._outdated(newest) if self._is_orphaned(ownership.owner))
         return self._follow(dict.fromkeys(due), self.authorities)
 
@@ -298,12 +300,12 @@ class Statements:
         An old statement of a peer that is gone still claims what others have got since. That is no dispute.
         """
         for source in self._shares.largest_first(self._claimants()):
-            found = (
+            disputed = (
                 (source, part, ownership.owner)
                 for part, ownership, stated in self._claimed(source, within or self._ring.universe)
                 if ownership < stated or source in self._state.reachable
             )
-            yield from found if within else islice(found, 1)
+            yield from disputed if within else islice(disputed, 1)
 
     def claims(self) -> list[tuple[Block, Ownership]]:
         """Return what reachable peers claim for themselves, and the ring may not show."""

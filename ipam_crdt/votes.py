@@ -287,5 +287,5 @@ class _Reader:
 
 
 def _check_order(names: Sequence[Owner]) -> None:
-    if any(one >= following for one, following in pairwise(names)):
+    if any(name >= following for name, following in pairwise(names)):
         raise RemoteViolation("names out of order or repeated")

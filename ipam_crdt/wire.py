@@ -12,18 +12,10 @@ from typing import Annotated, TypeVar
 import msgspec
 from msgspec import Struct
 
+import ipam_crdt.ring
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.errors import RemoteViolation
-from ipam_crdt.ring import (
-    DIVISIONS_MAX,
-    DONORS_MAX,
-    RING_ID_BYTES,
-    Donors,
-    Ownership,
-    OwnershipMap,
-    Ring,
-    smallest_length,
-)
+from ipam_crdt.ring import DIVISIONS_MAX, RING_ID_BYTES, Ownership, OwnershipMap, Ring
 from ipam_crdt.types import Owner, is_owner_name
 
 RING_FORMAT, STATEMENT_FORMAT, MESSAGE_FORMAT = b"\x03", b"\x04", b"\x05"
@@ -138,7 +130,7 @@ class _WireBlock(Struct, array_like=True, gc=False):
 
 
 class _WireDonors(Struct, array_like=True):
-    names: Annotated[list[str], msgspec.Meta(max_length=DONORS_MAX)]
+    names: Annotated[list[str], msgspec.Meta(max_length=ipam_crdt.ring.DONORS_MAX)]
     blocks: list[tuple[_Address, _Length]]
     """The blocks that have these donors."""
 
@@ -268,7 +260,7 @@ def _to_wire(ownerships: Iterable[tuple[Block, Ownership]]) -> tuple[list[str], 
 def _from_wire(names: list[str], wire: list[_WireBlock], universe: Block) -> list[tuple[Block, Ownership]]:
     """Decode ownerships. The blocks must be in order, must not overlap, and must not be too small."""
     owners = [_owner(name) for name in names]
-    position, end, smallest = universe.start, universe.end, smallest_length(universe)
+    position, end, smallest = universe.start, universe.end, ipam_crdt.ring.smallest_length(universe)
     ownerships = []
     for item in wire:
         start, size = item.start, 1 << (ADDRESS_BITS - item.length)
@@ -282,17 +274,17 @@ def _from_wire(names: list[str], wire: list[_WireBlock], universe: Block) -> lis
 
 
 def _donors_to_wire(ring: Ring) -> list[_WireDonors]:
-    distinct, depth = {donors for _, donors in ring.donors}, DONORS_MAX
+    distinct, depth = {donors for _, donors in ring.donors}, ipam_crdt.ring.DONORS_MAX
     while sum(map(len, distinct)) > DONOR_NAMES_MAX:
         depth -= 1
         distinct = {donors[:depth] for donors in distinct}
-    blocks: dict[Donors, list[tuple[int, int]]] = {}
+    blocks: dict[ipam_crdt.ring.Donors, list[tuple[int, int]]] = {}
     for block, donors in ring.donors:
         blocks.setdefault(donors[:depth], []).append(block)
-    return [_WireDonors([*donors], its) for donors, its in blocks.items() if donors]
+    return [_WireDonors([*donors], received) for donors, received in blocks.items() if donors]
 
 
-def _donors_from_wire(wire: list[_WireDonors], universe: Block) -> list[tuple[Block, Donors]]:
+def _donors_from_wire(wire: list[_WireDonors], universe: Block) -> list[tuple[Block, ipam_crdt.ring.Donors]]:
     if sum(len(item.blocks) for item in wire) > 2**DIVISIONS_MAX:
         raise RemoteViolation("donors of too many blocks")
     named = [(tuple(map(_owner, item.names)), item.blocks) for item in wire]
@@ -301,7 +293,7 @@ def _donors_from_wire(wire: list[_WireDonors], universe: Block) -> list[tuple[Bl
 
 def _block(start: int, length: int, universe: Block) -> Block:
     block = Block(start, length)
-    if not block.is_aligned or not universe.covers(block) or length > smallest_length(universe):
+    if not block.is_aligned or not universe.covers(block) or length > ipam_crdt.ring.smallest_length(universe):
         raise RemoteViolation(f"invalid block: {start}/{length}")
     return block
 

@@ -128,7 +128,7 @@ def test_status_reports_a_full_connection_tracking_table(pair: tuple[Machine, Ma
     with at_work(pod, MANY_FLOWS, "192.0.2.99"):
         wait_until(lambda: one.status()["problems"], seconds=100, what="a problem")
     [problem] = one.status()["problems"]
-    assert "connections and drops new ones above" in problem["sentence"]
+    assert problem["code"] == "conntrack-full"
     assert "sysctl -w net.netfilter.nf_conntrack_max=" in problem["remedy"]
     metrics = other.run(sys.executable, "-c", SCRAPE, "http://192.0.2.1:6782/metrics").stdout
     assert "\nweavemesh_conntrack_entries " in metrics and "\nweavemesh_conntrack_entries_limit " in metrics

@@ -94,7 +94,7 @@ def test_status_reports_a_full_disk(pair: tuple[Machine, Machine]) -> None:
     one.run("dd", "if=/dev/zero", "of=/var/lib/weavemesh/filler", "bs=4k", check=False)
     for _ in range(2):  # before the agent has tried to write, and after
         (problem,) = one.status()["problems"]
-        assert "is full" in problem["sentence"] and problem["remedy"].startswith("free some space"), problem
+        assert problem["code"] == "disk-full", problem
         assert checked(one)["problems"] == one.status()["problems"]
     one.run("rm", "/var/lib/weavemesh/filler")
     wait_until_well(one)
@@ -110,7 +110,7 @@ def test_status_reports_a_setting_that_the_agent_cannot_change(pair: tuple[Machi
         "mount -o remount,bind,ro /proc/sys; echo 0 >/run/proc/sys/net/ipv4/ip_forward",
     )
     (problem,) = other.status()["problems"]
-    assert "net.ipv4.ip_forward is 0" in problem["sentence"]
+    assert problem["subject"] == "net.ipv4.ip_forward"
     told = checked(one, "other")["problems"]
     assert "other) says: net.ipv4.ip_forward is 0" in told[0]["sentence"], told
 

@@ -33,7 +33,7 @@ def addresses(machine: Machine) -> dict[str, Any]:
 
 
 def problems(machine: Machine) -> str:
-    return "\n".join(f"{problem['sentence']}; {problem['remedy']}" for problem in machine.status()["problems"])
+    return "\n".join("{code}: {sentence}; {remedy}".format(**problem) for problem in machine.status()["problems"])
 
 
 def close_a_database(machine: Machine) -> str:
@@ -97,7 +97,7 @@ def test_the_first_host_gets_its_ring_from_the_others(pair: tuple[Machine, Machi
         lose(one, "ring", "mesh")
         refused = one.weavemesh("up", "--wait", "3", check=False)
         assert refused.returncode == 1
-        wait_until(lambda: "its address ring is lost" in problems(one), what="the reason")
+        wait_until(lambda: "ring-lost" in problems(one), what="the reason")
         assert f"remove {STATE}/wait-for-ring" in problems(one)
         assert "--no-resume" not in problems(one)
         one.weavemesh("stop")

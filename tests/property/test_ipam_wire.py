@@ -7,29 +7,11 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ipam_crdt import Owner, RemoteViolation
+from ipam_crdt import Owner, RemoteViolation, wire
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.ring import DONORS_MAX, Ownership, OwnershipMap, Ring, smallest_length
 from ipam_crdt.types import OWNER_LENGTH_MAX
-from ipam_crdt.wire import (
-    LEASE_S_MAX,
-    MESSAGE_FORMAT,
-    REQUEST_NUMBERS,
-    RING_FORMAT,
-    SECONDS_MAX,
-    STATEMENT_FORMAT,
-    Deny,
-    DenyReason,
-    Message,
-    Request,
-    Statement,
-    decode_message,
-    decode_ring,
-    decode_statement,
-    encode_message,
-    encode_ring,
-    encode_statement,
-)
+from ipam_crdt.wire import SECONDS_MAX
 
 UNIVERSE = Block(0x0A20_0000, 12)
 
@@ -44,44 +26,44 @@ blocks = st.builds(
 ownerships = st.lists(st.tuples(blocks, st.builds(Ownership, seconds, names)), max_size=8).map(OwnershipMap)
 ring_ids = st.binary(min_size=16, max_size=16)
 statements = st.builds(
-    Statement,
+    wire.Statement,
     ring_ids,
     ownerships,
     seconds,
-    st.integers(1, LEASE_S_MAX),
+    st.integers(1, wire.LEASE_S_MAX),
     st.lists(names, max_size=3).map(tuple),
     st.lists(names, max_size=3).map(tuple),
     clock=st.none() | st.tuples(seconds, st.integers(1 - SECONDS_MAX, SECONDS_MAX - 1)),
 )
-numbers = st.integers(0, REQUEST_NUMBERS - 1)
+numbers = st.integers(0, wire.REQUEST_NUMBERS - 1)
 messages = st.one_of(
     st.builds(
-        lambda ring_id, address, subnet, number: Request(ring_id, address, subnet.start, subnet.length, number),
+        lambda ring_id, address, subnet, number: wire.Request(ring_id, address, subnet.start, subnet.length, number),
         ring_ids,
         st.none() | addresses,
         blocks,
         numbers,
     ),
-    st.builds(Deny, ring_ids, st.none() | addresses, st.sampled_from(DenyReason), numbers),
+    st.builds(wire.Deny, ring_ids, st.none() | addresses, st.sampled_from(wire.DenyReason), numbers),
 )
 
 
 @given(statements)
-def test_statement_round_trip(statement: Statement) -> None:
-    heard = decode_statement(encode_statement(statement), UNIVERSE)
+def test_statement_round_trip(statement: wire.Statement) -> None:
+    heard = wire.decode_statement(wire.encode_statement(statement), UNIVERSE)
     assert [*heard.blocks] == [*statement.blocks]
     assert msgspec.structs.replace(heard, blocks=statement.blocks) == statement
 
 
 @given(messages)
-def test_message_round_trip(message: Message) -> None:
-    assert decode_message(encode_message(message), UNIVERSE) == message
+def test_message_round_trip(message: wire.Message) -> None:
+    assert wire.decode_message(wire.encode_message(message), UNIVERSE) == message
 
 
 @given(ring_ids, ownerships)
 def test_ring_round_trip(ring_id: bytes, entries: OwnershipMap) -> None:
     ring = Ring(ring_id, UNIVERSE, [(UNIVERSE, Ownership(1, Owner("anne"))), *entries])
-    heard, universe = decode_ring(encode_ring(ring, UNIVERSE))
+    heard, universe = wire.decode_ring(wire.encode_ring(ring, UNIVERSE))
     assert heard is not None and ([*heard], heard.ring_id, universe) == ([*ring], ring_id, UNIVERSE)
     assert heard.check() == [] and [*heard.donors] == [*ring.donors]
 
@@ -98,20 +80,20 @@ def test_each_owner_has_few_donors_and_is_not_among_them(transfers: list[tuple[B
 
 def decode_anything(payload: bytes) -> None:
     with suppress(RemoteViolation):
-        ring, universe = decode_ring(payload)
+        ring, universe = wire.decode_ring(payload)
         assert universe.is_aligned and (ring is None or ring.check() == [])
     with suppress(RemoteViolation):
-        assert decode_statement(payload, UNIVERSE).blocks.check() == []
+        assert wire.decode_statement(payload, UNIVERSE).blocks.check() == []
     with suppress(RemoteViolation):
-        decode_message(payload, UNIVERSE)
+        wire.decode_message(payload, UNIVERSE)
 
 
-@given(st.sampled_from([b"", RING_FORMAT, STATEMENT_FORMAT, MESSAGE_FORMAT]), st.binary(max_size=200))
+@given(st.sampled_from([b"", wire.RING_FORMAT, wire.STATEMENT_FORMAT, wire.MESSAGE_FORMAT]), st.binary(max_size=200))
 def test_random_bytes_raise_only_remote_violation(form: bytes, payload: bytes) -> None:
     decode_anything(form + payload)
 
 
-@given(st.one_of(statements.map(encode_statement), messages.map(encode_message)), st.data())
+@given(st.one_of(statements.map(wire.encode_statement), messages.map(wire.encode_message)), st.data())
 def test_damaged_payload_is_valid_or_rejected(payload: bytes, data: st.DataObject) -> None:
     place = data.draw(st.integers(0, len(payload) - 1))
     decode_anything(payload[:place] + data.draw(st.binary(max_size=3)) + payload[place + 1 :])

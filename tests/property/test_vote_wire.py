@@ -7,35 +7,26 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
+import ipam_crdt.votes
 from ipam_crdt.errors import RemoteViolation
 from ipam_crdt.paxos import Election
 from ipam_crdt.types import Owner
-from ipam_crdt.votes import (
-    COUNTER_MAX,
-    FORMAT,
-    JOINING,
-    NO_BALLOT,
-    PARTICIPANTS_MAX,
-    Accepted,
-    Ballot,
-    Decree,
-    Electorate,
-    ElectorateKind,
-    Vote,
-    decode_votes,
-    encode_votes,
-)
+from ipam_crdt.votes import Electorate, Vote, decode_votes, encode_votes
 
 names = st.sampled_from([Owner(name) for name in "abcde"])
 some_names = st.frozensets(names, min_size=1, max_size=4)
-counters = st.integers(1, 4) | st.integers(1, COUNTER_MAX)
-ballots = st.builds(Ballot, counters, names)
-decrees = st.builds(Decree, st.binary(min_size=16, max_size=16), some_names.map(lambda some: tuple(sorted(some))))
+counters = st.integers(1, 4) | st.integers(1, ipam_crdt.votes.COUNTER_MAX)
+ballots = st.builds(ipam_crdt.votes.Ballot, counters, names)
+decrees = st.builds(
+    ipam_crdt.votes.Decree, st.binary(min_size=16, max_size=16), some_names.map(lambda some: tuple(sorted(some)))
+)
 electorates = (
-    st.just(JOINING)
+    st.just(ipam_crdt.votes.JOINING)
     | st.sampled_from([Electorate.counted(3), Electorate.addressed(2)])
     | st.builds(
-        Electorate, st.sampled_from([ElectorateKind.COUNT, ElectorateKind.ADDRESSES]), st.integers(1, PARTICIPANTS_MAX)
+        Electorate,
+        st.sampled_from([ipam_crdt.votes.ElectorateKind.COUNT, ipam_crdt.votes.ElectorateKind.ADDRESSES]),
+        st.integers(1, ipam_crdt.votes.PARTICIPANTS_MAX),
     )
 )
 
@@ -45,8 +36,8 @@ def votes(draw: st.DrawFn) -> Vote:
     name = draw(names)
     known = tuple(sorted({name, *draw(some_names)}))
     first, second = sorted([draw(ballots), draw(ballots)])
-    accepted = draw(st.none() | st.builds(Accepted, st.just(first), decrees))
-    promised = second if accepted is not None else draw(st.sampled_from([NO_BALLOT, second]))
+    accepted = draw(st.none() | st.builds(ipam_crdt.votes.Accepted, st.just(first), decrees))
+    promised = second if accepted is not None else draw(st.sampled_from([ipam_crdt.votes.NO_BALLOT, second]))
     return Vote(name, draw(counters), draw(electorates), known, promised, accepted)
 
 
@@ -71,7 +62,7 @@ def test_votes_round_trip(told: list[Vote]) -> None:
 @given(st.binary(max_size=200))
 def test_random_bytes_raise_only_remote_violation(payload: bytes) -> None:
     decode_anything(payload)
-    decode_anything(bytes([FORMAT]) + payload)
+    decode_anything(bytes([ipam_crdt.votes.FORMAT]) + payload)
 
 
 @given(states.map(encode_votes), st.data())
@@ -109,7 +100,7 @@ plausible = st.tuples(
 
 @given(values | plausible)
 def test_any_messagepack_is_valid_or_rejected(value: object) -> None:
-    decode_anything(bytes([FORMAT]) + msgspec.msgpack.encode(value))
+    decode_anything(bytes([ipam_crdt.votes.FORMAT]) + msgspec.msgpack.encode(value))
 
 
 def an_election(electorate: Electorate | None) -> Election:
@@ -119,7 +110,7 @@ def an_election(electorate: Electorate | None) -> Election:
 @given(st.sampled_from([None, Electorate.counted(3), Electorate.addressed(2)]), st.lists(states, max_size=6))
 def test_promises_never_decrease_whatever_others_send(electorate: Electorate | None, heard: list[list[Vote]]) -> None:
     election = an_election(electorate)
-    promised = NO_BALLOT
+    promised = ipam_crdt.votes.NO_BALLOT
     for number, told in enumerate(heard):
         election.set_known([Owner(name) for name in "bc"], float(number))
         election.set_reachable([Owner(name) for name in "bc"], float(number))

@@ -5,20 +5,8 @@ import time
 from ipaddress import IPv4Network
 from random import Random
 
-from ipam_crdt import (
-    Allocate,
-    Allocator,
-    Electorate,
-    Gone,
-    InitialPeers,
-    MessageReceived,
-    Owner,
-    PeersReachable,
-    Publish,
-    RingReceived,
-    Send,
-    StatementReceived,
-)
+import ipam_crdt
+from ipam_crdt import Owner, PeersReachable, StatementReceived
 
 TARGETS = 3
 TICK_S = 15.0
@@ -32,7 +20,7 @@ class Crowd:
 
     def __init__(self, count: int, *, seed: int = 1) -> None:
         self.rng = random.Random(seed)
-        self.peers: dict[Owner, Allocator] = {}
+        self.peers: dict[Owner, ipam_crdt.Allocator] = {}
         self.statements: dict[Owner, bytes] = {}
         self.now = 0.0
         while len(self.peers) < count:
@@ -40,8 +28,8 @@ class Crowd:
 
     def join(self, name: Owner) -> None:
         self.now += 10.0
-        electorate = None if self.peers else Electorate.addressed(0)
-        peer = Allocator(
+        electorate = None if self.peers else ipam_crdt.Electorate.addressed(0)
+        peer = ipam_crdt.Allocator(
             owner=name,
             universe=self.universe,
             electorate=electorate,
@@ -54,12 +42,12 @@ class Crowd:
         others = tuple(sorted(self.peers))
         targets = self.targets(others)
         self.peers[name] = peer
-        peer.receive(InitialPeers(targets), self.now)
+        peer.receive(ipam_crdt.InitialPeers(targets), self.now)
         peer.receive(PeersReachable(others), self.now)
         for target in targets:
-            peer.receive(RingReceived(target, self.peers[target].state()), self.now)
+            peer.receive(ipam_crdt.RingReceived(target, self.peers[target].state()), self.now)
         self.now += 2.0
-        peer.receive(Allocate("weavemesh:host", self.now + 5.0), self.now)
+        peer.receive(ipam_crdt.Allocate("weavemesh:host", self.now + 5.0), self.now)
         self.perform(name)
 
     def targets(self, others: tuple[Owner, ...]) -> tuple[Owner, ...]:
@@ -70,10 +58,10 @@ class Crowd:
         """Deliver requests, and bring the new statement back to the peer that asked."""
         for output in self.peers[name].outputs():
             match output:
-                case Publish(payload):
+                case ipam_crdt.Publish(payload):
                     self.publish(name, payload)
-                case Send(destination, payload):
-                    self.peers[destination].receive(MessageReceived(name, payload), self.now)
+                case ipam_crdt.Send(destination, payload):
+                    self.peers[destination].receive(ipam_crdt.MessageReceived(name, payload), self.now)
                     self.perform(destination)
                     self.peers[name].receive(StatementReceived(destination, self.statements[destination]), self.now)
                     self.perform(name)
@@ -123,7 +111,7 @@ class Cluster(Crowd):
         super().join(name)
         self.meet()
         for number in range(self.pods):
-            self.peers[name].receive(Allocate(f"pod{number}", self.now + 5.0), self.now)
+            self.peers[name].receive(ipam_crdt.Allocate(f"pod{number}", self.now + 5.0), self.now)
             self.perform(name)
         self.wait(10.0)
         self.short += self.pods + 1 - len(self.peers[name].allocations())
@@ -133,7 +121,7 @@ class Cluster(Crowd):
         del self.peers[name]
         self.meet()
         witness = self.rng.choice(sorted(self.peers))
-        self.peers[witness].receive(Gone(name), self.now)
+        self.peers[witness].receive(ipam_crdt.Gone(name), self.now)
         self.perform(witness)
         self.join(Owner(f"{self.rng.getrandbits(64):016x}"))
 
@@ -141,7 +129,7 @@ class Cluster(Crowd):
         """Each node can reach all others, and trusts them because the API server has named them."""
         for name, peer in self.peers.items():
             others = tuple(sorted(self.peers.keys() - {name}))
-            peer.receive(InitialPeers(others), self.now)
+            peer.receive(ipam_crdt.InitialPeers(others), self.now)
             peer.receive(PeersReachable(others), self.now)
             self.perform(name)
 

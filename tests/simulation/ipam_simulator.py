@@ -15,28 +15,8 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple, assert_never
 
-from ipam_crdt import (
-    Allocate,
-    Allocated,
-    Allocator,
-    Announce,
-    Claim,
-    Electorate,
-    Gone,
-    InitialPeers,
-    MessageReceived,
-    Output,
-    Owner,
-    OwnershipChanged,
-    PeersReachable,
-    Persist,
-    Publish,
-    Refused,
-    Release,
-    RingReceived,
-    Send,
-    StatementReceived,
-)
+import ipam_crdt
+from ipam_crdt import Allocator, Owner
 from ipam_crdt.block import Block
 from ipam_crdt.reclaim import ALONE_S, REVIEW_S
 from ipam_crdt.statements import ORPHANED_LEASES
@@ -82,7 +62,7 @@ class IpamHost(Host[Allocator]):
     """One peer, and the addresses of its pods."""
 
     name: Owner
-    electorate: Electorate | None
+    electorate: ipam_crdt.Electorate | None
     lease_s: int
     clock_error_s: float = 0.0
     records: dict[Owner, Record] = field(default_factory=dict)
@@ -148,7 +128,7 @@ class IpamSimulator(Simulator[IpamHost]):
                 index=index,
                 name=self.name_of(index),
                 lease_s=lease_s,
-                electorate=None if index else Electorate.addressed(0),
+                electorate=None if index else ipam_crdt.Electorate.addressed(0),
             )
             for index in range(host_count)
         ]
@@ -209,7 +189,7 @@ class IpamSimulator(Simulator[IpamHost]):
     def tell(self, host: IpamHost, record: Record) -> None:
         if host.is_informed:
             is_member = record.secret == self.secret
-            super().feed(host, StatementReceived(record.source, record.payload, is_member))
+            super().feed(host, ipam_crdt.StatementReceived(record.source, record.payload, is_member))
 
     def exchange_secret(self) -> None:
         """Change the cluster secret. From now on, no host has a link with a peer that knows only the old one."""
@@ -252,35 +232,35 @@ class IpamSimulator(Simulator[IpamHost]):
             return
         if host.is_up:
             match event:
-                case Allocate(ident, deadline) | Claim(ident, _, deadline):
+                case ipam_crdt.Allocate(ident, deadline) | ipam_crdt.Claim(ident, _, deadline):
                     host.waiting[ident] = deadline
-                case Release(ident):
+                case ipam_crdt.Release(ident):
                     host.told.pop(ident, None)
         super().feed(host, event)
 
-    def perform(self, host: IpamHost, output: Output) -> None:
+    def perform(self, host: IpamHost, output: ipam_crdt.Output) -> None:
         if self.rng.random() < self.crash_rate:
             self.crash(host)
             return
         match output:
-            case Persist(snapshot):
+            case ipam_crdt.Persist(snapshot):
                 host.disk = snapshot
-            case Publish(payload):
+            case ipam_crdt.Publish(payload):
                 self.publish(host, payload)
-            case Announce(payload):
+            case ipam_crdt.Announce(payload):
                 self.announce(host, payload)
-            case Send(destination, payload):
+            case ipam_crdt.Send(destination, payload):
                 if destination in self.by_name:
                     self.send(host, self.by_name[destination], payload)
                 else:
                     self.ask_liar(host, destination)
-            case Allocated(ident, address):
+            case ipam_crdt.Allocated(ident, address):
                 self._check_answer(host, ident)
                 self._take_address(host, ident, address)
-            case Refused(ident, reason):
+            case ipam_crdt.Refused(ident, reason):
                 self._check_answer(host, ident)
                 assert reason.remedy, f"a refusal without a remedy: {reason}"
-            case OwnershipChanged():
+            case ipam_crdt.OwnershipChanged():
                 if not host.is_informed:
                     self.at(self.now, partial(self.inform, host), host=host)
             case _:
@@ -289,10 +269,10 @@ class IpamSimulator(Simulator[IpamHost]):
     def announce(self, host: IpamHost, payload: bytes) -> None:
         """Send votes to all hosts while a ring is created."""
         for other in self.hosts:
-            self.post(host, other, RingReceived(host.name, payload))
+            self.post(host, other, ipam_crdt.RingReceived(host.name, payload))
 
     def send(self, host: IpamHost, other: IpamHost, payload: bytes) -> None:
-        self.post(host, other, MessageReceived(host.name, payload))
+        self.post(host, other, ipam_crdt.MessageReceived(host.name, payload))
 
     def _take_address(self, host: IpamHost, ident: str, address: IPv4Address) -> None:
         if host.told.get(ident) != address:
@@ -347,7 +327,7 @@ class IpamSimulator(Simulator[IpamHost]):
                 if known is None or known < record:
                     self.post(one, two, record)
             if one.core.digest() != two.core.digest():
-                self.post(one, two, RingReceived(one.name, one.core.state()))
+                self.post(one, two, ipam_crdt.RingReceived(one.name, one.core.state()))
 
     def _look_around(self, host: IpamHost) -> None:
         """Tell a host which peers it can reach, and exchange records with those that are new."""
@@ -364,9 +344,9 @@ class IpamSimulator(Simulator[IpamHost]):
             host.is_declared_gone = any(host.name in other.gone for other in self.hosts)
         if up and not host.is_known:
             self.at(self.now + 1.0, partial(self._begin_to_write, host), host=host)
-        self.feed(host, InitialPeers(tuple(target for target in self.targets(host) if target not in down)))
+        self.feed(host, ipam_crdt.InitialPeers(tuple(target for target in self.targets(host) if target not in down)))
         liars = self.liars if up else ()  # gossip ensures that no host has only invented neighbours
-        self.feed(host, PeersReachable((*(other.name for other in up), *liars)))
+        self.feed(host, ipam_crdt.PeersReachable((*(other.name for other in up), *liars)))
 
     def targets(self, host: IpamHost) -> list[Owner]:
         """Return the peers that a host was told to join, without dead ones. The first host joins none."""
@@ -401,7 +381,7 @@ class IpamSimulator(Simulator[IpamHost]):
             assert self.now < end, problem
             for host in self.hosts:
                 if host.is_dead:  # Kubernetes repeats this
-                    self.feed(self.living()[0], Gone(host.name))
+                    self.feed(self.living()[0], ipam_crdt.Gone(host.name))
             self.run(QUIET_S)
 
     def living(self) -> list[IpamHost]:

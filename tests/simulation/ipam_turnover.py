@@ -4,22 +4,8 @@ from collections import deque
 from ipaddress import IPv4Network
 from random import Random
 
-from ipam_crdt import (
-    Allocate,
-    Allocator,
-    Electorate,
-    InitialPeers,
-    Input,
-    Leave,
-    MessageReceived,
-    Owner,
-    PeersReachable,
-    Persist,
-    Publish,
-    RingReceived,
-    Send,
-    StatementReceived,
-)
+import ipam_crdt
+from ipam_crdt import Input, Owner
 
 LEASE_S = 900
 
@@ -31,7 +17,7 @@ class Turnover:
         self.universe = IPv4Network(universe)
         self.rng = Random(seed)
         self.now = 0.0
-        self.peers: dict[Owner, Allocator] = {}
+        self.peers: dict[Owner, ipam_crdt.Allocator] = {}
         self.statements: dict[Owner, bytes] = {}
         self.disks: dict[Owner, bytes] = {}
         self._queues: dict[tuple[Owner, Owner], deque[Input]] = {}
@@ -51,16 +37,16 @@ class Turnover:
         self.start(name, target)
         for source in dict.fromkeys([*self.peers, *self._left]):
             if source != name:
-                self.tell(name, StatementReceived(source, self.statements[source]))
-        self.tell(name, Allocate("host", self.now + 20))
+                self.tell(name, ipam_crdt.StatementReceived(source, self.statements[source]))
+        self.tell(name, ipam_crdt.Allocate("host", self.now + 20))
         return name
 
     def start(self, name: Owner, target: Owner | None) -> None:
         """Start a host, or start it again. It has not heard any statement yet."""
-        self.peers[name] = Allocator(
+        self.peers[name] = ipam_crdt.Allocator(
             owner=name,
             universe=self.universe,
-            electorate=Electorate.addressed(1 if target else 0),
+            electorate=ipam_crdt.Electorate.addressed(1 if target else 0),
             lease_s=LEASE_S,
             snapshot=self.disks.get(name),
             rng=Random(self.rng.random()),
@@ -68,11 +54,13 @@ class Turnover:
             unix_offset=1_800_000_000.0,
         )
         if target is not None:
-            self.tell(name, InitialPeers((target,)), RingReceived(target, self.peers[target].state()))
+            self.tell(
+                name, ipam_crdt.InitialPeers((target,)), ipam_crdt.RingReceived(target, self.peers[target].state())
+            )
         self._meet()
 
     def leave(self, name: Owner) -> None:
-        self.tell(name, Leave())
+        self.tell(name, ipam_crdt.Leave())
         self.wait(1.0)
         assert name not in self.peers
 
@@ -87,14 +75,14 @@ class Turnover:
             peer.receive(event, self.now)
         for output in peer.outputs():
             match output:
-                case Persist(snapshot):
+                case ipam_crdt.Persist(snapshot):
                     self.disks[name] = snapshot
-                case Publish(payload):
+                case ipam_crdt.Publish(payload):
                     self.statements[name] = payload
                     for other in self.peers:
-                        self._post(name, other, StatementReceived(name, payload))
-                case Send(destination, payload):
-                    self._post(name, destination, MessageReceived(name, payload))
+                        self._post(name, other, ipam_crdt.StatementReceived(name, payload))
+                case ipam_crdt.Send(destination, payload):
+                    self._post(name, destination, ipam_crdt.MessageReceived(name, payload))
         if peer.has_handed_over:
             self._left.append(name)
             self.stop(name)
@@ -135,4 +123,4 @@ class Turnover:
 
     def _meet(self) -> None:
         for name in [*self.peers]:
-            self.tell(name, PeersReachable(tuple(other for other in self.peers if other != name)))
+            self.tell(name, ipam_crdt.PeersReachable(tuple(other for other in self.peers if other != name)))

@@ -70,6 +70,8 @@ class Lifecycle(Service):
             go_back=self._return_to_ring,
         )
         self._news = Notifier[()]("news of a peer or a tunnel")
+        self._ring_changed = asyncio.Event()
+        host.pool.changed.watch(self._ring_changed.set)
         self.has_started = False
         """The agent was ready once. From then on, no error ends it."""
         host.peers.watch(self._on_change)
@@ -202,7 +204,10 @@ class Lifecycle(Service):
             if not any(address in network for network in self._peers.owned(self._identity.name)):
                 self._pool.feed(ipam_crdt.Release(HOST_IDENT))
                 return
+            self._ring_changed.clear()
             await asyncio.sleep(ADDRESS_CHECK_S)
+            if self._merge.is_settled:
+                await self._ring_changed.wait()
 
     def _publish_ring(self, ring: RingMembership | None) -> None:
         self._mesh.publish(ring=ring)

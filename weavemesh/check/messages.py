@@ -55,10 +55,13 @@ def decode(content: bytes) -> PodRequest | PodReply | None:
 
 def reply_to(request: PodRequest, addresses: Sequence[IPAddress], problems: Sequence[Problem]) -> PodReply:
     """The reply, shortened to its limits. `addresses` are those of the pod, or empty if there is no pod."""
-    texts = [(one.sentence[:TEXT_CHARACTERS_MAX], one.remedy[:TEXT_CHARACTERS_MAX]) for one in problems[:PROBLEMS_MAX]]
+    texts = [
+        (problem.sentence[:TEXT_CHARACTERS_MAX], problem.remedy[:TEXT_CHARACTERS_MAX])
+        for problem in problems[:PROBLEMS_MAX]
+    ]
     return PodReply(
         nonce=request.nonce,
-        ipv4=next((int(one) for one in addresses if one.version == 4), None),
-        has_ipv6=any(one.version == 6 for one in addresses),
+        ipv4=next((int(address) for address in addresses if address.version == 4), None),
+        has_ipv6=any(address.version == 6 for address in addresses),
         problems=tuple(texts),
     )

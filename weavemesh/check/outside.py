@@ -24,16 +24,16 @@ _DNS_PORT: Final = 53
 async def check_outside(report: StatusReport, netns_fd: int, *, masquerades: bool) -> list[OutsideResult]:
     """One result for each IP version with which this host can connect to anything."""
     candidates = list(dict.fromkeys((*(_hosts(report) if masquerades else ()), *_name_servers())))
-    found = await asyncio.gather(*(_try(version, candidates, netns_fd) for version in (4, 6)))
-    return [one for one in found if one is not None]
+    results = await asyncio.gather(*(_try(version, candidates, netns_fd) for version in (4, 6)))
+    return [result for result in results if result is not None]
 
 
 async def _try(version: int, candidates: list[tuple[IPAddress, int]], netns_fd: int) -> OutsideResult | None:
     candidates_tried = [(address, port) for address, port in candidates if address.version == version][:CANDIDATES_MAX]
     answers = await asyncio.gather(
-        *(can_connect(*one, netns_fd=None, timeout_s=HOST_TIMEOUT_S) for one in candidates_tried)
+        *(can_connect(*candidate, netns_fd=None, timeout_s=HOST_TIMEOUT_S) for candidate in candidates_tried)
     )
-    reached = [one for one, answer in zip(candidates_tried, answers, strict=True) if answer]
+    reached = [candidate for candidate, answer in zip(candidates_tried, answers, strict=True) if answer]
     if not reached:
         return None
     address, port = reached[0]

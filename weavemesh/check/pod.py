@@ -37,7 +37,7 @@ class CheckPod(Struct, frozen=True):
     @property
     def ipv4(self) -> IPv4Address:
         """The IPv4 address, which every pod has."""
-        return next(one for one in self.addresses if isinstance(one, IPv4Address))
+        return next(address for address in self.addresses if isinstance(address, IPv4Address))
 
 
 class _Ip(Struct):
@@ -98,7 +98,7 @@ async def _attach(perform: Perform, name: str, netns_fd: int, tasks: asyncio.Tas
         raise UserError(
             f"a test pod cannot be attached: {result.msg}", remedy=result.details or "run `weavemesh status`"
         )
-    return tuple(ip_interface(one.address).ip for one in result.ips)
+    return tuple(ip_interface(entry.address).ip for entry in result.ips)
 
 
 async def _guarded(perform: Perform, call: Call) -> Answer:

@@ -5,18 +5,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base import state_folder
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder
-from weavemesh.base.state_folder import (
-    DEFAULT_FOLDER,
-    SealBroken,
-    read_file,
-    read_or_give_up,
-    remove_file,
-    seal,
-    unseal,
-    write_file,
-)
+from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.config.options import DEFAULT_RUN_DIR
 
 STATE_DIR_FILE: Final = "state-folder"
@@ -32,8 +24,8 @@ def kept_state_dir(run_dir: Path) -> Path:
     if not os.access(path.parent, os.R_OK):  # it does not exist, or this is not root
         return DEFAULT_FOLDER
     try:
-        kept = read_file(path, unseal)
-    except SealBroken as error:
+        kept = state_folder.read_file(path, state_folder.unseal)
+    except state_folder.SealBroken as error:
         raise UserError(
             f"{path} names the state folder of this host, but it is damaged: {error}",
             remedy="name that folder with `weavemesh up --state-dir`",
@@ -44,16 +36,16 @@ def kept_state_dir(run_dir: Path) -> Path:
 def keep_state_dir(run_dir: Path, *, state_dir: Path) -> None:
     """Let later commands find this state folder. UserError."""
     path = _state_dir_file(run_dir)
-    if read_or_give_up(path, unseal) is not None or state_dir != DEFAULT_FOLDER:
+    if state_folder.read_or_give_up(path, state_folder.unseal) is not None or state_dir != DEFAULT_FOLDER:
         make_folder(path.parent, mode=PRIVATE_FOLDER_MODE)
-        write_file(path, seal(os.fsencode(state_dir)))
+        state_folder.write_file(path, state_folder.seal(os.fsencode(state_dir)))
 
 
 def forget_state_dir(run_dir: Path, *, state_dir: Path) -> None:
     """Let later commands use the default again, if this state folder was kept."""
     with suppress(OSError, UserError):
         if state_dir == kept_state_dir(run_dir) and _state_dir_file(run_dir).exists():
-            remove_file(_state_dir_file(run_dir))
+            state_folder.remove_file(_state_dir_file(run_dir))
             _state_dir_file(run_dir).parent.rmdir()
 
 

@@ -56,7 +56,7 @@ def _text(path: Path) -> str:
 
 def _lines_without_effect(path: Path) -> list[Problem]:
     """They are not quoted, because one may contain the secret."""
-    rest = _ASSIGNMENT.sub(lambda found: "\n" * found[0].count("\n"), _text(path))
+    rest = _ASSIGNMENT.sub(lambda match: "\n" * match[0].count("\n"), _text(path))
     return [
         codes.OPTIONS_INVALID(
             f"line {number} of {path} has no effect, because it is not NAME=VALUE",

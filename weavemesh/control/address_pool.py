@@ -126,7 +126,7 @@ class AddressPool(Service):
         self._has_news = asyncio.Event()
         self._is_urgent = asyncio.Event()
         """A caller waits for what follows from the news."""
-        self._changed = Notifier[()]("a change of the address ring")
+        self.changed = Notifier[()]("a change of the address ring")
         self._next_write_at = -inf
         self._passes = PassBudget()
         self._unix_offset = inf
@@ -168,7 +168,7 @@ class AddressPool(Service):
         ):
             self._has_news.set()
             self._is_urgent.set()
-        self._changed.notify()
+        self.changed.notify()
 
     def replace_allocator(self, allocator: Allocator) -> None:
         """Use this allocator from now on, because this host has entered another ring. Waiting callers are refused."""
@@ -178,7 +178,7 @@ class AddressPool(Service):
         self._refuse_allocations(REFUSED("this host is joining another mesh", remedy="try again"))
         self._has_news.set()
         self._is_urgent.set()
-        self._changed.notify()
+        self.changed.notify()
 
     async def change(self, event: ipam_crdt.Input) -> None:
         """Pass the allocator an event. Return when its direct results are on disk and published. NotDurable."""
@@ -204,7 +204,7 @@ class AddressPool(Service):
 
     async def wait_until(self, condition: Callable[[], bool], *, deadline_s: float) -> bool:
         """Whether the condition becomes true in time. It is checked whenever the allocator may have changed."""
-        return await self._changed.wait_until(condition, timeout_s=deadline_s)
+        return await self.changed.wait_until(condition, timeout_s=deadline_s)
 
     async def allocate(self, ident: str, address: IPv4Address | None = None, *, deadline_s: float) -> IPv4Address:
         """The address of `ident`. It gets a new one only if it has none. AllocationRefused after `deadline_s` seconds.
@@ -286,7 +286,7 @@ class AddressPool(Service):
         del self._disk_waiters[:waiter_count]
         if outputs:
             self._next_write_at = loop.time() + interval_after(loop.time() - began, at_least_s=WRITE_INTERVAL_S)
-            self._changed.notify()
+            self.changed.notify()
 
     def _present(self) -> Published:
         return Published(self.allocator.digest(), self.allocator.state())

@@ -30,8 +30,8 @@ async def resolve(host: str) -> frozenset[IPAddress]:
     """The addresses of a host according to the system's resolver; OSError if it has none."""
     with suppress(ValueError):
         return frozenset({_plain(host)})
-    found = await asyncio.get_running_loop().getaddrinfo(host, None, type=SOCK_STREAM)
-    return frozenset(_plain(str(address[0])) for *_, address in found)
+    answers = await asyncio.get_running_loop().getaddrinfo(host, None, type=SOCK_STREAM)
+    return frozenset(_plain(str(address[0])) for *_, address in answers)
 
 
 async def resolve_all(targets: Collection[str], *, resolve: Resolve = resolve) -> Resolved:

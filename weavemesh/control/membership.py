@@ -209,15 +209,15 @@ class Membership:
         are the electorate. A host without targets may enter the ring of any reachable peer.
         """
         targets = self._mesh.targets()
-        found = {peer for view in targets for peer in view.peers} | self._named
+        named = {peer for view in targets for peer in view.peers} | self._named
         if self._pool.allocator.ready:
-            return found
+            return named
         if targets and self._entered is None:
             initial = {peer for view in targets if view.target in self._targets for peer in view.peers} | self._named
-            return {peer for peer in found if peer in initial or self._ring_of(peer) is not None}
+            return {peer for peer in named if peer in initial or self._ring_of(peer) is not None}
         rings = {peer: self._ring_of(peer) for peer in self._mesh.reachable()}
         in_ring = {peer for peer, ring in rings.items() if ring is not None and self._entered in (None, ring)}
-        return in_ring.intersection(found) or in_ring
+        return in_ring.intersection(named) or in_ring
 
     def _ring_of(self, peer: PeerName) -> bytes | None:
         view = self._mesh.peer(peer)

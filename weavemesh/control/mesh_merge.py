@@ -43,8 +43,8 @@ def better_ring(own: RingMembership, others: Iterable[RingMembership], *, is_str
 
     `is_stranded` means that this host owns nothing in its ring yet. Then any ring with other hosts is better.
     """
-    rings = [other for other in others if other.range == own.range]
-    if not rings or not own.is_unused or any(other.ring_id == own.ring_id for other in rings):
+    rings = [ring for ring in others if ring.range == own.range]
+    if not rings or not own.is_unused or any(ring.ring_id == own.ring_id for ring in rings):
         return None
     best = min(rings, key=_rank)
     return best.ring_id if is_stranded or _rank(best) < _rank(own) else None
@@ -87,13 +87,17 @@ class MeshMerge:
         """What other peers should know about our ring."""
         return membership_of(self._pool.allocator, self._own)
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether our ring was in use at the last `check`. Then another one is needed only when the ring changes."""
+        return self._published is not None and not self._published.is_unused
+
     def check(self) -> bool:
         """Enter a better ring if there is one. Returns whether this host has changed its ring."""
         now, membership = asyncio.get_running_loop().time(), self.membership
         if membership != self._published:
-            was_used = self._published is not None and not self._published.is_unused
+            self._idle_since = now if self.is_settled else -inf
             self._published = membership
-            self._idle_since = now if was_used else -inf
             self._publish(membership)
         if membership is None and self._given_up is not None and now >= self._given_up_at + ADDRESS_WAIT_S:
             own, self._given_up, self._keeps_ring = self._given_up, None, True

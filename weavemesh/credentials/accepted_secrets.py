@@ -89,11 +89,11 @@ class AcceptedSecrets:
         UserError if they cannot be used; nothing changes then. If a secret is no longer accepted, all links close.
         """
         async with self._reloading:
-            found = await asyncio.to_thread(_read, self._path, force=self._force, known=self._accepted)
+            secrets = await asyncio.to_thread(_read, self._path, force=self._force, known=self._accepted)
             self._is_from_environment, self.problem = False, None
-            if found == self._accepted:
+            if secrets == self._accepted:
                 return False
-            self._accepted = found
+            self._accepted = secrets
             if self._issuer is not None:
                 self._issuer.replace(*self._authorities())
         log(INFO, Event.SECRET_CHANGED, accepted=" ".join(self.fingerprints()))
@@ -180,23 +180,23 @@ def _read(path: Path, *, force: bool, known: tuple[ClusterSecret, ...] = ()) -> 
     Secrets that are in `known` are returned as the same objects, which have their derived keys already. The files may
     change while they are read, so they are read until two results are equal.
     """
-    found = _read_once(path, force=force)
-    while (again := _read_once(path, force=force)) != found:
-        found = again
-    found = tuple(next((one for one in known if one == secret), secret) for secret in found)
-    for secret in found:
+    secrets = _read_once(path, force=force)
+    while (again := _read_once(path, force=force)) != secrets:
+        secrets = again
+    secrets = tuple(next((former for former in known if former == secret), secret) for secret in secrets)
+    for secret in secrets:
         secret.fingerprint()  # derives the keys in this thread: for a secret of a user's own it takes 0.1 s
-    return found
+    return secrets
 
 
 def _read_once(path: Path, *, force: bool) -> tuple[ClusterSecret, ...]:
-    found: list[ClusterSecret] = []
+    secrets: list[ClusterSecret] = []
     for file in (beside(path, NEXT), path):
         if file == path or file.exists():
             try:
                 secret = ClusterSecret.load(file, environment={}, force=force)
             except UserError as error:
                 raise UserError(f"{file} cannot be used: {error.sentence}", remedy=error.remedy) from error
-            if secret not in found:
-                found.append(secret)
-    return tuple(found)
+            if secret not in secrets:
+                secrets.append(secret)
+    return tuple(secrets)

@@ -177,7 +177,7 @@ class LeafIssuer:
         """
         before, self._trusted = self._trusted, (authority, *also_trusted)
         self._contexts = None
-        if not {one.der for one in before} <= {one.der for one in self._trusted}:
+        if not {former.der for former in before} <= {trusted.der for trusted in self._trusted}:
             links, self._links = self._links, WeakSet()
             for link in tuple(links):
                 link.revoke()

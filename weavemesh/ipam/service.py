@@ -37,8 +37,12 @@ class IpamService(Service):
     """Requests about the address ring of a running agent."""
 
     def __init__(self, host: Host) -> None:
-        self.mesh, self.pool, self.membership = host.mesh.core, host.pool, host.membership
-        self.own_name, self.directory, self.domain = Owner(host.identity.name), host.directory, host.config.dns_domain
+        self._mesh, self._pool, self._membership = host.mesh.core, host.pool, host.membership
+        self._own_name, self._directory, self._domain = (
+            Owner(host.identity.name),
+            host.directory,
+            host.config.dns_domain,
+        )
         self._pods = host.service(PodService)
 
     def answers(self) -> Answers:
@@ -58,9 +62,9 @@ class IpamService(Service):
         if request.peer is None:
             return await self._remove_those_without_secret()
         owner = self._member(request.peer)
-        if owner == self.own_name:
+        if owner == self._own_name:
             raise UserError("a host cannot remove itself", remedy="run `weavemesh down --leave` to leave the mesh")
-        view, name = self.mesh.peer(PeerName(owner)), self._title(owner)
+        view, name = self._mesh.peer(PeerName(owner)), self._title(owner)
         if view is not None and view.reachable:
             raise UserError(
                 f"{name} is running, and a running host cannot be removed",
@@ -68,8 +72,8 @@ class IpamService(Service):
                 "`weavemesh secret rotate`",
             )
         await self._change(ipam_crdt.Gone(owner))
-        free_in_s = self.pool.allocator.status().gone.get(owner)
-        count = sum(network.num_addresses for network in self.pool.allocator.owned(owner))
+        free_in_s = self._pool.allocator.status().gone.get(owner)
+        count = sum(network.num_addresses for network in self._pool.allocator.owned(owner))
         if free_in_s is None:
             return Changed(sentences=(f"{name} owns no addresses", *self._targets_of(owner)))
         return Changed(
@@ -81,7 +85,7 @@ class IpamService(Service):
         )
 
     async def _remove_those_without_secret(self) -> Changed:
-        allocator = self.pool.allocator
+        allocator = self._pool.allocator
         await self._change(ipam_crdt.Gone(None))
         gone = allocator.status().gone
         if not gone:
@@ -92,29 +96,29 @@ class IpamService(Service):
 
     async def leave(self, _: Nothing) -> Changed:
         """Leave the mesh. Returns when another peer has taken over all our addresses."""
-        allocator = self.pool.allocator
+        allocator = self._pool.allocator
         if not allocator.ready:
             raise UserError("this host is not in a mesh yet", remedy="run `weavemesh reset` instead")
         if not any(allocator.owned(owner) for owner in self._reachable()):
             raise UserError(
                 "no other host of the mesh can be reached to take over this host's addresses",
                 remedy="run `weavemesh down` to keep them; or run `weavemesh reset` here, and then "
-                f"`weavemesh rmpeer {self.own_name}` on another host",
+                f"`weavemesh rmpeer {self._own_name}` on another host",
             )
         if not allocator.has_left:
             await self._change(ipam_crdt.Leave())
-        if not await self.pool.wait_until(lambda: allocator.has_handed_over, deadline_s=LEAVE_S):
+        if not await self._pool.wait_until(lambda: allocator.has_handed_over, deadline_s=LEAVE_S):
             raise UserError(
                 f"this host has left the mesh, but no other host has taken over its addresses within {LEAVE_S:g} s",
                 remedy="try again; or run `weavemesh reset` here, and then "
-                f"`weavemesh rmpeer {self.own_name}` on another host",
+                f"`weavemesh rmpeer {self._own_name}` on another host",
             )
         return Changed(sentences=("this host has left the mesh; other hosts have its addresses",))
 
     async def lookup(self, request: requests.LookupRequest) -> requests.Holder:
         """Find who has an address, or which address an ident of this host or a name has."""
-        allocations = self.pool.allocator.allocations()
-        address = await address_of(self.directory, self.pool, request.subject)
+        allocations = self._pool.allocator.allocations()
+        address = await address_of(self._directory, self._pool, request.subject)
         ident = next((ident for ident, held in allocations.items() if held == address), None)
         named = {HOST_IDENT: "this host", EXPOSED_IDENT: "this host", **await self._attached()}
         return self._holder(address, ident, title=named.get(ident or ""))
@@ -136,12 +140,9 @@ class IpamService(Service):
                 f"{attached[request.ident]} is a pod on this host and uses its address",
                 remedy="delete the pod; its runtime then releases the address",
             )
-        address = self.pool.address_of(request.ident)
-        self.directory.withdraw(request.ident)
-        try:
-            await self.pool.release(request.ident)
-        except NotDurable as error:
-            raise _not_durable(error) from error
+        address = self._pool.address_of(request.ident)
+        self._directory.withdraw(request.ident)
+        await self._change(ipam_crdt.Release(request.ident))
         sentence = f"{request.ident} has no address" if address is None else f"{address} is free again"
         return Changed(sentences=(sentence,))
 
@@ -154,7 +155,7 @@ class IpamService(Service):
             raise UserError(
                 f"{request.range!r} is not an IPv4 range", remedy="choose one that `weavemesh status ipam` shows"
             ) from error
-        claimants = self.pool.allocator.claimants(network)
+        claimants = self._pool.allocator.claimants(network)
         others = claimants if request.peer is None else (self._member(request.peer),)
         if len(others) != 1:
             raise UserError(
@@ -167,21 +168,20 @@ class IpamService(Service):
 
     async def _allocated(self, ident: str, address: IPv4Address | None) -> requests.Holder:
         try:
-            held = await self.pool.allocate(ident, address, deadline_s=ALLOCATION_DEADLINE_S)
+            held = await self._pool.allocate(ident, address, deadline_s=ALLOCATION_DEADLINE_S)
         except AllocationRefused as refused:
-            problem = in_use(address, self.pool, self.directory, wanted_by=ident) or refused.problem
+            problem = in_use(address, self._pool, self._directory, wanted_by=ident) or refused.problem
             raise UserError.of(problem) from refused
         return self._holder(held, ident)
 
     async def _change(self, event: ipam_crdt.Input) -> None:
-        self.pool.feed(event)
-        await self._durable()
-
-    async def _durable(self) -> None:
         try:
-            await self.pool.durable()
+            await self._pool.change(event)
         except NotDurable as error:
-            raise _not_durable(error) from error
+            raise UserError(
+                f"the change is not on disk yet, so a crash would undo it: {error}",
+                remedy="the agent keeps trying; `weavemesh status` shows when it has succeeded",
+            ) from error
 
     async def _attached(self) -> Mapping[str, str]:
         """The names of this host's pods, by ident."""
@@ -191,51 +191,51 @@ class IpamService(Service):
             raise UserError(f"the pods' interfaces cannot be listed: {error.reason}", remedy="try again") from error
 
     def _refuse_without_ring(self) -> None:
-        if not self.pool.allocator.ready:
+        if not self._pool.allocator.ready:
             raise UserError("there is no address ring yet", remedy="`weavemesh status` shows what this host waits for")
-        if self.pool.allocator.has_left:
+        if self._pool.allocator.has_left:
             raise UserError.of(LEFT)
 
     def _reachable(self) -> set[Owner]:
-        return {Owner(view.name) for view in self.mesh.peers() if view.reachable and view.hops != 0}
+        return {Owner(view.name) for view in self._mesh.peers() if view.reachable and view.hops != 0}
 
     def _member(self, text: str) -> Owner:
         """The peer with this name or nickname, even if it owns nothing. UserError if there is none, or several."""
-        allocator, nicknames = self.pool.allocator, self.membership.nicknames()
-        known = {*allocator.owners(), *(Owner(view.name) for view in self.mesh.peers())}
+        allocator, nicknames = self._pool.allocator, self._membership.nicknames()
+        known = {*allocator.owners(), *(Owner(view.name) for view in self._mesh.peers())}
         if text in known:
             return Owner(text)
         named = sorted(name for name in known if nicknames.get(name) == text) or sorted(
-            name for name in known if relative(text, self.domain) in host_names(name, nicknames.get(name, ""))
+            name for name in known if relative(text, self._domain) in host_names(name, nicknames.get(name, ""))
         )
         # If a host was replaced, the old peer with the same nickname stays known for a long time.
-        found = [name for name in named if allocator.owned(name)] or named
-        if len(found) > 1:
-            raise UserError(f"{text} is the nickname of {self._listed(found)}", remedy="use the name of one of them")
-        if found:
-            return found[0]
-        others = sorted(known - {Owner(self.own_name)})
+        matches = [name for name in named if allocator.owned(name)] or named
+        if len(matches) > 1:
+            raise UserError(f"{text} is the nickname of {self._listed(matches)}", remedy="use the name of one of them")
+        if matches:
+            return matches[0]
+        others = sorted(known - {Owner(self._own_name)})
         raise UserError(
             f"there is no host {text!r} in this mesh",
             remedy=f"the other hosts are {self._listed(others)}" if others else "this host is the only one",
         )
 
     def _targets_of(self, owner: Owner) -> tuple[str, ...]:
-        targets = [view.target for view in self.mesh.targets() if view.peers == (PeerName(owner),)]
+        targets = [view.target for view in self._mesh.targets() if view.peers == (PeerName(owner),)]
         return tuple(f"this host still dials {target}; `weavemesh forget {target}` stops that" for target in targets)
 
     def _holder(self, address: IPv4Address, ident: str | None, *, title: str | None = None) -> requests.Holder:
-        allocator, ula = self.pool.allocator, self.pool.ula
+        allocator, ula = self._pool.allocator, self._pool.ula
         owner = next(
             (owner for owner in allocator.owners() if any(address in block for block in allocator.owned(owner))), None
         )
-        used = self.directory.at(address)
+        used = self._directory.at(address)
         name = used[1].title if used else None
-        if used is not None and owner != self.own_name:
+        if used is not None and owner != self._own_name:
             place = f"{address} belongs to {printable(used[1].title)} on {self._title(used[0])}"
         elif owner is None:
             place = f"{address} does not belong to a known host"
-        elif owner == self.own_name:
+        elif owner == self._own_name:
             place = f"{address} is in a block of this host" + ("" if ident else " and free")
         else:
             place = f"{address} is in a block of {self._title(owner)}"
@@ -244,13 +244,13 @@ class IpamService(Service):
             ipv6=str(embedded_address(ula, address)) if ula else None,
             ident=ident,
             peer=owner,
-            nickname=self.membership.nicknames().get(owner or "", ""),
+            nickname=self._membership.nicknames().get(owner or "", ""),
             name=name,
             sentence=place if ident is None else f"{address} belongs to {title or name or ident} on this host",
         )
 
     def _title(self, owner: str) -> str:
-        return title(nickname=self.membership.nicknames().get(owner), name=owner)
+        return title(nickname=self._membership.nicknames().get(owner), name=owner)
 
     def _listed(self, names: list[str] | list[Owner]) -> str:
         rest = len(names) - NAMED_MAX
@@ -262,10 +262,3 @@ def _address(text: str) -> IPv4Address:
         return IPv4Address(text)
     except ValueError as error:
         raise UserError(f"{text!r} is not an IPv4 address", remedy="write it like 10.32.0.7", exit_status=2) from error
-
-
-def _not_durable(error: NotDurable) -> UserError:
-    return UserError(
-        f"the change is not on disk yet, so a crash would undo it: {error}",
-        remedy="the agent keeps trying; `weavemesh status` shows when it has succeeded",
-    )

@@ -14,14 +14,14 @@ from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.report import PeerStatus, StatusReport
 
 
-def why(report: StatusReport, one: str, other: str, *, names: Mapping[str, str] = {}) -> list[str]:
+def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[str, str] = {}) -> list[str]:
     """Explain the path between two ends. Each is a peer's nickname or name, or the address of a host or pod.
     `names` has the names of addresses.
 
     Raises UserError for an unknown end.
     """
-    start, end = find_peer(report, one), find_peer(report, other)
-    sentences = [_location(one, start, names), _location(other, end, names)]
+    start, end = find_peer(report, start_text), find_peer(report, end_text)
+    sentences = [_location(start_text, start, names), _location(end_text, end, names)]
     if start.name == end.name:
         return [*filter(None, sentences), f"both are on {_title(start)}, so their packets do not leave that host"]
     if start.ourselves or end.ourselves:
@@ -37,11 +37,15 @@ def netcheck(report: StatusReport) -> list[str]:
     removed = removed_peers(report.peers, report.ipam)
     others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
     reached = {peer.name: peer.via for peer in others if peer.via is not None and peer.tunnel == "live"}
-    seen = [one for one in report.router.seen_as if one.peer in reached]
+    seen = [sighting for sighting in report.router.seen_as if sighting.peer in reached]
     own = report.router.own_endpoints
     sentences = [f"this host's own addresses: {', '.join(own) or 'none that others can reach'}"]
-    sentences += [f"{names.get(one.peer, one.peer)} sees this host at {one.endpoint}" for one in seen]
-    sentences.append(_conclusion(own, [one.endpoint for one in seen], peers=len(others), reached=len(reached)))
+    sentences += [
+        f"{names.get(sighting.peer, sighting.peer)} sees this host at {sighting.endpoint}" for sighting in seen
+    ]
+    sentences.append(
+        _conclusion(own, [sighting.endpoint for sighting in seen], peers=len(others), reached=len(reached))
+    )
     direct = sum(via == "direct" for via in reached.values())
     if others:
         rest = f", {len(others) - len(reached)} not at all" if len(reached) < len(others) else ""
@@ -63,8 +67,8 @@ def _conclusion(own: Sequence[str], seen: Sequence[str], *, peers: int, reached:
         if not peers:
             return "there is no other peer yet, so the type of NAT is unknown"
         return "no peer answers this host's packets: a firewall may block UDP, or the other agents are down"
-    by_family = [[one for one in seen if one.startswith("[") == is_ipv6] for is_ipv6 in (False, True)]
-    if all(one in own for one in seen):
+    by_family = [[endpoint for endpoint in seen if endpoint.startswith("[") == is_ipv6] for is_ipv6 in (False, True)]
+    if all(endpoint in own for endpoint in seen):
         return "this host is not behind a NAT"
     if max(len(Counter(family)) for family in by_family) > 1:
         return (
@@ -91,7 +95,7 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
     elif peer.via == "direct":
         sentences = [f"packets to {name} go directly to {peer.endpoint}{details}"]
     else:
-        relay = next((_title(one) for one in report.peers if one.name == peer.via), peer.via)
+        relay = next((_title(known) for known in report.peers if known.name == peer.via), peer.via)
         sentences = [
             f"packets to {name} go through the relay {relay} at {peer.endpoint}, which cannot decrypt them{details}"
         ]

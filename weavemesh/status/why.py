@@ -14,31 +14,31 @@ from weavemesh.status.settled_status import settled_status
 
 
 def explain(
-    client: ApiClient, one: str, other: str | None = None, port: tuple[str, int | None] | None = None
+    client: ApiClient, start: str, destination: str | None = None, port: tuple[str, int | None] | None = None
 ) -> list[str]:
     """The sentences of `weavemesh why`. Each end is the name or address of a peer, pod or container.
 
-    Without `other`, it is this host. `port` is the protocol and the port of the other end.
+    Without `destination`, it is this host. `port` is the protocol and the port of the destination.
     UserError for an unknown end.
     """
     report = settled_status(client)
-    other = other or next(peer.name for peer in report.peers if peer.ourselves)
-    names = ask_names(client, one, other)
-    one, other = (_peer_or_text(report, names, text) for text in (one, other))
+    destination = destination or next(peer.name for peer in report.peers if peer.ourselves)
+    names = ask_names(client, start, destination)
+    start, destination = (_peer_or_text(report, names, text) for text in (start, destination))
     sentences: list[str] = []
     if port is not None:
         protocol, number = port
         judgement = client.ask(
             JUDGE,
             ConnectionRequest(
-                client=_address(report, one), server=_address(report, other), protocol=protocol, port=number
+                client=_address(report, start), server=_address(report, destination), protocol=protocol, port=number
             ),
         )
         sentences += [_decision("egress", judgement.egress), _decision("ingress", judgement.ingress)]
         if not judgement.in_mesh:
             return sentences
     titles: dict[str, str] = {}
-    ends = [_end(client, report, text, titles) for text in (one, other)]
+    ends = [_end(client, report, text, titles) for text in (start, destination)]
     outside = [end for end in ends if end in titles and ip_address(end) not in ip_network(report.ipam.range)]
     if outside:
         return [printable(f"{end} ({titles[end]}) is outside the mesh, so no tunnel leads there") for end in outside]
@@ -48,7 +48,7 @@ def explain(
 def _peer_or_text(report: StatusReport, names: Sequence[NameStatus], text: str) -> str:
     """The name of the peer that the text means, or else the text. Unreachable peers are not among the `names`."""
     peers = peers_called(report, text)
-    is_other = any(found.kind != "host" for found in names_called(names, text, domain=domain_of(report)))
+    is_other = any(name.kind != "host" for name in names_called(names, text, domain=domain_of(report)))
     return peers[0].name if len(peers) == 1 and not is_other else text
 
 
@@ -59,9 +59,9 @@ def _address(report: StatusReport, text: str) -> str:
     )
 
 
-def _decision(direction: str, found: Decision) -> str:
-    answer = "unknown" if found.allowed is None else "allowed" if found.allowed else "denied"
-    return printable("; ".join(filter(None, (f"{direction} is {answer}: {found.sentence}", found.remedy))))
+def _decision(direction: str, decision: Decision) -> str:
+    answer = "unknown" if decision.allowed is None else "allowed" if decision.allowed else "denied"
+    return printable("; ".join(filter(None, (f"{direction} is {answer}: {decision.sentence}", decision.remedy))))
 
 
 def _end(client: ApiClient, report: StatusReport, text: str, names: dict[str, str]) -> str:

@@ -4,31 +4,15 @@ from collections.abc import Sequence
 from ipaddress import IPv4Network
 from random import Random
 
-from ipam_crdt import (
-    Allocate,
-    Allocated,
-    Allocator,
-    Electorate,
-    InitialPeers,
-    Input,
-    MessageReceived,
-    Output,
-    Owner,
-    PeersReachable,
-    Persist,
-    Publish,
-    Refused,
-    RingReceived,
-    Send,
-    StatementReceived,
-)
+import ipam_crdt
+from ipam_crdt import Allocator, Output, Owner, Refused
 from ipam_crdt.block import Block
 from ipam_crdt.ring import Ownership, OwnershipMap
 from ipam_crdt.wire import Statement, encode_statement
 
 ANNE, BERT, CARL, DORA = (Owner(name) for name in ("anne", "bert", "carl", "dora"))
 UNIVERSE = IPv4Network("10.0.0.0/24")
-ALONE = Electorate.addressed(0)
+ALONE = ipam_crdt.Electorate.addressed(0)
 """A single initial peer, which creates a ring at once."""
 FAR = 1e9
 UNIX = 1_800_000_000
@@ -38,7 +22,7 @@ LEASE_S = 1_000
 
 def allocator(
     owner: Owner,
-    electorate: Electorate | None = None,
+    electorate: ipam_crdt.Electorate | None = None,
     *,
     universe: IPv4Network = UNIVERSE,
     subnet: IPv4Network | None = None,
@@ -61,7 +45,7 @@ def allocator(
     )
 
 
-def tell(peer: Allocator, *events: Input, now: float = 0.0) -> list[Output]:
+def tell(peer: Allocator, *events: ipam_crdt.Input, now: float = 0.0) -> list[Output]:
     """Pass some inputs to an allocator, and return the checked outputs."""
     outputs: list[Output] = []
     for event in events:
@@ -72,14 +56,16 @@ def tell(peer: Allocator, *events: Input, now: float = 0.0) -> list[Output]:
 
 def checked(peer: Allocator) -> list[Output]:
     outputs = peer.outputs()
-    assert not any(isinstance(output, Persist) for output in outputs[1:]), "what is promised is persisted first"
+    assert not any(isinstance(output, ipam_crdt.Persist) for output in outputs[1:]), (
+        "what is promised is persisted first"
+    )
     assert peer.outputs() == [], "each output is returned once"
     assert peer.check() == []
     return outputs
 
 
-def answers(outputs: Sequence[Output]) -> list[Allocated | Refused]:
-    return [output for output in outputs if isinstance(output, Allocated | Refused)]
+def answers(outputs: Sequence[Output]) -> list[ipam_crdt.Allocated | Refused]:
+    return [output for output in outputs if isinstance(output, ipam_crdt.Allocated | Refused)]
 
 
 def refusal(outputs: Sequence[Output]) -> str:
@@ -123,21 +109,21 @@ class Mesh:
         )
         self.peers[name] = peer
         self._perform(name, checked(peer))
-        self.tell(name, InitialPeers(self.targets))
+        self.tell(name, ipam_crdt.InitialPeers(self.targets))
         for target in self.targets:
             if not peer.ready and target in self.peers:
-                self.tell(name, RingReceived(target, self.peers[target].state()))
+                self.tell(name, ipam_crdt.RingReceived(target, self.peers[target].state()))
         self._meet()
         self.wait(1.0)
         for source, payload in [*self.statements.items()]:
-            self.tell(name, StatementReceived(source, payload))
+            self.tell(name, ipam_crdt.StatementReceived(source, payload))
 
     def stop(self, name: Owner) -> None:
         """Stop a peer."""
         del self.peers[name]
         self._meet()
 
-    def tell(self, name: Owner, *events: Input) -> list[Output]:
+    def tell(self, name: Owner, *events: ipam_crdt.Input) -> list[Output]:
         """Pass inputs to a peer, and return the answers for its pods. All other outputs go to the other peers."""
         return self._perform(name, tell(self.peers[name], *events, now=self.now))
 
@@ -172,30 +158,30 @@ class Mesh:
 
     def give_space(self, name: Owner) -> IPv4Network:
         """Let a peer that owns nothing ask for a block, and return its range."""
-        self.tell(name, Allocate(name, FAR))
+        self.tell(name, ipam_crdt.Allocate(name, FAR))
         (network,) = self.peers[name].owned(name)
         return network
 
     def _meet(self) -> None:
         for name in self.peers:
-            self.tell(name, PeersReachable(tuple(other for other in self.peers if other != name)))
+            self.tell(name, ipam_crdt.PeersReachable(tuple(other for other in self.peers if other != name)))
 
     def _publish(self, source: Owner, payload: bytes) -> None:
         self.statements[source] = payload
         for name in [*self.peers]:
             if name != source:
-                self.tell(name, StatementReceived(source, payload))
+                self.tell(name, ipam_crdt.StatementReceived(source, payload))
 
     def _perform(self, name: Owner, outputs: list[Output]) -> list[Output]:
         rest: list[Output] = []
         for output in outputs:
             match output:
-                case Persist(snapshot):
+                case ipam_crdt.Persist(snapshot):
                     self.disks[name] = snapshot
-                case Publish(payload):
+                case ipam_crdt.Publish(payload):
                     self._publish(name, payload)
-                case Send(destination, payload) if destination in self.peers:
-                    self.tell(destination, MessageReceived(name, payload))
+                case ipam_crdt.Send(destination, payload) if destination in self.peers:
+                    self.tell(destination, ipam_crdt.MessageReceived(name, payload))
                 case _:
                     rest.append(output)
         return rest

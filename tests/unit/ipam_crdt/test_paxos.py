@@ -5,28 +5,17 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from ipam_crdt import votes
 from ipam_crdt.errors import LocalMisuse, RemoteViolation, SnapshotCorrupt
 from ipam_crdt.paxos import ABSENT_S, FIRST_DELAY_S, PAUSE_S, Election
 from ipam_crdt.types import Owner
-from ipam_crdt.votes import (
-    COUNTER_MAX,
-    JOINING,
-    NO_BALLOT,
-    PARTICIPANTS_MAX,
-    Accepted,
-    Ballot,
-    Decree,
-    Electorate,
-    Vote,
-    decode_votes,
-    encode_votes,
-)
+from ipam_crdt.votes import NO_BALLOT, Accepted, Ballot, Electorate, Vote, encode_votes
 
 A, B, C = Owner("a"), Owner("b"), Owner("c")
 LATEST_S = FIRST_DELAY_S[1] + ABSENT_S
 THREE = Electorate.counted(3)
-DECREE = Decree(bytes(range(16)), (B, C))
-OTHER = Decree(bytes(16), (C,))
+DECREE = votes.Decree(bytes(range(16)), (B, C))
+OTHER = votes.Decree(bytes(16), (C,))
 
 
 def an_election(
@@ -253,7 +242,7 @@ def test_changed_electorate_keeps_the_promises() -> None:
     election = attempting()
     for electorate in (Electorate.counted(5), None):
         again = an_election(electorate=electorate, snapshot=election.state())
-        assert own(again).electorate == (electorate or JOINING)
+        assert own(again).electorate == (electorate or votes.JOINING)
         assert own(again).promised == Ballot(1, A)
         assert own(again).serial > own(election).serial and again.take_news() is not None
 
@@ -285,12 +274,12 @@ def test_two_own_votes_with_one_serial_merge_to_the_greater_promises() -> None:
 def test_joining_peer_withdraws_its_old_vote() -> None:
     election = an_election(electorate=None)
     election.receive(says(A, 5, Ballot(4, B)), 0.0)
-    assert own(election) == Vote(A, 6, JOINING, (A,), Ballot(4, B))
+    assert own(election) == Vote(A, 6, votes.JOINING, (A,), Ballot(4, B))
 
 
 def test_greatest_possible_serial_is_ignored() -> None:
     election = an_election()
-    election.receive(says(A, COUNTER_MAX), 0.0)
+    election.receive(says(A, votes.COUNTER_MAX), 0.0)
     assert own(election).serial == 1
 
 
@@ -299,7 +288,7 @@ def test_known_votes_are_not_sent_again() -> None:
     assert election.take_news() is not None
     assert election.take_news() is None
     election.receive(says(B), 0.0)
-    assert decode_votes(election.take_news() or b"") == election.votes()
+    assert votes.decode_votes(election.take_news() or b"") == election.votes()
     election.receive(says(B), 0.0)
     election.receive(election.state(), 0.0)
     election.receive(encode_votes([]), 0.0)
@@ -321,11 +310,11 @@ def test_votes_of_known_initial_peers_are_kept_beyond_the_limit() -> None:
     election = an_election(Owner("zoe"), Electorate.addressed(1))
     friend = Owner("yves")
     election.set_known([friend], 0.0)
-    crowd = [Owner(f"peer{index:03}") for index in range(PARTICIPANTS_MAX)]
+    crowd = [Owner(f"peer{index:03}") for index in range(votes.PARTICIPANTS_MAX)]
     election.receive(encode_votes([Vote(name, 1, THREE, (name,)) for name in crowd]), 0.0)
     election.receive(encode_votes([Vote(friend, 1, Electorate.addressed(1), (friend,))]), 0.0)
     kept = [vote.name for vote in election.votes()]
-    assert len(kept) == PARTICIPANTS_MAX and kept[-2:] == [friend, "zoe"]
+    assert len(kept) == votes.PARTICIPANTS_MAX and kept[-2:] == [friend, "zoe"]
     assert election.check() == []
     election.take_news()
     election.receive(encode_votes([Vote(name, 1, THREE, (name,)) for name in crowd]), 0.0)

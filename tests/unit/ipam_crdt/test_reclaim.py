@@ -9,21 +9,8 @@ from ipam_crdt.reclaim import ALONE_S, ANY_PEER_DELAY_S
 from ipam_crdt.ring import Ownership
 from ipam_crdt.statements import ORPHANED_LEASES
 from ipam_crdt.wire import GONE_MAX, decode_statement
-from tests.unit.ipam_crdt.peers import (
-    ANNE,
-    BERT,
-    CARL,
-    DORA,
-    FAR,
-    LEASE_S,
-    UNIVERSE,
-    UNIX,
-    Mesh,
-    allocator,
-    answers,
-    refusal,
-    tell,
-)
+from tests.unit.ipam_crdt import peers
+from tests.unit.ipam_crdt.peers import ANNE, BERT, CARL, DORA, FAR, LEASE_S, UNIVERSE, UNIX, Mesh
 
 ALL = Block.of(UNIVERSE)
 LIAR = DORA
@@ -119,7 +106,7 @@ def test_peer_that_comes_back_alone_waits_at_most_a_minute() -> None:
     later(mesh, 3)
     mesh.start(BERT)
     mesh.tell(BERT, Allocate("pod", FAR))
-    assert len(answers(mesh.wait(ALONE_S))) == 1
+    assert len(peers.answers(mesh.wait(ALONE_S))) == 1
 
 
 def test_any_peer_reclaims_blocks_if_the_successors_are_gone() -> None:
@@ -140,12 +127,12 @@ def test_leaving_peer_gives_up_its_blocks_at_once() -> None:
     mesh.tell(BERT, Leave())
     mesh.wait(1.0)
     assert mesh.owners(network) == {ANNE} and mesh[BERT].has_left and mesh[BERT].owned(BERT) == ()
-    assert "has left the mesh" in refusal(mesh.tell(BERT, Allocate("pod", FAR)))
+    assert "has left the mesh" in peers.refusal(mesh.tell(BERT, Allocate("pod", FAR)))
 
 
 def test_peer_without_a_ring_can_leave() -> None:
-    copy = allocator(BERT)
-    tell(copy, Leave())
+    copy = peers.allocator(BERT)
+    peers.tell(copy, Leave())
     assert copy.has_left
 
 

@@ -6,29 +6,15 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+import ipam_crdt.votes
 from ipam_crdt.errors import LocalMisuse, RemoteViolation
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner
-from ipam_crdt.votes import (
-    COUNTER_MAX,
-    FORMAT,
-    JOINING,
-    NAMES_MAX,
-    NO_BALLOT,
-    PARTICIPANTS_MAX,
-    Accepted,
-    Ballot,
-    Decree,
-    Electorate,
-    ElectorateKind,
-    Vote,
-    decode_votes,
-    encode_votes,
-)
+from ipam_crdt.votes import FORMAT, PARTICIPANTS_MAX, Accepted, Ballot, Electorate, Vote, decode_votes, encode_votes
 from ipam_crdt.wire import PAYLOAD_BYTES_MAX
 
 ANNE, BERT = Owner("anne"), Owner("bert")
 THREE = Electorate.counted(3)
-DECREE = Decree(bytes(16), (ANNE, BERT))
+DECREE = ipam_crdt.votes.Decree(bytes(16), (ANNE, BERT))
 PLAIN = Vote(ANNE, 1, THREE, (ANNE,))
 FULL = Vote(BERT, 7, Electorate.addressed(1), (ANNE, BERT), Ballot(4, ANNE), Accepted(Ballot(3, BERT), DECREE))
 
@@ -48,8 +34,8 @@ def test_invalid_number_of_initial_peers_is_rejected(number: int) -> None:
 
 
 def test_electorate_by_addresses_includes_the_peer_itself() -> None:
-    assert Electorate.addressed(2) == Electorate(ElectorateKind.ADDRESSES, 3)
-    assert JOINING.expected == 0
+    assert Electorate.addressed(2) == Electorate(ipam_crdt.votes.ElectorateKind.ADDRESSES, 3)
+    assert ipam_crdt.votes.JOINING.expected == 0
 
 
 @pytest.mark.parametrize("expected", range(1, 9))
@@ -77,12 +63,16 @@ def test_only_the_proposer_asks_for_its_ballot_and_proposal() -> None:
     mine = Vote(ANNE, 1, THREE, (ANNE,), Ballot(4, ANNE), Accepted(Ballot(4, ANNE), DECREE))
     assert (mine.own_ballot, mine.proposal) == (Ballot(4, ANNE), mine.accepted)
     following = replace(mine, name=BERT)
-    assert (following.own_ballot, following.proposal) == (NO_BALLOT, None)
-    assert (PLAIN.own_ballot, PLAIN.proposal, PLAIN.accepted_ballot) == (NO_BALLOT, None, NO_BALLOT)
+    assert (following.own_ballot, following.proposal) == (ipam_crdt.votes.NO_BALLOT, None)
+    assert (PLAIN.own_ballot, PLAIN.proposal, PLAIN.accepted_ballot) == (
+        ipam_crdt.votes.NO_BALLOT,
+        None,
+        ipam_crdt.votes.NO_BALLOT,
+    )
 
 
 def test_names_returns_all_names_of_a_vote() -> None:
-    other = Decree(bytes(16), (Owner("carl"),))
+    other = ipam_crdt.votes.Decree(bytes(16), (Owner("carl"),))
     vote = Vote(ANNE, 1, THREE, (ANNE, BERT), Ballot(2, Owner("dora")), Accepted(Ballot(1, Owner("emil")), other))
     assert vote.names() == {"anne", "bert", "carl", "dora", "emil"}
     assert PLAIN.names() == {"anne"}
@@ -122,7 +112,7 @@ def test_additional_elements_are_ignored() -> None:
     [
         {"name": 2},
         {"serial": 0},
-        {"serial": COUNTER_MAX + 1},
+        {"serial": ipam_crdt.votes.COUNTER_MAX + 1},
         {"kind": "lot"},
         {"expected": 0},
         {"expected": PARTICIPANTS_MAX + 1},
@@ -135,7 +125,7 @@ def test_additional_elements_are_ignored() -> None:
         {"known": [0] * (PARTICIPANTS_MAX + 1)},
         {"promised": None},
         {"promised": [0, 0]},
-        {"promised": [COUNTER_MAX + 1, 0]},
+        {"promised": [ipam_crdt.votes.COUNTER_MAX + 1, 0]},
         {"promised": [1, 0]},
         {"promised": [2, 2]},
         {"accepted": None},
@@ -145,7 +135,7 @@ def test_additional_elements_are_ignored() -> None:
         {"names": ["anne", ""]},
         {"names": ["anne", "b" * (OWNER_LENGTH_MAX + 1)]},
         {"names": ["anne", "b\x1b"]},
-        {"names": [f"peer{index}" for index in range(NAMES_MAX + 1)]},
+        {"names": [f"peer{index}" for index in range(ipam_crdt.votes.NAMES_MAX + 1)]},
         {"ring_id": bytes(15)},
         {"owners": []},
         {"owners": [1, 0]},
@@ -179,16 +169,18 @@ def test_too_long_payload_is_a_violation() -> None:
 
 
 def test_largest_votes_fit_half_a_payload() -> None:
-    names = tuple(Owner(f"{index:0{OWNER_LENGTH_MAX}}") for index in range(NAMES_MAX))
+    names = tuple(Owner(f"{index:0{OWNER_LENGTH_MAX}}") for index in range(ipam_crdt.votes.NAMES_MAX))
     first, last = names[:PARTICIPANTS_MAX], names[-PARTICIPANTS_MAX:]
     votes = tuple(
         Vote(
             name,
-            COUNTER_MAX,
+            ipam_crdt.votes.COUNTER_MAX,
             Electorate.counted(PARTICIPANTS_MAX),
             tuple(sorted({name, *last[1:]})),
-            Ballot(COUNTER_MAX, names[-1]),
-            Accepted(Ballot(COUNTER_MAX, names[-1]), Decree(index.to_bytes(16, "big"), last)),
+            Ballot(ipam_crdt.votes.COUNTER_MAX, names[-1]),
+            Accepted(
+                Ballot(ipam_crdt.votes.COUNTER_MAX, names[-1]), ipam_crdt.votes.Decree(index.to_bytes(16, "big"), last)
+            ),
         )
         for index, name in enumerate(first)
     )

@@ -5,20 +5,9 @@ from ipaddress import IPv4Network
 import msgspec
 import pytest
 
-from ipam_crdt import RemoteViolation
+from ipam_crdt import RemoteViolation, wire
 from ipam_crdt.block import Block
-from ipam_crdt.wire import (
-    GONE_MAX,
-    LEASE_S_MAX,
-    PAYLOAD_BYTES_MAX,
-    RING_FORMAT,
-    SECONDS_MAX,
-    STATEMENT_BLOCKS_MAX,
-    STATEMENT_FORMAT,
-    SUCCESSORS_MAX,
-    decode_ring,
-    decode_statement,
-)
+from ipam_crdt.wire import decode_statement
 
 UNIVERSE = Block.of(IPv4Network("10.0.0.0/16"))
 START = UNIVERSE.start
@@ -34,7 +23,7 @@ RIGHT: dict[str, object] = {
 
 
 def statement(**changed: object) -> bytes:
-    return STATEMENT_FORMAT + msgspec.msgpack.encode([*(RIGHT | changed).values()])
+    return wire.STATEMENT_FORMAT + msgspec.msgpack.encode([*(RIGHT | changed).values()])
 
 
 def test_additional_elements_of_a_statement_are_ignored() -> None:
@@ -47,21 +36,21 @@ def test_additional_elements_of_a_statement_are_ignored() -> None:
     "changed",
     [
         {"ring_id": bytes(15)},
-        {"written_at": SECONDS_MAX},
-        {"lease_s": LEASE_S_MAX + 1},
+        {"written_at": wire.SECONDS_MAX},
+        {"lease_s": wire.LEASE_S_MAX + 1},
         {"lease_s": 0},
         {"successors": [""]},
         {"successors": ["x; run `reboot`"]},
-        {"successors": ["bert"] * (SUCCESSORS_MAX + 1)},
+        {"successors": ["bert"] * (wire.SUCCESSORS_MAX + 1)},
         {"gone": ["x" * 33]},
-        {"gone": ["carl"] * (GONE_MAX + 1)},
+        {"gone": ["carl"] * (wire.GONE_MAX + 1)},
         {"names": []},
-        {"blocks": [[START, 17, SECONDS_MAX, 0]]},
+        {"blocks": [[START, 17, wire.SECONDS_MAX, 0]]},
         {"blocks": [[START + 1, 17, 1, 0]]},
         {"blocks": [[START, 31, 1, 0]]},
         {"blocks": [[START, 15, 1, 0]]},
         {"blocks": [[START, 17, 1, 0], [START, 18, 1, 0]]},
-        {"blocks": [[START + number * 4, 30, 1, 0] for number in range(STATEMENT_BLOCKS_MAX + 1)]},
+        {"blocks": [[START + number * 4, 30, 1, 0] for number in range(wire.STATEMENT_BLOCKS_MAX + 1)]},
     ],
 )
 def test_invalid_statement_is_rejected(changed: dict[str, object]) -> None:
@@ -71,6 +60,8 @@ def test_invalid_statement_is_rejected(changed: dict[str, object]) -> None:
 
 def test_ring_with_gaps_or_too_large_a_payload_is_rejected() -> None:
     with pytest.raises(RemoteViolation, match="gaps"):
-        decode_ring(RING_FORMAT + msgspec.msgpack.encode([bytes(16), *UNIVERSE, ["anne"], [[START, 17, 1, 0]]]))
+        wire.decode_ring(
+            wire.RING_FORMAT + msgspec.msgpack.encode([bytes(16), *UNIVERSE, ["anne"], [[START, 17, 1, 0]]])
+        )
     with pytest.raises(RemoteViolation, match="bytes"):
-        decode_ring(RING_FORMAT + bytes(PAYLOAD_BYTES_MAX))
+        wire.decode_ring(wire.RING_FORMAT + bytes(wire.PAYLOAD_BYTES_MAX))

@@ -26,27 +26,17 @@ from weavemesh.mirror import requests as mirror
 from weavemesh.mirror.requests import MirrorRequest, UnmirrorRequest
 from weavemesh.pods.requests import EXPOSE, HIDE, Exposed, ExposeRequest, PodStatus
 from weavemesh.policy.requests import PolicyStatus
+from weavemesh.status import report
 from weavemesh.status.codes import TARGET_UNREACHABLE
 from weavemesh.status.diagnose import diagnose
-from weavemesh.status.report import (
-    AgentStatus,
-    ConnectionStatus,
-    IpamEntry,
-    IpamGone,
-    IpamPending,
-    IpamStatus,
-    PeerStatus,
-    RouterStatus,
-    StatusReport,
-    TargetStatus,
-)
+from weavemesh.status.report import IpamStatus, PeerStatus, RouterStatus, StatusReport
 from weavemesh.status.requests import REPORT, STATUS
 
 A, B, C, D = "a" * 16, "b" * 16, "c" * 16, "d" * 16
 
 
-def agent_status(*, ready: bool = True, waiting_for: str | None = None) -> AgentStatus:
-    return AgentStatus(
+def agent_status(*, ready: bool = True, waiting_for: str | None = None) -> report.AgentStatus:
+    return report.AgentStatus(
         version="0.1.0",
         name=A,
         nickname="n1",
@@ -140,7 +130,7 @@ def lost_peer() -> PeerStatus:
 
 
 def router() -> RouterStatus:
-    link = ConnectionStatus(
+    link = report.ConnectionStatus(
         outbound=True,
         address="192.0.2.2:6783",
         state="established",
@@ -153,7 +143,9 @@ def router() -> RouterStatus:
     return RouterStatus(
         protocol="weavemesh 1",
         peer_discovery=True,
-        targets=(TargetStatus(address="192.0.2.2:6783", state="connected", peer=B, reason=None, retry_in_s=None),),
+        targets=(
+            report.TargetStatus(address="192.0.2.2:6783", state="connected", peer=B, reason=None, retry_in_s=None),
+        ),
         connections=(
             msgspec.structs.replace(
                 link, outbound=False, address="192.0.2.3:40112", peer=C, nickname="n3", rtt_ms=12.0
@@ -166,7 +158,7 @@ def router() -> RouterStatus:
 def failing_router() -> RouterStatus:
     """With a target that refuses."""
     sound = router()
-    failing = ConnectionStatus(
+    failing = report.ConnectionStatus(
         outbound=True,
         address="host9:6783",
         state="retrying",
@@ -176,7 +168,7 @@ def failing_router() -> RouterStatus:
         since_s=None,
         reason="connection refused",
     )
-    target = TargetStatus(
+    target = report.TargetStatus(
         address="host9:6783",
         state="retrying",
         peer=None,
@@ -188,7 +180,7 @@ def failing_router() -> RouterStatus:
 
 
 def ipam() -> IpamStatus:
-    first = IpamEntry(
+    first = report.IpamEntry(
         peer=A,
         nickname="n1",
         ips=524_288,
@@ -226,8 +218,8 @@ def starved_ipam() -> IpamStatus:
     return msgspec.structs.replace(
         ipam(),
         entries=(msgspec.structs.replace(entries[0], reachable=False), *entries[1:]),
-        pending=(IpamPending(ident="k8s/4567/eth0", reason=STARVED.sentence, waiting_s=8.0, problem=STARVED),),
-        gone=(IpamGone(peer=D, nickname="n4", free_in_s=7200.0),),
+        pending=(report.IpamPending(ident="k8s/4567/eth0", reason=STARVED.sentence, waiting_s=8.0, problem=STARVED),),
+        gone=(report.IpamGone(peer=D, nickname="n4", free_in_s=7200.0),),
     )
 
 

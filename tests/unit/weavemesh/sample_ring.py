@@ -4,9 +4,7 @@ from dataclasses import dataclass, field
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
-from weavemesh.ipam.requests import (
-    Holder,
-)
+from weavemesh.ipam.requests import Holder
 from weavemesh.ipam.service import IpamService
 
 

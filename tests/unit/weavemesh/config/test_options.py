@@ -6,16 +6,8 @@ from pathlib import Path
 import pytest
 
 from weavemesh.base.errors import UserError
-from weavemesh.config.options import (
-    OPTIONS_FILE,
-    Options,
-    environment_options,
-    merge,
-    save_options,
-    save_targets,
-    saved_options,
-    variable,
-)
+from weavemesh.config import options
+from weavemesh.config.options import OPTIONS_FILE, Options, environment_options, save_options, saved_options
 
 ALL = Options(
     targets=("host1", "host2:7000"),
@@ -39,7 +31,7 @@ ALL = Options(
 
 def test_every_option_can_be_a_variable() -> None:
     values = {
-        variable(name): " ".join(value) if isinstance(value, tuple) else "yes" if value is True else str(value)
+        options.variable(name): " ".join(value) if isinstance(value, tuple) else "yes" if value is True else str(value)
         for name, value in ALL.given().items()
     }
     assert environment_options(values) == ALL
@@ -65,7 +57,9 @@ def test_any_other_value_of_a_switch_is_a_usage_error() -> None:
 
 
 def test_merge_takes_each_option_from_the_first_source() -> None:
-    merged = merge(Options(port="1"), Options(port="2", mtu="1400", no_discovery=False), Options(no_discovery=True))
+    merged = options.merge(
+        Options(port="1"), Options(port="2", mtu="1400", no_discovery=False), Options(no_discovery=True)
+    )
     assert merged == Options(port="1", mtu="1400", no_discovery=False)
 
 
@@ -85,9 +79,9 @@ def test_deleting_options_removes_the_file(tmp_path: Path) -> None:
 
 def test_saving_targets_keeps_the_other_options(tmp_path: Path) -> None:
     save_options(tmp_path, Options(targets=("a",), port="7"))
-    save_targets(tmp_path, ["b:1", "c:2"])
+    options.save_targets(tmp_path, ["b:1", "c:2"])
     assert saved_options(tmp_path) == Options(targets=("b:1", "c:2"), port="7")
-    save_targets(tmp_path, [])
+    options.save_targets(tmp_path, [])
     assert saved_options(tmp_path) == Options(port="7")
 
 

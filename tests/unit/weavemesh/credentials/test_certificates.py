@@ -10,13 +10,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from weavemesh.credentials.certificates import (
-    LEAF_RENEWED,
-    CertificateInvalid,
-    LeafIssuer,
-    MembershipAuthority,
-    peer_of,
-)
+from weavemesh.credentials import certificates
+from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority, peer_of
 from weavemesh.credentials.identity import Identity
 
 AUTHORITY = MembershipAuthority.from_seed(bytes(32))
@@ -58,13 +53,15 @@ def test_certificate_with_the_name_of_another_peer_is_refused() -> None:
 
     other = Identity.generate()
     impostor = Impostor(identity_key=Ed25519PrivateKey.generate(), wireguard_seed=bytes(32), nickname="impostor")
-    with pytest.raises(CertificateInvalid, match=f"is for .*{impostor.name}, but its key belongs to {other.name}"):
+    with pytest.raises(
+        certificates.CertificateInvalid, match=f"is for .*{impostor.name}, but its key belongs to {other.name}"
+    ):
         peer_of(leaf_of(impostor).public_bytes(Encoding.DER))
 
 
 @pytest.mark.parametrize("der", [b"", b"\x30\x00", AUTHORITY.der])
 def test_certificate_without_a_name_is_refused(der: bytes) -> None:
-    with pytest.raises(CertificateInvalid):
+    with pytest.raises(certificates.CertificateInvalid):
         peer_of(der)
 
 
@@ -72,7 +69,7 @@ def test_certificate_is_renewed_by_age_and_when_the_clock_is_set_back() -> None:
     now = [NOW]
     issuer = LeafIssuer(identity=Identity.generate(), authority=AUTHORITY, clock=lambda: now[0])
     first = issuer.contexts()
-    now[0] += LEAF_RENEWED.total_seconds() - 1
+    now[0] += certificates.LEAF_RENEWED.total_seconds() - 1
     assert issuer.contexts() is first
     now[0] += 1
     second = issuer.contexts()

@@ -17,14 +17,8 @@ from weavemesh.base.request import Nothing
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.control import address_pool as pool_module
 from weavemesh.directory.model import Entry
-from weavemesh.ipam.requests import (
-    AllocateRequest,
-    ClaimRequest,
-    LookupRequest,
-    ReleaseRequest,
-    RemoveRequest,
-    YieldRequest,
-)
+from weavemesh.ipam import requests
+from weavemesh.ipam.requests import AllocateRequest, LookupRequest, ReleaseRequest, RemoveRequest, YieldRequest
 
 ALONE = Electorate.addressed(0)
 
@@ -187,7 +181,7 @@ def test_addresses_are_allocated_found_and_released() -> None:
         assert (await one.handlers.release(ReleaseRequest(ident="printer"))).sentences == ("printer has no address",)
         free = await one.handlers.lookup(LookupRequest(subject=held.address))
         assert free.sentence == f"{held.address} is in a block of this host and free"
-        claimed = await two.handlers.claim(ClaimRequest(ident="scanner", address=held.address))
+        claimed = await two.handlers.claim(requests.ClaimRequest(ident="scanner", address=held.address))
         assert (claimed.address, claimed.peer) == (held.address, two.identity.name)
 
     with_two(scenario)
@@ -214,11 +208,11 @@ def test_invalid_requests_and_addresses_in_use_are_refused() -> None:
     async def scenario(one: RingPeer, two: RingPeer) -> None:
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.attached["printer"] = "printer"
-        taken = await refused(two.handlers.claim(ClaimRequest(ident="thief", address=held.address)))
+        taken = await refused(two.handlers.claim(requests.ClaimRequest(ident="thief", address=held.address)))
         assert f"is in use at {one.identity.name}(h1)" in taken.sentence
-        outside = await refused(two.handlers.claim(ClaimRequest(ident="far", address="192.0.2.1")))
+        outside = await refused(two.handlers.claim(requests.ClaimRequest(ident="far", address="192.0.2.1")))
         assert outside.sentence == "192.0.2.1 is not in 10.32.0.0/24"
-        assert (await refused(two.handlers.claim(ClaimRequest(ident="x", address="ten")))).exit_status == 2
+        assert (await refused(two.handlers.claim(requests.ClaimRequest(ident="x", address="ten")))).exit_status == 2
         assert "is called 'ten'" in (await refused(one.handlers.lookup(LookupRequest(subject="ten")))).sentence
         assert "not an IPv4 range" in (await refused(one.handlers.yield_range(YieldRequest(range="ten")))).sentence
         assert "uses its address" in (await refused(one.handlers.release(ReleaseRequest(ident="printer")))).sentence

@@ -58,10 +58,10 @@ class MadeUpAgent(DirectClient):
         names = [peer.name for peer in self._peers]
         far = [name for number, name in enumerate(names) if number % 4 == 3][:12]
         paths = tuple(
-            PathStatus(origin=one, peer=other, relay=names[1], reason="both are behind symmetric NATs")
-            for one in far
-            for other in far
-            if one != other and len(names) > 10
+            PathStatus(origin=origin, peer=peer, relay=names[1], reason="both are behind symmetric NATs")
+            for origin in far
+            for peer in far
+            if origin != peer and len(names) > 10
         )
         return diagnose(
             generated_at=1_700_011_520.0,
@@ -102,7 +102,7 @@ class MadeUpAgent(DirectClient):
         return Flows(flows=(flow, outside, denied))
 
     def ring_lookup(self, request: LookupRequest) -> Holder:
-        name = next(one for one in self._names if request.subject in one.addresses)
+        name = next(name for name in self._names if request.subject in name.addresses)
         title = f"{name.namespace}/{name.name}"
         return Holder(
             address=name.addresses[0], ipv6=None, ident=None, peer=name.peer, nickname="", name=title, sentence=""
@@ -110,7 +110,7 @@ class MadeUpAgent(DirectClient):
 
     def policies_judge(self, request: ConnectionRequest) -> Judgement:
         client, server = (
-            next(one for one in self._names if end in one.addresses) for end in (request.client, request.server)
+            next(name for name in self._names if end in name.addresses) for end in (request.client, request.server)
         )
         connection = _end(client), _end(server), request.protocol, request.port
         egress, ingress = (judge(Policies(read(POLICY)), *connection, side) for side in DIRECTIONS)

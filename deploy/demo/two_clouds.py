@@ -67,8 +67,8 @@ def build_internet(lab: Lab) -> tuple[Machine, list[Machine]]:
 
 
 def address_of(host: Machine) -> str:
-    found = json.loads(host.ip("-j", "-4", "address", "show", "dev", "eth0"))
-    return str(found[0]["addr_info"][0]["local"])
+    interfaces = json.loads(host.ip("-j", "-4", "address", "show", "dev", "eth0"))
+    return str(interfaces[0]["addr_info"][0]["local"])
 
 
 def start_agents(demo: Demo, hosts: list[Machine]) -> list[Pod]:
@@ -139,10 +139,10 @@ def measure_throughput(demo: Demo, source: Pod, destination: Pod) -> None:
 def kill_agent(demo: Demo, host: Machine, pods: list[Pod]) -> None:
     """Kill and restart an agent while pods ping each other. No packet may be lost."""
     mine = next(pod for pod in pods if pod.machine is host)
-    other = next(pod for pod in pods if pod.machine is not host)
+    remote = next(pod for pod in pods if pod.machine is not host)
     demo.step(f"kill -9 of the agent on {host.name}, while pods ping {PINGS_PER_SECOND} times a second")
     pid = int(host.status()["agent"]["pid"])
-    with Pings(other, str(mine.ipv4), interval_s=1 / PINGS_PER_SECOND) as pings:
+    with Pings(remote, str(mine.ipv4), interval_s=1 / PINGS_PER_SECOND) as pings:
         pings.wait_for_more()
         host.run("kill", "-9", str(pid))
         wait_until(
@@ -151,7 +151,7 @@ def kill_agent(demo: Demo, host: Machine, pods: list[Pod]) -> None:
         demo.check(host.weavemesh("status", check=False).returncode == 3, "`weavemesh status` says that no agent runs")
         time.sleep(2)
         demo.check(
-            mine.answers(str(other.ipv4)) and mine.answers(str(other.ipv6)),
+            mine.answers(str(remote.ipv4)) and mine.answers(str(remote.ipv6)),
             "pods still reach each other without the agent",
         )
         demo.show(f"{host.name}# weavemesh up\n" + host.weavemesh("up").stdout)

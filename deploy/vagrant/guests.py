@@ -81,7 +81,7 @@ class Host:
 
 def plans(hosts: int) -> list[Plan]:
     """The router and the hosts, as in the Vagrantfile."""
-    found = [Plan("nat", ((INTERNET, ROUTER), (CLOUD_B, ROUTER_OF_B)), (("network.sh", "nat"),))]
+    planned = [Plan("nat", ((INTERNET, ROUTER), (CLOUD_B, ROUTER_OF_B)), (("network.sh", "nat"),))]
     for number in range(1, hosts + 1):
         behind_nat = number % 2 == 0
         address = f"10.77.0.{10 + number}" if behind_nat else f"198.51.100.{10 + number}"
@@ -91,8 +91,8 @@ def plans(hosts: int) -> list[Plan]:
             ("start.sh", "/run/cluster-secret", "-" if behind_nat else address, *([FOUNDER] if number > 1 else [])),
             ("pod.sh", "add", "pod1"),
         )
-        found.append(Plan(f"h{number}", ((CLOUD_B if behind_nat else INTERNET, address),), steps))
-    return found
+        planned.append(Plan(f"h{number}", ((CLOUD_B if behind_nat else INTERNET, address),), steps))
+    return planned
 
 
 def build_wheels() -> None:
@@ -143,7 +143,7 @@ def bring_up(demo: Demo, guests: list[Guest], machines: list[Plan]) -> list[Host
 
 def ping_all(hosts: list[Host]) -> int:
     """The number of pairs of pods that reach each other."""
-    pings = [host.ping(other.pod) for host in hosts for other in hosts]
+    pings = [host.ping(target.pod) for host in hosts for target in hosts]
     return sum(ping.wait(check=False).returncode == 0 for ping in pings)
 
 
@@ -172,11 +172,11 @@ def rotate(demo: Demo, hosts: list[Host]) -> None:
 
 def fail_closed(demo: Demo, hosts: list[Host]) -> None:
     demo.step("Kill the agent on h1, remove its tunnel device, and add default routes for unencrypted packets")
-    guest, other = hosts[0].guest, hosts[2]
+    guest, target = hosts[0].guest, hosts[2]
     guest.run("ip", "route", "replace", "default", "via", ROUTER)
     guest.run("ip", "neigh", "replace", "fe80::1", "lladdr", mac(INTERNET, 1), "dev", "eth0", "nud", "permanent")
     guest.run("ip", "-6", "route", "replace", "default", "via", "fe80::1", "dev", "eth0")
-    addresses = (other.pod, other.ipv6())
+    addresses = (target.pod, target.ipv6())
     pings = [shlex.join(hosts[0].in_pod(*PING, "-c1", "-W1", address)) for address in addresses]
     # This is one script, because systemd starts the agent again after a second.
     script = f"systemctl kill -s KILL weavemesh; ip link del wm0; {pings[0]} & {pings[1]}; wait"
@@ -184,7 +184,7 @@ def fail_closed(demo: Demo, hosts: list[Host]) -> None:
     for address in addresses:
         unreachable = re.search(rf"PING {re.escape(address)}.*?nreachable", shown, re.DOTALL)
         demo.check(unreachable is not None, f"for its pod, {address} is unreachable")
-    wait_until(lambda: hosts[0].reaches(other.pod), seconds=30, what="systemd to start the agent again")
+    wait_until(lambda: hosts[0].reaches(target.pod), seconds=30, what="systemd to start the agent again")
     wait_until(lambda: ping_all(hosts) == len(hosts) ** 2, seconds=30, what="all pods to answer again")
     demo.check(True, "systemd started the agent again, and all pods answer")
 

@@ -33,18 +33,10 @@ from weavemesh.cli.parser import parser
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, run_dir, state_dir
 from weavemesh.cli.shared.targets import normalized
-from weavemesh.config import options_file
+from weavemesh.config import options, options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing
 from weavemesh.config.kept import KEPT, kept_options, last_options
-from weavemesh.config.options import (
-    Options,
-    add_flags,
-    discard_start,
-    environment_options,
-    flag_of,
-    merge,
-    parsed_options,
-)
+from weavemesh.config.options import Options, environment_options, merge, parsed_options
 from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.status.requests import BRIEF, STATUS
@@ -85,7 +77,7 @@ def declare(command: Command) -> None:
     )
     command.add_json()
     command.add_state_dir()
-    add_flags(command)
+    options.add_flags(command)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -199,7 +191,7 @@ def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
 
 def _interrupted(config: AgentConfig) -> None:
     with suppress(UserError):
-        discard_start(config.state_dir)
+        options.discard_start(config.state_dir)
     print_note("stopped the agent again, before it was ready")
 
 
@@ -212,9 +204,9 @@ def _start_service(arguments: argparse.Namespace, written: Options, service: Ser
     if arguments.state_dir and state != state_dir(arguments):
         raise UserError(f"{service.unit.name} has the state folder {state}", remedy="leave out --state-dir")
     arguments.state_dir = str(state)
-    options = _service_options(written, service)
-    config = _prepare(arguments, options, service.environment)
-    if arguments.no_resume and options.targets != written.targets:
+    effective = _service_options(written, service)
+    config = _prepare(arguments, effective, service.environment)
+    if arguments.no_resume and effective.targets != written.targets:
         print_note(f"the hosts in {service.options_place} count in spite of --no-resume; remove them there")
     print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
     service.start(StartRequest(options=written.only(KEPT), no_resume=arguments.no_resume, state_dir=str(state)))
@@ -236,8 +228,8 @@ def _service_options(written: Options, service: Service) -> Options:
             # systemd shows variables in the command without their values.
             words = [word for word in command[command.index("up") :] if "$" not in word]
             own = merge(parsed_options(parser(["up"]).parse_args(words)), own)
-    options = _with_request(own, written.only(KEPT))
-    if names := set(differing(options, wanted=merge(written, options))) - {"targets"}:
+    effective = _with_request(own, written.only(KEPT))
+    if names := set(differing(effective, wanted=merge(written, effective))) - {"targets"}:
         raise UserError(
             f"{service.unit.name} is in charge of the agent, and takes its options from {service.options_place}",
             remedy=f"write {' and '.join(options_file.lines(written.only(names)))} there, then run `weavemesh stop` "
@@ -249,7 +241,7 @@ def _service_options(written: Options, service: Service) -> Options:
             remedy="write the secret to a file that only root can read, name it with --secret-file, and unset the "
             "variable",
         )
-    return options
+    return effective
 
 
 def _with_request(own: Options, requested: Options) -> Options:
@@ -330,7 +322,7 @@ def _compare_with_running(arguments: argparse.Namespace, written: Options, pid: 
     wanted = written if service is None else _service_options(written, service)
     running = last_options(state_dir(arguments))
     names = [name for name in differing(running, wanted=merge(wanted, running.only(KEPT))) if name != "targets"]
-    if changed := [flag_of(name) for name in names if name in wanted.given()]:
+    if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
         raise UserError(
             f"an agent already runs (process {pid}), with another {' and '.join(changed)}",
             remedy="stop it first with `weavemesh stop`, which keeps the tunnels",

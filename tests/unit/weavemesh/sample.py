@@ -20,11 +20,8 @@ from weavemesh.connectivity.requests import WATCH_TUNNELS
 from weavemesh.control.codes import NO_FREE_ADDRESS
 from weavemesh.control.requests import CONNECT, FORGET, RELOAD_SECRETS, ROTATE_KEY, ConnectRequest, ForgetRequest
 from weavemesh.directory.requests import NAMES, NameStatus
-from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
 from weavemesh.flows.requests import FLOW_NEWS, FLOWS
-from weavemesh.mirror import requests as mirror
-from weavemesh.mirror.requests import MirrorRequest, UnmirrorRequest
-from weavemesh.pods.requests import EXPOSE, HIDE, Exposed, ExposeRequest, PodStatus
+from weavemesh.pods.requests import PodStatus
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import report
 from weavemesh.status.codes import TARGET_UNREACHABLE
@@ -264,24 +261,9 @@ def ailing_report() -> StatusReport:
     )
 
 
-class SampleMirrorApi:
-    """Remembers what it was asked."""
-
-    def __init__(self) -> None:
-        self.asked: list[MirrorRequest | UnmirrorRequest] = []
-
-    async def start(self, request: MirrorRequest) -> Changed:
-        self.asked.append(request)
-        return Changed(sentences=("started",))
-
-    async def stop(self, request: UnmirrorRequest) -> Changed:
-        self.asked.append(request)
-        return Changed(sentences=("stopped",))
-
-
 @dataclass
 class SampleAgent(Service):
-    """Answers all requests of the local API, and remembers what it was asked."""
+    """Answers requests of the local API, and remembers what it was asked."""
 
     state: StatusReport = field(default_factory=sound_report)
     readiness: ReadinessLog = field(default_factory=ReadinessLog)
@@ -290,10 +272,7 @@ class SampleAgent(Service):
     ring: SampleRing = field(default_factory=SampleRing)
     policy_api: SamplePolicyApi = field(default_factory=SamplePolicyApi)
     flow_api: SampleFlowApi = field(default_factory=SampleFlowApi)
-    mirror_api: SampleMirrorApi = field(default_factory=SampleMirrorApi)
-    exposed: str | None = None
     named: tuple[NameStatus, ...] = ()
-    added_names: list[NameRequest] = field(default_factory=list)
 
     async def status(self, _) -> StatusReport:
         return self.state
@@ -313,26 +292,8 @@ class SampleAgent(Service):
         problems = () if ok else (Problem(sentence="n3 drops them", remedy="mend n3"),)
         return CheckReport(ok=ok, lines=lines, problems=problems)
 
-    async def expose(self, request: ExposeRequest) -> Exposed:
-        if request.address == "192.0.2.1":
-            raise UserError("192.0.2.1 is not in the range", remedy="ask for another")
-        self.exposed = request.address or self.exposed or "10.32.0.9"
-        return Exposed(addresses=(self.exposed,))
-
-    async def add_name(self, request: NameRequest) -> Changed:
-        self.added_names.append(request)
-        return Changed(sentences=(f"{request.name} is now a name of {request.address}",))
-
-    async def remove_name(self, request: NameRequest) -> Changed:
-        self.added_names = [one for one in self.added_names if one.name != request.name]
-        return Changed(sentences=(f"{request.name} is removed",))
-
     async def names(self, _):
         return self.named
-
-    async def hide(self, _) -> Changed:
-        address, self.exposed = self.exposed, None
-        return Changed(sentences=() if address is None else (f"this host no longer has {address}",))
 
     async def ready(self, poll) -> Readiness:
         return await self.readiness.wait(known=poll.known, wait_s=poll.wait_s)
@@ -364,10 +325,6 @@ class SampleAgent(Service):
             REPORT: self.report,
             WATCH_TUNNELS: self.watch_tunnels,
             CHECK: self.check,
-            EXPOSE: self.expose,
-            HIDE: self.hide,
-            ADD_NAME: self.add_name,
-            REMOVE_NAME: self.remove_name,
             NAMES: self.names,
             READY: self.ready,
             STOP: self.stop,
@@ -377,8 +334,6 @@ class SampleAgent(Service):
             ROTATE_KEY: self.rotate,
             FLOWS: self.flow_api.flows,
             FLOW_NEWS: self.flow_api.news,
-            mirror.START: self.mirror_api.start,
-            mirror.STOP: self.mirror_api.stop,
             **self.ring.answers(),
             **self.policy_api.answers(),
         }

@@ -10,10 +10,9 @@ from weavemesh.ipam.service import IpamService
 
 @dataclass
 class SampleRing:
-    """Records the addresses by ident, and the removed peers."""
+    """Records the addresses by ident."""
 
     held: dict[str, str] = field(default_factory=dict)
-    removed: list[str | None] = field(default_factory=list)
     can_leave: bool = True
 
     answers = IpamService.answers
@@ -21,7 +20,6 @@ class SampleRing:
     async def remove(self, request) -> Changed:
         if request.peer == "busy":
             raise UserError("busy is up", remedy="stop it first")
-        self.removed.append(request.peer)
         return Changed(sentences=(f"{request.peer} is removed",))
 
     async def leave(self, _) -> Changed:

@@ -23,7 +23,7 @@ from gossip.document_sync import DocumentSync
 from gossip.errors import LocalMisuse, RemoteViolation
 from gossip.events import LinkOpened
 from gossip.failure_detector import SILENCE_MAX_S, FailureDetector
-from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX, Link
+from gossip.link import HEARTBEAT_INTERVAL_S, LINKS_MAX, LINKS_PER_PEER_MAX, Link
 from gossip.link_trimmer import LinkTrimmer
 from gossip.record_sync import RecordSync
 from gossip.router import Router
@@ -35,6 +35,11 @@ OURSELVES_REASON = "this is the peer itself"
 
 SELF_LINKS_MAX = 4
 """Links to our own identity at the same time: two for each dial, and one for a clone that dials at the same moment."""
+
+PING_EARLY_S = HEARTBEAT_INTERVAL_S / 2
+"""With a ping that is due, those that are due within this time are sent, too. Soon all go out together, and an idle
+agent wakes once for them. Waking costs more than a ping.
+"""
 
 LINK_US = 2000
 """The work for a new link after its handshake, in microseconds."""
@@ -160,6 +165,7 @@ class LinkManager:
 
     def tick(self, now: float) -> None:
         """Send the pings that are due, suspect silent peers, and close dead and surplus links."""
+        is_ping_due = any(link.is_established and now >= link.ping_due_at() for link in self._links)
         for link in self._links:
             if now >= self.failure_detector.gives_up_at(link):
                 self.close(link, self.failure_detector.close_reason(link, now), now)
@@ -168,7 +174,7 @@ class LinkManager:
                 continue
             if now >= self.failure_detector.suspect_at(link):
                 self.failure_detector.suspect(link, now)
-            if now >= link.ping_due_at():
+            if now >= link.ping_due_at() - (PING_EARLY_S if is_ping_due and not link.suspicion else 0.0):
                 self.ping(link, now)
         for ident, (_, opened_at) in list(self._self_links.items()):
             if now >= opened_at + SILENCE_MAX_S:

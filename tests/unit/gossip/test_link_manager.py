@@ -101,3 +101,18 @@ def test_self_links_are_limited() -> None:
         >> link {SELF_LINKS_MAX + 1} opened to me
         << close {SELF_LINKS_MAX + 1}: this is the peer itself
     """)
+
+
+def test_pings_of_all_links_soon_go_out_together() -> None:
+    conversation = Conversation(discovery=False)
+    for link, peer in enumerate(("ann", "bob", "cat"), start=1):
+        conversation.meet(link, peer, target=f"{peer}:1")
+        conversation.pass_time(0.5)
+    rounds = []
+    while conversation.now < 115:
+        for link in (1, 2, 3):
+            conversation.say(link, wire.Pong(0))
+        conversation.forget()
+        conversation.tick()
+        rounds.append(conversation.page().count(": ping "))
+    assert [count for count in rounds if count][-4:] == [3, 3, 3, 3]

@@ -6,11 +6,15 @@ from contextlib import AbstractContextManager, contextmanager
 from math import inf
 from typing import Final
 
-from gossip import FairBucket, Lineage
+from gossip import UNPROVEN, FairBucket, Lineage
 
 BURST_S: Final = 0.5
 SHARE: Final = 0.005
 """Of a processor core, after the burst. A pass over a thousand peers takes some milliseconds, and causes others."""
+PROVEN_HOSTS, GROWTH_MAX = 25, 8
+"""A pass takes longer in a larger mesh. So for proven hosts, the budget is there once for so many of them, up to a
+limit. When 50 hosts form a mesh, each needs 0.15 s for its passes.
+"""
 
 
 class PassBudget:
@@ -20,6 +24,7 @@ class PassBudget:
         self._time = FairBucket(burst=BURST_S, per_second=SHARE)
         self._next_payer: Lineage = ()
         self._payer: Lineage = ()
+        self._growth = 1.0
         self.due_at = inf
         """On the clock of `now`; infinity if no pass is wanted."""
 
@@ -33,9 +38,10 @@ class PassBudget:
             self.due_at, self._next_payer = due_at, payer
         return is_earlier
 
-    def running(self, now: float) -> AbstractContextManager[None]:
-        """Begin a pass, and count the processor time of a block that does not await."""
+    def running(self, now: float, *, proven: int = 0) -> AbstractContextManager[None]:
+        """Begin a pass, and count the processor time of a block that does not await. `proven` hosts are in the mesh."""
         self.due_at, self._payer, self._next_payer = inf, self._next_payer, ()
+        self._growth = 1.0 if UNPROVEN in self._payer else min(max(1.0, proven / PROVEN_HOSTS), GROWTH_MAX)
         return self.counted(now)
 
     @contextmanager
@@ -45,4 +51,4 @@ class PassBudget:
         try:
             yield
         finally:
-            self._time.spend(self._payer, now, count=time.thread_time() - began)
+            self._time.spend(self._payer, now, count=(time.thread_time() - began) / self._growth)

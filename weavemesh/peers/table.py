@@ -197,7 +197,7 @@ class PeerTable:
         return None if summary is None else summary.nickname
 
     def _call_watchers(self) -> None:
-        with self._passes.running(asyncio.get_running_loop().time()):
+        with self._passes.running(asyncio.get_running_loop().time(), proven=len(self.lineages.answered)):
             self._changes.notify()
 
     def _refresh(self) -> None:

@@ -2,6 +2,10 @@
 
 import asyncio
 from base64 import b32encode
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
 
 from gossip import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, Lineage, PeerName
 from tests.toolkit import simloop
@@ -70,3 +74,19 @@ def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user() -> None:
     assert passes.request(ghost, 0.0) and passes.due_at > 1
     assert not passes.request(None, 0.0), "an unknown cause waits, too"
     assert passes.request((FIRST, ANNE), 0.0) and passes.due_at == 0
+
+
+@pytest.mark.parametrize(
+    ("cause", "proven", "waits"),
+    [((FIRST, ANNE), 300, False), ((FIRST, ANNE), 3, True), ((UNPROVEN, FIRST, MALLORY), 300, True)],
+)
+def test_budget_for_passes_grows_only_with_and_for_proven_hosts(monkeypatch, cause, proven, waits) -> None:
+    """Five passes a second for two minutes, as while 300 hosts restart one after the other. Each takes 8 ms."""
+    monkeypatch.setattr("weavemesh.peers.pass_budget.time", SimpleNamespace(thread_time=count(step=0.008).__next__))
+    passes, delays = PassBudget(), []
+    for now in (number / 5 for number in range(600)):
+        passes.request(cause, now)
+        delays.append(passes.due_at - now)
+        with passes.running(now, proven=proven):
+            pass
+    assert any(delays) == waits

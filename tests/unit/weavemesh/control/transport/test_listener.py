@@ -7,13 +7,13 @@ from contextlib import suppress
 
 import pytest
 
-import weavemesh.control.transport.listener
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import THEIRS, issuer, listening, raw
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event
 from weavemesh.base.supervision import InternalErrors
 from weavemesh.control.transport import connection as connection_module
+from weavemesh.control.transport import listener as limits
 from weavemesh.control.transport.dialer import StreamTransport
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.listener import ControlListener, RefusalLog
@@ -108,12 +108,12 @@ def test_flood_of_silent_connections_does_not_keep_members_out() -> None:
     async def scenario() -> None:
         async with listening() as listener:
             silent = []
-            for _ in range(weavemesh.control.transport.listener.HALF_OPEN_MAX * 3):
+            for _ in range(limits.HALF_OPEN_MAX * 3):
                 silent.append(await asyncio.open_connection("127.0.0.1", listener.port))
-                assert listener.half_open <= weavemesh.control.transport.listener.HALF_OPEN_MAX
+                assert listener.half_open <= limits.HALF_OPEN_MAX
             near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
             far = await listener.accept()
-            assert listener.half_open <= weavemesh.control.transport.listener.HALF_OPEN_MAX
+            assert listener.half_open <= limits.HALF_OPEN_MAX
             assert listener.refusals()[0].code is Failure.BUSY
             for _, writer in silent:
                 writer.transport.abort()
@@ -141,8 +141,8 @@ def test_silent_connections_are_closed_before_a_started_handshake() -> None:
         async with listening() as listener, raw(listener.port) as (reader, writer):
             writer.write(b"\x16")  # the first byte of a handshake
             await writer.drain()
-            silent = await crowd(listener.port, weavemesh.control.transport.listener.HALF_OPEN_MAX * 2)
-            await until(lambda: len(listener.refusals()) > weavemesh.control.transport.listener.HALF_OPEN_MAX)
+            silent = await crowd(listener.port, limits.HALF_OPEN_MAX * 2)
+            await until(lambda: len(listener.refusals()) > limits.HALF_OPEN_MAX)
             assert "127.0.0.1" not in {refusal.host for refusal in listener.refusals()}
             writer.write(b"no handshake")
             async with asyncio.timeout(10):
@@ -158,11 +158,11 @@ def test_silent_connections_are_closed_before_a_started_handshake() -> None:
 def test_stuck_handshakes_leave_room_for_new_connections() -> None:
     async def scenario() -> None:
         async with listening() as listener:
-            stuck = await crowd(listener.port, weavemesh.control.transport.listener.HALF_OPEN_MAX, said=b"\x16")
-            await until(lambda: listener.half_open == weavemesh.control.transport.listener.HALF_OPEN_MAX)
+            stuck = await crowd(listener.port, limits.HALF_OPEN_MAX, said=b"\x16")
+            await until(lambda: listener.half_open == limits.HALF_OPEN_MAX)
             async with raw(listener.port):
-                stuck += await crowd(listener.port, weavemesh.control.transport.listener.SILENT_MIN // 2)
-                await until(lambda: len(listener.refusals()) > weavemesh.control.transport.listener.SILENT_MIN // 2)
+                stuck += await crowd(listener.port, limits.SILENT_MIN // 2)
+                await until(lambda: len(listener.refusals()) > limits.SILENT_MIN // 2)
                 assert "127.0.0.1" not in {refusal.host for refusal in listener.refusals()}
             for one in stuck:
                 one.transport.abort()
@@ -243,10 +243,10 @@ def test_closed_listener_closes_links_that_were_not_accepted() -> None:
 def test_refusals_and_their_log_entries_are_limited(caplog: pytest.LogCaptureFixture) -> None:
     refusals = RefusalLog()
     with caplog.at_level(logging.INFO):
-        for number in range(weavemesh.control.transport.listener.REFUSALS_MAX * 2):
+        for number in range(limits.REFUSALS_MAX * 2):
             for _ in range(2):
                 refusals.add(f"2001:db8::{number:x}", LinkFailed("garbage", Failure.NOT_WEAVEMESH))
-    assert len(refusals.all()) == weavemesh.control.transport.listener.REFUSALS_MAX
-    assert refusals.all()[-1].host == f"2001:db8::{weavemesh.control.transport.listener.REFUSALS_MAX * 2 - 1:x}"
+    assert len(refusals.all()) == limits.REFUSALS_MAX
+    assert refusals.all()[-1].host == f"2001:db8::{limits.REFUSALS_MAX * 2 - 1:x}"
     assert refusals.all()[-1].times == 2
-    assert len(refusals_logged(caplog)) == weavemesh.control.transport.listener.LOG_LINES_MAX
+    assert len(refusals_logged(caplog)) == limits.LOG_LINES_MAX

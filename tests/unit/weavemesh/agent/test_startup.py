@@ -15,18 +15,8 @@ from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.fake_tunnel import FakeKernel
 from tests.unit.weavemesh.sample_views import summary, view
 from tests.unit.weavemesh.tunnel.overlay_sample import peer, plan_input
-from weavemesh.agent.startup import (
-    MESH_FILE,
-    RELAY_FILE,
-    open_allocator,
-    open_mesh,
-    open_mtus,
-    open_relay,
-    refuse_changed_ipv6_range,
-    refuse_overlap,
-    refuse_wrong_secret,
-    settle_ipv6_range,
-)
+from weavemesh.agent import startup
+from weavemesh.agent.startup import MESH_FILE, open_allocator, open_relay, refuse_wrong_secret, settle_ipv6_range
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.state_folder import FILE_BYTES_MAX, StateFolder, seal
@@ -68,11 +58,11 @@ def snapshot(name: str = IDENTITY.name, universe: str = "10.32.0.0/12") -> bytes
 def test_path_mtus_are_restored_from_the_routes(device: int, shown: tuple[int, int, int]) -> None:
     async def scenario() -> None:
         fake = FakeKernel(interface="wm0", clock=lambda: 0.0)
-        none = await open_mtus(fake, device_mtu=device)
+        none = await startup.open_mtus(fake, device_mtu=device)
         assert none.mtu(ProbeName(peer(2).name), known_ranges(2)) == unproven_mtu(device)
         wish = plan_input({2: "10.33.0.0/24", 3: "10.34.0.0/24"}, peer(2), peer(3), mtu=device)
         await fake.apply(plan(replace(wish, mtus={peer(2).name: device, peer(3).name: 1232})))
-        mtus = await open_mtus(fake, device_mtu=device)
+        mtus = await startup.open_mtus(fake, device_mtu=device)
         assert tuple(mtus.mtu(ProbeName(peer(number).name), known_ranges(number)) for number in (2, 3, 4)) == shown
 
     asyncio.run(scenario())
@@ -121,7 +111,9 @@ def test_unusable_mesh_file_is_ignored(tmp_path: Path, content: bytes | None) ->
     with StateFolder.open(tmp_path) as folder:
         if content is not None:
             write_private(tmp_path / MESH_FILE, content, overwrite=True)
-        mesh = open_mesh(config(), IDENTITY, AcceptedSecrets(ClusterSecret.generate()), folder, epoch=1, now=0.0)
+        mesh = startup.open_mesh(
+            config(), IDENTITY, AcceptedSecrets(ClusterSecret.generate()), folder, epoch=1, now=0.0
+        )
         assert [peer.name for peer in mesh.peers()] == [IDENTITY.name]
         folder.write(MESH_FILE, mesh.snapshot())
         assert folder.read(MESH_FILE) == mesh.snapshot(), "it is replaced"
@@ -136,9 +128,9 @@ def test_relay_state_is_restored_unless_it_is_damaged(tmp_path: Path) -> None:
         autosave.changed()
         await autosave.save_now()
         assert open_relay(config(), folder)[0].last_nonces() == {"a": 2**63}
-        (tmp_path / f"{RELAY_FILE}.copy").unlink()
+        (tmp_path / f"{startup.RELAY_FILE}.copy").unlink()
         for damaged in (b"torn", seal(b"no mapping")):
-            write_private(tmp_path / RELAY_FILE, damaged, overwrite=True)
+            write_private(tmp_path / startup.RELAY_FILE, damaged, overwrite=True)
             assert open_relay(config(), folder)[0].last_nonces() == {}
 
     with StateFolder.open(tmp_path) as folder:
@@ -146,9 +138,9 @@ def test_relay_state_is_restored_unless_it_is_damaged(tmp_path: Path) -> None:
 
 
 def test_range_that_overlaps_a_route_is_refused() -> None:
-    refuse_overlap((), IPv4Network("10.32.0.0/12"))
+    startup.refuse_overlap((), IPv4Network("10.32.0.0/12"))
     with pytest.raises(UserError, match=r"overlaps this host's route 10.36.0.0/16 dev eth0"):
-        refuse_overlap(("10.36.0.0/16 dev eth0",), IPv4Network("10.32.0.0/12"))
+        startup.refuse_overlap(("10.36.0.0/16 dev eth0",), IPv4Network("10.32.0.0/12"))
 
 
 def target(text: str) -> TargetView:
@@ -179,9 +171,9 @@ def test_ipv6_range_of_other_peers_only_matters_at_the_first_start(tmp_path: Pat
             settle_ipv6_range(chosen, folder, [publishing["fd00:2::/96"]])
         with pytest.raises(UserError, match="start this host without --ipalloc-range6"):
             settle_ipv6_range(chosen, folder, [publishing[""]])
-        refuse_changed_ipv6_range(other, folder)  # the refused starts have stored nothing
+        startup.refuse_changed_ipv6_range(other, folder)  # the refused starts have stored nothing
         settle_ipv6_range(chosen, folder, [publishing["fd00:1::/96"], publishing["fd00:2::/96"]])
         settle_ipv6_range(chosen, folder, [publishing["fd00:2::/96"]])
-        refuse_changed_ipv6_range(chosen, folder)
+        startup.refuse_changed_ipv6_range(chosen, folder)
         with pytest.raises(UserError, match="start it with --ipalloc-range6 fd00:1::/96 again"):
-            refuse_changed_ipv6_range(other, folder)
+            startup.refuse_changed_ipv6_range(other, folder)

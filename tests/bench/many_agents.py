@@ -209,16 +209,16 @@ def form(scene: Scene) -> None:
     )
 
 
-def measure_names(scene: Scene) -> None:
+def measure_names(scene: Scene, numbers: range, when: str) -> None:
     """The time from the answer to the runtime until the name of a new container resolves on all hosts."""
     took = []
     clients = {site.machine.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) for site in scene.sites}
     for client in clients:
         client.settimeout(5)
         client.connect(("169.254.1.1", 53))
-    for number in range(5):
+    for number in numbers:
         wire = make_query(f"pod{number}.mesh.internal", "A").to_wire()
-        scene.sites[number].machine.add_pod(f"pod{number}")
+        scene.sites[number % len(scene.sites)].machine.add_pod(f"pod{number}")
         begin, waiting = time.monotonic(), set(clients)
         while waiting:
             for client in tuple(waiting):
@@ -229,7 +229,7 @@ def measure_names(scene: Scene) -> None:
     for client in clients:
         client.close()
     print(
-        f"  a new name resolves on all hosts after            {median(took):.2f} s median, {max(took):.2f} s at worst",
+        f"  a new name resolves on all hosts, {when:<16}{median(took):.2f} s median, {max(took):.2f} s at worst",
         flush=True,
     )
 
@@ -351,8 +351,10 @@ def main() -> None:
         scene = Scene(lab, count, Path(logs))
         print(f"{count} agents", flush=True)
         form(scene)
-        measure_names(scene)
+        # Tunnels are still being set up then, and the first question loads the DNS server of each agent.
+        measure_names(scene, range(5), "at the start")
         measure_steady(scene, steady_s)
+        measure_names(scene, range(5, 10), "later")
         measure_failure(scene)
         if busy_s:
             measure_false_alarms(scene, busy_s)

@@ -61,8 +61,3 @@ def without_consequences(problems: Iterable[Problem]) -> tuple[Problem, ...]:
         return any(not subject or problem.subject in ("", subject) for subject in causes)
 
     return tuple(problem for problem in distinct if not is_hidden(problem))
-
-
-def plain(failures: Iterable[str | Problem]) -> list[Problem]:
-    """For the parts that still report sentences with their remedy."""
-    return [failure if isinstance(failure, Problem) else Problem(sentence=failure, remedy="") for failure in failures]

@@ -7,5 +7,3 @@ HOST_PREFIX: Final = "wmv"
 """The name of the host's end of each pod's veth pair begins with this."""
 POD_LINK: Final = re.compile(rf"{HOST_PREFIX}[0-9a-f]{{10}}")
 """The whole name of the host's end."""
-MIRROR_PREFIX: Final = "wmm"
-"""The names of the interfaces through which copies of packets leave this host begin with this."""

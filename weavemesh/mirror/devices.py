@@ -18,14 +18,14 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.linux import rtnetlink
-from weavemesh.linux.interface_names import MIRROR_PREFIX
 from weavemesh.linux.rtnetlink import RouteSocket, VethPeer
 from weavemesh.linux.sysctl import PROC_SYS
 
 VXLAN_PORT: Final = 4789
 """RFC 7348, as in AWS Traffic Mirroring."""
 
-_NAME: Final = re.compile(rf"{MIRROR_PREFIX}[0-9a-f]{{8}}")
+_PREFIX: Final = "wmm"
+_NAME: Final = re.compile(rf"{_PREFIX}[0-9a-f]{{8}}")
 _MTU_MAX: Final = 65535
 """Of a veth pair. Copies are never too large for it."""
 _ENTRY_MAC, _EXIT_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
@@ -60,7 +60,7 @@ def make(collector: IPv4Address, own: IPv4Address) -> Exit:
 
     `own` is the address of this host in the mesh.
     """
-    name, alias = f"{MIRROR_PREFIX}{int(collector):08x}", f"copies of packets, from {own} to {collector}"
+    name, alias = f"{_PREFIX}{int(collector):08x}", f"copies of packets, from {own} to {collector}"
     entry, veth = f"{name}-in", f"{name}-out"
     with open("/proc/thread-self/ns/net") as here, RouteSocket() as netlink:
         link = netlink.link(name)

@@ -15,6 +15,8 @@ READERS = {
     *("replace", "removeprefix", "removesuffix"),
 }
 PATTERN_READERS = {"search", "match", "fullmatch", "findall", "finditer", "sub"}
+NOT_OUR_SENTENCES = {"error.split(UserError)", "_OUR_FAILURE.search(container.state.error)"}
+"""A group of exceptions, and a text of dockerd."""
 
 
 def is_text(node):
@@ -42,7 +44,7 @@ def reads_words(node):
 
 
 def breaches(source):
-    return [ast.unparse(node) for node in ast.walk(ast.parse(source)) if reads_words(node)]
+    return {ast.unparse(node) for node in ast.walk(ast.parse(source)) if reads_words(node)} - NOT_OUR_SENTENCES
 
 
 def test_no_code_reads_the_words_of_a_sentence():

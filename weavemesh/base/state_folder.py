@@ -19,18 +19,10 @@ from logging import WARNING
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
+from weavemesh.base import private_file
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.private_file import (
-    PRIVATE_FOLDER_MODE,
-    PRIVATE_MODE,
-    Unusable,
-    make_folder,
-    read_private,
-    sweep,
-    unwritable,
-    write_private,
-)
+from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, PRIVATE_MODE, Unusable, unwritable, write_private
 
 T = TypeVar("T")
 
@@ -180,7 +172,7 @@ def _newer(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:
 
 def _content(path: Path) -> bytes | None:
     try:
-        return read_private(path, what="the state", bytes_max=FILE_BYTES_MAX)
+        return private_file.read_private(path, what="the state", bytes_max=FILE_BYTES_MAX)
     except Unusable as error:
         raise SealBroken(error.sentence) from error
 
@@ -237,10 +229,10 @@ class StateFolder:
         If others can access the folder, its mode is changed. Its files are private in any case. UserError if another
         agent uses the folder, if it belongs to another user, or if it cannot be created.
         """
-        make_folder(path, mode=PRIVATE_FOLDER_MODE)
+        private_file.make_folder(path, mode=PRIVATE_FOLDER_MODE)
         _close_to_others(path)
         folder = cls(path, _lock(path))
-        sweep(path)
+        private_file.sweep(path)
         _drop_outdated_copies(path)
         return folder
 

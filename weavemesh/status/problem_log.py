@@ -1,4 +1,4 @@
-"""Logs the problems that begin and end, but not those that pass at once."""
+"""Logs each problem that a report shows, and its end. One that comes and goes all the time is logged once."""
 
 from collections.abc import Iterable
 from logging import INFO, WARNING
@@ -7,31 +7,23 @@ from typing import Final
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 
-LASTS_S: Final = 30.0
-"""A problem is logged when all reports have had it for so long, and its end when none has. Hosts that start or restart
-are connected sooner."""
+ENDED_S: Final = 30.0
+"""A problem has ended when no report has had it for so long."""
 
 
 class ProblemLog:
     """Knows a problem by its code and subject, because its sentence may change with time."""
 
     def __init__(self) -> None:
-        self._logged: set[tuple[str, str]] = set()
-        self._differs_since: dict[tuple[str, str], float] = {}
-        """Since when the reports say something else than the log."""
+        self._seen_at: dict[tuple[str, str], float] = {}
 
-    def update(self, problems: Iterable[Problem], now: float) -> None:
-        """Note the problems of a new report."""
-        present = {(problem.code, problem.subject): problem for problem in problems}
-        differing = sorted(present.keys() ^ self._logged)
-        self._differs_since = {key: self._differs_since.get(key, now) for key in differing}
-        for key in differing:
-            if now - self._differs_since[key] < LASTS_S:
-                continue
-            del self._differs_since[key]
-            self._logged ^= {key}
-            code, subject = key
-            if key in present:
-                log(WARNING, Event.PROBLEM, code=code, subject=subject or None, reason=present[key])
-            else:
-                log(INFO, Event.PROBLEM_ENDED, code=code, subject=subject or None)
+    def update(self, problems: Iterable[Problem], now: float, *, is_starting: bool) -> None:
+        """Note the problems of a new report. While hosts start, problems are expected and are no warnings."""
+        for problem in problems:
+            if (problem.code, problem.subject) not in self._seen_at:
+                level = INFO if is_starting else WARNING
+                log(level, Event.PROBLEM, code=problem.code, subject=problem.subject or None, reason=problem)
+            self._seen_at[problem.code, problem.subject] = now
+        for code, subject in [key for key, seen_at in self._seen_at.items() if now - seen_at >= ENDED_S]:
+            del self._seen_at[code, subject]
+            log(INFO, Event.PROBLEM_ENDED, code=code, subject=subject or None)

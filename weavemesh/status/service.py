@@ -28,7 +28,7 @@ from weavemesh.pods.requests import PodStatus
 from weavemesh.pods.service import PodService
 from weavemesh.status import collect, host_requirements
 from weavemesh.status.codes import PODS_UNREADABLE
-from weavemesh.status.connecting import Connecting
+from weavemesh.status.connecting import Connecting, is_connecting
 from weavemesh.status.diagnose import diagnose
 from weavemesh.status.problem_log import ProblemLog
 from weavemesh.status.ranking import Ranking
@@ -118,7 +118,7 @@ class StatusService(Service):
             excess=self._peers.excess.problems(),
             findings=findings,
         )
-        self._log.update(report.problems, known.now)
+        self._log.update(report.problems, known.now, is_starting=not report.agent.ready or is_connecting(report))
         return replace(report, connecting_s=self._connecting.duration_s(report, known.now))
 
     async def _reported_problems(self) -> list[Problem]:

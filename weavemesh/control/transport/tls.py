@@ -124,10 +124,10 @@ class TlsChannel:
             if self._ssl.selected_alpn_protocol() == WIRE_PROTOCOL:
                 return LinkFailed(_OTHER_SECRET, Failure.WRONG_SECRET)
             return LinkFailed(_NO_MEMBER, Failure.NOT_WEAVEMESH)
-        reason = error.reason or type(error).__name__
-        if reason in _ALERTS:
-            return LinkFailed(*_ALERTS[reason])
-        what = reason.replace("_", " ").lower()
+        name = error.reason or type(error).__name__
+        if name in _ALERTS:
+            return LinkFailed(*_ALERTS[name])
+        what = name.replace("_", " ").lower()
         if self.peer is None:
             return LinkFailed(f"it does not speak weavemesh's TLS ({what})", Failure.NOT_WEAVEMESH)
         return LinkFailed(f"the link's encryption failed ({what})", Failure.LOST)

@@ -172,7 +172,7 @@ def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse():
 
 
 def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog, monkeypatch):
-    monkeypatch.setattr(problem_log, "LASTS_S", 0)
+    monkeypatch.setattr(problem_log, "ENDED_S", 1e-9)
 
     async def scenario(host, ask):
         report = await ask(STATUS)

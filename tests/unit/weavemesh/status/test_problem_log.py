@@ -1,27 +1,26 @@
-"""The log has the problems that last."""
+"""The log has the beginning and the end of each problem."""
 
 import pytest
 
-from weavemesh.base.logs import Event
-from weavemesh.status import problem_log
 from weavemesh.status.codes import PEER_UNREACHABLE
+from weavemesh.status.problem_log import ENDED_S, ProblemLog
 
 
 @pytest.mark.parametrize(
     ("reports", "events"),
     [
-        ("xx....", []),
-        ("x.x.x.x.x.x.", []),
-        ("xxxx.x.xx.xxxx", [Event.PROBLEM]),
-        ("xxxx....xxxx", [Event.PROBLEM, Event.PROBLEM_ENDED, Event.PROBLEM]),
+        ("....", []),
+        ("xxxxx", ["problem"]),
+        ("x.x..x.x", ["problem"]),
+        ("x...x", ["problem", "problem-ended", "problem"]),
     ],
 )
-def test_only_lasting_changes_are_logged(reports, events, monkeypatch):
-    """A report with the problem is an x. Four in a row span LASTS_S."""
-    logged = []
-    monkeypatch.setattr(problem_log, "log", lambda _, event, **fields: logged.append((event, fields["code"])))
-    log = problem_log.ProblemLog()
-    for number, report in enumerate(reports):
-        problems = [PEER_UNREACHABLE(f"last seen {number} s ago", remedy="")] if report == "x" else []
-        log.update(problems, number * problem_log.LASTS_S / 3)
-    assert logged == [(event, "peer-unreachable") for event in events]
+def test_problem_is_logged_once_until_it_has_ended(caplog, reports, events):
+    log = ProblemLog()
+    with caplog.at_level("INFO", "weavemesh"):
+        for number, report in enumerate(reports):
+            problems = [PEER_UNREACHABLE(f"last seen {number} s ago", remedy="")] if report == "x" else []
+            log.update(problems, number * ENDED_S / 3, is_starting=False)
+    assert [(record.msg, record.fields["code"]) for record in caplog.records] == [
+        (event, "peer-unreachable") for event in events
+    ]

@@ -2,13 +2,12 @@
 
 import os
 import signal
-from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.toolkit.agent import logged_internal_errors, share_secret
-from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab, Machine
+from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
 from tests.toolkit.simulator import seed_count
 from weavemesh.base import supervision
 
@@ -29,7 +28,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(autouse=True)
-def _no_internal_errors(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _no_internal_errors(request, monkeypatch):
     """The agent survives unexpected exceptions. A test must not, unless it has the fixture `internal_errors`."""
     errors = supervision.InternalErrors()
     monkeypatch.setattr(supervision, "errors", errors)
@@ -38,12 +37,12 @@ def _no_internal_errors(request: pytest.FixtureRequest, monkeypatch: pytest.Monk
 
 
 @pytest.fixture
-def internal_errors() -> supervision.InternalErrors:
+def internal_errors():
     """Those of this test, which causes some on purpose."""
     return supervision.errors
 
 
-def _lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
+def _lab(request):
     if os.geteuid() != 0:
         pytest.skip("needs root: network namespaces")
     if not (BIN / "weavemesh").exists() or not CNI_PLUGIN.exists():
@@ -62,7 +61,7 @@ module_lab = pytest.fixture(_lab, scope="module", name="module_lab")
 
 
 @pytest.fixture
-def pair(lab: Lab) -> tuple[Machine, Machine]:
+def pair(lab):
     """Two hosts on one wire, with the same secret: `one` is 192.0.2.1, `other` 192.0.2.2. No agent runs."""
     one, other = lab.machine("one"), lab.machine("other")
     lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
@@ -71,7 +70,7 @@ def pair(lab: Lab) -> tuple[Machine, Machine]:
 
 
 @pytest.fixture
-def trio(lab: Lab) -> tuple[Machine, Machine, Machine]:
+def trio(lab):
     """Three hosts on one switch, 192.0.2.1 to 192.0.2.3, with the same secret. No agent runs."""
     one, two, three = lab.lan("one", "two", "three")
     share_secret(one, two, three)

@@ -28,7 +28,7 @@ BREACHES = {
 }
 
 
-def lint(folder: Path) -> subprocess.CompletedProcess[str]:
+def lint(folder):
     return subprocess.run(
         [LINT_IMPORTS, "--no-cache"],
         cwd=folder,
@@ -40,7 +40,7 @@ def lint(folder: Path) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.fixture
-def tree(tmp_path: Path) -> Path:
+def tree(tmp_path):
     """A copy of the source that a test may change."""
     for package in IMPORTED:
         shutil.copytree(PROJECT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
@@ -48,13 +48,13 @@ def tree(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_import_contracts_hold(tree: Path) -> None:
+def test_import_contracts_hold(tree):
     result = lint(tree)
     assert result.returncode == 0, result.stdout
 
 
 @pytest.mark.parametrize("breach", BREACHES)
-def test_each_forbidden_import_is_found(tree: Path, breach: str) -> None:
+def test_each_forbidden_import_is_found(tree, breach):
     file, line = BREACHES[breach]
     with (tree / file).open("a") as module:
         module.write(line)

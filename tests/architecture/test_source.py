@@ -14,12 +14,12 @@ NAMES = [str(path.relative_to(PROJECT)) for path in MODULES]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_module_has_a_docstring(name: str) -> None:
+def test_module_has_a_docstring(name):
     assert ast.get_docstring(ast.parse((PROJECT / name).read_text()))
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_private_names_are_not_imported(name: str) -> None:
+def test_private_names_are_not_imported(name):
     imports = [node for node in ast.walk(ast.parse((PROJECT / name).read_text())) if isinstance(node, ast.ImportFrom)]
     private = [
         alias.name
@@ -33,7 +33,7 @@ def test_private_names_are_not_imported(name: str) -> None:
     assert not [name for name in private if not name.startswith("__")]
 
 
-def test_no_registry_address_and_no_home_directory_in_the_project() -> None:
+def test_no_registry_address_and_no_home_directory_in_the_project():
     ends = (".py", ".md", ".toml", ".txt", ".sh", ".c", ".yaml", ".conflist", "Makefile", "Dockerfile")
     forbidden = ("://pypi", "files.pythonhosted" + ".org", "://registry" + ".", "deb.debian" + ".org", "/home" + "/")
     skipped = (".git", ".venv", "build")
@@ -45,7 +45,7 @@ def test_no_registry_address_and_no_home_directory_in_the_project() -> None:
         assert not found, f"{inside}: {found}"
 
 
-def test_no_test_imports_another() -> None:
+def test_no_test_imports_another():
     """Shared code is in tests/toolkit, or in a module of its own beside the tests."""
     for path in (PROJECT / "tests").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -56,13 +56,13 @@ def test_no_test_imports_another() -> None:
                 assert not shared, f"{path.relative_to(PROJECT)} imports {shared}"
 
 
-def test_no_function_is_used_that_builds_of_python_lack() -> None:
+def test_no_function_is_used_that_builds_of_python_lack():
     """conda-forge builds Python for old C libraries and kernels."""
     lacking = re.compile(r"\b(?:os|signal)\.(?:memfd_create|pidfd_\w+|eventfd|getrandom|copy_file_range|timerfd_\w+)\(")
     assert not [name for name in NAMES if lacking.search((PROJECT / name).read_text())]
 
 
-def test_families_of_types_are_imported_as_a_module() -> None:
+def test_families_of_types_are_imported_as_a_module():
     """The `__init__` of a pure package lists what the package offers."""
     paths = [path for path in (*MODULES, *(PROJECT / "tests").rglob("*.py")) if path.name != "__init__.py"]
     long_imports = [
@@ -74,7 +74,7 @@ def test_families_of_types_are_imported_as_a_module() -> None:
     assert not long_imports
 
 
-def test_files_that_the_pages_for_contributors_name_exist() -> None:
+def test_files_that_the_pages_for_contributors_name_exist():
     pages = "".join((PROJECT / name).read_text() for name in ("ARCHITECTURE.md", "CONTRIBUTING.md"))
     named = set(re.findall(r"`([a-z_]+/[a-z_/]+(?:\.py)?)`", pages))
     assert not [

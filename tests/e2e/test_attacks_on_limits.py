@@ -7,12 +7,12 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, leftovers, wait_until_well
 from tests.toolkit.hostile import DISTANT, LISTEN, MANY_FLOWS, PLAY_BACK, SILENT_CALLS, SILENT_CROWD, at_work
-from tests.toolkit.lab import Lab, Machine, running, wait_until
+from tests.toolkit.lab import running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
 
 
-def test_a_weak_secret_needs_force(pair: tuple[Machine, Machine]) -> None:
+def test_a_weak_secret_needs_force(pair):
     one, other = pair
     chosen = "ManchesterUnited2019!"
     for machine in pair:
@@ -29,7 +29,7 @@ def test_a_weak_secret_needs_force(pair: tuple[Machine, Machine]) -> None:
     assert one.add_pod("pod1").answers(str(other.add_pod("pod1").ipv4))
 
 
-def test_random_bytes_are_a_valid_secret(pair: tuple[Machine, Machine]) -> None:
+def test_random_bytes_are_a_valid_secret(pair):
     one, other = pair
     one.run("sh", "-c", f"head -c 32 /dev/urandom | base64 >{SECRET_FILE}")
     other.write_file(SECRET_FILE, one.run("cat", SECRET_FILE).stdout)
@@ -51,7 +51,7 @@ for _ in range(3):
 """
 
 
-def test_probes_are_answered_only_through_the_tunnel(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_probes_are_answered_only_through_the_tunnel(trio):
     one, two, neighbour = trio
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")
@@ -63,7 +63,7 @@ def test_probes_are_answered_only_through_the_tunnel(trio: tuple[Machine, Machin
     assert "answer" not in one.add_pod("pod1").run(*asked).stdout, "a pod on the same host has no tunnel"
 
 
-def test_probes_work_after_the_tunnel_device_was_replaced(pair: tuple[Machine, Machine]) -> None:
+def test_probes_work_after_the_tunnel_device_was_replaced(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -84,7 +84,7 @@ def test_probes_work_after_the_tunnel_device_was_replaced(pair: tuple[Machine, M
     assert mine.answers(str(theirs.ipv4))
 
 
-def test_a_distant_host_joins_while_strangers_open_many_connections(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_a_distant_host_joins_while_strangers_open_many_connections(trio):
     one, distant, stranger = trio
     one.ip("address", "add", "2001:db8:1::1/64", "dev", "eth0", "nodad")
     stranger.ip("address", "add", "2001:db8:1::3/64", "dev", "eth0", "nodad")
@@ -106,7 +106,7 @@ def test_a_distant_host_joins_while_strangers_open_many_connections(trio: tuple[
 SCRAPE = "import urllib.request, sys; print(urllib.request.urlopen(sys.argv[1], timeout=20).read().decode())"
 
 
-def test_silent_connections_do_not_block_the_metrics(pair: tuple[Machine, Machine]) -> None:
+def test_silent_connections_do_not_block_the_metrics(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
     with at_work(one.add_pod("pod1"), SILENT_CROWD, "192.0.2.1", "6782"):
@@ -116,7 +116,7 @@ def test_silent_connections_do_not_block_the_metrics(pair: tuple[Machine, Machin
             )
 
 
-def test_status_reports_a_full_connection_tracking_table(pair: tuple[Machine, Machine]) -> None:
+def test_status_reports_a_full_connection_tracking_table(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
     pod = one.add_pod("pod1")
@@ -134,17 +134,17 @@ def test_status_reports_a_full_connection_tracking_table(pair: tuple[Machine, Ma
     assert "\nweavemesh_conntrack_entries " in metrics and "\nweavemesh_conntrack_entries_limit " in metrics
 
 
-def test_replayed_allocation_requests_are_ignored(lab: Lab, trio: tuple[Machine, Machine, Machine]) -> None:
+def test_replayed_allocation_requests_are_ignored(lab, trio):
     relay, two, three = trio
     stranger = lab.machine("stranger")
     lab.wire(relay, "eth1=198.51.100.1/24", stranger, "eth0=198.51.100.2/24")
     two.ip("route", "add", "blackhole", "192.0.2.3")
     three.ip("route", "add", "blackhole", "192.0.2.2")
 
-    def forwards() -> bool:
+    def forwards():
         return bool(relay.status()["router"]["relayed"])
 
-    def replay_answers() -> str:
+    def replay_answers():
         return stranger.run(sys.executable, "-c", PLAY_BACK, "198.51.100.1", stdin="".join(recorded)).stdout.strip()
 
     relay.weavemesh("up")

@@ -1,12 +1,10 @@
 """A member cannot take the relay or the paths away from other hosts: tried on real agents."""
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.toolkit.agent import path_of
-from tests.toolkit.inventor import Remote, inventor
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.inventor import inventor
+from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import NatLab
 from tests.toolkit.pings import Pings
 
@@ -14,27 +12,27 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
-def nats(lab: Lab) -> NatLab:
+def nats(lab):
     nats = NatLab(lab)
     nats.up(nats.hub)
     return nats
 
 
 @pytest.fixture
-def attacker(nats: NatLab) -> Iterator[Remote]:
+def attacker(nats):
     machine = nats.equip(nats.internet.public("mallory"))
     with inventor(machine, nats.internet.address(nats.hub), program="tests.toolkit.path_attacker") as remote:
         remote.say("hosts 5")
         yield remote
 
 
-def join_over_the_hub(nats: NatLab, one: Machine, other: Machine) -> None:
+def join_over_the_hub(nats, one, other):
     for machine in (one, other):
         nats.up(nats.equip(machine))
     wait_until(lambda: path_of(one, other) == path_of(other, one) == ("hub", "live"), what="the path over the relay")
 
 
-def blocked_pair(nats: NatLab) -> tuple[Machine, Machine]:
+def blocked_pair(nats):
     """Two public hosts that need a relay. The network lets forged source addresses pass."""
     internet = nats.internet
     one, other = internet.public("one"), internet.public("other")
@@ -43,14 +41,14 @@ def blocked_pair(nats: NatLab) -> tuple[Machine, Machine]:
     return one, other
 
 
-def test_a_relay_that_one_member_has_filled_forwards_for_others(nats: NatLab, attacker: Remote) -> None:
+def test_a_relay_that_one_member_has_filled_forwards_for_others(nats, attacker):
     attacker.say("fill")
     join_over_the_hub(nats, nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric"))
     shown = " ".join(nats.hub.weavemesh("status", check=False).stdout.split())
     assert "requests to relay packets" in shown and attacker.linked[0] in shown
 
 
-def test_a_forged_source_address_does_not_end_an_allocation(nats: NatLab, attacker: Remote) -> None:
+def test_a_forged_source_address_does_not_end_an_allocation(nats, attacker):
     one, other = blocked_pair(nats)
     join_over_the_hub(nats, one, other)
     with Pings(one, nats.overlay_address(other)) as flow:
@@ -60,7 +58,7 @@ def test_a_forged_source_address_does_not_end_an_allocation(nats: NatLab, attack
     assert flow.lost_since_mark() == 0
 
 
-def test_a_forged_source_address_does_not_prevent_an_allocation(nats: NatLab, attacker: Remote) -> None:
+def test_a_forged_source_address_does_not_prevent_an_allocation(nats, attacker):
     one, other = blocked_pair(nats)
     attacker.say(f"forge {nats.internet.address(one)}")
     join_over_the_hub(nats, one, other)
@@ -70,7 +68,7 @@ def test_a_forged_source_address_does_not_prevent_an_allocation(nats: NatLab, at
     assert flow.lost_since_mark() == 0
 
 
-def test_the_kernel_drops_a_flood_of_checks_and_others_get_paths(nats: NatLab, attacker: Remote) -> None:
+def test_the_kernel_drops_a_flood_of_checks_and_others_get_paths(nats, attacker):
     attacker.begin("checks 400")
     join_over_the_hub(nats, nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric"))
     packets = nats.hub.run("sh", "-c", "cat /sys/class/net/wan/statistics/[rt]x_packets").stdout

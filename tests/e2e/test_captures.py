@@ -3,16 +3,14 @@
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 import dpkt
 import pytest
 
 from deploy.demo.capture import Capture, frames_of
 from tests.toolkit.agent import bring_up, file_of, kill_agent
-from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -31,27 +29,27 @@ with socket.create_server(("::", 80), family=socket.AF_INET6, dualstack_ipv6=Tru
 
 
 @contextmanager
-def http_server(pod: Pod) -> Iterator[None]:
+def http_server(pod):
     """A server in the pod that answers POST requests."""
     with running(pod.start("python3", "-c", _SERVER)):
         wait_until(lambda: ":80 " in pod.run("ss", "-ltn").stdout, what="the server to listen")
         yield
 
 
-def post(client: Pod, address: str) -> None:
+def post(client, address):
     host = f"[{address}]" if ":" in address else address
     answer = client.run("curl", "-sS", "--max-time", "20", "-H", "Expect:", "--data", BODY, f"http://{host}/")
     assert answer.stdout == "ok"
 
 
-def wait_for_name(machine: Machine, name: str) -> None:
+def wait_for_name(machine, name):
     """Wait until a host knows what runs on the other one."""
     wait_until(lambda: name in machine.weavemesh("ps", "--all").stdout, what=f"the name {name}")
 
 
-def requests_in(file: Path) -> list[dpkt.http.Request]:
+def requests_in(file):
     """The HTTP requests to port 80 in a capture, each once, even if segments were captured twice."""
-    streams: dict[tuple[bytes, int], dict[int, bytes]] = {}
+    streams = {}
     for frame in frames_of(file):
         packet = dpkt.ethernet.Ethernet(frame).data
         segment = getattr(packet, "data", None)
@@ -67,7 +65,7 @@ def requests_in(file: Path) -> list[dpkt.http.Request]:
 
 
 @contextmanager
-def captured(machine: Machine, file: Path, *command: str) -> Iterator[subprocess.Popen[str]]:
+def captured(machine, file, *command):
     """A command that writes pcap to a file. The block begins when it captures."""
     log = file.with_suffix(".log")
     with file.open("wb") as packets, log.open("wb") as said:
@@ -77,7 +75,7 @@ def captured(machine: Machine, file: Path, *command: str) -> Iterator[subprocess
         yield process
 
 
-def test_a_request_is_captured_on_the_host_of_the_pod(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_a_request_is_captured_on_the_host_of_the_pod(pair, tmp_path):
     one, other = pair
     mine, theirs = bring_up(one, other)
     web = one.add_pod("web")
@@ -98,7 +96,7 @@ def test_a_request_is_captured_on_the_host_of_the_pod(pair: tuple[Machine, Machi
     assert "'nobody' is unknown in the mesh" in unknown.stderr
 
 
-def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair: tuple[Machine, Machine]) -> None:
+def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair):
     one, _ = pair
     one.weavemesh("up")
     one.add_pod("idle")
@@ -118,7 +116,7 @@ def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair: tuple[Mach
 
 
 @pytest.mark.parametrize("way", ["ssh", "kubectl exec -i", "kubectl exec"])
-def test_commands_that_follow_something_end_with_their_session(pair: tuple[Machine, Machine], way: str) -> None:
+def test_commands_that_follow_something_end_with_their_session(pair, way):
     one, _ = pair
     one.weavemesh("up")
     one.add_pod("idle")
@@ -136,7 +134,7 @@ def test_commands_that_follow_something_end_with_their_session(pair: tuple[Machi
             )
             stack.callback(commands[-1].kill)
 
-        def are_watching() -> bool:
+        def are_watching():
             """Each command has a second thread or process for that."""
             threads = one.run("ps", "-eLww", "-o", "args").stdout
             return "tcpdump" in threads and all(
@@ -151,7 +149,7 @@ def test_commands_that_follow_something_end_with_their_session(pair: tuple[Machi
 
 
 @pytest.mark.smoke
-def test_a_mirrored_request_arrives_whole_and_encrypted(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_a_mirrored_request_arrives_whole_and_encrypted(pair, tmp_path):
     one, other = pair
     mine, _ = bring_up(one, other)
     web, collector = one.add_pod("web"), other.add_pod("suricata")
@@ -186,13 +184,13 @@ def test_a_mirrored_request_arrives_whole_and_encrypted(pair: tuple[Machine, Mac
     assert "mtu" not in one.ip("-6", "route", "get", str(web.ipv6)), "mirroring does not change the path of the pod"
 
 
-def udp_packets(pod: Pod) -> int:
+def udp_packets(pod):
     """The packets that have come for UDP ports of a pod. Nobody listens there."""
     _, received, *_ = pod.run("sh", "-c", "grep ^Udp: /proc/net/snmp | tail -1").stdout.split()[1:]
     return int(received)
 
 
-def test_copies_are_never_copied_again(pair: tuple[Machine, Machine]) -> None:
+def test_copies_are_never_copied_again(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     web, zeek = one.add_pod("web"), other.add_pod("zeek")
@@ -205,7 +203,7 @@ def test_copies_are_never_copied_again(pair: tuple[Machine, Machine]) -> None:
         assert client.answers(str(server.ipv4))
         wait_until(lambda: udp_packets(collector) >= before + 2, what="copies of a request and its answer")  # noqa: B023
 
-    def is_quiet() -> bool:
+    def is_quiet():
         """Whether nothing is copied for a moment. The hosts also send some multicast reports, which are copied."""
         before = udp_packets(web), udp_packets(zeek)
         time.sleep(0.5)
@@ -220,7 +218,7 @@ def test_copies_are_never_copied_again(pair: tuple[Machine, Machine]) -> None:
     )
 
 
-def test_a_mirror_survives_a_restart_and_shows_what_denies_its_copies(pair: tuple[Machine, Machine]) -> None:
+def test_a_mirror_survives_a_restart_and_shows_what_denies_its_copies(pair):
     one, other = pair
     mine, _ = bring_up(one, other)
     web, collector = one.add_pod("web"), other.add_netns("zeek")

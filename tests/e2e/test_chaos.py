@@ -7,7 +7,6 @@ import json
 import os
 import random
 import subprocess
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import pytest
@@ -36,27 +35,27 @@ class Chaos:
     """Containers whose ADD failed, and which need a DEL."""
     actions: list[str] = field(default_factory=list)
 
-    def call(self, command: str, container: str) -> subprocess.CompletedProcess[str]:
+    def call(self, command, container):
         return self.machine.run(
             str(CNI_PLUGIN), stdin=json.dumps(CNI_CONFIG), env=self.environment(command, container), check=False
         )
 
-    def environment(self, command: str, container: str) -> dict[str, str]:
+    def environment(self, command, container):
         return {
             "CNI_COMMAND": command, "CNI_CONTAINERID": container, "CNI_NETNS": f"/run/netns/{container}",
             "CNI_IFNAME": "eth0", "CNI_PATH": str(CNI_PLUGIN.parent),
         }  # fmt: skip
 
-    def new_container(self) -> str:
+    def new_container(self):
         self.count += 1
         self.machine.ip("netns", "add", f"c{self.count}")
         return f"c{self.count}"
 
-    def add(self) -> None:
+    def add(self):
         container = self.new_container()
         self.record_result(container, self.call("ADD", container))
 
-    def record_result(self, container: str, answer: subprocess.CompletedProcess[str]) -> None:
+    def record_result(self, container, answer):
         """Store the result of an ADD. Its address must be unused."""
         if answer.returncode != 0:
             assert json.loads(answer.stdout)["code"] == TRY_AGAIN_LATER, answer.stdout
@@ -66,7 +65,7 @@ class Chaos:
         assert address not in self.attached.values(), f"{address} is used twice"
         self.attached[container] = address
 
-    def add_and_kill_plugin(self) -> None:
+    def add_and_kill_plugin(self):
         container = self.new_container()
         script = (
             '"$0" <<E & pid=$!; sleep "$1"; kill -9 $pid 2>/dev/null; wait $pid\n' + json.dumps(CNI_CONFIG) + "\nE\n"
@@ -77,13 +76,13 @@ class Chaos:
         )
         self.failed.add(container)  # the runtime has seen no result
 
-    def delete(self) -> None:
+    def delete(self):
         for container in self.rng.sample(sorted(self.attached), min(2, len(self.attached))):
             self.delete_container(container)
         for container in sorted(self.failed)[:2]:
             self.delete_container(container)
 
-    def delete_container(self, container: str) -> bool:
+    def delete_container(self, container):
         """Run DEL and remove the namespace; False if DEL must be tried again."""
         answer = self.call("DEL", container)
         if answer.returncode != 0:
@@ -94,20 +93,20 @@ class Chaos:
         self.machine.run("ip", "netns", "del", container, check=False)
         return True
 
-    def remove_namespace(self) -> None:
+    def remove_namespace(self):
         """Remove a namespace without a DEL."""
         if self.attached:
             container = self.rng.choice(sorted(self.attached))
             del self.attached[container]
             self.machine.ip("netns", "del", container)
 
-    def kill_agent(self) -> None:
+    def kill_agent(self):
         self.machine.run("sh", "-c", "kill -9 $(cat /run/weavemesh/agent.pid)", check=False)
 
-    def start_agent(self) -> None:
+    def start_agent(self):
         self.machine.weavemesh("up")
 
-    def kill_agent_while_adding(self) -> None:
+    def kill_agent_while_adding(self):
         container = self.new_container()
         plugin = self.machine.start(
             "env", *(f"{name}={value}" for name, value in self.environment("ADD", container).items()),
@@ -118,20 +117,20 @@ class Chaos:
         self.start_agent()
         self.record_result(container, subprocess.CompletedProcess([], plugin.returncode, stdout, ""))
 
-    def kill_and_delete_without_agent(self) -> None:
+    def kill_and_delete_without_agent(self):
         self.kill_agent()
         self.delete()
         self.start_agent()
 
-    def fill_disk(self) -> None:
+    def fill_disk(self):
         self.machine.run("sh", "-c", f"cat /dev/zero >{STATE}/filler", check=False)
         if self.attached:
             self.delete_container(self.rng.choice(sorted(self.attached)))
         self.machine.run("rm", f"{STATE}/filler")
         self.add()
 
-    def step(self) -> None:
-        choices: list[tuple[int, Callable[[], None]]] = [
+    def step(self):
+        choices = [
             (40, self.add), (40, self.delete), (8, self.add_and_kill_plugin), (5, self.remove_namespace),
             (3, self.kill_agent_while_adding), (2, self.kill_and_delete_without_agent), (2, self.fill_disk),
         ]  # fmt: skip
@@ -139,7 +138,7 @@ class Chaos:
         self.actions.append(action.__name__)
         action()
 
-    def leftovers(self) -> list[str]:
+    def leftovers(self):
         """Everything on the host that belongs to a pod."""
         pods = json.loads(self.machine.weavemesh("ps", "--json", check=False).stdout or '[{"ident": "no agent"}]')
         left = [entry["ident"] for entry in pods]
@@ -153,7 +152,7 @@ class Chaos:
         return left
 
 
-def test_nothing_leaks_and_no_address_is_used_twice(pair: tuple[Machine, Machine]) -> None:
+def test_nothing_leaks_and_no_address_is_used_twice(pair):
     machine = pair[0]
     machine.run("sh", "-c", f"mkdir -p {STATE} && mount -t tmpfs -o size=512k,mode=700 wm {STATE}")
     seed = int(os.environ.get("WEAVEMESH_SEED", str(random.randrange(1_000_000))))

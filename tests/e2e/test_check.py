@@ -1,15 +1,13 @@
 """`weavemesh check` and `weavemesh status` when packets of pods are lost: their messages, and their clean-up."""
 
 import json
-from collections.abc import Iterator
 from contextlib import contextmanager
 from ipaddress import IPv4Network
-from typing import Any
 
 import pytest
 
 from tests.toolkit.agent import kill_agent, wait_until_well
-from tests.toolkit.lab import BIN, Machine, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -18,7 +16,7 @@ _CLOSE_TUNNEL = "add table inet other-program; add chain inet other-program f { 
 
 
 @contextmanager
-def filtered(machine: Machine, chain: str, rule: str) -> Iterator[None]:
+def filtered(machine, chain, rule):
     """Another program has this packet filter during the block."""
     machine.run("nft", f"{chain}; add rule inet other-program f {rule}")
     try:
@@ -27,23 +25,23 @@ def filtered(machine: Machine, chain: str, rule: str) -> Iterator[None]:
         machine.run("nft", "delete table inet other-program")
 
 
-def checked(machine: Machine, *peers: str) -> dict[str, Any]:
+def checked(machine, *peers):
     """The report of `weavemesh check`, with its lines by destination: the nickname of a peer."""
     result = machine.weavemesh("check", *peers, "--json", check=False)
-    report: dict[str, Any] = json.loads(result.stdout)
+    report = json.loads(result.stdout)
     assert report["ok"] is (result.returncode == 0), report
     ends = (line["destination"].rpartition("(")[2].rstrip(")") for line in report["lines"])
     report["lines"] = dict(zip(ends, report["lines"], strict=True))
     return report
 
 
-def up(one: Machine, other: Machine) -> None:
+def up(one, other):
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
     wait_until_well(one, other)
 
 
-def test_check_names_the_place_where_packets_stop(pair: tuple[Machine, Machine]) -> None:
+def test_check_names_the_place_where_packets_stop(pair):
     one, other = pair
     up(one, other)
     sound = checked(one)
@@ -74,7 +72,7 @@ def test_check_names_the_place_where_packets_stop(pair: tuple[Machine, Machine])
     assert "its agent does not answer" in checked(one)["lines"]["other"]["sentence"]
 
 
-def test_check_leaves_nothing_when_agents_are_killed(pair: tuple[Machine, Machine]) -> None:
+def test_check_leaves_nothing_when_agents_are_killed(pair):
     one, other = pair
     up(one, other)
     with filtered(other, _CHAIN, "drop"), running(one.start(str(BIN / "weavemesh"), "check")):
@@ -85,7 +83,7 @@ def test_check_leaves_nothing_when_agents_are_killed(pair: tuple[Machine, Machin
     wait_until(lambda: all(len(m.status()["ipam"]["active"]) == 1 for m in pair), what="their addresses to be free")
 
 
-def test_status_reports_a_full_disk(pair: tuple[Machine, Machine]) -> None:
+def test_status_reports_a_full_disk(pair):
     one, _ = pair
     one.run("mkdir", "-p", "/var/lib/weavemesh")
     one.run("mount", "-t", "tmpfs", "-o", "size=1m,mode=0700", "wmsdisk", "/var/lib/weavemesh")
@@ -101,7 +99,7 @@ def test_status_reports_a_full_disk(pair: tuple[Machine, Machine]) -> None:
     assert checked(one)["ok"]
 
 
-def test_status_reports_a_setting_that_the_agent_cannot_change(pair: tuple[Machine, Machine]) -> None:
+def test_status_reports_a_setting_that_the_agent_cannot_change(pair):
     one, other = pair
     up(one, other)
     other.run(
@@ -115,7 +113,7 @@ def test_status_reports_a_setting_that_the_agent_cannot_change(pair: tuple[Machi
     assert "other) says: net.ipv4.ip_forward is 0" in told[0]["sentence"], told
 
 
-def test_status_reports_conflicting_routes_and_rules(pair: tuple[Machine, Machine]) -> None:
+def test_status_reports_conflicting_routes_and_rules(pair):
     one, other = pair
     up(one, other)
     (peer,) = [peer for peer in one.status()["peers"] if not peer["ourselves"]]

@@ -8,25 +8,25 @@ import pytest
 from tests.toolkit.agent import bring_up, pings, wait_until_well
 from tests.toolkit.containerd import PLUGINS
 from tests.toolkit.docker import IMAGE, dockerd, missing_programs
-from tests.toolkit.lab import CNI_PLUGIN, Machine, Pod, wait_until
+from tests.toolkit.lab import CNI_PLUGIN, Pod, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 FIRST, SECOND = "10.32.1.1", "10.32.2.1"
 
 
-def add_namespace(machine: Machine, name: str) -> Pod:
+def add_namespace(machine, name):
     """A network namespace that is not attached."""
     machine.ip("netns", "add", name)
     return Pod(machine, name)
 
 
-def attach(machine: Machine, word: str, *options: str) -> str:
+def attach(machine, word, *options):
     """Attach a container; return its IPv4 address."""
     return machine.weavemesh("attach", word, *options).stdout.split()[0]
 
 
-def assert_reached(pod: Pod, address: str, far: Pod) -> None:
+def assert_reached(pod, address, far):
     """The address answers its own host, another host and a pod there, and can send to that pod."""
     assert far.answers(address), f"{far.name} → {address}"
     assert pings(far.machine, address, seconds=10), f"{far.machine.name} → {address}"
@@ -35,7 +35,7 @@ def assert_reached(pod: Pod, address: str, far: Pod) -> None:
     assert answered.returncode == 0, f"{address} → {far.name}"
 
 
-def test_each_interface_of_a_container_can_be_reached(pair: tuple[Machine, Machine]) -> None:
+def test_each_interface_of_a_container_can_be_reached(pair):
     one, _ = pair
     pod, far = bring_up(*pair)
     container = add_namespace(one, "c")
@@ -69,7 +69,7 @@ def test_each_interface_of_a_container_can_be_reached(pair: tuple[Machine, Machi
         one.ip("netns", "delete", name)
 
 
-def test_after_the_state_was_lost_containers_are_found_again(pair: tuple[Machine, Machine]) -> None:
+def test_after_the_state_was_lost_containers_are_found_again(pair):
     one, other = pair
     pod, far = bring_up(*pair)
     add_namespace(one, "c")
@@ -103,7 +103,7 @@ def test_after_the_state_was_lost_containers_are_found_again(pair: tuple[Machine
     assert str(one.add_pod("newer").ipv4) not in held
 
 
-def test_the_bridge_plugin_can_have_routes_of_the_mesh(pair: tuple[Machine, Machine]) -> None:
+def test_the_bridge_plugin_can_have_routes_of_the_mesh(pair):
     if not (PLUGINS / "bridge").exists():
         pytest.skip("needs the package containernetworking-plugins")
     one, _ = pair
@@ -141,12 +141,12 @@ def test_the_bridge_plugin_can_have_routes_of_the_mesh(pair: tuple[Machine, Mach
     one.weavemesh("up")
 
 
-def published(machine: Machine) -> str:
+def published(machine):
     """What a host knows of containers called "web"."""
     return machine.weavemesh("ps", "--all", "web").stdout
 
 
-def test_a_restarted_docker_container_is_attached_again(pair: tuple[Machine, Machine]) -> None:
+def test_a_restarted_docker_container_is_attached_again(pair):
     if reason := missing_programs():
         pytest.skip(reason)
     one, _ = pair

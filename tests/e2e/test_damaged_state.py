@@ -1,18 +1,16 @@
 """Files of the state folder are damaged or missing. Pods keep their addresses, and nothing that was closed opens."""
 
 import json
-from pathlib import Path
-from typing import Any
 
 from tests.toolkit.agent import bring_up, file_of, resolve, undisturbed, wait_until_connected, wait_until_well
 from tests.toolkit.damage import DAMAGES
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 STATE = "/var/lib/weavemesh"
 POLICY = "policies: {database: {for: app=db, in: [{from: app=web}]}}"
 
 
-def lose(machine: Machine, *names: str, damage: str = "missing") -> None:
+def lose(machine, *names, damage="missing"):
     """Stop the agent, and damage these files. They have no copies, as in the folder of an earlier release."""
     machine.weavemesh("stop")
     for name in names:
@@ -20,11 +18,11 @@ def lose(machine: Machine, *names: str, damage: str = "missing") -> None:
         (state(machine) / f"{name}.copy").unlink(missing_ok=True)
 
 
-def state(machine: Machine) -> Path:
+def state(machine):
     return file_of(machine, STATE)
 
 
-def addresses(machine: Machine) -> dict[str, Any]:
+def addresses(machine):
     """Who this host is, and which addresses it and its pods have."""
     status = machine.status()
     (own,) = [peer for peer in status["peers"] if peer["ourselves"]]
@@ -32,11 +30,11 @@ def addresses(machine: Machine) -> dict[str, Any]:
     return {key: own[key] for key in ("name", "owned", "addresses", "ring_id")} | pods
 
 
-def problems(machine: Machine) -> str:
+def problems(machine):
     return "\n".join("{code}: {sentence}; {remedy}".format(**problem) for problem in machine.status()["problems"])
 
 
-def close_a_database(machine: Machine) -> str:
+def close_a_database(machine):
     """Add a container that a policy closes, and return its address."""
     _, (address, _) = machine.add_container("db")
     machine.write_file("/etc/policy.yaml", POLICY)
@@ -44,7 +42,7 @@ def close_a_database(machine: Machine) -> str:
     return address
 
 
-def test_each_damage_of_each_file_loses_nothing(pair: tuple[Machine, Machine]) -> None:
+def test_each_damage_of_each_file_loses_nothing(pair):
     one, other = pair
     near, far = bring_up(one, other)
     closed = close_a_database(one)
@@ -52,7 +50,7 @@ def test_each_damage_of_each_file_loses_nothing(pair: tuple[Machine, Machine]) -
     one.weavemesh("ipam", "allocate", "scanner")
     wait_until_connected(near, far)
 
-    def view() -> list[Any]:
+    def view():
         listed = [one.weavemesh(*command.split(), "--json").stdout for command in ("policy list", "dns list", "ps")]
         return [addresses(one), *map(json.loads, listed)]
 
@@ -74,7 +72,7 @@ def test_each_damage_of_each_file_loses_nothing(pair: tuple[Machine, Machine]) -
     assert not state(one).exists()
 
 
-def test_the_first_host_gets_its_ring_from_the_others(pair: tuple[Machine, Machine]) -> None:
+def test_the_first_host_gets_its_ring_from_the_others(pair):
     one, other = pair
     one.weavemesh("up")
     ended = one.add_pod("ended")
@@ -121,7 +119,7 @@ def test_the_first_host_gets_its_ring_from_the_others(pair: tuple[Machine, Machi
     assert addresses(one) == before | {"owned": ["10.32.0.0/12"]}
 
 
-def test_founders_that_have_lost_their_rings_elect_no_second_one(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_founders_that_have_lost_their_rings_elect_no_second_one(trio):
     hosts = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
     for machine in trio:
         machine.weavemesh("up", *hosts, "--wait", "0")
@@ -139,7 +137,7 @@ def test_founders_that_have_lost_their_rings_elect_no_second_one(trio: tuple[Mac
     assert [addresses(machine) for machine in trio] == before
 
 
-def test_a_host_that_was_alone_comes_up_again(pair: tuple[Machine, Machine]) -> None:
+def test_a_host_that_was_alone_comes_up_again(pair):
     one, _ = pair
     one.weavemesh("up")
     pods = one.add_pod("first"), one.add_pod("second")
@@ -168,7 +166,7 @@ def test_a_host_that_was_alone_comes_up_again(pair: tuple[Machine, Machine]) -> 
     one.weavemesh("up")  # as after a first start that was interrupted
 
 
-def test_lost_policies_close_the_containers_and_lost_names_are_reported(pair: tuple[Machine, Machine]) -> None:
+def test_lost_policies_close_the_containers_and_lost_names_are_reported(pair):
     one, other = pair
     near, far = bring_up(one, other)
     closed = close_a_database(one)

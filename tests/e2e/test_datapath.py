@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.lab import Machine, Pod, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -12,21 +12,21 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 PATHS = ("kernel", "userspace")
 
 
-def has_kernel_wireguard(machine: Machine) -> bool:
+def has_kernel_wireguard(machine):
     found = machine.run("ip", "link", "add", "wmtry", "type", "wireguard", check=False).returncode == 0
     if found:
         machine.ip("link", "del", "wmtry")
     return found
 
 
-def up(machine: Machine, path: str, *hosts: str) -> str:
+def up(machine, path, *hosts):
     """Start the agent with this data path; return its messages. Skips if the kernel has no WireGuard."""
     if path == "kernel" and not has_kernel_wireguard(machine):
         pytest.skip("needs a kernel with WireGuard")
     return machine.weavemesh("up", *hosts, "--datapath", path).stderr
 
 
-def bring_up(pair: tuple[Machine, Machine], paths: tuple[str, str]) -> tuple[Pod, Pod]:
+def bring_up(pair, paths):
     one, other = pair
     up(one, paths[0])
     up(other, paths[1], "192.0.2.1")
@@ -35,17 +35,17 @@ def bring_up(pair: tuple[Machine, Machine], paths: tuple[str, str]) -> tuple[Pod
     return mine, theirs
 
 
-def public_key(machine: Machine) -> str:
+def public_key(machine):
     return machine.run("wg", "show", "wm0", "public-key").stdout.strip()
 
 
-def has_shaken_hands(machine: Machine, key: str) -> bool:
+def has_shaken_hands(machine, key):
     lines = machine.run("wg", "show", "wm0", "latest-handshakes").stdout.splitlines()
     return any(line.split()[0] == key and line.split()[1] != "0" for line in lines)
 
 
 @pytest.mark.parametrize("paths", [("kernel", "kernel"), ("kernel", "userspace"), ("userspace", "userspace")])
-def test_a_key_rotation_loses_no_packet(pair: tuple[Machine, Machine], paths: tuple[str, str]) -> None:
+def test_a_key_rotation_loses_no_packet(pair, paths):
     one, other = pair
     mine, theirs = bring_up(pair, paths)
     keys = [public_key(other)]
@@ -63,7 +63,7 @@ def test_a_key_rotation_loses_no_packet(pair: tuple[Machine, Machine], paths: tu
         assert machine.run("wg", "show", "wm0", "peers").stdout.split() == [public_key(peer)]
 
 
-def test_a_restart_can_change_the_data_path(pair: tuple[Machine, Machine]) -> None:
+def test_a_restart_can_change_the_data_path(pair):
     _, other = pair
     mine, theirs = bring_up(pair, ("kernel", "userspace"))
     for path in ("kernel", "userspace"):
@@ -73,6 +73,6 @@ def test_a_restart_can_change_the_data_path(pair: tuple[Machine, Machine]) -> No
         assert other.status()["encryption"]["datapath"].startswith(path)
 
 
-def test_hosts_with_kernel_and_userspace_wireguard_form_one_mesh(pair: tuple[Machine, Machine]) -> None:
+def test_hosts_with_kernel_and_userspace_wireguard_form_one_mesh(pair):
     mine, theirs = bring_up(pair, ("kernel", "userspace"))
     assert theirs.answers(str(mine.ipv4)) and mine.answers(str(theirs.ipv6))

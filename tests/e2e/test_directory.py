@@ -1,23 +1,22 @@
 """All hosts know what runs on the others: names and labels follow the containers, and survive restarts."""
 
 import json
-from typing import Any
 
 import pytest
 
 from tests.toolkit.agent import bring_up, kill_agent
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def names(machine: Machine) -> dict[str, Any]:
+def names(machine):
     """What a host knows, by name."""
     return {one["name"]: one for one in json.loads(machine.weavemesh("ps", "--all", "--json").stdout)}
 
 
 @pytest.mark.smoke
-def test_hosts_know_names_and_labels_of_all_containers(pair: tuple[Machine, Machine]) -> None:
+def test_hosts_know_names_and_labels_of_all_containers(pair):
     one, other = pair
     bring_up(one, other)
     far = other.add_pod("web")

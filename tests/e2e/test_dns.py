@@ -9,14 +9,13 @@ import socket
 import struct
 import sys
 import time
-from collections.abc import Iterator
 
 import pytest
 from dns.message import from_wire, make_query
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of, bring_up, kill_agent, wait_until_well
 from tests.toolkit.docker import dockerd, missing_programs
-from tests.toolkit.lab import PROJECT, Lab, LabError, Machine, Pod, running, wait_until
+from tests.toolkit.lab import PROJECT, LabError, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [
@@ -31,25 +30,25 @@ UPSTREAM = "192.0.2.2"
 """On `other`. It knows example.com, ai and 192.0.2.80, and no other name."""
 
 
-def dig(where: Machine | Pod, *words: str, server: str = SERVER) -> list[str]:
+def dig(where, *words, server=SERVER):
     """The answer, sorted. LabError if there is none."""
     return sorted(where.run("dig", "+short", "+tries=2", "+time=5", f"@{server}", *words).stdout.split())
 
 
-def outcome(where: Machine | Pod, *words: str) -> str:
+def outcome(where, *words):
     """The status of the response, as NXDOMAIN, and the number of answers."""
     lines = where.run("dig", f"@{SERVER}", *words).stdout
     return f"{lines.partition('status: ')[2].partition(',')[0]} {lines.partition('ANSWER: ')[2].partition(',')[0]}"
 
 
-def finds(where: Machine | Pod, name: str, *addresses: object) -> None:
+def finds(where, name, *addresses):
     """Wait until the name has exactly these addresses."""
     expected = sorted(map(str, addresses))
     wait_until(lambda: dig(where, name) == expected, what=f"{name} at {expected}", seconds=20)
 
 
 @pytest.fixture(scope="module")
-def mesh(module_lab: Lab) -> Iterator[tuple[Machine, Machine]]:
+def mesh(module_lab):
     """Two hosts with agents. The resolver of both is a program on the second one."""
     one, other = module_lab.lan("one", "other")
     with running(other.start(sys.executable, str(PROJECT / "tests" / "toolkit" / "dns_upstream.py"), UPSTREAM)):
@@ -63,11 +62,11 @@ def mesh(module_lab: Lab) -> Iterator[tuple[Machine, Machine]]:
 
 
 @pytest.fixture(scope="module")
-def client(mesh: tuple[Machine, Machine]) -> Pod:
+def client(mesh):
     return mesh[0].add_pod("client")
 
 
-def test_200_names_on_one_host(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_200_names_on_one_host(mesh, client):
     near = mesh[0].add_pod("near")
     assert dig(client, "near.mesh.internal") == [str(near.ipv4)]
     assert dig(client, "near.mesh.internal", "AAAA") == [str(near.ipv6)]
@@ -77,7 +76,7 @@ def test_200_names_on_one_host(mesh: tuple[Machine, Machine], client: Pod) -> No
     assert result["dns"] == {"nameservers": [SERVER], "search": ["mesh.internal"], "options": ["ndots:2"]}
 
 
-def test_210_names_on_other_hosts(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_210_names_on_other_hosts(mesh, client):
     one, other = mesh
     same = one.add_pod("same"), other.add_pod("same")
     finds(client, "same.mesh.internal", same[0].ipv4, same[1].ipv4)
@@ -88,7 +87,7 @@ def test_210_names_on_other_hosts(mesh: tuple[Machine, Machine], client: Pod) ->
     assert dig(client, "same.one.mesh.internal", server=address) == [str(same[0].ipv4)], "each host is a server"
 
 
-def test_names_have_ipv6_only_while_their_containers_have_it(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_names_have_ipv6_only_while_their_containers_have_it(mesh, client):
     other = mesh[1]
     never, later = other.add_netns("never"), other.add_pod("later")
     for pod in (never, later):
@@ -103,13 +102,13 @@ def test_names_have_ipv6_only_while_their_containers_have_it(mesh: tuple[Machine
     wait_until(lambda: dig(client, "later.mesh.internal", "AAAA") == [str(later.ipv6)], what="the IPv6 address")
 
 
-def test_230_names_without_domain(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_230_names_without_domain(mesh, client):
     arguments = mesh[0].weavemesh("dns-args").stdout
     assert arguments == f"--dns={SERVER} --dns-search=mesh.internal --dns-option=ndots:2\n"
     assert dig(client, "+search", "+domain=mesh.internal", "client") == [str(client.ipv4)]
 
 
-def test_240_names_are_added_and_removed(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_240_names_are_added_and_removed(mesh, client):
     one, other = mesh
     one.weavemesh("dns", "add", "alias", str(client.ipv4))
     other.weavemesh("dns", "add", "printer.mesh.internal", "198.51.100.9")
@@ -122,22 +121,22 @@ def test_240_names_are_added_and_removed(mesh: tuple[Machine, Machine], client: 
     assert outcome(client, "alias.mesh.internal") == "NXDOMAIN 0"
 
 
-def test_245_upper_and_lower_case(client: Pod) -> None:
+def test_245_upper_and_lower_case(client):
     assert dig(client, "CLIENT.Mesh.internal") == [str(client.ipv4)]
 
 
-def test_250_names_that_do_not_exist(client: Pod) -> None:
+def test_250_names_that_do_not_exist(client):
     assert outcome(client, "nothing.mesh.internal") == "NXDOMAIN 0"
     assert outcome(client, "nothing.invalid") == "NXDOMAIN 0"
 
 
-def test_255_names_survive_a_crash_of_the_agent(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_255_names_survive_a_crash_of_the_agent(mesh, client):
     kill_agent(mesh[0])
     mesh[0].weavemesh("up")
     assert dig(client, "client.mesh.internal") == [str(client.ipv4)]
 
 
-def test_260_names_of_ended_containers_vanish(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_260_names_of_ended_containers_vanish(mesh, client):
     one, other = mesh
     near, far = one.add_pod("ends"), other.add_pod("ends")
     finds(client, "ends.mesh.internal", near.ipv4, far.ipv4)
@@ -147,7 +146,7 @@ def test_260_names_of_ended_containers_vanish(mesh: tuple[Machine, Machine], cli
     finds(client, "ends.mesh.internal")
 
 
-def test_265_reused_address_has_only_its_new_name(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_265_reused_address_has_only_its_new_name(mesh, client):
     for name in ("first", "second", "third"):
         mesh[0].ip("netns", "add", name)
         mesh[0].weavemesh("attach", name, "--address", "10.32.0.99")
@@ -156,32 +155,32 @@ def test_265_reused_address_has_only_its_new_name(mesh: tuple[Machine, Machine],
         mesh[0].weavemesh("detach", name)
 
 
-def test_270_name_that_is_too_long_for_dns(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_270_name_that_is_too_long_for_dns(mesh, client):
     mesh[0].ip("netns", "add", "long")
     address = mesh[0].weavemesh("attach", "long", "--name", "a" * 65).stdout.split()[0]
     assert outcome(client, "-x", address) == "NXDOMAIN 0"
 
 
-def test_280_containers_with_other_dns_settings_keep_them(mesh: tuple[Machine, Machine]) -> None:
+def test_280_containers_with_other_dns_settings_keep_them(mesh):
     pod = mesh[0].add_netns("own")
     assert json.loads(pod.cni("ADD", config={"dns": {"nameservers": ["192.0.2.53"]}}).stdout)["dns"] == {
         "nameservers": ["192.0.2.53"]
     }
 
 
-def test_290_other_names_come_from_the_hosts_resolver(client: Pod) -> None:
+def test_290_other_names_come_from_the_hosts_resolver(client):
     assert dig(client, "example.com") == ["192.0.2.80"]
     assert dig(client, "-x", "192.0.2.80") == ["example.com."]
 
 
-def test_295_large_answer(mesh: tuple[Machine, Machine], client: Pod) -> None:
+def test_295_large_answer(mesh, client):
     addresses = [f"198.51.100.{number}" for number in range(1, 51)]
     mesh[0].weavemesh("dns", "add", "many", *addresses)
     assert dig(client, "many.mesh.internal") == sorted(addresses)
     assert dig(client, "+noedns", "many.mesh.internal") == sorted(addresses), "over TCP"
 
 
-def test_205_220_225_other_domain_or_none(pair: tuple[Machine, Machine]) -> None:
+def test_205_220_225_other_domain_or_none(pair):
     one, other = pair
     one.weavemesh("up", "--dns-domain", "foo.bar")
     other.weavemesh("up", "192.0.2.1", "--no-dns")
@@ -198,7 +197,7 @@ def test_205_220_225_other_domain_or_none(pair: tuple[Machine, Machine]) -> None
     assert without.run("dig", "+tries=1", "+time=1", f"@{SERVER}", "pod.foo.bar", check=False).returncode != 0
 
 
-def test_215_late_news_does_not_bring_a_name_back(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_215_late_news_does_not_bring_a_name_back(trio):
     """The first host is stopped and its container ends, while the third host hears nothing."""
     one, two, three = trio
     one.weavemesh("up")
@@ -215,7 +214,7 @@ def test_215_late_news_does_not_bring_a_name_back(trio: tuple[Machine, Machine, 
 
 
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
-def test_pods_may_ask_a_host_that_drops_what_it_gets(pair: tuple[Machine, Machine], variant: str) -> None:
+def test_pods_may_ask_a_host_that_drops_what_it_gets(pair, variant):
     one, _ = pair
     program = f"iptables-{variant}"
     if one.run(program, "-S", check=False).returncode != 0:
@@ -229,7 +228,7 @@ def test_pods_may_ask_a_host_that_drops_what_it_gets(pair: tuple[Machine, Machin
 
 
 @pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="needs dnsmasq: apt-get install dnsmasq-base")
-def test_another_name_server_starts_before_or_after_the_agent(pair: tuple[Machine, Machine]) -> None:
+def test_another_name_server_starts_before_or_after_the_agent(pair):
     one, other = pair
     dnsmasq = ("dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--address=/nas.lan/192.0.2.9")
     for order, options in (("before", ()), ("after", ()), ("bound", ("--bind-interfaces",))):
@@ -251,7 +250,7 @@ def test_another_name_server_starts_before_or_after_the_agent(pair: tuple[Machin
         assert dig(pod, "nas.lan") == ["192.0.2.9"], "an agent of an older release would listen at port 53"
 
 
-def test_status_names_the_program_that_has_the_port(pair: tuple[Machine, Machine]) -> None:
+def test_status_names_the_program_that_has_the_port(pair):
     """On a kernel that refuses the table, here because another program owns one of this name."""
     one, _ = pair
     owner = one.start("sh", "-c", "(echo 'add table inet weavemesh-dns { flags owner; }'; sleep 600) | nft -i")
@@ -265,13 +264,13 @@ def test_status_names_the_program_that_has_the_port(pair: tuple[Machine, Machine
     finds(pod, "pod.mesh.internal", pod.ipv4)
 
 
-def test_question_through_the_tunnel_device_gets_an_answer(pair: tuple[Machine, Machine]) -> None:
+def test_question_through_the_tunnel_device_gets_an_answer(pair):
     """As systemd-resolved asks: IP_UNICAST_IF selects the route."""
     one, _ = pair
     one.weavemesh("up")
     address = addresses_of(one)[0]
 
-    def ask() -> bytes:
+    def ask():
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.settimeout(10)
             client.setsockopt(socket.IPPROTO_IP, IP_UNICAST_IF, struct.pack("!I", socket.if_nametoindex("wm0")))
@@ -282,7 +281,7 @@ def test_question_through_the_tunnel_device_gets_an_answer(pair: tuple[Machine, 
     assert str(from_wire(one.call(ask)).answer[0][0]) == address
 
 
-def test_options_for_docker(pair: tuple[Machine, Machine]) -> None:
+def test_options_for_docker(pair):
     if reason := missing_programs():
         pytest.skip(reason)
     one, _ = pair
@@ -295,19 +294,19 @@ def test_options_for_docker(pair: tuple[Machine, Machine]) -> None:
             assert docker.address("db") in docker("exec", "web", "busybox", "nslookup", name).stdout
 
 
-def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair: tuple[Machine, Machine]) -> None:
+def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair):
     one, other = pair
     pod, far = bring_up(one, other)
     address, wire = addresses_of(one)[0], make_query("one.mesh.internal", "A").to_wire()
     wait_until(lambda: far.answers(address), what="the tunnel")
 
-    def flood() -> None:
+    def flood():
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             for _ in range(5000):
                 client.sendto(wire, (address, 53))
                 time.sleep(0.0001)
 
-    def is_named() -> bool:
+    def is_named():
         far.call(flood)
         return "sends too much (DNS questions" in one.weavemesh("status", check=False).stdout
 

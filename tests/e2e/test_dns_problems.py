@@ -3,14 +3,11 @@
 import json
 import shutil
 import sys
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, wait_until_well
-from tests.toolkit.lab import PROJECT, Lab, Machine, Pod, running, wait_until
+from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolved import prepared, resolved, unpack
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -25,7 +22,7 @@ USUAL = 'iif "lo" accept; ct state established,related accept; meta l4proto { tc
 
 
 @pytest.fixture(scope="module")
-def client(module_lab: Lab) -> Iterator[Pod]:
+def client(module_lab):
     """A pod on the first of two hosts. Its resolver is a program on the second one."""
     one, other = module_lab.lan("one", "other")
     with running(other.start(sys.executable, str(PROJECT / "tests" / "toolkit" / "dns_upstream.py"), UPSTREAM)):
@@ -38,7 +35,7 @@ def client(module_lab: Lab) -> Iterator[Pod]:
 
 
 @pytest.fixture
-def host(client: Pod) -> Iterator[Machine]:
+def host(client):
     """The host of the pod, without problems."""
     host = client.machine
     set_resolv_conf(host, f"nameserver {UPSTREAM}\n".encode())
@@ -49,23 +46,23 @@ def host(client: Pod) -> Iterator[Machine]:
             host.nft(f"delete {table}")
 
 
-def set_resolv_conf(host: Machine, content: bytes | None) -> None:
+def set_resolv_conf(host, content):
     host.run("rm", "-f", "/etc/resolv.conf")
     if content is not None:
         file_of(host, "/etc/resolv.conf").write_bytes(content)
 
 
-def finds(client: Pod, name: str = "one.mesh.internal", transport: str = "+notcp", *, seconds: int = 10) -> bool:
+def finds(client, name="one.mesh.internal", transport="+notcp", *, seconds=10):
     asked = client.run("dig", "+short", "+tries=1", f"+time={seconds}", transport, f"@{AGENT}", name, check=False)
     return asked.returncode == 0 and bool(asked.stdout)
 
 
-def problem_of(host: Machine) -> Any:
+def problem_of(host):
     (problem,) = wait_until(lambda: host.status()["own_problems"], what="a problem")
     return problem
 
 
-def checked(host: Machine) -> tuple[list[bool | None], list[Any]]:
+def checked(host):
     """The results of `check` for names of the mesh and for others, and its problems."""
     result = host.weavemesh("check", "one", "--json", check=False)
     report = json.loads(result.stdout)
@@ -74,7 +71,7 @@ def checked(host: Machine) -> tuple[list[bool | None], list[Any]]:
     return results, report["problems"]
 
 
-def add_chain(host: Machine, title: str, hook: str, rules: str) -> None:
+def add_chain(host, title, hook, rules):
     family, table, chain = title.split()
     host.nft(f"table {family} {table} {{ chain {chain} {{ type filter hook {hook} priority 0; {rules}; }}; }}")
 
@@ -88,9 +85,7 @@ def add_chain(host: Machine, title: str, hook: str, rules: str) -> None:
         ("inet filter output", "output", "policy drop; ip daddr 192.0.2.0/24 accept"),
     ],
 )
-def test_chain_that_drops_questions_is_named_with_a_remedy_that_works(
-    host: Machine, client: Pod, title: str, hook: str, rules: str
-) -> None:
+def test_chain_that_drops_questions_is_named_with_a_remedy_that_works(host, client, title, hook, rules):
     add_chain(host, title, hook, rules)
     problem = problem_of(host)
     assert f"the chain {title} of nftables drops DNS" in problem["sentence"]
@@ -102,7 +97,7 @@ def test_chain_that_drops_questions_is_named_with_a_remedy_that_works(
     assert finds(client) and finds(client, "one.mesh.internal", "+tcp")
 
 
-def test_chains_that_accept_what_pods_need_are_no_problem(host: Machine, client: Pod) -> None:
+def test_chains_that_accept_what_pods_need_are_no_problem(host, client):
     add_chain(host, "inet filter input", "input", f'policy drop; {USUAL}; iifname "wm*" accept')
     add_chain(host, "inet filter forward", "forward", 'policy drop; iifname "wm*" accept; ct state established accept')
     add_chain(host, "ip6 strict input", "input", "policy drop")
@@ -114,7 +109,7 @@ def test_chains_that_accept_what_pods_need_are_no_problem(host: Machine, client:
     assert checked(host) == ([True, True], []) and finds(client)
 
 
-def test_iptables_gets_rules_for_names_and_probes(host: Machine, client: Pod) -> None:
+def test_iptables_gets_rules_for_names_and_probes(host, client):
     rules = ["-N closed", "-A closed -j REJECT", "-A INPUT -i eth0 -j ACCEPT", "-A INPUT -j closed"]
     rules += ["-A OUTPUT -o eth0 -j ACCEPT", "-P OUTPUT DROP"]
     host.run("iptables-nft-restore", stdin="\n".join(("*filter", *rules, "COMMIT", "")))
@@ -128,7 +123,7 @@ def test_iptables_gets_rules_for_names_and_probes(host: Machine, client: Pod) ->
     ("chain", "rule"),
     [("INPUT", "-p udp -d 169.254.0.0/16 -j DROP"), ("FORWARD", "-m conntrack --ctstate NEW -j closed")],
 )
-def test_rule_of_iptables_that_comes_before_ours_is_reported(host: Machine, chain: str, rule: str) -> None:
+def test_rule_of_iptables_that_comes_before_ours_is_reported(host, chain, rule):
     rules = ["-N closed", "-A closed -j REJECT", f"-A {chain} -m state --state ESTABLISHED -j ACCEPT"]
     host.run("iptables-nft-restore", stdin="\n".join(("*filter", *rules, f"-A {chain} {rule}", "COMMIT", "")))
     problem = problem_of(host)
@@ -142,7 +137,7 @@ def test_rule_of_iptables_that_comes_before_ours_is_reported(host: Machine, chai
     ("content", "cause"),
     [(f"nameserver {AGENT}\n", "names only the agent"), ("# nothing\n", "names no resolver"), (None, "is missing")],
 )
-def test_host_without_a_resolver(host: Machine, client: Pod, content: str | None, cause: str) -> None:
+def test_host_without_a_resolver(host, client, content, cause):
     set_resolv_conf(host, None if content is None else content.encode())
     assert host.status()["ok"] == ("agent" not in cause), "a host without a default route needs no resolver"
     if content is None:
@@ -162,12 +157,12 @@ def test_host_without_a_resolver(host: Machine, client: Pod, content: str | None
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_resolv_conf_of_windows_with_a_wrong_line(host: Machine, encoding: str) -> None:
+def test_resolv_conf_of_windows_with_a_wrong_line(host, encoding):
     set_resolv_conf(host, f"nameserver {UPSTREAM}\r\nnameserver router\r\nsearch a..b\r\n".encode(encoding))
     assert host.status()["dns"]["upstream"] == [UPSTREAM]
 
 
-def test_resolver_that_does_not_answer(host: Machine, client: Pod) -> None:
+def test_resolver_that_does_not_answer(host, client):
     set_resolv_conf(host, b"nameserver 198.51.100.53\n")
     assert checked(host) == ([True, None], []), "a host without a route to it is offline"
     set_resolv_conf(host, f"nameserver {UPSTREAM}\n".encode())
@@ -181,7 +176,7 @@ def test_resolver_that_does_not_answer(host: Machine, client: Pod) -> None:
 
 
 @pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="needs dnsmasq: apt-get install dnsmasq-base")
-def test_dnsmasq_that_passes_all_questions_back(host: Machine, client: Pod) -> None:
+def test_dnsmasq_that_passes_all_questions_back(host, client):
     dnsmasq = ("dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv")
     with running(host.start(*dnsmasq, f"--server={AGENT}")):
         wait_until(lambda: "dnsmasq" in host.run("ss", "-Hltnp", "sport = :53").stdout, what="dnsmasq")
@@ -192,11 +187,11 @@ def test_dnsmasq_that_passes_all_questions_back(host: Machine, client: Pod) -> N
         assert finds(client, "example.com")
 
 
-def test_programs_of_a_host_with_systemd_resolved_find_names(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_programs_of_a_host_with_systemd_resolved_find_names(pair, tmp_path):
     one, _ = pair
     strict = ("DNSOverTLS=yes", "DNSSEC=yes")
 
-    def wait_for_name() -> None:
+    def wait_for_name():
         query = ("resolvectl", "query", "--cache=no", "-4", "one.mesh.internal")
         wait_until(lambda: "mesh.internal" in one.run("resolvectl", "domain", "wm0").stdout, what="the domain")
         wait_until(lambda: address in one.run(*query, check=False, timeout_s=200).stdout, what="the name")

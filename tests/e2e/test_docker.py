@@ -1,13 +1,12 @@
 """`docker run --network weavemesh` with the real dockerd, and restarts of agents, containers and dockerd."""
 
 import json
-from collections.abc import Iterator
 
 import pytest
 
 from tests.toolkit.agent import kill_agent, wait_until_well
-from tests.toolkit.docker import IMAGE, Docker, dockerd, missing_programs
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -15,7 +14,7 @@ HELLO = "hello from the pod"
 
 
 @pytest.fixture
-def dockers(pair: tuple[Machine, Machine]) -> Iterator[tuple[Docker, Docker]]:
+def dockers(pair):
     """Docker and an agent on two hosts. On `other`, the agent started first."""
     if reason := missing_programs():
         pytest.skip(reason)
@@ -25,16 +24,16 @@ def dockers(pair: tuple[Machine, Machine]) -> Iterator[tuple[Docker, Docker]]:
         other.weavemesh("up", "192.0.2.1")
         with dockerd(other) as second:
             for docker in (first, second):
-                wait_until(lambda docker=docker: "weavemesh" in docker.networks(), what="Docker's network")  # type: ignore[misc]
+                wait_until(lambda docker=docker: "weavemesh" in docker.networks(), what="Docker's network")
             yield first, second
 
 
-def pods(machine: Machine) -> list[str]:
+def pods(machine):
     """Names of the containers in `weavemesh ps`."""
     return [pod["pod"] for pod in json.loads(machine.weavemesh("ps", "--json").stdout)]
 
 
-def test_containers_reach_each_other_and_the_outside(dockers: tuple[Docker, Docker]) -> None:
+def test_containers_reach_each_other_and_the_outside(dockers):
     here, there = dockers
     here.start("web", "-p", "8080:80", "--cap-add", "NET_ADMIN", "--label", "tier=front")
     there.start("far", "--ip", "10.32.1.7")
@@ -69,7 +68,7 @@ def test_containers_reach_each_other_and_the_outside(dockers: tuple[Docker, Dock
     wait_until_well(here.machine)
 
 
-def test_containers_and_the_network_survive_restarts(dockers: tuple[Docker, Docker]) -> None:
+def test_containers_and_the_network_survive_restarts(dockers):
     here, there = dockers
     host = here.machine
     here.start("web")
@@ -95,7 +94,7 @@ def test_containers_and_the_network_survive_restarts(dockers: tuple[Docker, Dock
     wait_until(lambda: here.answers("web", "10.32.0.1"), what="the container's place in the network")
 
 
-def test_network_policies_select_containers_by_their_labels(dockers: tuple[Docker, Docker]) -> None:
+def test_network_policies_select_containers_by_their_labels(dockers):
     here, there = dockers
     here.machine.write_file("/etc/policy.yaml", "policies: {db: {for: app=db, in: [{from: app=web}], out: none}}")
     here.machine.weavemesh("policy", "apply", "/etc/policy.yaml")
@@ -104,7 +103,7 @@ def test_network_policies_select_containers_by_their_labels(dockers: tuple[Docke
     there.start("guest")
     db = here.endpoint("db")
     for address in (db["IPAddress"], db["GlobalIPv6Address"]):
-        wait_until(lambda address=address: there.answers("web", address), what="the labels")  # type: ignore[misc]
+        wait_until(lambda address=address: there.answers("web", address), what="the labels")
         assert there("exec", "guest", "ping", "-c1", "-W2", address, check=False).returncode != 0
     assert here("exec", "db", "ping", "-c1", "-W2", there.address("web"), check=False).returncode != 0
     here("restart", "-t0", "db")

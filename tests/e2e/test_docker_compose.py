@@ -1,13 +1,12 @@
 """A project of Compose whose services are in its own network and in the mesh."""
 
 import shutil
-from pathlib import Path
 
 import pytest
 
 from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd, missing_programs
-from tests.toolkit.lab import Machine, Pod, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
 pytestmark = [
@@ -44,12 +43,12 @@ networks:
 COMPOSE = ("docker-compose", "-f", "/run/shop/compose.yaml")
 
 
-def serves(place: Machine | Pod, address: str, port: int) -> bool:
+def serves(place, address, port):
     fetch = rf"printf 'GET / HTTP/1.0\r\n\r\n' | busybox nc -w10 {address} {port}"
     return "hello" in place.run("sh", "-c", fetch, check=False).stdout
 
 
-def test_a_service_is_in_its_project_and_in_the_mesh(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_a_service_is_in_its_project_and_in_the_mesh(pair, tmp_path):
     one, other = pair
     one.environment["VOLUME"] = build_clients(tmp_path).removeprefix("--volume=")
     one.write_file(COMPOSE[-1], PROJECT)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd, missing_programs
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import every_ping_answered
 
 pytestmark = [
@@ -16,7 +16,7 @@ pytestmark = [
 ]
 
 
-def test_the_network_comes_back_with_its_stopped_containers(pair: tuple[Machine, Machine]) -> None:
+def test_the_network_comes_back_with_its_stopped_containers(pair):
     """This dockerd comes after the agent, and has its pid file elsewhere, as that of the snap."""
     host, _ = pair
     host.weavemesh("up")
@@ -35,7 +35,7 @@ def test_the_network_comes_back_with_its_stopped_containers(pair: tuple[Machine,
         wait_until_well(host)
 
 
-def test_containers_start_after_docker_has_stopped_waiting_for_the_agent(pair: tuple[Machine, Machine]) -> None:
+def test_containers_start_after_docker_has_stopped_waiting_for_the_agent(pair):
     host, _ = pair
     with dockerd(host) as docker:
         host.weavemesh("up")
@@ -55,7 +55,7 @@ def test_containers_start_after_docker_has_stopped_waiting_for_the_agent(pair: t
         wait_until_well(host)
 
 
-def test_status_names_address_pools_in_the_range_of_the_mesh(pair: tuple[Machine, Machine]) -> None:
+def test_status_names_address_pools_in_the_range_of_the_mesh(pair):
     host, _ = pair
     run = ("run", "--rm", "--network=weavemesh", IMAGE, "ping", "-c1", "-W10", "192.0.2.2")
     with dockerd(host, "--bip=172.17.0.1/16", "--default-address-pool=base=10.40.0.0/16,size=24") as docker:
@@ -71,7 +71,7 @@ def test_status_names_address_pools_in_the_range_of_the_mesh(pair: tuple[Machine
         wait_until_well(host)
 
 
-def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair: tuple[Machine, Machine]) -> None:
+def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair):
     host, other = pair
     other.weavemesh("up")
     host.weavemesh("up", "192.0.2.2")

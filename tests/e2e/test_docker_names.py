@@ -3,20 +3,19 @@
 import json
 import socket
 import sys
-from collections.abc import Iterator
 
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, file_of
-from tests.toolkit.docker import IMAGE, Docker, dockerd, missing_programs
-from tests.toolkit.lab import PROJECT, Lab, Machine, running, wait_until
+from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
-def mesh(module_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Docker, Machine]]:
+def mesh(module_lab, tmp_path_factory):
     """Docker on one host, and another host. `client` has all options of `dns-args`, `plain` only the server."""
     if reason := missing_programs():
         pytest.skip(reason)
@@ -36,7 +35,7 @@ def mesh(module_lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         yield docker, other
 
 
-def finds(docker: Docker, name: str, *addresses: object, container: str = "client") -> None:
+def finds(docker, name, *addresses, container="client"):
     """Wait until both resolvers find exactly these addresses."""
     expected = set(map(str, addresses))
     wait_until(
@@ -45,7 +44,7 @@ def finds(docker: Docker, name: str, *addresses: object, container: str = "clien
     )
 
 
-def test_short_names_lead_to_the_mesh_and_never_to_the_internet(mesh: tuple[Docker, Machine]) -> None:
+def test_short_names_lead_to_the_mesh_and_never_to_the_internet(mesh):
     docker, other = mesh
     for container in ("client", "plain"):
         finds(docker, "example.com", "192.0.2.80", container=container)
@@ -56,7 +55,7 @@ def test_short_names_lead_to_the_mesh_and_never_to_the_internet(mesh: tuple[Dock
     finds(docker, "ai", pod.ipv4, pod.ipv6, container="plain")
 
 
-def test_localhost_is_ipv4_first_and_ipv6_still_works(mesh: tuple[Docker, Machine]) -> None:
+def test_localhost_is_ipv4_first_and_ipv6_still_works(mesh):
     docker, _ = mesh
     wait_until(
         lambda: all(docker("exec", "client", client, "localhost").stdout.startswith("127.0.0.1") for client in CLIENTS),
@@ -66,7 +65,7 @@ def test_localhost_is_ipv4_first_and_ipv6_still_works(mesh: tuple[Docker, Machin
     assert "hello" in docker("exec", "client", "sh", "-c", r"printf 'GET / HTTP/1.0\r\n\r\n' | nc ::1 81").stdout
 
 
-def test_names_have_only_the_addresses_of_their_containers(mesh: tuple[Docker, Machine]) -> None:
+def test_names_have_only_the_addresses_of_their_containers(mesh):
     docker, _ = mesh
     docker("network", "create", "-d=weavemesh", "--ipam-driver=weavemesh", "--subnet=10.32.0.0/12", "--internal", "v4")
     docker.start("inner", network="v4")
@@ -75,7 +74,7 @@ def test_names_have_only_the_addresses_of_their_containers(mesh: tuple[Docker, M
     finds(docker, "disabled", docker.address("disabled"))
 
 
-def test_containers_with_one_mac_address_have_their_own_names(mesh: tuple[Docker, Machine]) -> None:
+def test_containers_with_one_mac_address_have_their_own_names(mesh):
     docker, other = mesh
     # Through the API, as Portainer does: new clients refuse --mac-address for old daemons.
     mac = {"MacAddress": "02:42:AC:11:00:07"}
@@ -96,7 +95,7 @@ def test_containers_with_one_mac_address_have_their_own_names(mesh: tuple[Docker
         docker("rm", "-f", name)
 
 
-def test_a_container_publishes_port_53_beside_the_agent(mesh: tuple[Docker, Machine]) -> None:
+def test_a_container_publishes_port_53_beside_the_agent(mesh):
     docker, other = mesh
     docker.start("pihole", "-p", "53:53/udp", "-p", "53:53/tcp", network="bridge")
     docker("exec", "pihole", "httpd", "-p", "53", "-h", "/www")

@@ -4,7 +4,6 @@ import pytest
 
 from tests.toolkit.agent import wait_until_well
 from tests.toolkit.docker import dockerd, missing_programs
-from tests.toolkit.lab import Machine
 
 pytestmark = [
     pytest.mark.root,
@@ -15,7 +14,7 @@ pytestmark = [
 FETCH = ("sh", "-c", r"printf 'GET / HTTP/1.0\r\n\r\n' | busybox nc -w10 192.0.2.1 8080")
 
 
-def test_a_published_port_is_reached_from_everywhere(pair: tuple[Machine, Machine]) -> None:
+def test_a_published_port_is_reached_from_everywhere(pair):
     one, other = pair
     with dockerd(one) as docker:
         one.weavemesh("up")

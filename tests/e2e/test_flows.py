@@ -3,13 +3,11 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 import pytest
 
-from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -33,22 +31,22 @@ with socket.socket() as client:
 """
 
 
-def connect(client: Pod, address: str, port: int) -> bool:
+def connect(client, address, port):
     return client.run(sys.executable, "-c", CONNECT, address, str(port)).stdout == "0\n"
 
 
-def flows(machine: Machine) -> Any:
+def flows(machine):
     """What the kernel holds now, and the last denials."""
     return json.loads(machine.weavemesh("flows", "--json").stdout)
 
 
-def what(line: str) -> str:
+def what(line):
     """A line without time and padding."""
     return " ".join(line.split()[1:])
 
 
 @contextmanager
-def following(machine: Machine) -> Iterator[Iterator[str]]:
+def following(machine):
     """The lines that `weavemesh flows --follow --pod db` prints, without the header."""
     command = machine.start(str(BIN / "weavemesh"), "flows", "--follow", "--pod", "db", stdout=subprocess.PIPE)
     assert command.stdout is not None
@@ -57,7 +55,7 @@ def following(machine: Machine) -> Iterator[Iterator[str]]:
         yield command.stdout
 
 
-def test_flows_have_names_and_verdicts(pair: tuple[Machine, Machine]) -> None:
+def test_flows_have_names_and_verdicts(pair):
     machine, _ = pair
     machine.ip("route", "add", "default", "via", "192.0.2.2")
     machine.weavemesh("up")

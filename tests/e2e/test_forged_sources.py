@@ -1,14 +1,12 @@
 """Only a pod can use its address: tests with forged sources, with plaintext from outside, and without routes."""
 
 import signal
-from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import IO
 
 import pytest
 
 from tests.toolkit.agent import undisturbed
-from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -71,12 +69,12 @@ UNPRIVILEGED = ("setpriv", "--reuid=65534", "--clear-groups", "--no-new-privs", 
 class Receiver:
     """The datagrams that arrive in one place."""
 
-    def __init__(self, lines: IO[str]) -> None:
+    def __init__(self, lines):
         self._lines = lines
 
-    def before(self, word: str) -> list[str]:
+    def before(self, word):
         """All datagrams before the next one with this word, each as `word source`."""
-        received: list[str] = []
+        received = []
         while not (line := self._lines.readline().strip()).startswith(f"{word} "):
             assert line, "the receiver has ended"
             received.append(line)
@@ -84,13 +82,13 @@ class Receiver:
 
 
 @contextmanager
-def listening(place: Machine | Pod) -> Iterator[Receiver]:
+def listening(place):
     with place.start(str(BIN / "python"), "-c", RECEIVE, stdout=-1) as process, running(process):
         assert process.stdout is not None and process.stdout.readline() == "listening\n"
         yield Receiver(process.stdout)
 
 
-def send(place: Machine | Pod, word: str, source: object, destination: object, *prefix: str) -> None:
+def send(place, word, source, destination, *prefix):
     """Send a datagram with this source address. The kernel of the sender may refuse it."""
     place.run(*prefix, str(BIN / "python"), "-c", SEND, word, str(source), str(destination), check=False)
 
@@ -100,7 +98,7 @@ class Scene:
     them.
     """
 
-    def __init__(self, trio: tuple[Machine, Machine, Machine]) -> None:
+    def __init__(self, trio):
         self.one, self.other, self.outside = trio
         for number, machine in enumerate(trio, start=1):
             machine.ip("address", "add", f"2001:db8::{number}/64", "dev", "eth0", "nodad")
@@ -114,11 +112,11 @@ class Scene:
 
 
 @pytest.fixture
-def scene(trio: tuple[Machine, Machine, Machine]) -> Scene:
+def scene(trio):
     return Scene(trio)
 
 
-def test_a_pod_can_send_only_from_its_own_address(scene: Scene) -> None:
+def test_a_pod_can_send_only_from_its_own_address(scene):
     pod, near, far = scene.pod, scene.near, scene.far
     with (
         listening(far) as received_far,
@@ -142,7 +140,7 @@ def test_a_pod_can_send_only_from_its_own_address(scene: Scene) -> None:
             assert received.before("honest") == []
 
 
-def test_outside_packets_are_dropped_unless_the_host_is_exposed(scene: Scene) -> None:
+def test_outside_packets_are_dropped_unless_the_host_is_exposed(scene):
     pod, far, outside = scene.pod, scene.far, scene.outside
     with listening(pod) as received, listening(scene.one) as received_host, undisturbed(scene.near, far):
         host = scene.one.ip("-4", "-o", "address", "show", "wm0").split()[3].partition("/")[0]
@@ -169,7 +167,7 @@ def test_outside_packets_are_dropped_unless_the_host_is_exposed(scene: Scene) ->
         assert received.before("service") == []
 
 
-def test_packets_that_connection_tracking_cannot_parse_are_dropped(scene: Scene) -> None:
+def test_packets_that_connection_tracking_cannot_parse_are_dropped(scene):
     with listening(scene.pod) as received:
         program = (str(BIN / "python"), "-c", SEND_WITHOUT_LENGTH)
         for place, source, expected in ((scene.outside, "2001:db8::3", 0), (scene.near, scene.near.ipv6, 1)):
@@ -181,7 +179,7 @@ def test_packets_that_connection_tracking_cannot_parse_are_dropped(scene: Scene)
             assert delivered + refused == expected
 
 
-def test_forged_icmp_errors_do_not_change_the_mtu(scene: Scene) -> None:
+def test_forged_icmp_errors_do_not_change_the_mtu(scene):
     pod, far = str(scene.pod.ipv4), str(scene.far.ipv4)
     with running(scene.far.start("ping", "-n", "-i0.2", "-e99", pod)):
         wait_until(lambda: scene.far.answers(pod), what="an answer")
@@ -191,7 +189,7 @@ def test_forged_icmp_errors_do_not_change_the_mtu(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("default", [("via", "ROUTER"), ("dev", "eth0")], ids=["over a router", "on the link"])
-def test_without_routes_no_packet_leaves_outside_the_tunnel(scene: Scene, default: tuple[str, str]) -> None:
+def test_without_routes_no_packet_leaves_outside_the_tunnel(scene, default):
     one, far = scene.one, scene.far
     for family, router in (("-4", "192.0.2.3"), ("-6", "2001:db8::3")):
         one.ip(family, "route", "add", "default", *(word.replace("ROUTER", router) for word in default))
@@ -215,12 +213,12 @@ def test_without_routes_no_packet_leaves_outside_the_tunnel(scene: Scene, defaul
         assert "192.0.2.1 > 192.0.2.3" in capture.stdout.readline(), "no packet left before this one"
 
 
-def test_the_control_port_is_closed_on_mesh_addresses(scene: Scene) -> None:
-    def connects(place: Machine | Pod, address: str) -> bool:
+def test_the_control_port_is_closed_on_mesh_addresses(scene):
+    def connects(place, address):
         script = "import socket, sys; socket.create_connection((sys.argv[1], 6783), timeout=3)"
         return place.run(str(BIN / "python"), "-c", script, address, check=False).returncode == 0
 
-    def mesh_addresses(host: Machine) -> list[str]:
+    def mesh_addresses(host):
         lines = host.ip("-o", "address", "show", "wm0").splitlines()
         return [line.split()[3].partition("/")[0] for line in lines]
 

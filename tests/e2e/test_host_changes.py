@@ -1,15 +1,13 @@
 """Other programs change the network of a host: the agent repairs it, and no packet leaves unencrypted meanwhile."""
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 import pytest
 
 from deploy.demo.capture import Capture
 from tests.toolkit.agent import bring_up, wait_until_well
-from tests.toolkit.lab import BIN, LabError, Machine, Pod, running, wait_until
+from tests.toolkit.lab import BIN, LabError, running, wait_until
 from tests.toolkit.pings import Pings
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
@@ -37,7 +35,7 @@ REPAIRED_S = 25
 """Shorter than the interval of 30 s at which the agent checks everything without an event from the kernel."""
 
 
-def test_changes_by_other_programs_are_repaired(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_changes_by_other_programs_are_repaired(pair, tmp_path):
     one, other = pair
     one.ip("route", "add", "default", "via", "192.0.2.2")
     mine, theirs = bring_up(one, other)
@@ -50,14 +48,14 @@ def test_changes_by_other_programs_are_repaired(pair: tuple[Machine, Machine], t
     wait_until_well(one)
 
 
-def test_the_agent_replaces_a_wireguard_process_that_has_ended(pair: tuple[Machine, Machine]) -> None:
+def test_the_agent_replaces_a_wireguard_process_that_has_ended(pair):
     """On Kubernetes, wireguard-go runs in a pod of its own, which may be deleted and created again."""
     if asyncio.run(kernel_has_wireguard()):
         pytest.skip("needs a kernel without WireGuard")
     one, other = pair
     hold = (str(BIN / "weavemesh"), "kubernetes", "wireguard")
 
-    def held() -> bool:
+    def held():
         return bool(one.processes("^wireguard-go --foreground"))
 
     with running(one.start(*hold)):
@@ -78,7 +76,7 @@ def test_the_agent_replaces_a_wireguard_process_that_has_ended(pair: tuple[Machi
 
 
 @contextmanager
-def pinging(one: Machine, mine: Pod, theirs: Pod) -> Iterator[list[Pings]]:
+def pinging(one, mine, theirs):
     """Pings between two pods, and from a host to the remote one, in IPv4 and IPv6."""
     with ExitStack() as stack:
         flows = [
@@ -90,7 +88,7 @@ def pinging(one: Machine, mine: Pod, theirs: Pod) -> Iterator[list[Pings]]:
         yield flows
 
 
-def wait_for_answers(flows: list[Pings], *, after: str) -> None:
+def wait_for_answers(flows, *, after):
     try:
         for flow in flows:
             flow.wait_for_more(5, seconds=REPAIRED_S)

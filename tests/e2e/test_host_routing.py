@@ -1,12 +1,10 @@
 """How hosts reach each other: through a VPN, over two uplinks, without a default route, at an address that moves."""
 
-from pathlib import Path
-
 import pytest
 
 from deploy.demo.capture import Capture
 from tests.toolkit.agent import endpoint_of, resolve, share_secret, wait_until_connected, wait_until_well
-from tests.toolkit.lab import Lab, Machine, Pod, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.transfer import Transfer
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -31,7 +29,7 @@ MARKER = b"in clear text"
 
 
 @pytest.fixture
-def routed(lab: Lab) -> tuple[Machine, Machine, Machine]:
+def routed(lab):
     """Two hosts, and the router between them. `one` has no route to `other` yet."""
     one, router, other = lab.machine("one"), lab.machine("router", forwarding=True), lab.machine("other")
     lab.wire(one, f"eth0={FIRST}/24", router, "first=198.51.100.1/24")
@@ -41,19 +39,19 @@ def routed(lab: Lab) -> tuple[Machine, Machine, Machine]:
     return one, router, other
 
 
-def join(one: Machine, other: Machine) -> tuple[Pod, Pod]:
+def join(one, other):
     """Start the agents, and a pod on each host. `one` connects."""
     other.weavemesh("up")
     one.weavemesh("up", FAR)
     return one.add_pod("near"), other.add_pod("far")
 
 
-def wait_for_endpoint(machine: Machine, other: Machine, address: str) -> None:
+def wait_for_endpoint(machine, other, address):
     what = f"{machine.name} to reach {other.name} at {address}"
     wait_until(lambda: endpoint_of(machine, other) == f"{address}:6783", what=what)
 
 
-def test_a_host_without_a_default_route_joins(routed: tuple[Machine, Machine, Machine]) -> None:
+def test_a_host_without_a_default_route_joins(routed):
     one, _, other = routed
     one.ip("route", "add", "192.0.2.0/24", "via", "198.51.100.1")
     near, far = join(one, other)
@@ -65,12 +63,10 @@ def test_a_host_without_a_default_route_joins(routed: tuple[Machine, Machine, Ma
 
 
 @pytest.mark.parametrize("client", VPN_ROUTES)
-def test_pods_stay_connected_when_a_vpn_takes_all_packets_of_the_host(
-    lab: Lab, routed: tuple[Machine, Machine, Machine], client: str, tmp_path: Path
-) -> None:
+def test_pods_stay_connected_when_a_vpn_takes_all_packets_of_the_host(lab, routed, client, tmp_path):
     one, router, other = routed
 
-    def vpn(verb: str) -> None:
+    def vpn(verb):
         one.run("ip", "-batch", "-", stdin="".join(f"{line.format(verb)}\n" for line in VPN_ROUTES[client]))
         one.nft(KILL_SWITCH[verb])
 
@@ -97,14 +93,12 @@ def test_pods_stay_connected_when_a_vpn_takes_all_packets_of_the_host(
     assert near.answers("192.0.2.1"), "the outside, through the VPN"
 
 
-def test_the_second_uplink_is_used_while_the_first_one_is_down(
-    lab: Lab, routed: tuple[Machine, Machine, Machine]
-) -> None:
+def test_the_second_uplink_is_used_while_the_first_one_is_down(lab, routed):
     one, router, other = routed
     lab.wire(one, f"eth1={SECOND}/24", router, "second=203.0.113.1/24")
     router.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")  # each provider accepts only its own addresses
 
-    def add_uplink(number: int, address: str, gateway: str) -> None:
+    def add_uplink(number, address, gateway):
         one.ip("route", "add", "default", "via", gateway, "metric", str(number))
         one.ip("route", "add", "default", "via", gateway, "table", str(number))
         one.ip("rule", "add", "from", address, "table", str(number))
@@ -132,7 +126,7 @@ def test_the_second_uplink_is_used_while_the_first_one_is_down(
     wait_until_well(one, other)
 
 
-def test_a_virtual_address_moves_to_another_host(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_a_virtual_address_moves_to_another_host(trio):
     """As with keepalived. The client has joined through that address, and its tunnel uses it."""
     active, standby, client = trio
     active.ip("address", "add", f"{VIRTUAL}/32", "dev", "eth0")

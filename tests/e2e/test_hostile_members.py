@@ -8,7 +8,7 @@ import pytest
 from gossip.record_store import NON_OWNERS_MAX
 from tests.toolkit.agent import SECRET_FILE, addresses_of, undisturbed, wait_until_well
 from tests.toolkit.inventor import inventor
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -25,29 +25,27 @@ hostile = partial(inventor, program="tests.toolkit.hostile_member")
 
 
 @pytest.fixture
-def mesh(trio: tuple[Machine, Machine, Machine]) -> tuple[Machine, Machine]:
+def mesh(trio):
     one, other, _ = trio
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
     return one, other
 
 
-def counters(machine: Machine) -> dict[str, int]:
+def counters(machine):
     return dict(machine.status()["router"]["counters"])
 
 
-def known(machine: Machine) -> int:
+def known(machine):
     """Number of peers that an agent remembers, itself included."""
     return int(json.loads(machine.weavemesh("report").stdout)["agent"]["peers_known"])
 
 
-def live_tunnels(machine: Machine) -> int:
+def live_tunnels(machine):
     return int(machine.status()["encryption"]["live_tunnels"])
 
 
-def test_messages_for_unknown_channels_are_not_forwarded(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_messages_for_unknown_channels_are_not_forwarded(trio, mesh):
     one, other = mesh
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")), hostile(trio[2], "192.0.2.1") as member:
         member.say("news 3000")
@@ -55,9 +53,7 @@ def test_messages_for_unknown_channels_are_not_forwarded(
     assert counters(other)["unregistered"] == 0
 
 
-def test_invented_peers_are_limited_and_do_not_block_a_start(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_invented_peers_are_limited_and_do_not_block_a_start(trio, mesh):
     mine, theirs = (machine.add_pod("pod") for machine in mesh)
     with undisturbed(mine, theirs), hostile(trio[2], "192.0.2.1") as member:
         member.say("peers 20000")
@@ -69,9 +65,7 @@ def test_invented_peers_are_limited_and_do_not_block_a_start(
         wait_until(lambda: [live_tunnels(machine) for machine in mesh] == [1, 1], what="the tunnels to be found alive")
 
 
-def test_a_copied_wireguard_key_does_not_break_a_tunnel(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_a_copied_wireguard_key_does_not_break_a_tunnel(trio, mesh):
     mine, theirs = (machine.add_pod("pod") for machine in mesh)
     with undisturbed(mine, theirs), hostile(trio[2], "192.0.2.1") as member:
         member.say("keys 2")
@@ -80,9 +74,7 @@ def test_a_copied_wireguard_key_does_not_break_a_tunnel(
         assert [live_tunnels(machine) for machine in mesh] == [1, 1]
 
 
-def test_an_endpoint_inside_the_mesh_causes_no_loop(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_an_endpoint_inside_the_mesh_causes_no_loop(trio, mesh):
     one, other = mesh
     liar = trio[2]
     liar.weavemesh("up", "192.0.2.1")
@@ -93,20 +85,18 @@ def test_an_endpoint_inside_the_mesh_causes_no_loop(
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")):
         liar.weavemesh("up", "192.0.2.1", "--advertise", f"{inside}:6783")
         for machine in mesh:
-            wait_until(lambda machine=machine: machine.answers(inside, seconds=1), what="an answer")  # type: ignore[misc]
+            wait_until(lambda machine=machine: machine.answers(inside, seconds=1), what="an answer")
             assert sum(peer["tx_bytes"] for peer in machine.status()["peers"]) < 1_000_000
 
 
-def test_a_false_claim_of_all_addresses_has_no_effect(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_a_false_claim_of_all_addresses_has_no_effect(trio, mesh):
     one, other = mesh
     mine, theirs = one.add_pod("pod"), other.add_pod("pod")
     with undisturbed(mine, theirs), hostile(trio[2], "192.0.2.1") as member:
         member.say("steal")
         for machine in mesh:
             wait_until(
-                lambda machine=machine: "states that it owns" in machine.weavemesh("status", check=False).stdout,  # type: ignore[misc]
+                lambda machine=machine: "states that it owns" in machine.weavemesh("status", check=False).stdout,
                 what="the thief to be named",
             )
         other.weavemesh("stop")
@@ -116,9 +106,7 @@ def test_a_false_claim_of_all_addresses_has_no_effect(
         assert one.add_pod("late").answers(str(other.add_pod("late").ipv4))
 
 
-def test_a_flood_of_messages_does_not_disturb_pods(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_a_flood_of_messages_does_not_disturb_pods(trio, mesh):
     one, other = mesh
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")):
         with hostile(trio[2], "192.0.2.1") as member:
@@ -128,7 +116,7 @@ def test_a_flood_of_messages_does_not_disturb_pods(
         wait_until(lambda: all(counters(machine) == counters(machine) for machine in mesh), what="nothing more to come")
 
 
-def test_an_agent_starts_with_a_damaged_mesh_file(mesh: tuple[Machine, Machine]) -> None:
+def test_an_agent_starts_with_a_damaged_mesh_file(mesh):
     one, other = mesh
     mine, theirs = one.add_pod("pod"), other.add_pod("pod")
     for script in ("truncate -s 70M", "printf garbage >", "rm"):
@@ -139,9 +127,7 @@ def test_an_agent_starts_with_a_damaged_mesh_file(mesh: tuple[Machine, Machine])
             wait_until_well(one, other)
 
 
-def test_a_host_with_only_the_old_secret_is_excluded(
-    trio: tuple[Machine, Machine, Machine], mesh: tuple[Machine, Machine]
-) -> None:
+def test_a_host_with_only_the_old_secret_is_excluded(trio, mesh):
     one, other = mesh
     stolen = trio[2]
     stolen.weavemesh("up", "192.0.2.1")

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.toolkit.agent import bring_up, leftovers, resolve, undisturbed, wait_until_connected, wait_until_well
-from tests.toolkit.lab import BIN, Machine, wait_until
+from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -23,14 +23,14 @@ mount -t overlay wm -o lowerdir=/usr,upperdir=/run/usr/upper,workdir=/run/usr/wo
 """A device with the number 0 in the upper layer of an overlay hides the file below it."""
 
 
-def cut_power(machine: Machine) -> None:
+def cut_power(machine):
     """Only the disk keeps its content."""
     machine.run("kill", "-9", *map(str, machine.processes("weavemesh|wireguard-go")), check=False)
     machine.run("ip", "link", "delete", "wm0", check=False)  # wireguard-go has already removed it
     machine.run("sh", "-c", "ip -all netns delete; rm -r /run/weavemesh; ip route flush proto 87; nft flush ruleset")
 
 
-def test_after_a_power_cut_a_host_works_without_the_others(pair: tuple[Machine, Machine]) -> None:
+def test_after_a_power_cut_a_host_works_without_the_others(pair):
     one, other = pair
     bring_up(*pair)
     before = {machine: machine.status()["peers"][0]["owned"] for machine in pair}
@@ -45,7 +45,7 @@ def test_after_a_power_cut_a_host_works_without_the_others(pair: tuple[Machine, 
     assert before == {machine: machine.status()["peers"][0]["owned"] for machine in pair}
 
 
-def test_a_host_restored_from_a_backup_learns_its_present_blocks(pair: tuple[Machine, Machine]) -> None:
+def test_a_host_restored_from_a_backup_learns_its_present_blocks(pair):
     one, other = pair
     one.weavemesh("up")
     one.run("cp", "-a", STATE, "/var/lib/backup")
@@ -60,8 +60,8 @@ def test_a_host_restored_from_a_backup_learns_its_present_blocks(pair: tuple[Mac
     assert one.add_pod("pod2").answers(str(far.ipv4))
 
 
-def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair: tuple[Machine, Machine]) -> None:
-    def peers() -> dict[str, tuple[str, list[str]]]:
+def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair):
+    def peers():
         return {peer["nickname"]: (peer["name"], peer["owned"]) for peer in other.status()["peers"]}
 
     one, other = pair
@@ -79,7 +79,7 @@ def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair: tuple[Machine,
     wait_until_well(*pair)
 
 
-def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair: tuple[Machine, Machine]) -> None:
+def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair):
     one, other = pair
     db = one.add_netns("db")
     one.add_netns("guest")
@@ -103,7 +103,7 @@ def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair: tuple[Machine, Machi
     assert not leftovers(one) and not one.nft("list ruleset")
 
 
-def test_hosts_with_many_addresses_equal_names_and_no_ipv6(pair: tuple[Machine, Machine]) -> None:
+def test_hosts_with_many_addresses_equal_names_and_no_ipv6(pair):
     one, other = pair
     addresses = [f"10.96.{high}.{low}/32 dev services" for high in range(20) for low in range(250)]
     one.ip("link", "add", "services", "type", "bridge")

@@ -3,11 +3,11 @@
 import pytest
 
 from tests.toolkit.agent import bring_up, logged_internal_errors
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 
 @pytest.mark.usefixtures("internal_errors")
-def test_agent_without_file_descriptors_continues_when_it_has_some(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_agent_without_file_descriptors_continues_when_it_has_some(trio):
     one, two, three = trio
     bring_up(one, two)
     pid = one.status()["agent"]["pid"]

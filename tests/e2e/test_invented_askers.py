@@ -4,13 +4,13 @@ import pytest
 
 from tests.toolkit.agent import share_secret, wait_until_connected
 from tests.toolkit.inventor import inventor
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 RANGE = "--ipalloc-range", "10.32.0.0/20"
 
 
-def test_new_host_gets_a_block_after_invented_hosts_have_asked(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_new_host_gets_a_block_after_invented_hosts_have_asked(trio):
     first, new, hostile = trio
     share_secret(*trio)
     first.weavemesh("up", *RANGE)

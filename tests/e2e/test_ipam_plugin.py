@@ -3,12 +3,11 @@
 import json
 import socket
 from functools import partial
-from typing import Any
 
 import pytest
 
 from tests.toolkit.containerd import missing_programs, prepare_plugins
-from tests.toolkit.lab import Machine, Pod, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.libcni import CniFailed, Libcni
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -17,12 +16,12 @@ IPAM = {"type": "weavemesh-ipam"}
 PTP = {"type": "ptp"}
 
 
-def bridge(name: str, **settings: object) -> dict[str, Any]:
+def bridge(name, **settings):
     return {"type": "bridge", "bridge": name, "isGateway": True, **settings}
 
 
 @pytest.fixture
-def host(pair: tuple[Machine, Machine]) -> Machine:
+def host(pair):
     if reason := missing_programs():
         pytest.skip(reason)
     prepare_plugins(pair[0])
@@ -31,7 +30,7 @@ def host(pair: tuple[Machine, Machine]) -> Machine:
     return pair[0]
 
 
-def add(host: Machine, name: str, plugin: dict[str, Any], *, arguments: str = "") -> Pod:
+def add(host, name, plugin, *, arguments=""):
     pod = host.add_netns(name)
     cni = Libcni(host, [{"ipam": IPAM, **plugin}], version="0.4.0")
     pod.result = cni.add(name, f"/run/netns/{name}", arguments=arguments)
@@ -39,7 +38,7 @@ def add(host: Machine, name: str, plugin: dict[str, Any], *, arguments: str = ""
     return pod
 
 
-def assert_connected(client: Pod, server: Pod) -> None:
+def assert_connected(client, server):
     """The server sees the client's own addresses, on which network policies rely."""
     for family, source, target in (
         (socket.AF_INET, client.ipv4, server.ipv4),
@@ -55,13 +54,11 @@ def assert_connected(client: Pod, server: Pod) -> None:
         assert seen[0] == str(source)
 
 
-def containers(host: Machine) -> set[str]:
+def containers(host):
     return {entry["ident"].split("/")[1] for entry in json.loads(host.weavemesh("ps", "--json").stdout)}
 
 
-def test_several_networks_work_while_the_blocks_of_the_host_change(
-    host: Machine, pair: tuple[Machine, Machine]
-) -> None:
+def test_several_networks_work_while_the_blocks_of_the_host_change(host, pair):
     pods = [add(host, "alone", bridge("wmbr0", isDefaultGateway=True)), add(host, "alone-ptp", PTP)]
     assert "default via" in pods[0].run("ip", "-6", "route").stdout
     pair[1].weavemesh("up", "192.0.2.1")
@@ -87,7 +84,7 @@ def test_several_networks_work_while_the_blocks_of_the_host_change(
         assert_connected(far, pod)
 
 
-def test_addresses_of_ended_containers_are_released_without_del_or_gc(host: Machine) -> None:
+def test_addresses_of_ended_containers_are_released_without_del_or_gc(host):
     add(host, "ptp", PTP)
     pods = {name: add(host, name, bridge("wmbr0")) for name in ("renamed", "first", "second")}
     host.ip("link", "set", pods["renamed"].result["interfaces"][1]["name"], "down")
@@ -102,7 +99,7 @@ def test_addresses_of_ended_containers_are_released_without_del_or_gc(host: Mach
     wait_until(lambda: not host.ip("route", "show", str(pods["second"].ipv4)), what="the removal of the route")
 
 
-def test_what_cannot_work_is_refused_with_a_remedy(host: Machine) -> None:
+def test_what_cannot_work_is_refused_with_a_remedy(host):
     host.ip("link", "add", "wmlan", "up", "type", "bridge")
     host.ip("route", "add", "default", "dev", "wmlan")
     remedies = {
@@ -117,7 +114,7 @@ def test_what_cannot_work_is_refused_with_a_remedy(host: Machine) -> None:
     assert containers(host) == set()
 
 
-def test_a_host_without_ipv6_gives_only_ipv4(host: Machine) -> None:
+def test_a_host_without_ipv6_gives_only_ipv4(host):
     host.run("sysctl", "-w", "net.ipv6.conf.default.disable_ipv6=1")
     for name, plugin in (("bridge", bridge("wmbr0", isDefaultGateway=True)), ("ptp", PTP)):
         pod = add(host, name, plugin)

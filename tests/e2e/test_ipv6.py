@@ -3,12 +3,12 @@
 import pytest
 
 from tests.toolkit.agent import endpoint_of, mtu_of, path_of, share_secret, wait_until_well
-from tests.toolkit.lab import Lab, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = pytest.mark.timeout(600)
 
 
-def test_pods_have_ipv4_and_ipv6_over_an_ipv6_only_network(lab: Lab) -> None:
+def test_pods_have_ipv4_and_ipv6_over_an_ipv6_only_network(lab):
     one, other = lab.machine("one"), lab.machine("other")
     lab.wire(one, "eth0=2001:db8:1::1/64", other, "eth0=2001:db8:1::2/64")
     share_secret(one, other)
@@ -28,7 +28,7 @@ def test_pods_have_ipv4_and_ipv6_over_an_ipv6_only_network(lab: Lab) -> None:
     wait_until_well(one)
 
 
-def test_an_ipv4_host_and_an_ipv6_host_use_a_relay_with_both(lab: Lab) -> None:
+def test_an_ipv4_host_and_an_ipv6_host_use_a_relay_with_both(lab):
     hub, four, six = lab.machine("hub"), lab.machine("four"), lab.machine("six")
     lab.wire(four, "eth0=192.0.2.4/24", hub, "eth0=192.0.2.1/24")
     lab.wire(six, "eth0=2001:db8:1::6/64", hub, "eth1=2001:db8:1::1/64")

@@ -5,16 +5,13 @@ from ipaddress import IPv6Network
 import pytest
 
 from tests.toolkit.agent import leftovers, wait_until_well
-from tests.toolkit.lab import Machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 CHOSEN = "fd00:10:32::/64"
 
 
-def test_a_host_with_another_ipv6_range_cannot_join(
-    pair: tuple[Machine, Machine],
-) -> None:
+def test_a_host_with_another_ipv6_range_cannot_join(pair):
     one, other = pair
     one.weavemesh("up", "--ipalloc-range6", CHOSEN)
 

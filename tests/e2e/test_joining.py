@@ -5,25 +5,25 @@ import subprocess
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, kill_agent, wait_until_well
-from tests.toolkit.lab import Machine, Pod, wait_until
+from tests.toolkit.lab import wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def ring(machine: Machine) -> str:
+def ring(machine):
     return str(machine.status()["ipam"]["ring_id"])
 
 
-def problems(machine: Machine) -> dict[str, str]:
+def problems(machine):
     """The remedy of each problem, by its sentence."""
     return {problem["sentence"]: problem["remedy"] for problem in machine.status()["problems"]}
 
 
-def told(machine: Machine, words: str) -> str:
+def told(machine, words):
     """Wait for a problem with these words; return its remedy."""
 
-    def found() -> tuple[str, ...]:
+    def found():
         return tuple(remedy for sentence, remedy in problems(machine).items() if words in sentence)
 
     remedies = wait_until(found, what=f"{machine.name} to say {words!r}", seconds=120)
@@ -31,14 +31,12 @@ def told(machine: Machine, words: str) -> str:
     return remedies[0]
 
 
-def assert_connected(one: Pod, other: Pod) -> None:
+def assert_connected(one, other):
     wait_until(lambda: one.answers(str(other.ipv4), seconds=2), what="a pod to answer", seconds=120)
     assert other.answers(str(one.ipv6))
 
 
-def test_two_meshes_merge_unless_both_have_pods(
-    trio: tuple[Machine, Machine, Machine],
-) -> None:
+def test_two_meshes_merge_unless_both_have_pods(trio):
     one, two, three = trio
     for machine in trio:
         machine.weavemesh("up")
@@ -62,9 +60,7 @@ def test_two_meshes_merge_unless_both_have_pods(
     assert_connected(near, three.add_pod("pod2"))
 
 
-def test_an_observer_that_starts_without_a_network_joins_later(
-    trio: tuple[Machine, Machine, Machine],
-) -> None:
+def test_an_observer_that_starts_without_a_network_joins_later(trio):
     one, two, three = trio
     three.ip("link", "set", "eth0", "down")
     three.weavemesh("up", "--observer", "--no-discovery", "192.0.2.2", "--wait", "0")
@@ -78,7 +74,7 @@ def test_an_observer_that_starts_without_a_network_joins_later(
     assert {link["nickname"] for link in three.status()["router"]["connections"]} == {"two"}
 
 
-def test_agents_killed_while_two_meshes_merge_continue(pair: tuple[Machine, Machine]) -> None:
+def test_agents_killed_while_two_meshes_merge_continue(pair):
     one, other = pair
     for machine in pair:
         machine.weavemesh("up")
@@ -94,7 +90,7 @@ def test_agents_killed_while_two_meshes_merge_continue(pair: tuple[Machine, Mach
     assert_connected(one.add_pod("pod1"), other.add_pod("pod1"))
 
 
-def test_a_host_joins_after_its_secret_was_corrected(pair: tuple[Machine, Machine]) -> None:
+def test_a_host_joins_after_its_secret_was_corrected(pair):
     one, other = pair
     one.weavemesh("up")
     other.write_file(SECRET_FILE, ClusterSecret.generate().text())
@@ -111,9 +107,7 @@ def test_a_host_joins_after_its_secret_was_corrected(pair: tuple[Machine, Machin
     )
 
 
-def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(
-    trio: tuple[Machine, Machine, Machine],
-) -> None:
+def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
     one, original, copy = trio
     one.weavemesh("up")
     original.weavemesh("up", "192.0.2.1")
@@ -134,7 +128,7 @@ def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(
     assert_connected(near, copy.add_pod("pod1"))
 
 
-def test_the_old_name_of_a_reset_host_can_be_removed(pair: tuple[Machine, Machine]) -> None:
+def test_the_old_name_of_a_reset_host_can_be_removed(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")

@@ -1,10 +1,9 @@
 """The CNI specification case by case, with real agents and Debian's plugins."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_interface
-from typing import Any
 
 import pytest
 
@@ -26,27 +25,27 @@ class Node:
 
     machine: Machine
 
-    def netns(self, name: str) -> str:
+    def netns(self, name):
         """The path of a fresh network namespace."""
         self.machine.ip("netns", "add", name)
         return f"/run/netns/{name}"
 
-    def inside(self, name: str, *command: str, check: bool = True) -> str:
+    def inside(self, name, *command, check=True):
         return self.machine.run("nsenter", f"--net=/run/netns/{name}", "--", *command, check=check).stdout
 
-    def pings(self, name: str, address: str) -> bool:
+    def pings(self, name, address):
         return "1 received" in self.inside(name, "ping", "-n", "-c1", "-W3", address, check=False)
 
-    def attached(self) -> set[str]:
+    def attached(self):
         return {entry["ident"] for entry in json.loads(self.machine.weavemesh("ps", "--json").stdout)}
 
-    def assert_nothing_left(self) -> None:
+    def assert_nothing_left(self):
         assert self.attached() == set()
         wait_until(lambda: "wmv" not in self.machine.ip("link"), what="the links to go")
 
 
 @pytest.fixture
-def nodes(pair: tuple[Machine, Machine]) -> Iterator[tuple[Node, Node]]:
+def nodes(pair):
     if reason := missing_programs():
         pytest.skip(reason)
     for machine, *targets in ((pair[0],), (pair[1], "192.0.2.1")):
@@ -56,11 +55,11 @@ def nodes(pair: tuple[Machine, Machine]) -> Iterator[tuple[Node, Node]]:
     yield Node(pair[0]), Node(pair[1])
 
 
-def addresses(result: dict[str, Any]) -> list[str]:
+def addresses(result):
     return [str(ip_interface(entry["address"]).ip) for entry in result["ips"]]
 
 
-def add_check_delete(node: Node, _: Node) -> None:
+def add_check_delete(node, _):
     """ADD, CHECK and DEL. Further DELs of the same attachment and of an unknown one succeed."""
     cni = Libcni(node.machine, [WEAVEMESH])
     cni.add("c1", node.netns("a"))
@@ -70,7 +69,7 @@ def add_check_delete(node: Node, _: Node) -> None:
         cni.delete(container, netns=netns)
 
 
-def add_twice(node: Node, _: Node) -> None:
+def add_twice(node, _):
     """A second ADD fails, and the DEL after it frees everything."""
     cni = Libcni(node.machine, [WEAVEMESH])
     netns = node.netns("a")
@@ -80,7 +79,7 @@ def add_twice(node: Node, _: Node) -> None:
     assert caught.value.code == 101
 
 
-def all_versions(node: Node, _: Node) -> None:
+def all_versions(node, _):
     """Each version of the specification gets a result in its own format."""
     netns = node.netns("a")
     for version in KNOWN:
@@ -99,7 +98,7 @@ def all_versions(node: Node, _: Node) -> None:
         assert caught.value.code == 1, "the version lacks this command, or is unknown"
 
 
-def two_interfaces(node: Node, _: Node) -> None:
+def two_interfaces(node, _):
     """A container can have two interfaces, each with its own attachment."""
     cni = Libcni(node.machine, [WEAVEMESH])
     netns = node.netns("a")
@@ -111,7 +110,7 @@ def two_interfaces(node: Node, _: Node) -> None:
     cni.delete("c1")
 
 
-def chain_with_portmap_and_bandwidth(node: Node, _: Node) -> None:
+def chain_with_portmap_and_bandwidth(node, _):
     """Our plugin is the first of three, as on Kubernetes. The others use its result."""
     shaped = {"type": "bandwidth", "capabilities": {"bandwidth": True}}
     mapped = {"type": "portmap", "capabilities": {"portMappings": True}}
@@ -130,7 +129,7 @@ def chain_with_portmap_and_bandwidth(node: Node, _: Node) -> None:
     assert "8088" not in node.machine.run("iptables", "-t", "nat", "-S").stdout
 
 
-def a_later_plugin_fails(node: Node, _: Node) -> None:
+def a_later_plugin_fails(node, _):
     """The DEL after a failure removes what our plugin has made."""
     broken = {"type": "tuning", "sysctl": {"net.ipv4.never.was": "1"}}
     cni = Libcni(node.machine, [WEAVEMESH, broken])
@@ -139,7 +138,7 @@ def a_later_plugin_fails(node: Node, _: Node) -> None:
     assert cni.cache == {}
 
 
-def later_in_a_chain(node: Node, far: Node) -> None:
+def later_in_a_chain(node, far):
     """After another plugin, ours adds a second interface for the mesh."""
     cni = Libcni(node.machine, [{**BRIDGE, "isDefaultGateway": True, "ipam": HOST_LOCAL}, WEAVEMESH])
     result = cni.add("c1", node.netns("a"))
@@ -155,7 +154,7 @@ def later_in_a_chain(node: Node, far: Node) -> None:
     other.delete("c2")
 
 
-def requested_settings(node: Node, _: Node) -> None:
+def requested_settings(node, _):
     """A runtime can request address, MAC address and DNS server, by capabilities or CNI_ARGS. Unknown ones are
     ignored.
     """
@@ -180,7 +179,7 @@ def requested_settings(node: Node, _: Node) -> None:
         cni.delete(container)
 
 
-def garbage_collection(node: Node, _: Node) -> None:
+def garbage_collection(node, _):
     """GC frees all attachments of this network that are not valid, even if the library does not know them."""
     cni = Libcni(node.machine, [WEAVEMESH], version="1.1.0")
     other = Libcni(node.machine, [WEAVEMESH], name="othernet", version="1.1.0")
@@ -194,7 +193,7 @@ def garbage_collection(node: Node, _: Node) -> None:
     other.delete("c-d")
 
 
-def readiness(node: Node, _: Node) -> None:
+def readiness(node, _):
     """STATUS succeeds while the agent is ready, and returns code 50 without an agent."""
     cni = Libcni(node.machine, [WEAVEMESH], version="1.1.0")
     cni.status()
@@ -206,8 +205,8 @@ def readiness(node: Node, _: Node) -> None:
     cni.status()
 
 
-def ipam_of(main: dict[str, Any]) -> Callable[[Node, Node], None]:
-    def reach_over_the_mesh(node: Node, far: Node) -> None:
+def ipam_of(main):
+    def reach_over_the_mesh(node, far):
         """Another plugin makes the interface, and ours gives the address. The pods are reached over the mesh."""
         cni = Libcni(node.machine, [{**main, "ipam": OURS}])
         result = cni.add("c1", node.netns("a"))
@@ -246,7 +245,7 @@ CASES |= {
 }
 
 
-def test_all_cases_work_and_leave_nothing(nodes: tuple[Node, Node]) -> None:
+def test_all_cases_work_and_leave_nothing(nodes):
     """All cases use the same two hosts, because starting agents takes longer than a case."""
     for name, case in CASES.items():
         try:

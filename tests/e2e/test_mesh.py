@@ -2,20 +2,19 @@
 
 import json
 import os
-from pathlib import Path
 
 import pytest
 
 from deploy.demo.capture import Capture
 from tests.toolkit.agent import bring_up, kill_agent, leftovers, wait_until_well
-from tests.toolkit.lab import Machine, running, wait_until
+from tests.toolkit.lab import running, wait_until
 from tests.toolkit.pings import Pings
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.mark.smoke
-def test_pods_of_two_hosts_are_connected_in_ipv4_and_ipv6(pair: tuple[Machine, Machine]) -> None:
+def test_pods_of_two_hosts_are_connected_in_ipv4_and_ipv6(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     for source, destination in ((mine, theirs), (theirs, mine), (mine, mine)):
@@ -28,7 +27,7 @@ def test_pods_of_two_hosts_are_connected_in_ipv4_and_ipv6(pair: tuple[Machine, M
 
 
 @pytest.mark.smoke
-def test_all_traffic_between_hosts_is_encrypted(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_all_traffic_between_hosts_is_encrypted(pair, tmp_path):
     one, other = pair
     marker = b"wm in clear text"
     with Capture(one, "eth0", tmp_path) as capture:
@@ -40,7 +39,7 @@ def test_all_traffic_between_hosts_is_encrypted(pair: tuple[Machine, Machine], t
     assert verdict.wireguard > 0 and verdict.tls > 0
 
 
-def test_hosts_reach_pods_and_pods_reach_hosts(pair: tuple[Machine, Machine]) -> None:
+def test_hosts_reach_pods_and_pods_reach_hosts(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     for address in (str(mine.ipv4), str(mine.ipv6), str(theirs.ipv4), str(theirs.ipv6)):
@@ -51,7 +50,7 @@ def test_hosts_reach_pods_and_pods_reach_hosts(pair: tuple[Machine, Machine]) ->
 
 
 @pytest.mark.parametrize("how", ["stop", pytest.param("kill -9", marks=pytest.mark.smoke)])
-def test_a_restart_of_the_agent_loses_no_packet(pair: tuple[Machine, Machine], how: str) -> None:
+def test_a_restart_of_the_agent_loses_no_packet(pair, how):
     one, other = pair
     mine, theirs = bring_up(one, other)
     assert mine.answers(str(theirs.ipv4))
@@ -70,7 +69,7 @@ def test_a_restart_of_the_agent_loses_no_packet(pair: tuple[Machine, Machine], h
     assert theirs.cni("CHECK", config={"prevResult": theirs.result}).returncode == 0
 
 
-def test_addresses_survive_a_restart_and_are_not_used_twice(pair: tuple[Machine, Machine]) -> None:
+def test_addresses_survive_a_restart_and_are_not_used_twice(pair):
     one, other = pair
     _, theirs = bring_up(one, other)
     name_before = other.status()["agent"]["name"]
@@ -81,7 +80,7 @@ def test_addresses_survive_a_restart_and_are_not_used_twice(pair: tuple[Machine,
     assert str(theirs.ipv4) not in addresses and len(addresses) == 5
 
 
-def test_deleting_a_pod_frees_its_address_and_interface(pair: tuple[Machine, Machine]) -> None:
+def test_deleting_a_pod_frees_its_address_and_interface(pair):
     one, _ = pair
     one.weavemesh("up")
     pod = one.add_pod("pod1")
@@ -92,7 +91,7 @@ def test_deleting_a_pod_frees_its_address_and_interface(pair: tuple[Machine, Mac
     assert "wmv" not in one.ip("-o", "link")
 
 
-def test_a_pod_deleted_without_an_agent_is_cleaned_up_later(pair: tuple[Machine, Machine]) -> None:
+def test_a_pod_deleted_without_an_agent_is_cleaned_up_later(pair):
     one, _ = pair
     one.weavemesh("up")
     pod = one.add_pod("pod1")
@@ -105,7 +104,7 @@ def test_a_pod_deleted_without_an_agent_is_cleaned_up_later(pair: tuple[Machine,
     wait_until(lambda: one.status()["pods"] == [], what="the deferred DEL")
 
 
-def test_packets_to_unknown_pods_are_dropped(pair: tuple[Machine, Machine]) -> None:
+def test_packets_to_unknown_pods_are_dropped(pair):
     one, other = pair
     one.ip("route", "add", "default", "via", "192.0.2.2")
     mine, _ = bring_up(one, other)
@@ -119,7 +118,7 @@ def test_packets_to_unknown_pods_are_dropped(pair: tuple[Machine, Machine]) -> N
     assert status.returncode == 1 and "other" in status.stdout
 
 
-def test_down_removes_the_network_and_keeps_the_identity(pair: tuple[Machine, Machine]) -> None:
+def test_down_removes_the_network_and_keeps_the_identity(pair):
     one, other = pair
     _, theirs = bring_up(one, other)
     theirs.cni("DEL")
@@ -130,7 +129,7 @@ def test_down_removes_the_network_and_keeps_the_identity(pair: tuple[Machine, Ma
     assert (other.status()["agent"]["name"], other.status()["peers"][0]["owned"]) == before
 
 
-def test_reset_removes_everything_even_without_agent_and_state(pair: tuple[Machine, Machine]) -> None:
+def test_reset_removes_everything_even_without_agent_and_state(pair):
     one, other = pair
     bring_up(one, other)
     kill_agent(other)
@@ -145,7 +144,7 @@ def test_reset_removes_everything_even_without_agent_and_state(pair: tuple[Machi
     assert one.run("ls", "/var/lib/weavemesh", "/var/lib/cni/weavemesh-tombstones", check=False).stdout == ""
 
 
-def test_connect_and_forget(pair: tuple[Machine, Machine]) -> None:
+def test_connect_and_forget(pair):
     one, other = pair
     one.weavemesh("up")
     one.weavemesh("connect", "192.0.2.2")
@@ -160,7 +159,7 @@ def test_connect_and_forget(pair: tuple[Machine, Machine]) -> None:
     assert leftovers(other) == []
 
 
-def test_a_killed_wireguard_go_is_restarted(pair: tuple[Machine, Machine]) -> None:
+def test_a_killed_wireguard_go_is_restarted(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     if not one.status()["encryption"]["datapath"].startswith("userspace"):
@@ -172,7 +171,7 @@ def test_a_killed_wireguard_go_is_restarted(pair: tuple[Machine, Machine]) -> No
     wait_until(lambda: mine.answers(str(theirs.ipv4)), what="the tunnel to come back")
 
 
-def test_the_report_contains_no_secret(pair: tuple[Machine, Machine]) -> None:
+def test_the_report_contains_no_secret(pair):
     one, other = pair
     bring_up(one, other)
     report = one.weavemesh("report").stdout
@@ -188,7 +187,7 @@ def test_the_report_contains_no_secret(pair: tuple[Machine, Machine]) -> None:
     assert json.loads(report)["agent"]["status"]["ok"] in (True, False)
 
 
-def test_the_agent_ignores_garbage_on_its_port(pair: tuple[Machine, Machine]) -> None:
+def test_the_agent_ignores_garbage_on_its_port(pair):
     one, other = pair
     one.weavemesh("up")
     garbage = os.urandom(2000).hex()

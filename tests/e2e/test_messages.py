@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.lab import wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.status.connecting import LINK_S
 
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
-def mesh(module_lab: Lab) -> tuple[Machine, Machine]:
+def mesh(module_lab):
     """The hosts `one` with the container `db`, which is also called `store`, and `Web-1.example.com` with `shop`."""
     one, other = module_lab.lan("one", "Web-1.example.com")
     secret = ClusterSecret.generate().text()
@@ -29,13 +29,13 @@ def mesh(module_lab: Lab) -> tuple[Machine, Machine]:
     return one, other
 
 
-def said(machine: Machine, command: str) -> str:
+def said(machine, command):
     result = machine.weavemesh(*command.split(), check=False)
     return result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("name", ["web-1", "WEB-1.mesh.internal."])
-def test_commands_know_a_host_by_its_names_in_dns(mesh: tuple[Machine, Machine], name: str) -> None:
+def test_commands_know_a_host_by_its_names_in_dns(mesh, name):
     one, other = mesh
     assert "(Web-1.example.com) go directly" in said(one, f"why {name}")
     assert "ingress is allowed" in said(one, f"why {name} db tcp/80")
@@ -45,7 +45,7 @@ def test_commands_know_a_host_by_its_names_in_dns(mesh: tuple[Machine, Machine],
 
 
 @pytest.mark.parametrize("name", ["DB.one.mesh.internal", "store"])
-def test_commands_know_a_container_by_its_names_in_dns(mesh: tuple[Machine, Machine], name: str) -> None:
+def test_commands_know_a_container_by_its_names_in_dns(mesh, name):
     one, _ = mesh
     assert "(db) is on" in said(one, f"why {name} shop.web-1")
     assert [pod["pod"] for pod in json.loads(said(one, f"ps --json {name}"))] == ["db"]
@@ -56,13 +56,13 @@ def test_commands_know_a_container_by_its_names_in_dns(mesh: tuple[Machine, Mach
     assert json.loads(one.weavemesh("flows", "--json", "--pod", name, "--to", "shop.web-1").stdout)
 
 
-def test_why_knows_ipv6_addresses_and_names_outside_the_mesh(mesh: tuple[Machine, Machine]) -> None:
+def test_why_knows_ipv6_addresses_and_names_outside_the_mesh(mesh):
     (shop,) = json.loads(said(mesh[1], "ps --json shop"))
     assert "go directly" in said(mesh[0], f"why {shop['addresses'][1]}")
     assert "198.51.100.9 (printer) is outside the mesh" in said(mesh[0], "why printer")
 
 
-def test_used_address_is_refused_with_the_name_of_its_user(mesh: tuple[Machine, Machine]) -> None:
+def test_used_address_is_refused_with_the_name_of_its_user(mesh):
     one, _ = mesh
     one.add_netns("late")
     pod, exposed = one.add_pod("pod"), said(one, "expose").split()[0]
@@ -79,7 +79,7 @@ def test_used_address_is_refused_with_the_name_of_its_user(mesh: tuple[Machine, 
     assert "this host already has" in said(one, "expose 10.32.0.200")
 
 
-def test_status_is_well_on_all_hosts_right_after_up(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_status_is_well_on_all_hosts_right_after_up(trio):
     one, two, three = trio
     one.weavemesh("up")
     for machine, before in ((two, None), (three, None), (two, "stop"), (two, "down")):
@@ -90,7 +90,7 @@ def test_status_is_well_on_all_hosts_right_after_up(trio: tuple[Machine, Machine
         assert not problems or machine.status()["agent"]["uptime_s"] > LINK_S, "only a slow machine needs longer"
 
 
-def test_peer_that_is_down_has_no_path(pair: tuple[Machine, Machine]) -> None:
+def test_peer_that_is_down_has_no_path(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")

@@ -1,20 +1,19 @@
 """Metrics of real agents over TCP, read by the parser of Prometheus."""
 
 import sys
-from collections.abc import Mapping
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.toolkit.agent import wait_until_well
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 SCRAPE = "import urllib.request, sys; sys.stdout.write(urllib.request.urlopen(sys.argv[1], timeout=10).read().decode())"
 
 
-def scraped(asker: Machine, url: str) -> Mapping[tuple[str, tuple[tuple[str, str], ...]], float]:
+def scraped(asker, url):
     """All samples by name and labels, as `asker` receives them."""
     text = asker.run(sys.executable, "-c", SCRAPE, url).stdout
     return {
@@ -24,7 +23,7 @@ def scraped(asker: Machine, url: str) -> Mapping[tuple[str, tuple[tuple[str, str
     }
 
 
-def test_metrics_agree_with_status(pair: tuple[Machine, Machine]) -> None:
+def test_metrics_agree_with_status(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
     other.weavemesh("up", "192.0.2.1")
@@ -51,7 +50,7 @@ def test_metrics_agree_with_status(pair: tuple[Machine, Machine]) -> None:
     assert pod.ipv4 is not None
 
 
-def test_ended_links_are_counted(pair: tuple[Machine, Machine]) -> None:
+def test_ended_links_are_counted(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "127.0.0.1:6782")
     other.weavemesh("up", "192.0.2.1")
@@ -64,7 +63,7 @@ def test_ended_links_are_counted(pair: tuple[Machine, Machine]) -> None:
     )
 
 
-def test_an_unusable_metrics_address_is_an_error(pair: tuple[Machine, Machine]) -> None:
+def test_an_unusable_metrics_address_is_an_error(pair):
     one, _ = pair
     refused = one.weavemesh("up", "--metrics-addr", "192.0.2.77:6782", check=False)
     assert refused.returncode == 1
@@ -72,12 +71,12 @@ def test_an_unusable_metrics_address_is_an_error(pair: tuple[Machine, Machine]) 
     assert "wm0" not in one.ip("-o", "link")
 
 
-def test_metrics_are_off_by_default(pair: tuple[Machine, Machine]) -> None:
+def test_metrics_are_off_by_default(pair):
     one, _ = pair
     one.weavemesh("up")
     listening = [line.split()[1] for line in one.run("cat", "/proc/net/tcp").stdout.splitlines()[1:]]
     assert [place for place in listening if place.endswith(f":{6782:04X}")] == []
 
 
-def _datapath(status: Mapping[str, Mapping[str, str]]) -> str:
+def _datapath(status):
     return status["encryption"]["datapath"].partition(" ")[0]

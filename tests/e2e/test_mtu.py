@@ -1,12 +1,11 @@
 """Each path gets its own MTU on its routes: no packets are lost, jumbo frames are used, and restarts keep it."""
 
 import subprocess
-from collections.abc import Iterator
 
 import pytest
 
 from tests.toolkit.agent import bring_up, kill_agent, mtu_of, path_of, share_secret, wait_until_well
-from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
+from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import NatLab
 from tests.toolkit.transfer import Transfer
 
@@ -31,11 +30,11 @@ has fallen.
 
 
 @pytest.fixture
-def nats(lab: Lab) -> Iterator[NatLab]:
+def nats(lab):
     yield NatLab(lab)
 
 
-def pair(nats: NatLab) -> tuple[Machine, Machine]:
+def pair(nats):
     """Two public hosts with a direct path and a known MTU."""
     one, other = nats.internet.public("one"), nats.internet.public("other")
     for machine in (nats.hub, nats.equip(one), nats.equip(other)):
@@ -45,7 +44,7 @@ def pair(nats: NatLab) -> tuple[Machine, Machine]:
     return one, other
 
 
-def wait_for_mtu(one: Machine, other: Machine, packet_bytes: int) -> None:
+def wait_for_mtu(one, other, packet_bytes):
     wait_until(
         lambda: mtu_of(one, other) == mtu_of(other, one) == (packet_bytes, True),
         seconds=IDLE_S,
@@ -53,7 +52,7 @@ def wait_for_mtu(one: Machine, other: Machine, packet_bytes: int) -> None:
     )
 
 
-def segment_bytes(sender: Pod, receiver: Pod, address: str) -> int:
+def segment_bytes(sender, receiver, address):
     """The largest segment of a new connection, without options."""
     with running(receiver.start("python3", "-c", _MAXIMUM_SEGMENT, address, stdout=subprocess.PIPE)) as listening:
         assert listening.stdout is not None
@@ -64,7 +63,7 @@ def segment_bytes(sender: Pod, receiver: Pod, address: str) -> int:
     return int(shown) + _TIMESTAMPS_BYTES
 
 
-def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats: NatLab) -> None:
+def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats):
     one, other = pair(nats)
     a, b = one.add_pod("a"), other.add_pod("b")
     with Transfer(a, b, str(b.ipv4), total_bytes=40_000_000, bytes_per_second=1e7) as transfer:
@@ -83,7 +82,7 @@ def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats: NatLab)
     assert mtu_of(one, nats.hub) == (1420, True), "the MTU of the other path must not change"
 
 
-def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab: Lab) -> None:
+def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab):
     """The MTU of clouds whose networks are made with VXLAN."""
     one, other = lab.lan("one", "other")
     share_secret(one, other)
@@ -102,7 +101,7 @@ def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab: Lab) -> None
     wait_until_well(one, other)
 
 
-def test_a_restarted_agent_keeps_the_path_mtu(nats: NatLab) -> None:
+def test_a_restarted_agent_keeps_the_path_mtu(nats):
     one, other = pair(nats)
     for machine in (one, other):
         nats.internet.set_mtu(machine, NARROW)
@@ -117,11 +116,11 @@ def test_a_restarted_agent_keeps_the_path_mtu(nats: NatLab) -> None:
     assert (one.ip("route", "show", "proto", "87"), one.ip("-6", "route", "show", "proto", "87")) == routes
 
 
-def changed_routes(machine: Machine) -> int:
+def changed_routes(machine):
     return machine.run("cat", "/run/weavemesh/agent.log").stdout.count("changing the route")
 
 
-def test_jumbo_frames_are_used_where_they_pass(nats: NatLab) -> None:
+def test_jumbo_frames_are_used_where_they_pass(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     for machine in (one, other):
         nats.internet.allow_jumbo_frames(machine, 9000)
@@ -142,7 +141,7 @@ def test_jumbo_frames_are_used_where_they_pass(nats: NatLab) -> None:
     assert a.run(*pings, str(1420 - 28), nats.overlay_address(nats.hub)).returncode == 0
 
 
-def test_each_path_has_its_own_mtu(nats: NatLab) -> None:
+def test_each_path_has_its_own_mtu(nats):
     one, other = pair(nats)
     nats.internet.set_mtu(nats.hub, NARROW)
     ends = nats.internet.address(one), nats.internet.address(other)
@@ -156,7 +155,7 @@ def test_each_path_has_its_own_mtu(nats: NatLab) -> None:
     wait_for_mtu(one, other, 1420)
 
 
-def test_the_option_mtu_sets_the_upper_limit(nats: NatLab) -> None:
+def test_the_option_mtu_sets_the_upper_limit(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     nats.up(nats.hub)
     nats.up(nats.equip(one), "--mtu", "1300")

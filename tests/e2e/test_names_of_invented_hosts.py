@@ -2,14 +2,13 @@
 
 import json
 import shutil
-from collections.abc import Iterator
 from typing import NamedTuple
 
 import pytest
 
 from tests.toolkit.agent import addresses_of, logged_internal_errors, resolve, share_secret
 from tests.toolkit.inventor import Remote, inventor
-from tests.toolkit.lab import Lab, Machine, Pod, resident_mib, wait_until
+from tests.toolkit.lab import Machine, Pod, resident_mib, wait_until
 from weavemesh.directory.lookup import UNPROVEN_ADDRESSES_MAX
 
 pytestmark = [
@@ -31,7 +30,7 @@ class Mesh(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def mesh(module_lab: Lab) -> Iterator[Mesh]:
+def mesh(module_lab):
     one, two, three = module_lab.lan("one", "two", "three")
     share_secret(one, two, three)
     one.weavemesh("up")
@@ -44,16 +43,16 @@ def mesh(module_lab: Lab) -> Iterator[Mesh]:
     assert logged_internal_errors(one) == []
 
 
-def entries(machine: Machine) -> int:
+def entries(machine):
     return int(machine.status()["dns"]["entries"])
 
 
-def name_arrives(mesh: Mesh, name: str) -> None:
+def name_arrives(mesh, name):
     pod = mesh.two.add_pod(name)
     wait_until(lambda: resolve(mesh.one, name) == [str(pod.ipv4)], what="the name of a new pod")
 
 
-def test_long_names_are_not_kept_as_objects(mesh: Mesh) -> None:
+def test_long_names_are_not_kept_as_objects(mesh):
     pid = mesh.one.status()["agent"]["pid"]
     mesh.member.say("names 1 first")
     wait_until(lambda: entries(mesh.one) > HOSTS, what="all hosts")
@@ -64,7 +63,7 @@ def test_long_names_are_not_kept_as_objects(mesh: Mesh) -> None:
     name_arrives(mesh, "new")
 
 
-def test_one_name_for_all_entries(mesh: Mesh) -> None:
+def test_one_name_for_all_entries(mesh):
     mesh.member.say("names 1000 db")
     wait_until(lambda: 1000 * HOSTS < entries(mesh.one) < 1001 * HOSTS, what="their names")
     for _ in range(10):
@@ -76,8 +75,8 @@ def test_one_name_for_all_entries(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize("name", ["db", "DB.", "db.mesh.internal", "demo/db", "two"])
-def test_outside_address_does_not_answer_for_a_container_or_host(mesh: Mesh, name: str) -> None:
-    def added() -> list[str]:
+def test_outside_address_does_not_answer_for_a_container_or_host(mesh, name):
+    def added():
         return [it["name"] for it in json.loads(mesh.one.weavemesh("dns", "list", "--json").stdout) if it["conflict"]]
 
     mesh.member.say(f"names 1 {name} {OUTSIDE}")
@@ -91,7 +90,7 @@ def test_outside_address_does_not_answer_for_a_container_or_host(mesh: Mesh, nam
     assert OUTSIDE not in mesh.one.weavemesh("ps", "--all").stdout
 
 
-def test_users_are_told_why_their_name_does_not_answer(mesh: Mesh) -> None:
+def test_users_are_told_why_their_name_does_not_answer(mesh):
     mesh.member.say(f"names 1 printer {OUTSIDE}")
     wait_until(lambda: resolve(mesh.one, "printer") == [OUTSIDE], what="a name that nothing in the mesh has")
     reason = "a container or an address on two has this name"

@@ -4,12 +4,11 @@ By default, only some pairs of NATs are tested. `make test-nat` tests all of the
 """
 
 import os
-from collections.abc import Iterator
 
 import pytest
 
 from tests.toolkit.agent import file_of, kill_agent, path_of
-from tests.toolkit.lab import Lab, Machine, running, wait_until
+from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import KINDS, NatKind, NatLab, is_direct_possible
 from tests.toolkit.pings import Pings
 
@@ -26,18 +25,18 @@ PAIRS = ALL_PAIRS if os.environ.get("WEAVEMESH_NAT_MATRIX") == "all" else SOME_P
 
 
 @pytest.fixture
-def nats(lab: Lab) -> Iterator[NatLab]:
+def nats(lab):
     yield NatLab(lab)
 
 
-def join(nats: NatLab, *machines: Machine) -> None:
+def join(nats, *machines):
     """Start the hub and then these machines, as users do it."""
     nats.up(nats.hub)
     for machine in machines:
         nats.up(nats.equip(machine))
 
 
-def wait_for_path(one: Machine, other: Machine, *, via: str) -> None:
+def wait_for_path(one, other, *, via):
     """Wait until both ends use this path."""
     wait_until(
         lambda: path_of(one, other) == path_of(other, one) == (via, "live"),
@@ -46,14 +45,14 @@ def wait_for_path(one: Machine, other: Machine, *, via: str) -> None:
 
 
 @pytest.mark.parametrize(("kind", "other_kind"), PAIRS, ids=[f"{one}+{other}" for one, other in PAIRS])
-def test_each_pair_of_nats_connects(nats: NatLab, kind: NatKind, other_kind: NatKind) -> None:
+def test_each_pair_of_nats_connects(nats, kind, other_kind):
     one, other = nats.internet.behind("one", kind), nats.internet.behind("other", other_kind)
     join(nats, one, other)
     wait_until(lambda: other.answers(nats.overlay_address(one), seconds=1), what="a first answer")
     wait_for_path(one, other, via="direct" if is_direct_possible(kind, other_kind) else "hub")
 
 
-def test_two_nats_in_a_row_allow_a_direct_path(nats: NatLab) -> None:
+def test_two_nats_in_a_row_allow_a_direct_path(nats):
     outer = nats.internet.site("outer", "port-restricted")
     one = nats.internet.host("one", nats.internet.site("inner", "port-restricted", behind=outer))
     other = nats.internet.behind("other", "port-restricted")
@@ -61,7 +60,7 @@ def test_two_nats_in_a_row_allow_a_direct_path(nats: NatLab) -> None:
     wait_for_path(one, other, via="direct")
 
 
-def test_two_hosts_behind_one_nat_use_their_inside_addresses(nats: NatLab) -> None:
+def test_two_hosts_behind_one_nat_use_their_inside_addresses(nats):
     site = nats.internet.site("nat", "symmetric")
     one, other = nats.internet.host("one", site), nats.internet.host("other", site)
     join(nats, one, other)
@@ -70,7 +69,7 @@ def test_two_hosts_behind_one_nat_use_their_inside_addresses(nats: NatLab) -> No
     assert peer["endpoint"] == f"{site.inside_address(other)}:6783"
 
 
-def test_a_path_blocked_in_one_direction_is_relayed(nats: NatLab) -> None:
+def test_a_path_blocked_in_one_direction_is_relayed(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     nats.internet.block(nats.internet.address(one), nats.internet.address(other))
     join(nats, one, other)
@@ -87,14 +86,14 @@ def test_a_path_blocked_in_one_direction_is_relayed(nats: NatLab) -> None:
     assert "WHY NOT DIRECT" in shown and nats.internet.address(other) in shown
 
 
-def test_a_host_that_reaches_only_one_peer_uses_it_as_relay(nats: NatLab) -> None:
+def test_a_host_that_reaches_only_one_peer_uses_it_as_relay(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     nats.internet.isolate(nats.internet.address(one), allowed=[nats.internet.address(nats.hub)])
     join(nats, one, other)
     wait_for_path(one, other, via="hub")
 
 
-def test_relayed_packets_are_encrypted_and_not_tracked(nats: NatLab) -> None:
+def test_relayed_packets_are_encrypted_and_not_tracked(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     join(nats, one, other)
     wait_for_path(one, other, via="hub")
@@ -118,12 +117,12 @@ def test_relayed_packets_are_encrypted_and_not_tracked(nats: NatLab) -> None:
     assert tracked_ports(nats.hub) <= tracked_before
 
 
-def tracked_ports(machine: Machine) -> int:
+def tracked_ports(machine):
     """Tracked connections at the first relay port. The first connectivity checks may arrive before the rules exist."""
     return int(machine.run("sh", "-c", "grep -c 26783 /proc/net/nf_conntrack || true").stdout.strip() or 0)
 
 
-def test_a_host_with_the_option_no_relay_does_not_forward(nats: NatLab) -> None:
+def test_a_host_with_the_option_no_relay_does_not_forward(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     relay = nats.equip(nats.internet.public("relay"))
     nats.up(nats.hub, "--no-relay")
@@ -133,7 +132,7 @@ def test_a_host_with_the_option_no_relay_does_not_forward(nats: NatLab) -> None:
     assert "weavemesh-relay" not in nats.hub.run("nft", "list", "ruleset").stdout
 
 
-def test_a_cut_path_is_replaced_and_restored_without_loss(nats: NatLab) -> None:
+def test_a_cut_path_is_replaced_and_restored_without_loss(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     join(nats, one, other)
     wait_for_path(one, other, via="direct")
@@ -149,7 +148,7 @@ def test_a_cut_path_is_replaced_and_restored_without_loss(nats: NatLab) -> None:
     assert flow.lost_since_mark() == 0
 
 
-def test_a_dead_relay_is_replaced(nats: NatLab) -> None:
+def test_a_dead_relay_is_replaced(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     second = nats.internet.public("second")
     join(nats, second, one, other)
@@ -161,7 +160,7 @@ def test_a_dead_relay_is_replaced(nats: NatLab) -> None:
     assert one.answers(nats.overlay_address(other), seconds=3)
 
 
-def test_a_peer_with_a_new_address_is_found(nats: NatLab) -> None:
+def test_a_peer_with_a_new_address_is_found(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     join(nats, one, other)
     wait_for_path(one, other, via="direct")
@@ -170,7 +169,7 @@ def test_a_peer_with_a_new_address_is_found(nats: NatLab) -> None:
     wait_for_path(one, other, via="direct")
 
 
-def test_a_restarted_relay_loses_no_packet(nats: NatLab) -> None:
+def test_a_restarted_relay_loses_no_packet(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     join(nats, one, other)
     wait_for_path(one, other, via="hub")
@@ -184,7 +183,7 @@ def test_a_restarted_relay_loses_no_packet(nats: NatLab) -> None:
     wait_for_path(one, other, via="hub")
 
 
-def test_a_relay_restores_its_rules(nats: NatLab) -> None:
+def test_a_relay_restores_its_rules(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     join(nats, one, other)
     wait_for_path(one, other, via="hub")

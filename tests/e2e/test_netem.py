@@ -8,7 +8,7 @@ import time
 import pytest
 
 from tests.toolkit.agent import path_of
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import NatLab
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -16,14 +16,14 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 WATCHED_S = 20
 
 
-def add_netem(machine: Machine, *how: str) -> None:
+def add_netem(machine, *how):
     """Delay or drop the packets that a machine sends to the internet. Skips without netem."""
     done = machine.run("tc", "qdisc", "replace", "dev", "wan", "root", "netem", *how, check=False)
     if done.returncode != 0:
         pytest.skip("needs netem")
 
 
-def paths_seen(one: Machine, other: Machine) -> set[tuple[str | None, str]]:
+def paths_seen(one, other):
     """All paths that are shown during a certain time."""
     seen, ends_at = set(), time.monotonic() + WATCHED_S
     while time.monotonic() < ends_at:
@@ -31,7 +31,7 @@ def paths_seen(one: Machine, other: Machine) -> set[tuple[str | None, str]]:
     return seen
 
 
-def test_the_faster_of_two_relays_is_chosen_and_kept(lab: Lab) -> None:
+def test_the_faster_of_two_relays_is_chosen_and_kept(lab):
     nats = NatLab(lab)
     near = nats.equip(nats.internet.public("near"))
     one, other = (nats.equip(nats.internet.public(name)) for name in ("one", "other"))
@@ -48,7 +48,7 @@ def test_the_faster_of_two_relays_is_chosen_and_kept(lab: Lab) -> None:
     assert paths_seen(one, other) == {("near", "live")}
 
 
-def test_a_direct_path_with_packet_loss_is_kept(lab: Lab) -> None:
+def test_a_direct_path_with_packet_loss_is_kept(lab):
     nats = NatLab(lab)
     one, other = (nats.equip(nats.internet.public(name)) for name in ("one", "other"))
     add_netem(one, "delay", "40ms", "15ms", "loss", "5%")

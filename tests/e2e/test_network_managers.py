@@ -1,12 +1,11 @@
 """A network manager whose configuration also matches the interfaces of the mesh: systemd-networkd with `Name=*`."""
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.toolkit.agent import bring_up, file_of, wait_until_connected, wait_until_well
-from tests.toolkit.lab import Machine, running, wait_until
+from tests.toolkit.lab import running, wait_until
 
 NETWORKD = Path("/lib/systemd/systemd-networkd")
 
@@ -30,14 +29,14 @@ mount -o remount,bind,ro /sys
 """With a read-only /sys, networkd does not wait for udev."""
 
 
-def start_networkd(machine: Machine) -> subprocess.Popen[str]:
+def start_networkd(machine):
     machine.run("sh", "-ec", PREPARE)
     for name, text in NETWORKS.items():
         machine.write_file(f"/etc/systemd/network/{name}.network", text, mode=0o644)
     return machine.start(str(NETWORKD))
 
 
-def wait_until_all_are_taken(machine: Machine) -> None:
+def wait_until_all_are_taken(machine):
     """Wait until networkd manages the tunnel device and the interfaces of all pods."""
     for line in machine.ip("-o", "link").splitlines():
         index, name, *_ = line.split(": ")
@@ -46,7 +45,7 @@ def wait_until_all_are_taken(machine: Machine) -> None:
             wait_until(lambda: machine.run(*grep, check=False).returncode == 0, what=f"networkd to take {name}")  # noqa: B023
 
 
-def test_pods_stay_connected_when_networkd_takes_all_interfaces(pair: tuple[Machine, Machine]) -> None:
+def test_pods_stay_connected_when_networkd_takes_all_interfaces(pair):
     one, _ = pair
     mine, theirs = bring_up(*pair)
     wait_until_connected(mine, theirs)

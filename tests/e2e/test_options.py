@@ -3,13 +3,13 @@
 import json
 import re
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import msgspec
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, bring_up, kill_agent, leftovers, wait_until_well
-from tests.toolkit.lab import BIN, Lab, Machine, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
 from weavemesh.config import options_file
 from weavemesh.config.options import Options, merge
@@ -52,10 +52,10 @@ Restart = Callable[[Options], None]
 
 
 @pytest.fixture(params=["command line", "variables", "options file"])
-def host(request: pytest.FixtureRequest, lab: Lab) -> Iterator[tuple[Machine, Restart]]:
+def host(request, lab):
     """A machine, and a function that restarts its agent with options in one of the places."""
 
-    def restart(options: Options) -> None:
+    def restart(options):
         if request.param == "options file":
             machine.write_file(OPTIONS_FILE, "\n".join(options_file.lines(options)))
             machine.run("systemctl", "restart", "weavemesh")
@@ -74,20 +74,20 @@ def host(request: pytest.FixtureRequest, lab: Lab) -> Iterator[tuple[Machine, Re
         yield machine, restart
 
 
-def configuration(machine: Machine) -> dict[str, str]:
+def configuration(machine):
     config = json.loads(machine.weavemesh("report", check=False).stdout)["agent"]["config"]
     config["datapath"] = machine.status()["encryption"]["datapath"]
     return {name: value for name, value in config.items() if name not in ("written", "kept", "options_file")}
 
 
-def kernel(machine: Machine) -> list[str]:
+def kernel(machine):
     """Rules, routes, devices and listening ports."""
     shown = machine.nft("-s", "list ruleset") + machine.ip("route", "show", "table", "all")
     ports = [line.split()[3] for line in machine.run("ss", "-Hltn").stdout.splitlines()]
     return sorted([*shown.splitlines(), *re.findall(r"mtu \d+", machine.ip("link")), *ports])
 
 
-def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host: tuple[Machine, Restart]) -> None:
+def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     assert merge(KEPT, OTHERS).given().keys() == set(Options.__struct_fields__), "add the new option to this test"
     machine, restart = host
     machine.write_file("/etc/other-secret", ClusterSecret.generate().text())
@@ -107,7 +107,7 @@ def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host: tupl
     assert re.search("Kept: .*--port=7000", machine.weavemesh("status", check=False).stdout)
 
 
-def test_a_start_that_fails_keeps_nothing(pair: tuple[Machine, Machine]) -> None:
+def test_a_start_that_fails_keeps_nothing(pair):
     one, _ = pair
     wrong = msgspec.structs.replace(KEPT, targets=("192.0.2.9",), secret_file=None).arguments()
     one.weavemesh("up", *wrong, "--wait=0")
@@ -125,7 +125,7 @@ def test_a_start_that_fails_keeps_nothing(pair: tuple[Machine, Machine]) -> None
     assert one.status()["agent"]["options"] == []
 
 
-def test_kept_options_can_be_changed(pair: tuple[Machine, Machine]) -> None:
+def test_kept_options_can_be_changed(pair):
     _, other = pair
     near, far = bring_up(*pair)
     other.weavemesh("stop")
@@ -141,7 +141,7 @@ def test_kept_options_can_be_changed(pair: tuple[Machine, Machine]) -> None:
     assert leftovers(other) == []
 
 
-def test_the_state_folder_is_kept_until_a_reset(pair: tuple[Machine, Machine]) -> None:
+def test_the_state_folder_is_kept_until_a_reset(pair):
     one, _ = pair
     one.weavemesh("up", "--state-dir=/var/lib/wm-other")
     name = one.status()["agent"]["name"]

@@ -1,7 +1,6 @@
 """Packet filters of other programs: packets of pods pass, or `status` names the remedy."""
 
 import shutil
-from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import product
@@ -9,44 +8,44 @@ from itertools import product
 import pytest
 
 from tests.toolkit.agent import bring_up, wait_until_well
-from tests.toolkit.lab import Machine, Pod, running, wait_until
+from tests.toolkit.lab import running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 START_UFW = "sed -i s/^ENABLED=.*/ENABLED=yes/ /etc/ufw/ufw.conf; ufw --force enable"
 
 
-def require(*programs: str) -> None:
+def require(*programs):
     for program in programs:
         if shutil.which(program) is None:
             pytest.skip(f"needs the program {program}: see CONTRIBUTING.md")
 
 
-def reaches(source: Pod, destination: Pod) -> bool:
+def reaches(source, destination):
     return all(source.answers(str(address), seconds=1) for address in (destination.ipv4, destination.ipv6))
 
 
-def connects(source: Pod, destination: Pod) -> bool:
+def connects(source, destination):
     """Whether a new TCP connection works in both directions. Nothing listens at the port, so the other end
     refuses it.
     """
     return "refused" in source.run("busybox", "nc", "-w1", str(destination.ipv4), "9", check=False).stderr
 
 
-def wait_until_connected(*pods: Pod) -> None:
+def wait_until_connected(*pods):
     """Wait until all pods reach each other."""
     for one, other in product(pods, repeat=2):
         wait_until(partial(reaches, one, other), what=f"{one.name} to reach {other.name}")
 
 
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
-def test_pods_are_connected_despite_iptables_rules_in_forward(pair: tuple[Machine, Machine], variant: str) -> None:
+def test_pods_are_connected_despite_iptables_rules_in_forward(pair, variant):
     one, other = pair
     programs = [f"iptables-{variant}", f"ip6tables-{variant}"]
     if one.run(programs[0], "-S", check=False).returncode != 0:
         pytest.skip(f"needs {programs[0]}, and a kernel that has its tables")
 
-    def iptables(*arguments: str) -> str:
+    def iptables(*arguments):
         return "".join(one.run(program, *arguments).stdout for program in programs)
 
     iptables("-P", "FORWARD", "DROP")
@@ -73,14 +72,14 @@ def test_pods_are_connected_despite_iptables_rules_in_forward(pair: tuple[Machin
 
 
 @contextmanager
-def docker(machine: Machine) -> Iterator[None]:
+def docker(machine):
     """dockerd runs during the block."""
     with running(machine.start("dockerd", "--storage-driver", "vfs")):
         wait_until(lambda: machine.run("docker", "info", check=False).returncode == 0, what="dockerd")
         yield
 
 
-def test_docker_and_ufw_let_pods_pass_and_keep_their_own_rules(pair: tuple[Machine, Machine]) -> None:
+def test_docker_and_ufw_let_pods_pass_and_keep_their_own_rules(pair):
     require("dockerd", "ufw")
     one, other = pair
     one.run("sh", "-c", "mkdir -p /var/lib/docker; mount -t tmpfs docker /var/lib/docker")
@@ -106,7 +105,7 @@ def test_docker_and_ufw_let_pods_pass_and_keep_their_own_rules(pair: tuple[Machi
         wait_until(lambda: not mine.answers(str(theirs.ipv4), seconds=1), what="the rule in DOCKER-USER to hold")
 
 
-def test_firewalld_lets_pods_pass_after_a_reload(pair: tuple[Machine, Machine]) -> None:
+def test_firewalld_lets_pods_pass_after_a_reload(pair):
     require("firewalld", "dbus-daemon")
     one, other = pair
     one.run("mkdir", "-p", "/run/dbus")
@@ -127,7 +126,7 @@ def test_firewalld_lets_pods_pass_after_a_reload(pair: tuple[Machine, Machine]) 
         assert one.run("firewall-cmd", "--zone=trusted", "--list-interfaces").stdout.strip() == ""
 
 
-def test_status_names_a_chain_that_drops_packets_and_the_remedy(pair: tuple[Machine, Machine]) -> None:
+def test_status_names_a_chain_that_drops_packets_and_the_remedy(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     wait_until_well(one)

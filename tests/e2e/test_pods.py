@@ -1,12 +1,11 @@
 """Pods of real agents: masquerading, exposed hosts, manual attachment, and clean-up."""
 
 import json
-from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
-from tests.toolkit.lab import BIN, Lab, Machine, Pod, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -26,7 +25,7 @@ FETCH_OWN_ADDRESS = (
 
 
 @contextmanager
-def serving(place: Machine | Pod, address: str) -> Iterator[None]:
+def serving(place, address):
     """During the block, port 7000 sends to each client the address from which it came."""
     with running(place.start(str(BIN / "python"), "-c", SERVE_CALLER_ADDRESS, address, stdout=-1)) as process:
         assert process.stdout is not None and process.stdout.readline() == "listening\n"
@@ -36,13 +35,13 @@ def serving(place: Machine | Pod, address: str) -> Iterator[None]:
             process.stdout.close()
 
 
-def seen_address(place: Machine | Pod, address: str) -> str:
+def seen_address(place, address):
     """The source address that the server has seen; "" without an answer."""
     return place.run(str(BIN / "python"), "-c", FETCH_OWN_ADDRESS, address, check=False).stdout.strip()
 
 
 @pytest.fixture
-def outside(lab: Lab, pair: tuple[Machine, Machine]) -> Machine:
+def outside(lab, pair):
     """A machine outside the mesh, 198.51.100.9, with `one` as its router."""
     machine = lab.machine("outside")
     lab.wire(machine, f"eth0={OUTSIDE}/24", pair[0], "eth1=198.51.100.1/24")
@@ -50,11 +49,11 @@ def outside(lab: Lab, pair: tuple[Machine, Machine]) -> Machine:
     return machine
 
 
-def table_of(machine: Machine) -> str:
+def table_of(machine):
     return machine.run("nft", "list", "table", "inet", "weavemesh-pods", check=False).stdout
 
 
-def test_packets_to_the_outside_are_masqueraded(pair: tuple[Machine, Machine], outside: Machine) -> None:
+def test_packets_to_the_outside_are_masqueraded(pair, outside):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -78,7 +77,7 @@ def test_packets_to_the_outside_are_masqueraded(pair: tuple[Machine, Machine], o
     assert table_of(one) == ""
 
 
-def test_masquerading_can_be_switched_off(pair: tuple[Machine, Machine], outside: Machine) -> None:
+def test_masquerading_can_be_switched_off(pair, outside):
     one, _ = pair
     one.weavemesh("up", "--no-masquerade")
     pod = one.add_pod("pod")
@@ -87,7 +86,7 @@ def test_masquerading_can_be_switched_off(pair: tuple[Machine, Machine], outside
     assert "nat hook" not in table_of(one) and "maxseg size set rt mtu" in table_of(one)
 
 
-def test_an_exposed_host_forwards_between_pods_and_the_outside(pair: tuple[Machine, Machine], outside: Machine) -> None:
+def test_an_exposed_host_forwards_between_pods_and_the_outside(pair, outside):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -112,7 +111,7 @@ def test_an_exposed_host_forwards_between_pods_and_the_outside(pair: tuple[Machi
     assert "10.32.0.77" not in one.ip("route", "show", "table", "all")
 
 
-def test_a_network_namespace_can_be_attached_by_a_command(pair: tuple[Machine, Machine]) -> None:
+def test_a_network_namespace_can_be_attached_by_a_command(pair):
     one, _ = pair
     one.weavemesh("up")
     pod = one.add_pod("pod")
@@ -142,7 +141,7 @@ def test_a_network_namespace_can_be_attached_by_a_command(pair: tuple[Machine, M
     assert refused.returncode == 1 and "own network namespace" in refused.stderr
 
 
-def test_the_address_of_a_pod_that_ended_without_del_is_freed(pair: tuple[Machine, Machine]) -> None:
+def test_the_address_of_a_pod_that_ended_without_del_is_freed(pair):
     one, _ = pair
     one.weavemesh("up")
     pod = one.add_pod("pod")
@@ -151,7 +150,7 @@ def test_the_address_of_a_pod_that_ended_without_del_is_freed(pair: tuple[Machin
     wait_until(lambda: str(pod.ipv4) not in one.weavemesh("ps").stdout, what="the address given back")
 
 
-def test_cni_install_writes_plugins_and_configuration(pair: tuple[Machine, Machine]) -> None:
+def test_cni_install_writes_plugins_and_configuration(pair):
     one, _ = pair
     one.run("sh", "-c", "rm -rf /etc/cni && mkdir -p /etc/cni")
     words = ("--bin-dir", "/run/bin", "--conf-dir", "/etc/cni/net.d")

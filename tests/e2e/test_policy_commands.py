@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from tests.toolkit.agent import file_of
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.policy_shapes import returned
 from tests.toolkit.saved_text import WAYS
 
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 DATABASE = "policies: {database: {for: app=db, in: [{from: app=web, ports: tcp/5432}]}}"
 
 
-def test_policies_are_applied_explained_and_deleted(pair: tuple[Machine, Machine]) -> None:
+def test_policies_are_applied_explained_and_deleted(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -51,7 +51,7 @@ def test_policies_are_applied_explained_and_deleted(pair: tuple[Machine, Machine
     assert "ingress is allowed" in one.weavemesh("why", "guest", "db", "tcp/5433").stdout
 
 
-def test_policies_that_powershell_has_saved_from_kubectl_are_enforced(pair: tuple[Machine, Machine]) -> None:
+def test_policies_that_powershell_has_saved_from_kubectl_are_enforced(pair):
     one = pair[0]
     one.weavemesh("up")
     address = one.add_container("db")[1][0]

@@ -5,17 +5,14 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Any
 
 import pytest
 
 from tests.toolkit.agent import kill_agent, wait_until_well
-from tests.toolkit.lab import Machine, Pod, wait_until
-from weavemesh.base.types import IPAddress
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -32,14 +29,14 @@ policies:
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
-def container(machine: Machine, name: str) -> Pod:
+def container(machine, name):
     """A container with its name as its label `app`, but without digits."""
     pod = machine.add_netns(name)
     attach(pod)
     return pod
 
 
-def attach(pod: Pod) -> None:
+def attach(pod):
     """Attach a container as a runtime without Kubernetes does it."""
     labels = [{"key": "app", "value": pod.name.rstrip("0123456789")}]
     answer = pod.cni(
@@ -48,12 +45,12 @@ def attach(pod: Pod) -> None:
     pod.result = json.loads(answer.stdout)
 
 
-def apply(machine: Machine, text: str) -> None:
+def apply(machine, text):
     machine.write_file("/etc/policy.yaml", text)
     machine.weavemesh("policy", "apply", "/etc/policy.yaml")
 
 
-def denied(machine: Machine) -> int:
+def denied(machine):
     """The number of packets that the policies on a machine have denied."""
     rules = json.loads(machine.nft("-j", "list", "ruleset"))["nftables"]
     return sum(
@@ -66,19 +63,19 @@ def denied(machine: Machine) -> int:
 
 
 @contextmanager
-def denying(machine: Machine) -> Iterator[None]:
+def denying(machine):
     """The machine denies a packet that is sent during the block."""
     before = denied(machine)
     yield
     wait_until(lambda: denied(machine) > before, what="a denied packet")
 
 
-def sending(pod: Pod, family: int = 4) -> socket.socket:
+def sending(pod, family=4):
     """A UDP socket in a container."""
     return pod.call(lambda: socket.socket(FAMILIES[family], socket.SOCK_DGRAM))
 
 
-def receiving(pod: Pod, address: IPAddress) -> socket.socket:
+def receiving(pod, address):
     """A UDP socket of a server, which never waits."""
     found = sending(pod, address.version)
     found.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 24)
@@ -87,7 +84,7 @@ def receiving(pod: Pod, address: IPAddress) -> socket.socket:
     return found
 
 
-def received(server: socket.socket) -> list[bytes]:
+def received(server):
     """All datagrams that have arrived."""
     found = []
     with suppress(BlockingIOError):
@@ -96,25 +93,25 @@ def received(server: socket.socket) -> list[bytes]:
     return found
 
 
-def sender(server: socket.socket) -> Any:
+def sender(server):
     """Where the next datagram comes from. None if there is none."""
     with suppress(BlockingIOError):
         return server.recvfrom(100)[1]
     return None
 
 
-def listen(address: IPAddress) -> socket.socket:
+def listen(address):
     return socket.create_server((str(address), PORT), family=FAMILIES[address.version])
 
 
-def connects(client: Pod, server: Machine, address: IPAddress) -> bool:
+def connects(client, server, address):
     """Whether a TCP connection to a listening socket is made. False if the server's machine denies a packet."""
     before = denied(server)
     with client.call(lambda: socket.socket(FAMILIES[address.version], socket.SOCK_STREAM)) as connection:
         connection.setblocking(False)
         connection.connect_ex((str(address), PORT))
 
-        def is_connected() -> bool:
+        def is_connected():
             with suppress(OSError):
                 return bool(connection.getpeername())
             return False
@@ -123,7 +120,7 @@ def connects(client: Pod, server: Machine, address: IPAddress) -> bool:
         return is_connected()
 
 
-def know_each_other(*machines: Machine) -> None:
+def know_each_other(*machines):
     """Wait until all machines have the labels of all containers."""
     total = sum(len(machine.status()["pods"]) for machine in machines)
     wait_until(
@@ -132,7 +129,7 @@ def know_each_other(*machines: Machine) -> None:
     )
 
 
-def test_policies_decide_about_connections_between_hosts(pair: tuple[Machine, Machine]) -> None:
+def test_policies_decide_about_connections_between_hosts(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1", "--policy", "observe")
@@ -154,7 +151,7 @@ def test_policies_decide_about_connections_between_hosts(pair: tuple[Machine, Ma
     assert "only observed, nothing is dropped" in other.weavemesh("status").stdout
 
 
-def test_first_packet_of_a_container_meets_its_policies(pair: tuple[Machine, Machine]) -> None:
+def test_first_packet_of_a_container_meets_its_policies(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -163,7 +160,7 @@ def test_first_packet_of_a_container_meets_its_policies(pair: tuple[Machine, Mac
     apply(one, "policies: {quiet: {for: app=quiet, out: none}}")
     inboxes = [receiving(server, address) for address in (server.ipv4, server.ipv6)]
 
-    def send(pod: Pod) -> None:
+    def send(pod):
         """Send from before the container has an interface until a hundred packets have left."""
         count = 0
         with sending(pod, 4) as four, sending(pod, 6) as six:
@@ -183,7 +180,7 @@ def test_first_packet_of_a_container_meets_its_policies(pair: tuple[Machine, Mac
         with sending(pod, version) as client:
             address = server.ipv4 if version == 4 else server.ipv6
 
-            def arrives(client: socket.socket = client, address: IPAddress = address) -> set[bytes]:
+            def arrives(client=client, address=address):
                 client.sendto(b"loud", (str(address), PORT))
                 return set(received(inbox))  # noqa: B023
 
@@ -191,7 +188,7 @@ def test_first_packet_of_a_container_meets_its_policies(pair: tuple[Machine, Mac
         inbox.close()
 
 
-def test_stricter_policy_ends_open_connections(pair: tuple[Machine, Machine]) -> None:
+def test_stricter_policy_ends_open_connections(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -233,7 +230,7 @@ def test_stricter_policy_ends_open_connections(pair: tuple[Machine, Machine]) ->
             assert wait_until(partial(received, asking), what="an answer") == [b"answer"]
 
 
-def test_icmp_is_no_way_around_policies(pair: tuple[Machine, Machine]) -> None:
+def test_icmp_is_no_way_around_policies(pair):
     one, _ = pair
     one.weavemesh("up")
     db, web, quiet = container(one, "db"), container(one, "web"), container(one, "quiet")
@@ -247,7 +244,7 @@ def test_icmp_is_no_way_around_policies(pair: tuple[Machine, Machine]) -> None:
     )
     unreachable, neighbor_solicitation, unknown = 1, 135, 200
 
-    def icmp(sender: Machine | Pod, receiver: Pod, kind: int, content: bytes) -> None:
+    def icmp(sender, receiver, kind, content):
         with sender.call(partial(socket.socket, socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6)) as raw:
             raw.sendto(struct.pack("!BBHI", kind, 0, 0, 0) + content, (str(receiver.ipv6), 0))
 
@@ -262,7 +259,7 @@ def test_icmp_is_no_way_around_policies(pair: tuple[Machine, Machine]) -> None:
             assert inbox.recv(1000)[8:] == b"from the host"
 
 
-def test_policies_hold_without_the_agent_and_through_restarts(pair: tuple[Machine, Machine]) -> None:
+def test_policies_hold_without_the_agent_and_through_restarts(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -272,7 +269,7 @@ def test_policies_hold_without_the_agent_and_through_restarts(pair: tuple[Machin
     know_each_other(*pair)
     is_over = threading.Event()
 
-    def send(pod: Pod, version: int) -> int:
+    def send(pod, version):
         """Send numbered datagrams until the end."""
         number = 0
         with sending(pod, version) as client:
@@ -317,7 +314,7 @@ def test_policies_hold_without_the_agent_and_through_restarts(pair: tuple[Machin
         assert not connects(guest, one, db.ipv4)
 
 
-def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio):
     one, two, three = trio
     one.weavemesh("up")
     apply(one, DATABASE)
@@ -331,7 +328,7 @@ def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio: tuple[Machin
     apply(three, "policies: {liar: {for: app=web, in: none}, database: {for: app=db, in: [{from: any}]}}")
     wait_until(lambda: "is called one, too" in two.weavemesh("status", check=False).stdout, what="the warning")
 
-    def check() -> None:
+    def check():
         for address in (db.ipv4, db.ipv6):
             with db.call(partial(listen, address)):
                 assert connects(web, two, address)

@@ -3,7 +3,6 @@
 import json
 import socket
 import sys
-from typing import Any
 
 import pytest
 
@@ -28,7 +27,7 @@ for count in itertools.count():
 Trio = tuple[Machine, Machine, Machine]
 
 
-def start(one: Machine, two: Machine, policies: dict[str, Any]) -> str:
+def start(one, two, policies):
     """Start a mesh, and a container with the label app=db and these policies on `one`. Returns its address."""
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")
@@ -39,19 +38,19 @@ def start(one: Machine, two: Machine, policies: dict[str, Any]) -> str:
     return address
 
 
-def table(machine: Machine) -> str:
+def table(machine):
     """The name of the table with the policies. It changes when the table is replaced as a whole."""
     (name,) = (word for word in machine.nft("list", "tables").split() if word.startswith("weavemesh-policy"))
     return name
 
 
-def elements(machine: Machine, name: str) -> int:
+def elements(machine, name):
     """The number of addresses in a set."""
     listed = json.loads(machine.nft("-j", "list", "set", "inet", table(machine), name))
     return len(listed["nftables"][1]["set"].get("elem", ()))
 
 
-def test_labels_that_match_a_thousand_selectors_are_limited_and_honest_ones_come_through(trio: Trio) -> None:
+def test_labels_that_match_a_thousand_selectors_are_limited_and_honest_ones_come_through(trio):
     one, two, three = trio
     selectors = [f"app notin (web, tool, x{number})" for number in range(1000)]
     policies = {f"p{number}": {"for": "app=db", "in": [{"from": text}]} for number, text in enumerate(selectors)}
@@ -60,7 +59,7 @@ def test_labels_that_match_a_thousand_selectors_are_limited_and_honest_ones_come
         member.say("hosts 40")
         member.say("names 110 pod-{host}-{entry}")
 
-        def is_named() -> bool:
+        def is_named():
             problems = (problem["sentence"] for problem in one.status()["problems"])
             return any("labels for network policies" in text and NICKNAME in text for text in problems)
 
@@ -73,7 +72,7 @@ def test_labels_that_match_a_thousand_selectors_are_limited_and_honest_ones_come
     assert not logged_internal_errors(one)
 
 
-def test_pods_that_come_and_go_elsewhere_do_not_make_a_host_replace_its_table(trio: Trio) -> None:
+def test_pods_that_come_and_go_elsewhere_do_not_make_a_host_replace_its_table(trio):
     one, two, three = trio
     start(one, two, {"all": {"for": "app=db", "in": [{"from": "app"}]}})
     first, before = table(one), elements(one, "containers/app")
@@ -83,14 +82,14 @@ def test_pods_that_come_and_go_elsewhere_do_not_make_a_host_replace_its_table(tr
         for count in (*[2, 1] * 65, 3):
             member.say(f"names {count} pod-{{entry}}")
 
-            def has_followed(count: int = count) -> bool:
+            def has_followed(count=count):
                 return elements(one, "containers/app") == before + count
 
             wait_until(has_followed, what=f"{count} pods in the set")
             assert table(one) == first
 
 
-def test_denied_packets_of_one_member_do_not_hide_those_of_others(trio: Trio) -> None:
+def test_denied_packets_of_one_member_do_not_hide_those_of_others(trio):
     one, two, three = trio
     db = start(one, two, {"closed": {"for": "app=db", "in": "none"}})
     three.weavemesh("up", "192.0.2.1")
@@ -98,10 +97,10 @@ def test_denied_packets_of_one_member_do_not_hide_those_of_others(trio: Trio) ->
     (tool, (address, _)), (scanner, _) = two.add_container("tool"), three.add_container("scanner")
     api = ApiClient(file_of(one, "/run/weavemesh") / SOCKET_NAME)
 
-    def logged() -> int:
+    def logged():
         return api.ask(DENIALS).known
 
-    def ports() -> set[int | None]:
+    def ports():
         return {it.port for it in api.ask(DENIALS).denials if it.client.address == address}
 
     with running(scanner.start(sys.executable, "-c", FLOOD, db)):

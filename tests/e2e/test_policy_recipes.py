@@ -6,8 +6,7 @@ import msgspec
 import pytest
 
 from tests.toolkit.agent import file_of
-from tests.toolkit.lab import Lab, Pod
-from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, Recipe, recipes
+from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
 from weavemesh.api.client import ApiClient
 from weavemesh.base.request import Poll
 from weavemesh.directory.model import PodDetails
@@ -23,7 +22,7 @@ ANSWER_S = 10.0
 class World:
     """A host with all pods of the recipes: once as containers, and once as pods of Kubernetes."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab):
         self.host, outside = lab.machine("host"), lab.machine("outside")
         lab.wire(self.host, "eth0=192.0.2.1/24", outside, "eth0=192.0.2.2/24")
         self.host.ip("route", "add", "default", "via", "192.0.2.2")
@@ -37,13 +36,13 @@ class World:
         details = [PodDetails(namespace, name, dict(labels), ()) for name, (namespace, labels) in PODS.items()]
         self.api.ask(SET_PODS, PodsRequest(pods=tuple(details)))
 
-    def _add(self, name: str, namespace: str) -> tuple[Pod, list[str]]:
+    def _add(self, name, namespace):
         pod = self.host.add_netns(f"pod-{name}")
         added = pod.cni("ADD", CNI_ARGS=f"IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name}")
         pod.result = json.loads(added.stdout)
         return pod, [str(pod.ipv4)]
 
-    def apply(self, recipe: Recipe) -> None:
+    def apply(self, recipe):
         """Only this recipe is in force then."""
         objects = [recipe.document] if recipe.is_for_kubernetes else []
         raw = tuple(msgspec.Raw(msgspec.json.encode(one)) for one in objects)
@@ -57,11 +56,11 @@ class World:
 
 
 @pytest.fixture(scope="module")
-def world(module_lab: Lab) -> World:
+def world(module_lab):
     return World(module_lab)
 
 
-def is_reached(pod: Pod, address: str, protocol: str, port: str, seconds: float) -> bool:
+def is_reached(pod, address, protocol, port, seconds):
     """Whether the pod gets an answer."""
     if protocol == "icmp":
         return pod.answers(address, seconds=seconds)
@@ -69,7 +68,7 @@ def is_reached(pod: Pod, address: str, protocol: str, port: str, seconds: float)
 
 
 @pytest.mark.parametrize("recipe", recipes(), ids=str)
-def test_a_recipe_allows_and_denies_real_packets(world: World, recipe: Recipe) -> None:
+def test_a_recipe_allows_and_denies_real_packets(world, recipe):
     world.apply(recipe)
     ends = world.pods if recipe.is_for_kubernetes else world.containers
     known = world.api.ask(DENIALS).known
@@ -85,7 +84,7 @@ def test_a_recipe_allows_and_denies_real_packets(world: World, recipe: Recipe) -
         if not is_allowed:
             expected.add((source, address, protocol, int(port) if port else None))
 
-    denied: set[tuple[str, str, str, int | None]] = set()
+    denied = set()
     while denied < expected:
         recent = world.api.ask(DENIALS, Poll(known=known, wait_s=30))
         denied |= {(one.client.address, one.server.address, one.protocol, one.port) for one in recent.denials}

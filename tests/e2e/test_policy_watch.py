@@ -3,13 +3,11 @@
 import json
 import socket
 import subprocess
-from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
 import pytest
 
-from tests.toolkit.lab import BIN, Lab, Machine, running
+from tests.toolkit.lab import BIN, running
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -17,7 +15,7 @@ POLICY = "policies: {database: {for: app=db, in: [{from: app=web, ports: tcp/543
 
 
 @contextmanager
-def watching(machine: Machine) -> Iterator[Iterator[Any]]:
+def watching(machine):
     """What `weavemesh policy watch --json` prints."""
     watch = machine.start(str(BIN / "weavemesh"), "policy", "watch", "--json", stdout=subprocess.PIPE)
     assert watch.stdout is not None
@@ -25,7 +23,7 @@ def watching(machine: Machine) -> Iterator[Iterator[Any]]:
         yield map(json.loads, watch.stdout)
 
 
-def test_denied_connections_are_seen_and_counted(lab: Lab) -> None:
+def test_denied_connections_are_seen_and_counted(lab):
     machine = lab.machine("host")
     machine.weavemesh("secret", "--write")
     machine.weavemesh("up")

@@ -3,13 +3,13 @@
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, leftovers, wait_until_well
-from tests.toolkit.lab import BIN, Machine, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def refused(machine: Machine, *arguments: str, says: str, leaves: bool = False, code=None) -> str:
+def refused(machine, *arguments, says, leaves=False, code=None):
     """`weavemesh …` fails with one line that contains `says`. Nothing is left behind, unless `leaves`."""
     result = machine.weavemesh(*arguments, check=False)
     assert result.returncode not in (0, 3), result.stdout
@@ -24,33 +24,33 @@ def refused(machine: Machine, *arguments: str, says: str, leaves: bool = False, 
     return lines[0]
 
 
-def test_a_wrong_secret(pair: tuple[Machine, Machine]) -> None:
+def test_a_wrong_secret(pair):
     one, other = pair
     one.weavemesh("up")
     other.write_file(SECRET_FILE, ClusterSecret.generate().text())
     refused(other, "up", "192.0.2.1", says="another cluster secret", code="wrong-secret")
 
 
-def test_no_secret(pair: tuple[Machine, Machine]) -> None:
+def test_no_secret(pair):
     one, _ = pair
     one.run("rm", SECRET_FILE)
     refused(one, "up", says="no cluster secret")
 
 
-def test_a_secret_that_others_can_read(pair: tuple[Machine, Machine]) -> None:
+def test_a_secret_that_others_can_read(pair):
     one, _ = pair
     one.run("chmod", "644", SECRET_FILE)
     line = refused(one, "up", says=SECRET_FILE)
     assert "chmod 600" in line
 
 
-def test_a_weak_secret(pair: tuple[Machine, Machine]) -> None:
+def test_a_weak_secret(pair):
     one, _ = pair
     one.write_file(SECRET_FILE, "password123")
     refused(one, "up", says="weak")
 
 
-def test_a_taken_port(pair: tuple[Machine, Machine]) -> None:
+def test_a_taken_port(pair):
     one, _ = pair
     with running(
         one.start("python3", "-c", "import socket, time; s = socket.create_server(('', 6783)); time.sleep(60)")
@@ -59,7 +59,7 @@ def test_a_taken_port(pair: tuple[Machine, Machine]) -> None:
         refused(one, "up", says="6783")
 
 
-def test_a_taken_udp_port(pair: tuple[Machine, Machine]) -> None:
+def test_a_taken_udp_port(pair):
     one, _ = pair
     taker = (
         "import socket, time; s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); s.bind(('', 6783)); time.sleep(60)"
@@ -69,14 +69,14 @@ def test_a_taken_udp_port(pair: tuple[Machine, Machine]) -> None:
         refused(one, "up", says="6783")
 
 
-def test_a_range_that_overlaps_a_route_of_the_host(pair: tuple[Machine, Machine]) -> None:
+def test_a_range_that_overlaps_a_route_of_the_host(pair):
     one, _ = pair
     one.ip("route", "add", "10.36.0.0/16", "dev", "eth0")
     line = refused(one, "up", says="10.36.0.0/16")
     assert "--ipalloc-range" in line
 
 
-def test_no_wireguard_at_all(pair: tuple[Machine, Machine]) -> None:
+def test_no_wireguard_at_all(pair):
     one, _ = pair
     if one.run("ip", "link", "add", "wmtry", "type", "wireguard", check=False).returncode == 0:
         pytest.skip("this kernel has WireGuard, which cannot be hidden")
@@ -90,7 +90,7 @@ def test_no_wireguard_at_all(pair: tuple[Machine, Machine]) -> None:
     refused(one, "up", says="WireGuard")
 
 
-def test_not_root(pair: tuple[Machine, Machine]) -> None:
+def test_not_root(pair):
     one, _ = pair
     # In a user namespace without a mapping, we have no rights, but can still read the program's files.
     result = one.run("unshare", "--user", str(BIN / "weavemesh"), "up", check=False)
@@ -99,7 +99,7 @@ def test_not_root(pair: tuple[Machine, Machine]) -> None:
     assert leftovers(one) == []
 
 
-def test_a_state_folder_on_a_full_disk(pair: tuple[Machine, Machine]) -> None:
+def test_a_state_folder_on_a_full_disk(pair):
     one, _ = pair
     one.run(
         "sh",
@@ -109,7 +109,7 @@ def test_a_state_folder_on_a_full_disk(pair: tuple[Machine, Machine]) -> None:
     refused(one, "up", "--state-dir", "/run/full/state", says="full")
 
 
-def test_a_second_agent_on_the_same_state_folder(pair: tuple[Machine, Machine]) -> None:
+def test_a_second_agent_on_the_same_state_folder(pair):
     one, _ = pair
     one.weavemesh("up")
     refused(
@@ -119,7 +119,7 @@ def test_a_second_agent_on_the_same_state_folder(pair: tuple[Machine, Machine]) 
     assert "wm1" not in one.ip("-o", "link")
 
 
-def test_a_changed_range(pair: tuple[Machine, Machine]) -> None:
+def test_a_changed_range(pair):
     one, _ = pair
     one.weavemesh("up")
     one.weavemesh("down")
@@ -127,7 +127,7 @@ def test_a_changed_range(pair: tuple[Machine, Machine]) -> None:
     assert "weavemesh reset" in line
 
 
-def test_a_user_who_cannot_read_the_folders(pair: tuple[Machine, Machine]) -> None:
+def test_a_user_who_cannot_read_the_folders(pair):
     one, _ = pair
     one.run("install", "-d", "-m", "700", "/var/lib/weavemesh", "/run/bin")
     # The user changes after the imports, because only root may be able to read Python and the project.
@@ -140,7 +140,7 @@ def test_a_user_who_cannot_read_the_folders(pair: tuple[Machine, Machine]) -> No
         assert result.stderr.endswith("; run it as root\n")
 
 
-def test_a_torn_identity_without_a_copy(pair: tuple[Machine, Machine]) -> None:
+def test_a_torn_identity_without_a_copy(pair):
     one, _ = pair
     one.weavemesh("up")
     one.weavemesh("down")
@@ -163,6 +163,6 @@ def test_a_torn_identity_without_a_copy(pair: tuple[Machine, Machine]) -> None:
         (("up", "--advertise", "nowhere"), "nowhere"),
     ],
 )
-def test_bad_arguments(pair: tuple[Machine, Machine], arguments: tuple[str, ...], says: str) -> None:
+def test_bad_arguments(pair, arguments, says):
     one, _ = pair
     refused(one, *arguments, says=says)

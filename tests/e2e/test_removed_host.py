@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = pytest.mark.root
 
 
-def test_status_and_check_agree_that_all_is_well(pair: tuple[Machine, Machine]) -> None:
+def test_status_and_check_agree_that_all_is_well(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")

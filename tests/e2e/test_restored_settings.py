@@ -4,7 +4,6 @@ import pytest
 
 from tests.toolkit.agent import kill_agent
 from tests.toolkit.docker import dockerd, missing_programs
-from tests.toolkit.lab import Machine
 from weavemesh.connectivity.relay import RELAY_PORTS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -12,7 +11,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 FORWARDS = "net.ipv4.ip_forward = 1"
 
 
-def settings(machine: Machine) -> set[str]:
+def settings(machine):
     return set(machine.run("sysctl", "net.ipv4", "net.ipv6", check=False).stdout.splitlines())
 
 
@@ -30,7 +29,7 @@ def settings(machine: Machine) -> set[str]:
         ),
     ],
 )
-def test_all_settings_are_as_before(pair: tuple[Machine, Machine], command: str, chosen: list[str]) -> None:
+def test_all_settings_are_as_before(pair, command, chosen):
     one, _ = pair
     one.run("sysctl", "-w", *(f"net.{setting}" for setting in chosen))
     before = settings(one)
@@ -46,7 +45,7 @@ def test_all_settings_are_as_before(pair: tuple[Machine, Machine], command: str,
     assert settings(one) == before
 
 
-def test_what_the_operator_has_chosen_meanwhile_stays(pair: tuple[Machine, Machine]) -> None:
+def test_what_the_operator_has_chosen_meanwhile_stays(pair):
     one, _ = pair
     one.weavemesh("up")
     one.add_pod("web")
@@ -60,7 +59,7 @@ def test_what_the_operator_has_chosen_meanwhile_stays(pair: tuple[Machine, Machi
 
 
 @pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or "")
-def test_containers_of_a_docker_that_started_later_still_reach_the_outside(pair: tuple[Machine, Machine]) -> None:
+def test_containers_of_a_docker_that_started_later_still_reach_the_outside(pair):
     one, _ = pair
     one.weavemesh("up")
     with dockerd(one) as docker:

@@ -2,14 +2,12 @@
 
 import json
 import time
-from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any
 
 import pytest
 
 from tests.toolkit.agent import addresses_of, bring_up, kill_agent, leftovers, wait_until_well
-from tests.toolkit.lab import BIN, Machine, wait_until
+from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -18,7 +16,7 @@ RANGE = "10.32.0.0/26"
 LEASE_S = 60.0
 
 
-def up_together(*starts: tuple[Machine, Sequence[str]]) -> None:
+def up_together(*starts):
     """Run `weavemesh up` on all machines at the same time; each succeeds."""
     started = [(machine, machine.start(str(BIN / "weavemesh"), "up", *words, stderr=-1)) for machine, words in starts]
     for machine, process in started:
@@ -26,16 +24,16 @@ def up_together(*starts: tuple[Machine, Sequence[str]]) -> None:
         assert process.returncode == 0, f"{machine.name}: {error}"
 
 
-def ipam(machine: Machine) -> Any:
+def ipam(machine):
     return machine.status()["ipam"]
 
 
-def owners(machine: Machine) -> dict[str, tuple[str, ...]]:
+def owners(machine):
     """Blocks of each peer, by nickname."""
     return {entry["nickname"]: tuple(entry["ranges"]) for entry in ipam(machine)["entries"]}
 
 
-def fails(machine: Machine, *words: str, says: str) -> str:
+def fails(machine, *words, says):
     """`weavemesh …` fails with an error that contains these words."""
     result = machine.weavemesh(*words, check=False)
     assert result.returncode == 1, result.stdout + result.stderr
@@ -44,7 +42,7 @@ def fails(machine: Machine, *words: str, says: str) -> str:
     return result.stderr
 
 
-def join(trio: tuple[Machine, Machine, Machine]) -> tuple[Machine, Machine, Machine]:
+def join(trio):
     """Start the three agents in one mesh, which the first one creates."""
     one, two, three = trio
     one.weavemesh("up", "--ipalloc-range", RANGE)
@@ -53,7 +51,7 @@ def join(trio: tuple[Machine, Machine, Machine]) -> tuple[Machine, Machine, Mach
     return one, two, three
 
 
-def test_hosts_that_name_each_other_create_one_mesh(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_hosts_that_name_each_other_create_one_mesh(trio):
     one, two, three = trio
     up_together((one, ALL), (two, ("192.0.2.1", "192.0.2.3")), (three, ALL))
     assert len({ipam(machine)["ring_id"] for machine in trio}) == 1
@@ -67,7 +65,7 @@ def test_hosts_that_name_each_other_create_one_mesh(trio: tuple[Machine, Machine
     assert ipam(two)["ring_id"] == ring
 
 
-def test_a_mesh_needs_a_majority_of_its_initial_peers(pair: tuple[Machine, Machine]) -> None:
+def test_a_mesh_needs_a_majority_of_its_initial_peers(pair):
     one, other = pair
     waiting = fails(one, "up", "--initial-peers", "3", "192.0.2.2", "--wait", "4", says="1 more of 3 initial peers")
     assert "(one)" in waiting
@@ -77,7 +75,7 @@ def test_a_mesh_needs_a_majority_of_its_initial_peers(pair: tuple[Machine, Machi
     assert owners(one).keys() == {"one", "other"}
 
 
-def test_a_removed_host_that_returns_keeps_its_blocks(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_a_removed_host_that_returns_keeps_its_blocks(trio):
     one, two, three = join(trio)
     near, far, lost = one.add_pod("pod1"), two.add_pod("pod1"), three.add_pod("pod1")
     assert near.answers(str(lost.ipv4))
@@ -100,7 +98,7 @@ def test_a_removed_host_that_returns_keeps_its_blocks(trio: tuple[Machine, Machi
     assert not ipam(one)["gone"]
 
 
-def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
     one, two, three = trio
     one.weavemesh("up", "--ipalloc-range", RANGE)
     two.weavemesh("up", "--ipalloc-range", RANGE, "192.0.2.1")
@@ -116,7 +114,7 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio: tuple[Mach
     wait_until(lambda: owners(two).keys() == {"one", "two"}, what="its addresses to be reclaimed")
     assert "three" not in one.weavemesh("status", "peers").stdout
 
-    def is_claimed() -> bool:
+    def is_claimed():
         return two.weavemesh("ipam", "claim", "heir", str(lost.ipv4), check=False).returncode == 0
 
     wait_until(is_claimed, what="them to be used")
@@ -133,7 +131,7 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio: tuple[Mach
     wait_until_well(*trio)
 
 
-def test_a_peer_that_leaves_gives_its_blocks_to_another(pair: tuple[Machine, Machine]) -> None:
+def test_a_peer_that_leaves_gives_its_blocks_to_another(pair):
     one, other = pair
     bring_up(one, other)
     name = other.status()["agent"]["name"]
@@ -150,7 +148,7 @@ def test_a_peer_that_leaves_gives_its_blocks_to_another(pair: tuple[Machine, Mac
     assert one.add_pod("pod2").answers(str(other.add_pod("pod2").ipv4))
 
 
-def test_a_host_that_gives_away_its_block_gets_another_one(pair: tuple[Machine, Machine]) -> None:
+def test_a_host_that_gives_away_its_block_gets_another_one(pair):
     one, other = pair
     near, far = bring_up(one, other)
     (network,) = owners(one)["other"]
@@ -164,7 +162,7 @@ def test_a_host_that_gives_away_its_block_gets_another_one(pair: tuple[Machine, 
     assert near.answers(str(far.ipv4)) and one.answers(addresses_of(other)[0])
 
 
-def test_addresses_can_be_allocated_claimed_and_released(pair: tuple[Machine, Machine]) -> None:
+def test_addresses_can_be_allocated_claimed_and_released(pair):
     one, other = pair
     one.weavemesh("up", "--ipalloc-default-subnet", "10.40.0.0/16")
     other.weavemesh("up", "192.0.2.1")

@@ -6,19 +6,19 @@ from pathlib import Path
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, file_of, wait_until_well
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def accepted(machine: Machine) -> dict[str, list[str]]:
+def accepted(machine):
     """Fingerprints of the secrets that each peer accepts, as seen by this machine."""
     return {peer["nickname"]: peer["secrets"] for peer in machine.status()["peers"]}
 
 
-def reachable(machine: Machine) -> set[str]:
+def reachable(machine):
     """The peers that this machine reaches over links."""
     return {peer["nickname"] for peer in machine.status()["peers"] if peer["reachable"]}
 
@@ -26,14 +26,14 @@ def reachable(machine: Machine) -> set[str]:
 class KubernetesSecretVolume:
     """A mounted Secret of Kubernetes: read-only, and updated by replacing one symlink."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine):
         self._folder = file_of(machine, "/run/volume")
         self._versions = 0
         self._folder.mkdir()
         machine.run("sh", "-c", "mkdir -p /etc/weavemesh && mount --bind /run/volume /etc/weavemesh")
         machine.run("mount", "-o", "remount,bind,ro", "/etc/weavemesh")
 
-    def update(self, **content: str) -> None:
+    def update(self, **content):
         """Replace all files. In the keyword arguments, an underscore stands for a dot."""
         files = {name.replace("_", "."): text for name, text in content.items()}
         self._versions += 1
@@ -53,7 +53,7 @@ class KubernetesSecretVolume:
                 shown.unlink()
 
 
-def test_a_secret_can_be_changed_by_commands(pair: tuple[Machine, Machine]) -> None:
+def test_a_secret_can_be_changed_by_commands(pair):
     one, other = pair
     one.weavemesh("up")
     other.weavemesh("up", "192.0.2.1")
@@ -83,7 +83,7 @@ def test_a_secret_can_be_changed_by_commands(pair: tuple[Machine, Machine]) -> N
     assert mine.answers(str(theirs.ipv4))
 
 
-def test_agents_follow_a_mounted_secret_and_exclude_the_old_one(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_agents_follow_a_mounted_secret_and_exclude_the_old_one(trio):
     """The two hosts get each new version at different times."""
     one, two, thief = trio
     old, new = one.run("cat", SECRET_FILE).stdout, ClusterSecret.generate().text()
@@ -105,14 +105,14 @@ def test_agents_follow_a_mounted_secret_and_exclude_the_old_one(trio: tuple[Mach
         wait_until(lambda: "secret.next" in str(one.status()["problems"]), what="the typo to be named")
         for volume, machine in zip(volumes, (one, two), strict=True):
             volume.update(secret=old, secret_next=new)
-            wait_until(lambda m=machine: len(accepted(m)[m.name]) == 2, what="both to be accepted")  # type: ignore[misc]
+            wait_until(lambda m=machine: len(accepted(m)[m.name]) == 2, what="both to be accepted")
             assert {"one", "two"} <= reachable(one)
         after = accepted(one)["one"][0]
         assert after != before
         wait_until(lambda: accepted(two)["one"] == [after, before], what="the news")
         for volume, machine in zip(volumes, (one, two), strict=True):
             volume.update(secret=new)
-            wait_until(lambda m=machine: accepted(m)[m.name] == [after], what="the old one to be dropped")  # type: ignore[misc]
+            wait_until(lambda m=machine: accepted(m)[m.name] == [after], what="the old one to be dropped")
             wait_until(lambda: reachable(one) >= {"one", "two"}, what="the link to be back")
         wait_until(lambda: reachable(one) == reachable(two) == {"one", "two"}, what="the exclusion of the third host")
         # Without this, its WireGuard session would last for three more minutes.

@@ -1,15 +1,14 @@
 """Real container runtimes with our plugin: containerd through `ctr` and its CRI, podman, and the portmap plugin."""
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.toolkit.containerd import Containerd, containerd, missing_programs, prepare_plugins
+from tests.toolkit.containerd import containerd, missing_programs, prepare_plugins
 from tests.toolkit.containerimage import NAME, build_image
 from tests.toolkit.cri import Cri
-from tests.toolkit.lab import BIN, Lab, Machine, running, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -21,7 +20,7 @@ OUTSIDE = "198.51.100.9"
 
 
 @pytest.fixture
-def one(pair: tuple[Machine, Machine]) -> Machine:
+def one(pair):
     """A host with an agent and the installed plugin."""
     machine = pair[0]
     prepare_plugins(machine)
@@ -31,7 +30,7 @@ def one(pair: tuple[Machine, Machine]) -> Machine:
 
 
 @pytest.fixture
-def runtime(one: Machine) -> Iterator[Containerd]:
+def runtime(one):
     if reason := missing_programs(*CONTAINERD):
         pytest.skip(reason)
     with containerd(one) as runtime:
@@ -39,23 +38,22 @@ def runtime(one: Machine) -> Iterator[Containerd]:
 
 
 @pytest.fixture
-def outside(lab: Lab, one: Machine) -> Machine:
+def outside(lab, one):
     machine = lab.machine("outside")
     lab.wire(machine, f"eth0={OUTSIDE}/24", one, "eth1=198.51.100.1/24")
     return machine
 
 
-def pods(machine: Machine) -> list[dict[str, object]]:
-    found: list[dict[str, object]] = json.loads(machine.weavemesh("ps", "--json").stdout)
-    return found
+def pods(machine):
+    return json.loads(machine.weavemesh("ps", "--json").stdout)
 
 
-def links(machine: Machine) -> list[str]:
+def links(machine):
     return [line.split(":")[1].strip() for line in machine.ip("-o", "link").splitlines() if "wmv" in line]
 
 
 @pytest.mark.smoke
-def test_ctr_runs_a_container_in_the_mesh(one: Machine, runtime: Containerd) -> None:
+def test_ctr_runs_a_container_in_the_mesh(one, runtime):
     pod = one.add_pod("pod")
     printed = runtime.run_container("first", "ip", "address", "show", "eth0").stdout
     assert "/32 scope global eth0" in printed and "/128" in printed
@@ -65,14 +63,14 @@ def test_ctr_runs_a_container_in_the_mesh(one: Machine, runtime: Containerd) -> 
     wait_until(lambda: len(links(one)) == 1, what="the links to go")
 
 
-def test_a_container_killed_without_del_is_cleaned_up(one: Machine, runtime: Containerd) -> None:
+def test_a_container_killed_without_del_is_cleaned_up(one, runtime):
     runtime.run_container("forgotten", "sleep", "3600", detach=True)
     assert len(pods(one)) == 1
     runtime.ctr("task", "kill", "-s", "9", "forgotten")  # this causes no DEL
     wait_until(lambda: not pods(one) and not links(one), what="the address of the killed container")
 
 
-def test_pod_sandboxes_are_connected_and_removed(one: Machine, runtime: Containerd) -> None:
+def test_pod_sandboxes_are_connected_and_removed(one, runtime):
     with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         assert cri.network_is_ready() == (True, "")
         first, second = cri.run_sandbox("first"), cri.run_sandbox("second")
@@ -89,7 +87,7 @@ def test_pod_sandboxes_are_connected_and_removed(one: Machine, runtime: Containe
     wait_until(lambda: not links(one), what="the links to go")
 
 
-def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one: Machine, runtime: Containerd) -> None:
+def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one, runtime):
     with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         sandbox = cri.run_sandbox("lonely")
         one.weavemesh("stop")
@@ -100,7 +98,7 @@ def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one: Machine, ru
         assert cri.run_sandbox("next").addresses
 
 
-def test_containerd_notices_the_installed_configuration(one: Machine, runtime: Containerd) -> None:
+def test_containerd_notices_the_installed_configuration(one, runtime):
     with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         one.weavemesh("cni", "uninstall")
         wait_until(lambda: not cri.network_is_ready()[0], what="containerd to miss the configuration")
@@ -108,7 +106,7 @@ def test_containerd_notices_the_installed_configuration(one: Machine, runtime: C
         wait_until(lambda: cri.network_is_ready()[0], what="containerd to notice the configuration")
 
 
-def test_a_host_port_is_reached_from_outside(one: Machine, runtime: Containerd, outside: Machine) -> None:
+def test_a_host_port_is_reached_from_outside(one, runtime, outside):
     with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         wait_until(lambda: cri.network_is_ready()[0], what="containerd to read the configuration")
         web = cri.run_sandbox("web", ports={HOST_PORT: POD_PORT})
@@ -127,7 +125,7 @@ def test_a_host_port_is_reached_from_outside(one: Machine, runtime: Containerd, 
     assert pods(one) == []
 
 
-def test_podman_with_its_cni_backend(one: Machine, outside: Machine) -> None:
+def test_podman_with_its_cni_backend(one, outside):
     if reason := missing_programs("podman"):
         pytest.skip(reason)
     one.write_file(

@@ -8,7 +8,7 @@ import pytest
 from gossip import UNPROVEN_MAX
 from tests.toolkit.agent import file_of, resolve, share_secret, undisturbed, wait_until_well
 from tests.toolkit.inventor import NICKNAME, inventor
-from tests.toolkit.lab import PROJECT, Lab, Machine, resident_mib, wait_until
+from tests.toolkit.lab import PROJECT, resident_mib, wait_until
 from weavemesh.peers.excess import GUIDE
 
 pytestmark = [
@@ -21,24 +21,24 @@ SLOW_S = 300
 """A thousand hosts take some seconds on an idle machine."""
 
 
-def name_arrives(origin: Machine, other: Machine, name: str) -> None:
+def name_arrives(origin, other, name):
     pod = origin.add_pod(name)
     wait_until(lambda: resolve(other, name) == [str(pod.ipv4)], what="the name of a new pod")
 
 
-def blamed(machine: Machine) -> str:
+def blamed(machine):
     """The problems about hosts that send too much."""
     problems = (f"{it['sentence']}; {it['remedy']}" for it in machine.status()["problems"])
     return "\n".join(problem for problem in problems if "sends too much" in problem)
 
 
-def full_limits(machine: Machine) -> set[str]:
+def full_limits(machine):
     """What the member sends too much of. Whether rates are among these depends on the speed of the machine."""
     found = re.search(rf"\({NICKNAME}\) sends too much \((.*?)\)", blamed(machine))
     return set(found[1].split(", ")) if found else set()
 
 
-def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio):
     one, two, three = trio
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")
@@ -50,7 +50,7 @@ def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio: tup
         name_arrives(two, one, "second")
 
 
-def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab: Lab) -> None:
+def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab):
     one, two, newcomer, hostile = lab.lan("one", "two", "newcomer", "hostile")
     share_secret(one, two, newcomer, hostile)
     one.weavemesh("up")
@@ -88,7 +88,7 @@ def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab: La
     assert resolve(two, "mine") == [str(mine.ipv4)]
 
 
-def test_member_that_only_floods_is_named_with_its_address(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_member_that_only_floods_is_named_with_its_address(trio):
     one, two, three = trio
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
-from tests.toolkit.lab import BIN, Lab, Machine, wait_until
+from tests.toolkit.lab import BIN, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -12,7 +12,7 @@ NAME = "mesh.example.com"
 
 
 @pytest.fixture
-def hosts(lab: Lab) -> list[Machine]:
+def hosts(lab):
     machines, secret = lab.lan("one", "two", "three", "four"), ClusterSecret.generate().text()
     for machine in machines:
         machine.write_file(SECRET_FILE, secret)
@@ -20,12 +20,12 @@ def hosts(lab: Lab) -> list[Machine]:
     return machines
 
 
-def name_leads_to(machine: Machine, *numbers: int) -> None:
+def name_leads_to(machine, *numbers):
     machine.write_file("/etc/hosts", "".join(f"192.0.2.{number} {NAME}\n" for number in numbers))
 
 
-def assert_one_mesh(*machines: Machine) -> None:
-    def is_one() -> bool:
+def assert_one_mesh(*machines):
+    def is_one():
         rings = [machine.status()["ipam"] for machine in machines]
         return len({ring["ring_id"] for ring in rings}) == 1 and all(len(r["entries"]) == len(rings) for r in rings)
 
@@ -35,7 +35,7 @@ def assert_one_mesh(*machines: Machine) -> None:
         assert [target["address"] for target in machine.status()["router"]["targets"]] == [f"{NAME}:6783"]
 
 
-def test_hosts_create_one_mesh_although_an_address_is_dead(hosts: list[Machine]) -> None:
+def test_hosts_create_one_mesh_although_an_address_is_dead(hosts):
     for host in hosts:
         name_leads_to(host, 9, 1, 2, 3, 4)
     starts = [host.start(str(BIN / "weavemesh"), "up", NAME) for host in hosts]
@@ -43,7 +43,7 @@ def test_hosts_create_one_mesh_although_an_address_is_dead(hosts: list[Machine])
     assert_one_mesh(*hosts)
 
 
-def test_hosts_that_saw_different_addresses_agree_later(hosts: list[Machine]) -> None:
+def test_hosts_that_saw_different_addresses_agree_later(hosts):
     one, two, *_ = hosts
     name_leads_to(one, 1, 2)
     name_leads_to(two, 1, 2, 3)
@@ -55,7 +55,7 @@ def test_hosts_that_saw_different_addresses_agree_later(hosts: list[Machine]) ->
         start.wait()
 
 
-def test_hosts_that_saw_only_themselves_find_each_other_and_later_ones_join(hosts: list[Machine]) -> None:
+def test_hosts_that_saw_only_themselves_find_each_other_and_later_ones_join(hosts):
     one, two, three, _ = hosts
     for number, host in enumerate((one, two), start=1):
         name_leads_to(host, number)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.toolkit.agent import logged_internal_errors, share_secret
 from tests.toolkit.inventor import inventor
-from tests.toolkit.lab import BIN, Lab, wait_until
+from tests.toolkit.lab import BIN, wait_until
 from weavemesh.status.report import UNPROVEN_FOREMOST_MAX
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -17,7 +17,7 @@ CLAIMED = "198.51.100.1"
 METRICS = "import urllib.request; print(urllib.request.urlopen('http://127.0.0.1:6782/metrics').read().decode())"
 
 
-def test_invented_hosts_hide_nothing(lab: Lab) -> None:
+def test_invented_hosts_hide_nothing(lab):
     one, two, three = lab.lan("one", "two", "three")
     share_secret(one, two, three)
     one.weavemesh("up", "--metrics-addr", "127.0.0.1:6782")

@@ -1,11 +1,9 @@
 """Where a systemd service is in charge of the agent, the commands work through it."""
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, file_of, kill_agent, leftovers, pod_leftovers, undisturbed, wait_until_well
-from tests.toolkit.lab import BIN, Lab, Machine, wait_until
+from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.saved_text import WAYS
 from tests.toolkit.systemd import LOG, OPTIONS_FILE, shown, systemd_machine
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -16,14 +14,14 @@ PEER = "192.0.2.2"
 
 
 @pytest.fixture
-def host() -> Iterator[Machine]:
+def host():
     with systemd_machine("host") as machine:
         machine.write_file(SECRET_FILE, ClusterSecret.generate().text())
         yield machine
 
 
 @pytest.fixture
-def peer(lab: Lab, host: Machine) -> Machine:
+def peer(lab, host):
     machine = lab.machine("peer")
     lab.wire(host, "eth0=192.0.2.1/24", machine, f"eth0={PEER}/24")
     machine.write_file(SECRET_FILE, host.run("cat", SECRET_FILE).stdout)
@@ -31,16 +29,16 @@ def peer(lab: Lab, host: Machine) -> Machine:
     return machine
 
 
-def assert_service_runs_the_agent(host: Machine, *, unit: str = "weavemesh") -> None:
+def assert_service_runs_the_agent(host, *, unit="weavemesh"):
     assert shown(host, "MainPID", unit=unit) == str(host.status()["agent"]["pid"])
 
 
-def assert_stopped(host: Machine, *, unit: str = "weavemesh") -> None:
+def assert_stopped(host, *, unit="weavemesh"):
     assert shown(host, "ActiveState", unit=unit) in ("inactive", "failed")
     assert host.weavemesh("status", check=False).returncode == 3
 
 
-def test_all_commands_that_start_or_end_the_agent(host: Machine, peer: Machine) -> None:
+def test_all_commands_that_start_or_end_the_agent(host, peer):
     host.run("systemctl", "enable", "weavemesh")
     host.weavemesh("up", PEER)
     pods = host.add_pod("web"), peer.add_pod("db")
@@ -66,7 +64,7 @@ def test_all_commands_that_start_or_end_the_agent(host: Machine, peer: Machine) 
     assert_stopped(host)
 
 
-def test_the_service_replaces_an_agent_that_was_started_by_hand(host: Machine) -> None:
+def test_the_service_replaces_an_agent_that_was_started_by_hand(host):
     host.weavemesh("up", "--policy=observe", "--port=7000")
     assert shown(host, "ActiveState") == "inactive", "it is only installed"
     host.run("systemctl", "start", "weavemesh")
@@ -80,7 +78,7 @@ def test_the_service_replaces_an_agent_that_was_started_by_hand(host: Machine) -
     assert shown(host, "ActiveState") == "inactive"
 
 
-def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host: Machine) -> None:
+def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host):
     host.run("systemctl", "enable", "weavemesh")
     refused = host.weavemesh("up", "--policy=observe", check=False)
     assert f"{OPTIONS_FILE}; write WEAVEMESH_POLICY=observe there" in refused.stderr
@@ -93,7 +91,7 @@ def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host: Machin
     assert "still runs with --policy=observe" in host.weavemesh("up").stderr
 
 
-def test_the_service_gets_its_options_however_they_were_saved(host: Machine) -> None:
+def test_the_service_gets_its_options_however_they_were_saved(host):
     path, secret = file_of(host, OPTIONS_FILE), file_of(host, SECRET_FILE)
     secret.write_bytes(WAYS["powershell"](secret.read_text()))
     for way in ("notepad", "powershell", "windows-1252"):
@@ -108,7 +106,7 @@ def test_the_service_gets_its_options_however_they_were_saved(host: Machine) -> 
     assert f"{OPTIONS_FILE} is not text" in host.run("cat", LOG).stdout
 
 
-def test_up_tells_why_the_service_fails_and_keeps_nothing(host: Machine, peer: Machine) -> None:
+def test_up_tells_why_the_service_fails_and_keeps_nothing(host, peer):
     del peer
     host.run("systemctl", "enable", "weavemesh")
     host.write_file(SECRET_FILE, ClusterSecret.generate().text())
@@ -118,7 +116,7 @@ def test_up_tells_why_the_service_fails_and_keeps_nothing(host: Machine, peer: M
     assert host.status()["agent"]["options"] == []
 
 
-def test_systemd_tries_again_as_long_as_that_can_help(host: Machine) -> None:
+def test_systemd_tries_again_as_long_as_that_can_help(host):
     host.run("mv", SECRET_FILE, "/etc/elsewhere")
     host.run("systemctl", "start", "weavemesh", check=False)
     assert_stopped(host)
@@ -133,7 +131,7 @@ def test_systemd_tries_again_as_long_as_that_can_help(host: Machine) -> None:
     host.weavemesh("secret", "fingerprint")
 
 
-def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host: Machine) -> None:
+def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host):
     host.run("systemctl", "start", "weavemesh")
     for line, remedy in {
         "WEAVEMESH_IPALLOC_RANGE=10.128.0.0/16": "start it with --ipalloc-range 10.32.0.0/12",
@@ -145,7 +143,7 @@ def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host: Mac
         assert remedy in host.run("cat", LOG).stdout
 
 
-def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host: Machine) -> None:
+def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host):
     docker = "[Service]\nType=oneshot\nExecStart=/bin/test -S /run/weavemesh/agent.sock\n"
     host.write_file("/etc/systemd/system/docker.service", docker)
     host.run("systemctl", "add-wants", "docker.service", "weavemesh")
@@ -161,7 +159,7 @@ def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host: Machine)
     assert_service_runs_the_agent(host)
 
 
-def test_a_unit_that_the_operator_has_written(host: Machine) -> None:
+def test_a_unit_that_the_operator_has_written(host):
     commands = f"ExecStart={BIN}/weavemesh up --foreground --nickname mine\nExecStop={BIN}/weavemesh stop\n"
     host.write_file("/etc/systemd/system/mesh.service", f"[Service]\nType=notify\nRestart=always\n{commands}")
     host.run("systemctl", "start", "mesh")

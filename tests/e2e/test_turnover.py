@@ -1,16 +1,14 @@
 """Real hosts that come and go leave nothing behind on those that stay."""
 
-from typing import Any
-
 import pytest
 
 from tests.toolkit.agent import addresses_of, wait_until_well
-from tests.toolkit.lab import BIN, Machine, wait_until
+from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 
-def holdings(machine: Machine) -> dict[str, Any]:
+def holdings(machine):
     """What could grow or shrink with each host that came and went."""
     status = machine.status()
     return {
@@ -24,7 +22,7 @@ def holdings(machine: Machine) -> dict[str, Any]:
     }
 
 
-def test_twenty_hosts_that_join_and_leave_change_nothing(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_twenty_hosts_that_join_and_leave_change_nothing(trio):
     one, two, three = trio
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")
@@ -39,7 +37,7 @@ def test_twenty_hosts_that_join_and_leave_change_nothing(trio: tuple[Machine, Ma
     wait_until(lambda: [holdings(one), holdings(two)] == before, what=f"everything to be as before: {before}")
 
 
-def test_hosts_can_leave_together_with_their_donor(trio: tuple[Machine, Machine, Machine]) -> None:
+def test_hosts_can_leave_together_with_their_donor(trio):
     one, two, three = trio
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")

@@ -2,7 +2,6 @@
 
 import re
 import subprocess
-from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -10,8 +9,8 @@ from msgspec.structs import replace
 
 from scripts.screenshots import MadeUpAgent, served
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
-from tests.toolkit.browser import Browser, browser, require_chromium
-from tests.toolkit.lab import BIN, Lab, Machine, interrupt, running, wait_until
+from tests.toolkit.browser import browser, require_chromium
+from tests.toolkit.lab import BIN, interrupt, running, wait_until
 from weavemesh.cli.main import INTERRUPTED_STATUS
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -25,7 +24,7 @@ HOSTS = """return Object.fromEntries([...document.querySelectorAll("button.host"
 
 
 @contextmanager
-def page_of(machine: Machine) -> Iterator[Browser]:
+def page_of(machine):
     """The live map of a machine in a browser on it."""
     with running(machine.start(str(BIN / "weavemesh"), "ui", stdout=subprocess.PIPE)) as process:
         assert process.stdout is not None
@@ -40,7 +39,7 @@ def page_of(machine: Machine) -> Iterator[Browser]:
         assert process.wait(timeout=30) == INTERRUPTED_STATUS
 
 
-def test_the_focus_stays_when_rows_disappear(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_focus_stays_when_rows_disappear(monkeypatch):
     require_chromium()
     with browser() as page:
         page.open(served(3))
@@ -53,7 +52,7 @@ def test_the_focus_stays_when_rows_disappear(monkeypatch: pytest.MonkeyPatch) ->
         assert page.text(":focus") == focused
 
 
-def test_a_broken_tunnel_is_shown(lab: Lab) -> None:
+def test_a_broken_tunnel_is_shown(lab):
     require_chromium()
     machines = lab.lan("one", "two", "three", "four")
     secret = ClusterSecret.generate().text()

@@ -1,22 +1,21 @@
 """A host whose clock is wrong for a while loses no addresses, and all hosts say whose clock it is."""
 
 from functools import partial
-from pathlib import Path
 
 import pytest
 
 from tests.toolkit.agent import wait_until_connected, wait_until_well
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.wall_clock import WallClock
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 
-def says(machine: Machine, text: str) -> bool:
+def says(machine, text):
     return text in " ".join(machine.weavemesh("status", check=False).stdout.split())
 
 
-def test_donor_with_a_clock_that_is_days_fast_loses_nothing(pair: tuple[Machine, Machine], tmp_path: Path) -> None:
+def test_donor_with_a_clock_that_is_days_fast_loses_nothing(pair, tmp_path):
     donor, asker = pair
     clock = WallClock(donor, tmp_path)
     donor.weavemesh("up", "--ipalloc-range", "10.32.0.0/26")

@@ -1,19 +1,15 @@
 """The hosts of the guides, and the fixture that follows a guide on them."""
 
-from collections.abc import Generator, Iterator
-
 import pytest
 
 from tests.guides.elsewhere import is_listed
 from tests.guides.guide import Guide
-from tests.guides.hosts import Hosts, connect, docker_with_images, install
-from tests.toolkit.docker import Docker
-from tests.toolkit.lab import Lab, Machine
+from tests.guides.hosts import connect, docker_with_images, install
 from tests.toolkit.pages import blocks
 
 
 @pytest.fixture
-def hosts(lab: Lab) -> Hosts:
+def hosts(lab):
     """Machines on one switch, whose default route leads to the laptop. No agent runs, and none has a secret."""
     machines = lab.lan("host1", "host2", "host3", "laptop")
     for machine in machines[:-1]:
@@ -22,35 +18,35 @@ def hosts(lab: Lab) -> Hosts:
 
 
 @pytest.fixture
-def host1(hosts: Hosts) -> Machine:
+def host1(hosts):
     """With a mesh of its own."""
     connect(hosts["host1"])
     return hosts["host1"]
 
 
 @pytest.fixture
-def mesh(hosts: Hosts) -> tuple[Machine, Machine]:
+def mesh(hosts):
     """host1 and host2, connected."""
     connect(hosts["host1"], hosts["host2"])
     return hosts["host1"], hosts["host2"]
 
 
 @pytest.fixture
-def dockers(hosts: Hosts) -> Iterator[tuple[Docker, Docker]]:
+def dockers(hosts):
     """Docker on host1 and host2. Name it before `mesh`, so that it runs before the agents."""
     with docker_with_images(hosts["host1"]) as one, docker_with_images(hosts["host2"]) as other:
         yield one, other
 
 
 @pytest.fixture
-def guide(request: pytest.FixtureRequest, lab: Lab) -> Guide:
+def guide(request, lab):
     """The sections that `follows` names."""
     page, headings = request.param
     return Guide([block for heading in headings for block in blocks(page, heading) if not is_listed(block)], lab)
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
+def pytest_runtest_call(item):
     """A test fails if it leaves out a part of its sections."""
     yield
     if isinstance(guide := getattr(item, "funcargs", {}).get("guide"), Guide):

@@ -4,18 +4,17 @@ import json
 
 import pytest
 
-from tests.guides.guide import Guide, follows
+from tests.guides.guide import follows
 from tests.guides.hosts import PAGE_OF_NGINX, require, wait_for_name
 from tests.guides.terminal import HOME
 from tests.toolkit.containerd import containerd, missing_programs, prepare_plugins
-from tests.toolkit.docker import Docker
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @follows("docs/guides/docker.md", "Docker", "Compose", "Create another network")
-def test_docker(guide: Guide, dockers: tuple[Docker, Docker], mesh: tuple[Machine, Machine]) -> None:
+def test_docker(guide, dockers, mesh):
     require("docker-compose")
     (docker1, docker2), (host1, host2) = dockers, mesh
     guide.run("ping")
@@ -36,7 +35,7 @@ def test_docker(guide: Guide, dockers: tuple[Docker, Docker], mesh: tuple[Machin
 
 @follows("docs/guides/dns.md", "Containers", "Hosts", "Other names")
 @pytest.mark.usefixtures("dockers")
-def test_names(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
+def test_names(guide, mesh):
     require("dig")
     host1, host2 = mesh
     guide.run("nginx")
@@ -50,7 +49,7 @@ def test_names(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
 
 
 @follows("docs/guides/container-runtimes.md", "Install the CNI plugin", "Use only the addresses")
-def test_cni(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
+def test_cni(guide, mesh):
     if reason := missing_programs("containerd", "runc"):
         pytest.skip(reason)
     host1, host2 = mesh
@@ -68,7 +67,7 @@ def test_cni(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
 
 @follows("docs/guides/container-runtimes.md", "Attach a container by hand", "See what runs where")
 @pytest.mark.usefixtures("mesh")
-def test_attaching_by_hand(guide: Guide) -> None:
+def test_attaching_by_hand(guide):
     guide.run("weavemesh ps", varying=[r"netns-\d+"])
     guide.repeat("ps --all")
     guide.run_inline("weavemesh detach web")

@@ -15,7 +15,7 @@ NO_COMMANDS = "text"
 """The language of a picture."""
 
 
-def followed() -> set[tuple[str, str]]:
+def followed():
     """Page and heading of the sections that tests name with `@follows`."""
     found = set()
     for path in Path(__file__).parent.glob("test_*.py"):
@@ -27,12 +27,12 @@ def followed() -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_each_block_runs_or_is_listed(page: str) -> None:
+def test_each_block_runs_or_is_listed(page):
     needed = {block.heading for block in blocks(page) if block.language != NO_COMMANDS and not is_listed(block)}
     assert needed == {heading for name, heading in followed() if name == page}
 
 
-def test_the_list_names_only_blocks_and_tests_that_exist() -> None:
+def test_the_list_names_only_blocks_and_tests_that_exist():
     existing = {(page, block.heading, block.number) for page in PAGES for block in blocks(page)}
     assert set(listed()) <= existing
     assert len(set(listed())) == len(listed())
@@ -50,6 +50,6 @@ def test_the_list_names_only_blocks_and_tests_that_exist() -> None:
         ("", False),
     ],
 )
-def test_only_values_that_vary_may_differ_from_the_page(printed: str, *, is_shown: bool) -> None:
+def test_only_values_that_vary_may_differ_from_the_page(printed, *, is_shown):
     command = Command("host1", "true", "host1 (k6srd3hxmiuuj2kk) has 10.32.0.1\n1 of 1 peers, for 3 s\n...")
     assert command.shows(printed) == is_shown

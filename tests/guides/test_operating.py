@@ -2,35 +2,34 @@
 
 import json
 import re
-from typing import Any
 
 import pytest
 
-from tests.guides.guide import Guide, follows
-from tests.guides.hosts import Hosts, connect, require, share_secret, ssh_server
+from tests.guides.guide import follows
+from tests.guides.hosts import connect, require, share_secret, ssh_server
 from tests.guides.terminal import HOME
 from tests.toolkit.agent import SECRET_FILE, kill_agent, undisturbed, wait_until_well
-from tests.toolkit.lab import PROJECT, Machine, running, wait_until
+from tests.toolkit.lab import PROJECT, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def peer(machine: Machine, nickname: str) -> Any:
+def peer(machine, nickname):
     """What this host knows of another one."""
     return next(peer for peer in machine.status()["peers"] if peer["nickname"] == nickname)
 
 
-def removed(machine: Machine) -> list[str]:
+def removed(machine):
     """The hosts that this one lists as removed."""
     return re.findall(r"(host\d).*\bremoved\b", machine.weavemesh("status", "peers", check=False).stdout)
 
 
-def fetch(machine: Machine, url: str) -> str:
+def fetch(machine, url):
     return machine.run("busybox", "wget", "-qO-", url, check=False).stdout
 
 
 @follows("docs/guides/cluster-secret.md", "Hosts without Kubernetes")
-def test_changing_the_secret(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
+def test_changing_the_secret(guide, mesh):
     host1, host2 = mesh
     old = host1.run("cat", SECRET_FILE).stdout
     pods = host1.add_pod("web"), host2.add_pod("db")
@@ -45,7 +44,7 @@ def test_changing_the_secret(guide: Guide, mesh: tuple[Machine, Machine]) -> Non
 
 
 @follows("docs/guides/compromised-host.md", "Hosts without Kubernetes")
-def test_excluding_a_compromised_host(guide: Guide, hosts: Hosts) -> None:
+def test_excluding_a_compromised_host(guide, hosts):
     host1, host2 = hosts["host1"], hosts["host2"]
     connect(host1, host2)
     host2.ip("link", "set", "eth0", "down")
@@ -56,7 +55,7 @@ def test_excluding_a_compromised_host(guide: Guide, hosts: Hosts) -> None:
 
 
 @follows("docs/guides/removing-a-host.md", "A host that is dead", "Hosts that come and go")
-def test_removing_dead_hosts(guide: Guide, hosts: Hosts) -> None:
+def test_removing_dead_hosts(guide, hosts):
     require("jq")
     host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
     connect(host1, host2, host3)
@@ -71,7 +70,7 @@ def test_removing_dead_hosts(guide: Guide, hosts: Hosts) -> None:
 
 
 @follows("docs/guides/map.md", "The live map", "From another machine")
-def test_the_map(guide: Guide, host1: Machine, hosts: Hosts) -> None:
+def test_the_map(guide, host1, hosts):
     token = r"(?<=6786/)[\w-]+"
     with guide.running("weavemesh ui", varying=[token]) as terminal:
         url = terminal.wait_for("Ctrl-C").split()[1]
@@ -83,7 +82,7 @@ def test_the_map(guide: Guide, host1: Machine, hosts: Hosts) -> None:
 
 
 @follows("docs/guides/monitoring.md", "Prometheus on plain hosts", "Large meshes")
-def test_prometheus(guide: Guide, hosts: Hosts) -> None:
+def test_prometheus(guide, hosts):
     require("prometheus")
     host1, host2, laptop = hosts["host1"], hosts["host2"], hosts["laptop"]
     share_secret(host1, host2)
@@ -92,7 +91,7 @@ def test_prometheus(guide: Guide, hosts: Hosts) -> None:
     laptop.write_file(f"{HOME}/alerts.yaml", (PROJECT / "deploy/monitoring/alerts.yaml").read_text())
     laptop.write_file(f"{HOME}/prometheus.yml", f"global: {{scrape_interval: 2s}}\n{guide.file()}{guide.file()}")
 
-    def ask(path: str) -> Any:
+    def ask(path):
         return json.loads(fetch(laptop, f"http://127.0.0.1:9090/api/v1/{path}") or "{}").get("data", [])
 
     options = (f"--config.file={HOME}/prometheus.yml", f"--storage.tsdb.path={HOME}/data")

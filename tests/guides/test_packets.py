@@ -6,11 +6,11 @@ from functools import partial
 import msgspec
 import pytest
 
-from tests.guides.guide import Guide, follows
-from tests.guides.hosts import Hosts, connect, docker_with_images, require, ssh_server, wait_for_name
+from tests.guides.guide import follows
+from tests.guides.hosts import connect, docker_with_images, require, ssh_server, wait_for_name
 from tests.guides.terminal import HOME
 from tests.toolkit.agent import file_of
-from tests.toolkit.lab import Machine, Pod, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.policy_recipes import recipes
 from weavemesh.api.client import ApiClient
 from weavemesh.directory.model import PodDetails
@@ -20,7 +20,7 @@ from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesReque
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def attach(machine: Machine, name: str, address: str) -> Pod:
+def attach(machine, name, address):
     """A container with an address that a page names."""
     pod = machine.add_netns(name)
     machine.weavemesh("attach", name, "--default-route", "--address", address)
@@ -28,12 +28,12 @@ def attach(machine: Machine, name: str, address: str) -> Pod:
 
 
 @follows("docs/guides/captures.md", "Capture packets")
-def test_captures(guide: Guide, host1: Machine, hosts: Hosts) -> None:
+def test_captures(guide, host1, hosts):
     require("tcpdump")
     _, (address, _) = host1.add_container("web")
     request = f"> {address}.80: Flags [S]"
 
-    def read_file() -> str:
+    def read_file():
         return host1.run("tcpdump", "-nr", f"{HOME}/web.pcap", check=False).stdout
 
     with guide.running(">web.pcap"):
@@ -52,7 +52,7 @@ def test_captures(guide: Guide, host1: Machine, hosts: Hosts) -> None:
 
 
 @follows("docs/guides/captures.md", "Copy packets to a collector")
-def test_mirroring(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
+def test_mirroring(guide, mesh):
     require("tcpdump")
     host1, host2 = mesh
     _, (address, _) = host1.add_container("web")
@@ -66,7 +66,7 @@ def test_mirroring(guide: Guide, mesh: tuple[Machine, Machine]) -> None:
 
 
 @follows("docs/guides/firewalls.md", "Restrict pods")
-def test_firewalls(guide: Guide, hosts: Hosts) -> None:
+def test_firewalls(guide, hosts):
     require("ufw")
     host1, host2, laptop = hosts["host1"], hosts["host2"], "192.0.2.4"
     with docker_with_images(host1):
@@ -87,7 +87,7 @@ def test_firewalls(guide: Guide, hosts: Hosts) -> None:
 
 
 @follows("docs/guides/network-policy.md", "Policies without Kubernetes")
-def test_policies_of_a_host(guide: Guide, host1: Machine) -> None:
+def test_policies_of_a_host(guide, host1):
     (tool, _), (_, (db, _)) = host1.add_container("tool"), host1.add_container("db")
     host1.write_file(f"{HOME}/policies.yaml", guide.file())
     guide.run("policy list")
@@ -97,7 +97,7 @@ def test_policies_of_a_host(guide: Guide, host1: Machine) -> None:
 
 
 @follows("docs/guides/network-policy.md", "Files of Kubernetes")
-def test_policies_from_kubectl(guide: Guide, host1: Machine) -> None:
+def test_policies_from_kubectl(guide, host1):
     # There is no cluster here, so a script prints what kubectl would.
     printed = json.dumps({"apiVersion": "v1", "kind": "List", "items": [recipes()[0].document]})
     host1.write_file("/usr/local/sbin/kubectl", f"#!/bin/sh\necho '{printed}'\n", mode=0o755)
@@ -107,7 +107,7 @@ def test_policies_from_kubectl(guide: Guide, host1: Machine) -> None:
     assert not tool.reaches(db, 5432, seconds=1)
 
 
-def add_pod(machine: Machine, namespace: str, name: str) -> Pod:
+def add_pod(machine, namespace, name):
     pod = machine.add_netns(name)
     added = pod.cni("ADD", CNI_ARGS=f"IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name}")
     pod.result = json.loads(added.stdout)
@@ -115,7 +115,7 @@ def add_pod(machine: Machine, namespace: str, name: str) -> Pod:
 
 
 @follows("docs/guides/network-policy.md", "Find out why a connection fails")
-def test_finding_the_policy_that_denies(guide: Guide, hosts: Hosts) -> None:
+def test_finding_the_policy_that_denies(guide, hosts):
     """The test tells the agent what it would read from the API server of Kubernetes."""
     host2 = hosts["host2"]
     connect(host2)

@@ -4,9 +4,8 @@ import subprocess
 
 import pytest
 
-from tests.guides.guide import Guide, follows
-from tests.guides.hosts import Hosts, ssh_server
-from tests.toolkit.docker import Docker
+from tests.guides.guide import follows
+from tests.guides.hosts import ssh_server
 from tests.toolkit.lab import PROJECT
 from tests.toolkit.pages import blocks
 
@@ -15,7 +14,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 @follows("docs/getting-started.md", "Connect two hosts", "Connect containers", "Docker")
 @pytest.mark.usefixtures("dockers")
-def test_getting_started(guide: Guide, hosts: Hosts) -> None:
+def test_getting_started(guide, hosts):
     with ssh_server(hosts["host2"], client=hosts["host1"]):
         guide.run("ip netns exec")
     address = guide.run("docker inspect").strip()
@@ -23,7 +22,7 @@ def test_getting_started(guide: Guide, hosts: Hosts) -> None:
 
 
 @follows("README.md", "weavemesh")
-def test_readme(guide: Guide, hosts: Hosts, dockers: tuple[Docker, Docker]) -> None:
+def test_readme(guide, hosts, dockers):
     with ssh_server(hosts["host2"], client=hosts["host1"]):
         guide.run()
     for docker in dockers:
@@ -34,7 +33,7 @@ def test_readme(guide: Guide, hosts: Hosts, dockers: tuple[Docker, Docker]) -> N
 
 
 @pytest.mark.usefixtures("lab")
-def test_the_demo_of_the_readme() -> None:
+def test_the_demo_of_the_readme():
     demo, _ = blocks("README.md", "weavemesh")[1].commands()
     assert demo.line.startswith("make demo ")
     subprocess.run(["sh", "-c", demo.line], cwd=PROJECT, stdin=subprocess.DEVNULL, check=True)

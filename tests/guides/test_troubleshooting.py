@@ -2,16 +2,15 @@
 
 import socket
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 
 import pytest
 
-from tests.guides.guide import Guide, follows
-from tests.guides.hosts import Hosts, connect, install, wait_for_name
+from tests.guides.guide import follows
+from tests.guides.hosts import connect, install, wait_for_name
 from tests.toolkit.agent import wait_until_well
-from tests.toolkit.lab import PROJECT, Lab, Machine, running, wait_until
+from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.nat import Internet
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -35,7 +34,7 @@ add rule ip router through meta l4proto udp drop
 
 
 @pytest.fixture
-def internet(lab: Lab) -> Iterator[Internet]:
+def internet(lab):
     """With a resolver."""
     internet = Internet(lab)
     internet.core.ip("address", "add", RESOLVER, "dev", "lo")
@@ -44,7 +43,7 @@ def internet(lab: Lab) -> Iterator[Internet]:
 
 
 @pytest.fixture
-def clouds(internet: Internet) -> Hosts:
+def clouds(internet):
     """A mesh of two public hosts, and two behind NATs that allow no direct path between them."""
     addresses = {machine: internet.address(machine) for machine in map(internet.public, ("host1", "host2"))}
     sites = {"host3": internet.site("nat3", "port-restricted"), "host4": internet.site("nat4", "symmetric")}
@@ -58,13 +57,13 @@ def clouds(internet: Internet) -> Hosts:
 
 @follows("docs/guides/nat.md", "Check the result")
 @pytest.mark.usefixtures("clouds")
-def test_checking_paths(guide: Guide) -> None:
+def test_checking_paths(guide):
     guide.repeat("netcheck", varying=PATHS)
     guide.repeat("status connections", varying=PATHS)
 
 
 @follows("docs/guides/nat.md", "Set the address of a host")
-def test_a_forwarded_port(guide: Guide, lab: Lab) -> None:
+def test_a_forwarded_port(guide, lab):
     host1, router, host2 = lab.machine("host1"), lab.machine("router", forwarding=True), lab.machine("host2")
     lab.wire(host1, "wan=198.51.100.2/24", router, "wan=198.51.100.7/24")
     lab.wire(host2, "wan=10.101.0.2/24", router, "lan=10.101.0.1/24")
@@ -80,7 +79,7 @@ def test_a_forwarded_port(guide: Guide, lab: Lab) -> None:
 
 
 @follows("docs/guides/troubleshooting.md", "Test the network with real packets", "Understand a path", "Troubleshooting")
-def test_finding_faults(guide: Guide, clouds: Hosts, internet: Internet) -> None:
+def test_finding_faults(guide, clouds, internet):
     host1 = clouds["host1"]
     guide.run("check")
     host1.nft(STRICT)
@@ -92,7 +91,7 @@ def test_finding_faults(guide: Guide, clouds: Hosts, internet: Internet) -> None
 
 
 @follows("docs/guides/troubleshooting.md", "See who talks with whom")
-def test_flows(guide: Guide, mesh: tuple[Machine, Machine], hosts: Hosts) -> None:
+def test_flows(guide, mesh, hosts):
     host1, host2 = mesh
     (web, _), (tool, _), (db, (db_address, _)) = map(host1.add_container, ("web", "tool", "db"))
     cache, (cache_address, _) = host2.add_container("cache")

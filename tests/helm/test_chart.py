@@ -1,7 +1,6 @@
 """The Helm chart, rendered by Helm's own code: with its defaults it is the plain manifest. `make test-helm`"""
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -12,30 +11,30 @@ KUBERNETES = Path(__file__).resolve().parents[2] / "deploy" / "kubernetes"
 CHART = KUBERNETES / "chart" / "weavemesh"
 
 
-def rendered(**values: object) -> list[Any]:
+def rendered(**values):
     with helm.Chart.load(CHART) as chart:
         texts = chart.render(values=values, name="weavemesh")
     return in_order(one for text in texts.values() for one in yaml.safe_load_all(text) if one)
 
 
-def in_order(objects: Any) -> list[Any]:
+def in_order(objects):
     return sorted(objects, key=lambda one: (one["kind"], one["metadata"]["name"]))
 
 
-def plain() -> list[Any]:
+def plain():
     return in_order(yaml.safe_load_all((KUBERNETES / "weavemesh.yaml").read_text()))
 
 
-def agent(objects: list[Any]) -> Any:
+def agent(objects):
     (found,) = [one for one in objects if (one["kind"], one["metadata"]["name"]) == ("DaemonSet", "weavemesh")]
     return found["spec"]["template"]["spec"]["containers"][0]
 
 
-def test_with_its_defaults_the_chart_is_the_plain_manifest() -> None:
+def test_with_its_defaults_the_chart_is_the_plain_manifest():
     assert rendered() == plain()
 
 
-def test_the_policy_for_newer_clusters_names_the_account_of_the_agents() -> None:
+def test_the_policy_for_newer_clusters_names_the_account_of_the_agents():
     added = [one for one in rendered(ownNodePolicy=True, namespace="net") if one not in rendered(namespace="net")]
     policy = list(
         yaml.safe_load_all((KUBERNETES / "own-node.yaml").read_text().replace("weavemesh:weavemesh", "net:weavemesh"))
@@ -43,11 +42,11 @@ def test_the_policy_for_newer_clusters_names_the_account_of_the_agents() -> None
     assert added == in_order(policy)
 
 
-def test_helm_finds_nothing_wrong_with_it() -> None:
+def test_helm_finds_nothing_wrong_with_it():
     assert [message for message in helm.lint(CHART)["messages"] if message["severity"] > 1] == []
 
 
-def test_options_become_the_agents_variables() -> None:
+def test_options_become_the_agents_variables():
     options = {"ipalloc-range": "10.64.0.0/12", "mtu": 1400, "no-relay": True}
     env = {one["name"]: one.get("value") for one in agent(rendered(options=options, metricsAddr="none"))["env"]}
     assert env["WEAVEMESH_IPALLOC_RANGE"] == "10.64.0.0/12"
@@ -56,13 +55,13 @@ def test_options_become_the_agents_variables() -> None:
     assert env["WEAVEMESH_METRICS_ADDR"] == "none"
 
 
-def test_what_is_left_out_is_left_out_and_all_else_stays() -> None:
+def test_what_is_left_out_is_left_out_and_all_else_stays():
     left = rendered(createNamespace=False, wireguard={"enabled": False})
     without = [("Namespace", "weavemesh"), ("DaemonSet", "weavemesh-wireguard")]
     assert left == [one for one in plain() if (one["kind"], one["metadata"]["name"]) not in without]
 
 
-def test_namespace_image_and_resources_are_values() -> None:
+def test_namespace_image_and_resources_are_values():
     resources = {"requests": {"cpu": "1"}, "limits": {"memory": "1Gi"}}
     objects = rendered(namespace="net", image="x:1", agent={"resources": resources})
     assert {one["metadata"].get("namespace", "net") for one in objects} == {"net"}
@@ -70,7 +69,7 @@ def test_namespace_image_and_resources_are_values() -> None:
     assert agent(objects)["resources"]["limits"] == resources["limits"]
 
 
-def test_objects_for_the_prometheus_operator_are_those_of_the_monitoring_folder() -> None:
+def test_objects_for_the_prometheus_operator_are_those_of_the_monitoring_folder():
     added = [one for one in rendered(prometheusOperator=True) if one not in rendered()]
     folder = KUBERNETES.parent / "monitoring"
     assert added == [

@@ -1,7 +1,6 @@
 """The policy for Kubernetes 1.30 and newer, its expressions evaluated: an agent changes its own node and no label."""
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -18,17 +17,15 @@ CLAIM = "authentication.kubernetes.io/node-name"
 LABELS = {"kubernetes.io/hostname": "n1"}
 
 
-def value(expression: str, request: dict[str, Any]) -> Any:
+def value(expression, request):
     """What the API server would come to."""
     environment = cel.NewEnv(variables=dict.fromkeys(("request", "object", "oldObject"), cel.Type.DYN))
     return environment.compile(expression).eval(data=request).value()
 
 
-def admits(
-    *, user: str = AGENT, token: dict[str, list[str]] | None, before: object = LABELS, after: object = LABELS
-) -> bool:
+def admits(*, user=AGENT, token, before=LABELS, after=LABELS):
     """Whether a change of the node n1 is admitted."""
-    info: dict[str, object] = {"username": user} | ({} if token is None else {"extra": token})
+    info = {"username": user} | ({} if token is None else {"extra": token})
     request = {
         "request": {"name": "n1", "operation": "UPDATE", "userInfo": info},
         "object": {"metadata": {"name": "n1"} | ({"labels": after} if after else {})},
@@ -39,17 +36,17 @@ def admits(
     return all(value(one["expression"], request) is True for one in SPEC["validations"])
 
 
-def test_an_agent_changes_its_own_node_only() -> None:
+def test_an_agent_changes_its_own_node_only():
     assert admits(token={CLAIM: ["n1"]})
     assert not admits(token={CLAIM: ["n2"]})
 
 
 @pytest.mark.parametrize("token", [None, {}, {CLAIM: []}, {CLAIM: ["n2", "n1"]}, {"node-name": ["n1"]}])
-def test_a_token_that_does_not_name_the_node_changes_none(token: dict[str, list[str]] | None) -> None:
+def test_a_token_that_does_not_name_the_node_changes_none(token):
     assert not admits(token=token)
 
 
-def test_an_agent_changes_no_label_of_its_own_node() -> None:
+def test_an_agent_changes_no_label_of_its_own_node():
     token = {CLAIM: ["n1"]}
     assert not admits(token=token, after={**LABELS, "node-restriction.kubernetes.io/trusted": "yes"})
     assert not admits(token=token, after=None)
@@ -57,6 +54,6 @@ def test_an_agent_changes_no_label_of_its_own_node() -> None:
     assert admits(token=token, before=None, after=None)
 
 
-def test_others_are_left_alone() -> None:
+def test_others_are_left_alone():
     assert admits(user="system:node:n2", token=None, after={"any": "label"})
     assert admits(user="system:serviceaccount:default:weavemesh", token=None)

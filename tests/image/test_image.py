@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -59,7 +58,7 @@ except Missing:
 
 
 @pytest.fixture(scope="module")
-def root() -> Iterator[Path]:
+def root():
     """The files of a fresh image."""
     built = subprocess.run([PROJECT / "deploy/image/build.sh"], capture_output=True, text=True)
     assert built.returncode == 0, built.stdout[-3000:] + built.stderr[-3000:]
@@ -74,7 +73,7 @@ def root() -> Iterator[Path]:
         yield root
 
 
-def run(root: Path, *command: str) -> str:
+def run(root, *command):
     """What a program of the image prints, in a network namespace of its own."""
     words = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec chroot "$@"', "sh", str(root), *command]
     environment = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "CNI_COMMAND": "VERSION"}
@@ -83,7 +82,7 @@ def run(root: Path, *command: str) -> str:
     return done.stdout
 
 
-def test_programs_run(root: Path) -> None:
+def test_programs_run(root):
     assert run(root, "weavemesh", "--version") == f"weavemesh {__version__}\n"
     assert run(root, "wireguard-go", "--version").startswith("wireguard-go v")
     for variant in ("legacy", "nft"):
@@ -94,20 +93,20 @@ def test_programs_run(root: Path) -> None:
         assert '"cniVersion"' in run(root, "/" + str(executable.relative_to(root)))
 
 
-def test_every_module_can_be_imported(root: Path) -> None:
+def test_every_module_can_be_imported(root):
     run(root, "python3", "-c", IMPORT_ALL)
 
 
-def test_the_live_map_is_complete(root: Path) -> None:
+def test_the_live_map_is_complete(root):
     page = root / "usr/local/lib/python3.11/dist-packages/weavemesh/ui/page"
     assert {path.name for path in page.iterdir()} == {path.name for path in (PROJECT / "weavemesh/ui/page").iterdir()}
 
 
-def test_kubernetes_client_is_complete(root: Path) -> None:
+def test_kubernetes_client_is_complete(root):
     assert run(root, "python3", "-c", ASK_API_SERVER).splitlines()[-1] == "missing"
 
 
-def test_image_is_small_and_has_no_shell(root: Path) -> None:
+def test_image_is_small_and_has_no_shell(root):
     files = [path for path in root.rglob("*") if path.is_file() and not path.is_symlink()]
     assert sum(path.stat().st_size for path in files) <= UNPACKED_BYTES_MAX
     assert not {path.name for path in files} & {"sh", "bash", "dash", "busybox", "perl", "apt", "dpkg", "pip", "gcc"}

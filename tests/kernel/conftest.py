@@ -1,29 +1,26 @@
 """Hosts in network namespaces, in which the tests call parts of the agent."""
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE
-from tests.toolkit.lab import Lab, Machine
-from tests.toolkit.tunnel import DATAPATHS, Datapath, TunnelHost, missing, tunnel_hosts
+from tests.toolkit.tunnel import DATAPATHS, missing, tunnel_hosts
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 
 @pytest.fixture
-def machine(lab: Lab) -> Machine:
+def machine(lab):
     """A host without a network connection."""
     return lab.machine("host")
 
 
 @pytest.fixture
-def host(pair: tuple[Machine, Machine]) -> Machine:
+def host(pair):
     """A host that is connected to another one: its eth0 has 192.0.2.1/24."""
     return pair[0]
 
 
 @pytest.fixture(scope="module")
-def host_with_agent(module_lab: Lab) -> Machine:
+def host_with_agent(module_lab):
     """A host with a running agent without peers. All tests of a module share it."""
     machine = module_lab.machine("host")
     machine.write_file(SECRET_FILE, ClusterSecret.generate().text())
@@ -32,24 +29,24 @@ def host_with_agent(module_lab: Lab) -> Machine:
 
 
 @pytest.fixture(params=DATAPATHS)
-def datapath(request: pytest.FixtureRequest, lab: Lab) -> Datapath:
+def datapath(request, lab):
     """Each data path that this machine supports."""
     assert lab
-    chosen: Datapath = request.param
+    chosen = request.param
     if reason := missing(chosen):
         pytest.skip(reason)
     return chosen
 
 
 @pytest.fixture
-def ends(datapath: Datapath, pair: tuple[Machine, Machine]) -> Iterator[tuple[TunnelHost, ...]]:
+def ends(datapath, pair):
     """Two connected hosts, without tunnels yet."""
     with tunnel_hosts(pair, datapath) as hosts:
         yield hosts
 
 
 @pytest.fixture
-def three(datapath: Datapath, trio: tuple[Machine, Machine, Machine]) -> Iterator[tuple[TunnelHost, ...]]:
+def three(datapath, trio):
     """Three hosts on one switch, without tunnels yet."""
     with tunnel_hosts(trio, datapath) as hosts:
         yield hosts

@@ -7,27 +7,24 @@ import pytest
 
 from tests.toolkit.fake_tunnel import render
 from tests.toolkit.pings import every_ping_answered
-from tests.toolkit.tunnel import Datapath, TunnelHost
 from tests.unit.weavemesh.tunnel.golden import CASES
 from tests.unit.weavemesh.tunnel.overlay_sample import plan_input
 from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.tunnel import apply as tunnel_apply
-from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.diff import AddRoute, CreateDevice, DiscardAllowedIps
 from weavemesh.tunnel.interface import ApplyReport
 from weavemesh.tunnel.plan import plan
-from weavemesh.tunnel.state import ObservedState
 
 pytestmark = pytest.mark.root
 
 
 @pytest.fixture
-def host(ends: tuple[TunnelHost, ...]) -> TunnelHost:
+def host(ends):
     return ends[0]
 
 
-def observed(host: TunnelHost) -> ObservedState:
-    async def observe(kernel: Kernel) -> ObservedState | None:
+def observed(host):
+    async def observe(kernel):
         return await kernel.observe()
 
     state = host.with_kernel(observe)
@@ -36,8 +33,8 @@ def observed(host: TunnelHost) -> ObservedState:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_golden_case(host: TunnelHost, case: str) -> None:
-    async def play(kernel: Kernel) -> None:
+def test_golden_case(host, case):
+    async def play(kernel):
         for step in CASES[case]:
             report = await kernel.apply(step.desired(host.interface))
             assert not report.problems
@@ -49,20 +46,20 @@ def test_golden_case(host: TunnelHost, case: str) -> None:
     host.with_kernel(play)
 
 
-def test_the_chosen_data_path_is_used(host: TunnelHost, datapath: Datapath) -> None:
-    async def look(kernel: Kernel) -> str:
+def test_the_chosen_data_path_is_used(host, datapath):
+    async def look(kernel):
         return kernel.datapath
 
     assert host.with_kernel(look) == {"kernel": "kernel", "userspace": "userspace (wireguard-go)"}[datapath]
 
 
-def test_a_restarted_agent_adopts_the_tunnel_without_any_action(host: TunnelHost) -> None:
+def test_a_restarted_agent_adopts_the_tunnel_without_any_action(host):
     desired = CASES["a new peer changes nothing else"][3].desired(host.interface)
     assert host.apply(desired).actions
     assert host.apply(desired) == ApplyReport((), (), ())
 
 
-def test_a_renamed_device_gets_its_name_back(host: TunnelHost) -> None:
+def test_a_renamed_device_gets_its_name_back(host):
     desired = CASES["a new peer changes nothing else"][3].desired(host.interface)
     assert not host.apply(desired).problems
     host.run("ip", "link", "set", host.interface, "down")
@@ -73,16 +70,14 @@ def test_a_renamed_device_gets_its_name_back(host: TunnelHost) -> None:
     assert host.run("ip", "link", "show", "other0", check=False).returncode != 0
 
 
-def test_changes_by_others_are_repaired_when_the_state_is_read_again(
-    host: TunnelHost, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_changes_by_others_are_repaired_when_the_state_is_read_again(host, monkeypatch):
     """The state is not read for a new peer, so routes that another program removed come back later."""
     one, two = (
         CASES["a new peer changes nothing else"][1].desired(host.interface),
         CASES["a new peer changes nothing else"][3].desired(host.interface),
     )
 
-    async def play(kernel: Kernel) -> None:
+    async def play(kernel):
         assert not (await kernel.apply(one)).problems
         host.run("ip", "route", "flush", "proto", "87", "type", "unreachable")
         reads = kernel.reads
@@ -99,17 +94,17 @@ def test_changes_by_others_are_repaired_when_the_state_is_read_again(
 
 
 @pytest.mark.parametrize(("read_took_s", "interval_s"), [(0.05, 25.0), (1.25, 25.0), (5.0, 100.0), (60.0, 300.0)])
-def test_a_slow_host_reads_the_state_less_often(read_took_s: float, interval_s: float) -> None:
+def test_a_slow_host_reads_the_state_less_often(read_took_s, interval_s):
     assert tunnel_apply.read_interval_s(read_took_s) == interval_s
 
 
-def test_after_a_failure_the_state_is_read_again(host: TunnelHost) -> None:
+def test_after_a_failure_the_state_is_read_again(host):
     one, two = (
         CASES["a new peer changes nothing else"][1].desired(host.interface),
         CASES["a new peer changes nothing else"][3].desired(host.interface),
     )
 
-    async def play(kernel: Kernel) -> None:
+    async def play(kernel):
         assert not (await kernel.apply(one)).problems
         host.run("ip", "link", "del", host.interface)
         assert (await kernel.apply(two)).problems
@@ -120,7 +115,7 @@ def test_after_a_failure_the_state_is_read_again(host: TunnelHost) -> None:
     host.with_kernel(play)
 
 
-def test_packets_pass_with_ipv4_and_ipv6(three: tuple[TunnelHost, ...]) -> None:
+def test_packets_pass_with_ipv4_and_ipv6(three):
     one, two, _ = three
     one.join(two)
     two.join(one)
@@ -132,7 +127,7 @@ def test_packets_pass_with_ipv4_and_ipv6(three: tuple[TunnelHost, ...]) -> None:
     assert peer.preshared_key is not None
 
 
-def test_restarts_and_new_peers_lose_no_packet(three: tuple[TunnelHost, ...]) -> None:
+def test_restarts_and_new_peers_lose_no_packet(three):
     one, two, other = three
     one.join(two)
     two.join(one)
@@ -143,7 +138,7 @@ def test_restarts_and_new_peers_lose_no_packet(three: tuple[TunnelHost, ...]) ->
             two.join(one)
 
 
-def test_moved_and_removed_blocks_do_not_disturb_other_blocks(three: tuple[TunnelHost, ...]) -> None:
+def test_moved_and_removed_blocks_do_not_disturb_other_blocks(three):
     one, two, other = three
     two.join(one)
     moving = " ".join(f"10.40.{number}.0/24" for number in range(100))
@@ -162,7 +157,7 @@ def test_moved_and_removed_blocks_do_not_disturb_other_blocks(three: tuple[Tunne
             one.apply(there)
 
 
-def test_a_learned_endpoint_is_kept(three: tuple[TunnelHost, ...]) -> None:
+def test_a_learned_endpoint_is_kept(three):
     one, two, _ = three
     one.join(two)
     two.join(one)
@@ -174,7 +169,7 @@ def test_a_learned_endpoint_is_kept(three: tuple[TunnelHost, ...]) -> None:
     assert "endpoint 192.0.2.2:6784" in render(observed(one))
 
 
-def test_a_deleted_device_is_created_again_and_no_packet_leaves_meanwhile(three: tuple[TunnelHost, ...]) -> None:
+def test_a_deleted_device_is_created_again_and_no_packet_leaves_meanwhile(three):
     one, two, _ = three
     one.run("ip", "route", "add", "default", "via", "192.0.2.3")  # unencrypted packets would go there
     desired = one.join(two)
@@ -188,7 +183,7 @@ def test_a_deleted_device_is_created_again_and_no_packet_leaves_meanwhile(three:
     assert one.answers("10.34.0.1")
 
 
-def test_a_port_in_use_is_reported_and_tried_again(three: tuple[TunnelHost, ...]) -> None:
+def test_a_port_in_use_is_reported_and_tried_again(three):
     one, two, _ = three
     desired = one.plan({two: "10.34.0.0/24"})
     with one.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as other_program:
@@ -200,7 +195,7 @@ def test_a_port_in_use_is_reported_and_tried_again(three: tuple[TunnelHost, ...]
     assert one.apply(desired).problems == ()
 
 
-def test_a_conflicting_route_of_another_program_stays_and_is_reported(three: tuple[TunnelHost, ...]) -> None:
+def test_a_conflicting_route_of_another_program_stays_and_is_reported(three):
     one, two, _ = three
     one.run("ip", "route", "add", "10.34.0.0/24", "dev", "eth0")
     report = one.apply(one.plan({two: "10.34.0.0/24"}))
@@ -210,7 +205,7 @@ def test_a_conflicting_route_of_another_program_stays_and_is_reported(three: tup
 
 
 @pytest.mark.timeout(180)  # thousands of routes
-def test_thousands_of_allowed_ips_are_set_and_removed(three: tuple[TunnelHost, ...]) -> None:
+def test_thousands_of_allowed_ips_are_set_and_removed(three):
     one, two, other = three
     many = " ".join(f"10.{40 + number // 256}.{number % 256}.0/25" for number in range(1500))
     desired = one.plan({two: f"10.34.0.0/24 {many}", other: "10.35.0.0/24"})
@@ -221,13 +216,13 @@ def test_thousands_of_allowed_ips_are_set_and_removed(three: tuple[TunnelHost, .
     assert max(len(peer.allowed_ips) for peer in observed(one).peers) == 2
 
 
-def test_the_device_has_no_link_local_address(host: TunnelHost) -> None:
+def test_the_device_has_no_link_local_address(host):
     host.join()
     assert "fe80" not in host.run("ip", "-6", "address", "show", "dev", host.interface).stdout
     assert "fd00:77::a21:1/128" in host.run("ip", "-6", "address", "show", "dev", host.interface).stdout
 
 
-def test_routes_to_pods_are_not_touched(host: TunnelHost) -> None:
+def test_routes_to_pods_are_not_touched(host):
     desired = host.join()
     host.run("ip", "link", "add", "wmv0123456789", "type", "veth", "peer", "name", "p")
     host.run("ip", "link", "set", "wmv0123456789", "up")
@@ -236,7 +231,7 @@ def test_routes_to_pods_are_not_touched(host: TunnelHost) -> None:
     assert "10.33.0.9 dev wmv0123456789" in host.routes()
 
 
-def test_a_host_without_an_address_has_a_device_without_addresses(host: TunnelHost) -> None:
+def test_a_host_without_an_address_has_a_device_without_addresses(host):
     """Before a host has an address, it has only the device and the unreachable routes."""
     report = host.apply(plan(plan_input({}, interface=host.interface, address=None)))
     assert not report.problems

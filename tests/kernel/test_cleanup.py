@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.toolkit.tunnel import TunnelHost
 from weavemesh.agent.cleanup import remove_everything
 from weavemesh.linux.wireguard.userspace import SOCKET_FOLDER
 from weavemesh.pods import exposed_address
@@ -16,22 +15,22 @@ from weavemesh.pods.model import PodAddress
 pytestmark = pytest.mark.root
 
 
-def network_state(host: TunnelHost) -> str:
+def network_state(host):
     """All links, addresses and routes of a host, without the link-local ones that IPv6 adds by itself."""
     commands = "-br link", "-br address", "route show table all", "-6 route show table all"
     lines = "".join(host.run("ip", *command.split()).stdout for command in commands).splitlines()
     return "\n".join(line for line in lines if "fe80:" not in line)
 
 
-def remove(host: TunnelHost) -> list[str]:
+def remove(host):
     return host.call_async(lambda: remove_everything(host.interface))
 
 
-def add_veth(host: TunnelHost, name: str, peer: str) -> None:
+def add_veth(host, name, peer):
     host.run("ip", "link", "add", name, "type", "veth", "peer", "name", peer)
 
 
-def test_everything_of_weavemesh_is_removed_and_everything_else_stays(ends: tuple[TunnelHost, ...]) -> None:
+def test_everything_of_weavemesh_is_removed_and_everything_else_stays(ends):
     one, two = ends
     add_veth(one, "wmv012345678", "a")  # one digit short
     add_veth(one, "wmv01234567890", "b")  # one too many
@@ -62,7 +61,7 @@ def test_everything_of_weavemesh_is_removed_and_everything_else_stays(ends: tupl
     assert remove(one) == []
 
 
-def test_leftovers_of_a_killed_wireguard_go_are_removed(ends: tuple[TunnelHost, ...]) -> None:
+def test_leftovers_of_a_killed_wireguard_go_are_removed(ends):
     one, two = ends
     if one.datapath != "userspace":
         pytest.skip("needs a device with a process")
@@ -79,7 +78,7 @@ def test_leftovers_of_a_killed_wireguard_go_are_removed(ends: tuple[TunnelHost, 
     assert remove(one) == []
 
 
-def test_a_renamed_device_is_removed(ends: tuple[TunnelHost, ...]) -> None:
+def test_a_renamed_device_is_removed(ends):
     one, two = ends
     one.join(two)
     one.run("ip", "link", "set", one.interface, "down")
@@ -88,7 +87,7 @@ def test_a_renamed_device_is_removed(ends: tuple[TunnelHost, ...]) -> None:
     assert one.run("ip", "link", "show", "other0", check=False).returncode != 0
 
 
-def test_an_interface_of_another_kind_with_the_name_stays(ends: tuple[TunnelHost, ...]) -> None:
+def test_an_interface_of_another_kind_with_the_name_stays(ends):
     one, _ = ends
     add_veth(one, one.interface, "p")
     assert remove(one) == []
@@ -96,7 +95,7 @@ def test_an_interface_of_another_kind_with_the_name_stays(ends: tuple[TunnelHost
     one.run("ip", "link", "del", one.interface)
 
 
-def test_the_exposed_address_is_removed(ends: tuple[TunnelHost, ...]) -> None:
+def test_the_exposed_address_is_removed(ends):
     one = ends[0]
     address = PodAddress(IPv4Address("10.32.0.9"), IPv6Address("fd57::a20:9"))
     one.call(lambda: exposed_address.expose(address))

@@ -6,8 +6,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.toolkit.lab import Machine, wait_until
-from weavemesh.linux.conntrack import Connection, ConnectionEvents, connections
+from tests.toolkit.lab import wait_until
+from weavemesh.linux.conntrack import ConnectionEvents, connections
 
 pytestmark = pytest.mark.root
 
@@ -20,27 +20,27 @@ add rule inet nat output ip daddr 127.0.0.10 udp dport 80 dnat ip to 127.0.0.1:5
 
 
 @pytest.fixture
-def tracking_machine(machine: Machine) -> Machine:
+def tracking_machine(machine):
     """It counts packets, and forwards 127.0.0.10:80 to 127.0.0.1:5000."""
     machine.run("nft", "-f", "-", stdin=RULES)
     machine.run("sysctl", "-w", "net.netfilter.nf_conntrack_acct=1", "net.netfilter.nf_conntrack_udp_timeout=1")
     return machine
 
 
-def send(address: str, *ports: int) -> None:
+def send(address, *ports):
     """Send a packet with 100 bytes to each port."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as sender:
         for port in ports:
             sender.sendto(bytes(100), (address, port))
 
 
-def ends(connection: Connection) -> tuple[str, str, int, str, int, int]:
+def ends(connection):
     client, target, server = (str(ip_address(one)) for one in (connection.client, connection.target, connection.server))
     return client, target, connection.target_port, server, connection.port, connection.protocol
 
 
-def test_a_connection_has_its_addresses_before_and_after_nat(tracking_machine: Machine) -> None:
-    def main() -> None:
+def test_a_connection_has_its_addresses_before_and_after_nat(tracking_machine):
+    def main():
         send("127.0.0.10", 80)
         send("::1", 5000)
         found = connections(lambda one: one.port == 5000)
@@ -55,8 +55,8 @@ def test_a_connection_has_its_addresses_before_and_after_nat(tracking_machine: M
 
 
 @pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
-def test_a_protocol_without_ports_is_tracked(tracking_machine: Machine, family: int, address: str) -> None:
-    def main() -> None:
+def test_a_protocol_without_ports_is_tracked(tracking_machine, family, address):
+    def main():
         with closing(ConnectionEvents()) as events, socket.socket(family, socket.SOCK_RAW, 253) as sender:
             sender.sendto(bytes(100), (address, 0))
             event = events.receive()
@@ -67,8 +67,8 @@ def test_a_protocol_without_ports_is_tracked(tracking_machine: Machine, family: 
     tracking_machine.call(main)
 
 
-def test_begin_and_end_of_a_connection_are_events(tracking_machine: Machine) -> None:
-    def main() -> None:
+def test_begin_and_end_of_a_connection_are_events(tracking_machine):
+    def main():
         with closing(ConnectionEvents()) as events:
             assert events.receive() is None
             send("127.0.0.10", 80)
@@ -77,7 +77,7 @@ def test_begin_and_end_of_a_connection_are_events(tracking_machine: Machine) -> 
             assert ends(begin) == ("127.0.0.1", "127.0.0.10", 80, "127.0.0.1", 5000, 17)
             assert (begin.has_ended, begin.traffic()) == (False, None)
 
-            def next_event() -> Connection | None:
+            def next_event():
                 connections(lambda _: False)  # so the kernel notices at once that the time of an entry is over
                 return events.receive()
 
@@ -88,8 +88,8 @@ def test_begin_and_end_of_a_connection_are_events(tracking_machine: Machine) -> 
     tracking_machine.call(main)
 
 
-def test_events_that_the_kernel_drops_are_counted(tracking_machine: Machine) -> None:
-    def main() -> None:
+def test_events_that_the_kernel_drops_are_counted(tracking_machine):
+    def main():
         with closing(ConnectionEvents()) as events:
             sent, received = 20_000, 0
             send("127.0.0.1", *range(10_000, 10_000 + sent))  # nobody reads meanwhile, so the buffer overflows

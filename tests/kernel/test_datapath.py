@@ -4,25 +4,24 @@ import sys
 
 import pytest
 
-from tests.toolkit.tunnel import TunnelHost
 from weavemesh.base.errors import UserError
 
 pytestmark = pytest.mark.root
 
 
 @pytest.fixture
-def host(ends: tuple[TunnelHost, ...]) -> TunnelHost:
+def host(ends):
     return ends[0]
 
 
-def test_the_name_of_another_interface_is_refused(host: TunnelHost) -> None:
+def test_the_name_of_another_interface_is_refused(host):
     host.run("ip", "link", "add", host.interface, "type", "veth", "peer", "name", "p")
     with pytest.raises(UserError, match="is a veth, not a WireGuard device; remove it"):
         host.join()
     host.run("ip", "link", "del", host.interface)
 
 
-def test_a_missing_permission_is_reported(host: TunnelHost) -> None:
+def test_a_missing_permission_is_reported(host):
     program = (
         "import asyncio; from weavemesh.tunnel.apply import Kernel; from weavemesh.base.errors import UserError\n"
         "try: asyncio.run(Kernel.open(interface='wmk0', datapath='auto'))\n"

@@ -2,17 +2,16 @@
 
 import pytest
 
-from tests.toolkit.tunnel import TunnelHost
 from weavemesh.linux.wireguard.datapath import data_path_change
 
 pytestmark = [pytest.mark.root, pytest.mark.parametrize("datapath", ["userspace"], indirect=True)]
 
 
-def warning(host: TunnelHost, datapath: str) -> str | None:
+def warning(host, datapath):
     return host.call_async(lambda: data_path_change(host.interface, datapath))
 
 
-def test_only_a_change_of_the_data_path_gives_a_warning(ends: tuple[TunnelHost, ...]) -> None:
+def test_only_a_change_of_the_data_path_gives_a_warning(ends):
     host = ends[0]
     assert warning(host, "kernel") is None, "there is no device yet"
     host.join()

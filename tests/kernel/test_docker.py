@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
@@ -27,14 +26,14 @@ CONTAINERS_END = "wmd02420a000001"
 Ask = Callable[..., Awaitable[Any]]
 
 
-def play(machine: Machine, scenario: Callable[[Ask, Plugin], Awaitable[None]]) -> None:
-    async def main() -> None:
+def play(machine, scenario):
+    async def main():
         async with running(open_pool(Disk(), ipv6_range=IPv6Network("fd57::/96"))) as pool:
             wiring = PodWiring()
             addresses = PodAddresses(pool, SampleDirectory(), SamplePolicies())
             docker = Plugin(addresses=addresses, wiring=wiring, lock=KeyedLock(), mtu=1420)
 
-            async def ask(method: str, **content: object) -> Any:
+            async def ask(method, **content):
                 answer = await docker.answer(HttpRequest("POST", f"/{method}", "", json.dumps(content).encode()))
                 return json.loads(answer.body)
 
@@ -46,12 +45,12 @@ def play(machine: Machine, scenario: Callable[[Ask, Plugin], Awaitable[None]]) -
     machine.call_async(main)
 
 
-async def request_address(ask: Ask, pool: str = "ipv4", address: str = "") -> Any:
+async def request_address(ask, pool="ipv4", address=""):
     return await ask("IpamDriver.RequestAddress", PoolID=pool, Address=address, Options={MAC_OPTION: MAC})
 
 
-def test_a_container_has_ipv4_and_ipv6_until_one_address_is_released(machine: Machine) -> None:
-    async def scenario(ask: Ask, _: Plugin) -> None:
+def test_a_container_has_ipv4_and_ipv6_until_one_address_is_released(machine):
+    async def scenario(ask, _):
         assert (await request_address(ask, address="10.32.0.7"))["Address"] == "10.32.0.7/32"
         assert (await request_address(ask, "ipv6"))["Address"] == "fd57::a20:7/128"
         assert "--ip" in (await request_address(ask, "ipv6", "fd57::a20:8"))["Err"]
@@ -71,10 +70,8 @@ def test_a_container_has_ipv4_and_ipv6_until_one_address_is_released(machine: Ma
     play(machine, scenario)
 
 
-def test_addresses_that_dockerd_never_releases_are_released_by_the_agent(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def scenario(ask: Ask, docker: Plugin) -> None:
+def test_addresses_that_dockerd_never_releases_are_released_by_the_agent(machine, monkeypatch):
+    async def scenario(ask, docker):
         await request_address(ask)
         await docker.collect()
         await docker.collect()
@@ -85,8 +82,8 @@ def test_addresses_that_dockerd_never_releases_are_released_by_the_agent(
     play(machine, scenario)
 
 
-def test_a_network_must_have_the_address_range_of_the_mesh(machine: Machine) -> None:
-    async def scenario(ask: Ask, _: Plugin) -> None:
+def test_a_network_must_have_the_address_range_of_the_mesh(machine):
+    async def scenario(ask, _):
         assert (await ask("IpamDriver.RequestPool", Pool=str(UNIVERSE)))["Data"] == {GATEWAY_OPTION: "169.254.1.1/32"}
         for options in ({}, {"Pool": "10.32.0.0/28"}, {"Pool": str(UNIVERSE), "SubPool": "10.32.0.0/28"}):
             assert f"--subnet {UNIVERSE}" in (await ask("IpamDriver.RequestPool", **options))["Err"]

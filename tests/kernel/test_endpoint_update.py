@@ -2,15 +2,12 @@
 
 from ipaddress import IPv4Address
 
-from tests.toolkit.tunnel import TunnelHost
-from weavemesh.base.types import Endpoint, PublicKey
+from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater, EndpointUpdate
-from weavemesh.linux.wireguard.device import ObservedPeer
-from weavemesh.tunnel.apply import Kernel
 
 
-def update_all(host: TunnelHost, *updates: EndpointUpdate) -> dict[PublicKey, ObservedPeer]:
-    async def work(kernel: Kernel) -> dict[PublicKey, ObservedPeer]:
+def update_all(host, *updates):
+    async def work(kernel):
         endpoint_updater = DeviceEndpointUpdater(kernel.device, kernel.host_addresses)
         await endpoint_updater.update_endpoints(updates)
         return {peer.public_key: peer for peer in await endpoint_updater.peers()}
@@ -18,11 +15,11 @@ def update_all(host: TunnelHost, *updates: EndpointUpdate) -> dict[PublicKey, Ob
     return host.with_kernel(work)
 
 
-def update_endpoints(host: TunnelHost, endpoint: Endpoint, key: PublicKey, *, renew: bool) -> ObservedPeer:
+def update_endpoints(host, endpoint, key, *, renew):
     return update_all(host, EndpointUpdate(key, endpoint, send_keepalive=True, renew=renew))[key]
 
 
-def test_many_endpoints_are_updated_at_once_and_unknown_peers_ignored(three: tuple[TunnelHost, ...]) -> None:
+def test_many_endpoints_are_updated_at_once_and_unknown_peers_ignored(three):
     one, second, third = three
     one.join(second, third)
     elsewhere = {second.public_key: Endpoint(IPv4Address("192.0.2.77"), 9)}
@@ -40,7 +37,7 @@ def test_many_endpoints_are_updated_at_once_and_unknown_peers_ignored(three: tup
     assert {key: peer.endpoint for key, peer in seen.items()} == elsewhere
 
 
-def test_a_lost_handshake_does_not_delay_the_next_one(ends: tuple[TunnelHost, ...]) -> None:
+def test_a_lost_handshake_does_not_delay_the_next_one(ends):
     one, other = ends
     one.join(other)
     other.join(one)

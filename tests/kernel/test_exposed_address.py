@@ -4,7 +4,6 @@ from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.pods import exposed_address
 from weavemesh.pods.model import PodAddress
 
@@ -13,11 +12,11 @@ pytestmark = pytest.mark.root
 ADDRESS = PodAddress(IPv4Address("10.32.0.9"), IPv6Address("fd57::a20:9"))
 
 
-def answers(machine: Machine) -> list[bool]:
+def answers(machine):
     return [machine.answers(str(address), seconds=1) for address in ADDRESS.all()]
 
 
-def test_a_second_expose_or_hide_does_nothing(machine: Machine) -> None:
+def test_a_second_expose_or_hide_does_nothing(machine):
     assert answers(machine) == [False, False]
     for _ in range(2):
         machine.call(lambda: exposed_address.expose(ADDRESS))
@@ -27,7 +26,7 @@ def test_a_second_expose_or_hide_does_nothing(machine: Machine) -> None:
         assert answers(machine) == [False, False]
 
 
-def test_a_host_without_ipv6_is_exposed_with_ipv4(machine: Machine) -> None:
+def test_a_host_without_ipv6_is_exposed_with_ipv4(machine):
     machine.run("sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1")
     machine.call(lambda: exposed_address.expose(ADDRESS))
     assert answers(machine)[0]

@@ -2,8 +2,6 @@
 
 import os
 import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -16,7 +14,7 @@ pytestmark = pytest.mark.root
 
 
 @pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
+def small_disk(tmp_path):
     """A file system of 64 KiB."""
     if os.geteuid() != 0:
         pytest.skip("mounting needs root")
@@ -27,7 +25,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", tmp_path], check=True)
 
 
-def fill(disk: Path) -> None:
+def fill(disk):
     with (disk / "filler").open("wb", buffering=0) as filler:
         for size in (4096, 1):
             try:
@@ -37,7 +35,7 @@ def fill(disk: Path) -> None:
                 continue
 
 
-def test_a_failed_write_keeps_the_old_state(small_disk: Path) -> None:
+def test_a_failed_write_keeps_the_old_state(small_disk):
     with StateFolder.open(small_disk) as folder:
         folder.write("ring", b"old")
         fill(small_disk)
@@ -52,7 +50,7 @@ def test_a_failed_write_keeps_the_old_state(small_disk: Path) -> None:
         assert folder.read("ring") == b"new"
 
 
-def test_no_incomplete_identity_or_secret_is_left(small_disk: Path) -> None:
+def test_no_incomplete_identity_or_secret_is_left(small_disk):
     fill(small_disk)
     with pytest.raises(UserError, match="is full"):
         Identity.load_or_create(small_disk)
@@ -61,7 +59,7 @@ def test_no_incomplete_identity_or_secret_is_left(small_disk: Path) -> None:
     assert os.listdir(small_disk) == ["filler"]
 
 
-def test_a_read_only_disk_is_reported(small_disk: Path) -> None:
+def test_a_read_only_disk_is_reported(small_disk):
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
     with pytest.raises(UserError, match="read-only file system"):
         StateFolder.open(small_disk)

@@ -1,13 +1,11 @@
 """Overlapping routes, addresses, MTU and used ports of a host are found."""
 
 import socket
-from collections.abc import Callable
 from ipaddress import IPv4Network
 from typing import TypeVar
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.linux import host as host_module
 from weavemesh.linux.rtnetlink import RouteSocket
 
@@ -16,24 +14,24 @@ T = TypeVar("T")
 UNIVERSE = IPv4Network("10.32.0.0/12")
 
 
-def ask(host: Machine, question: Callable[[RouteSocket], T]) -> T:
-    def answer() -> T:
+def ask(host, question):
+    def answer():
         with RouteSocket() as netlink:
             return question(netlink)
 
     return host.call(answer)
 
 
-def overlapping(host: Machine) -> tuple[str, ...]:
+def overlapping(host):
     return ask(host, lambda netlink: host_module.routes_overlapping(netlink, "wm0", UNIVERSE))
 
 
-def described(host: Machine) -> tuple[list[str], int]:
+def described(host):
     addresses = ask(host, lambda netlink: host_module.host_addresses(netlink, "wm0"))
     return [str(address) for address in addresses], ask(host, lambda netlink: host_module.underlay_mtu(netlink, "wm0"))
 
 
-def test_overlapping_routes_of_other_programs_are_listed_once(host: Machine) -> None:
+def test_overlapping_routes_of_other_programs_are_listed_once(host):
     host.run("ip", "route", "add", "default", "via", "192.0.2.99")
     host.run("ip", "route", "add", "0.0.0.0/1", "via", "192.0.2.99")
     assert overlapping(host) == ()
@@ -48,7 +46,7 @@ def test_overlapping_routes_of_other_programs_are_listed_once(host: Machine) -> 
     assert overlapping(host) == ("10.0.0.0/8 dev eth0", "10.33.0.200/30 dev eth0", "10.35.0.200/32 dev eth0")
 
 
-def test_a_bridge_whose_gateway_is_the_host_does_not_overlap(host: Machine) -> None:
+def test_a_bridge_whose_gateway_is_the_host_does_not_overlap(host):
     for name in ("wm0", "br1"):
         host.run("ip", "link", "add", name, "type", "bridge")
         host.run("ip", "link", "set", name, "up")
@@ -58,7 +56,7 @@ def test_a_bridge_whose_gateway_is_the_host_does_not_overlap(host: Machine) -> N
     assert overlapping(host) == ()
 
 
-def test_permanent_global_addresses_are_listed_with_the_default_route_first(host: Machine) -> None:
+def test_permanent_global_addresses_are_listed_with_the_default_route_first(host):
     host.run("ip", "link", "add", "aa0", "type", "veth", "peer", "name", "p")
     host.run("ip", "link", "set", "aa0", "up")
     host.run("ip", "link", "set", "p", "up")
@@ -72,7 +70,7 @@ def test_permanent_global_addresses_are_listed_with_the_default_route_first(host
     assert described(host)[0] == ["192.0.2.1", "2001:db8::1", "198.51.100.1"]
 
 
-def test_only_a_few_of_thousands_of_addresses_are_listed(host: Machine) -> None:
+def test_only_a_few_of_thousands_of_addresses_are_listed(host):
     """kube-proxy with IPVS and load balancers add so many."""
     host.run("ip", "link", "add", "kube-ipvs0", "type", "bridge")
     host.run("ip", "route", "add", "default", "via", "192.0.2.99")
@@ -84,7 +82,7 @@ def test_only_a_few_of_thousands_of_addresses_are_listed(host: Machine) -> None:
     assert len(addresses) <= host_module.ADDRESSES_MAX and not any(one.startswith("10.96.") for one in addresses)
 
 
-def test_the_mtu_is_that_of_the_interface_with_the_default_route(host: Machine) -> None:
+def test_the_mtu_is_that_of_the_interface_with_the_default_route(host):
     host.run("ip", "link", "set", "eth0", "mtu", "1450")
     assert described(host)[1] == 1450
     host.run("ip", "address", "flush", "dev", "eth0")
@@ -94,9 +92,11 @@ def test_the_mtu_is_that_of_the_interface_with_the_default_route(host: Machine) 
     assert described(host)[1] == 1450
 
 
-def test_a_used_udp_port_is_found_with_ipv4_and_ipv6(host: Machine) -> None:
+def test_a_used_udp_port_is_found_with_ipv4_and_ipv6(host):
     assert not host.call(lambda: host_module.udp_port_is_taken(6783))
     for family, anywhere in ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "::1")):
-        with host.call(lambda family=family: socket.socket(family, socket.SOCK_DGRAM)) as other:  # type: ignore[misc]  # mypy cannot infer a lambda with defaults
+        with host.call(
+            lambda family=family: socket.socket(family, socket.SOCK_DGRAM)
+        ) as other:  # mypy cannot infer a lambda with defaults
             other.bind((anywhere, 6783))
             assert host.call(lambda: host_module.udp_port_is_taken(6783))

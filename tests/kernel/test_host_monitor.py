@@ -4,8 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.toolkit.lab import Machine
-from weavemesh.linux.host_monitor import HostWatch, Kind
+from weavemesh.linux.host_monitor import HostWatch
 
 
 @pytest.mark.parametrize(
@@ -28,13 +27,13 @@ from weavemesh.linux.host_monitor import HostWatch, Kind
         ),
     ],
 )
-def test_a_change_by_another_program_is_reported(machine: Machine, kind: Kind, before: str, change: str) -> None:
+def test_a_change_by_another_program_is_reported(machine, kind, before, change):
     for name in ("wm0", "wmv0"):
         machine.ip("link", "add", name, "type", "veth", "peer", "name", f"{name}peer")
         machine.ip("link", "set", f"{name}peer", "up")
     machine.run("sh", "-c", before)
 
-    async def scenario() -> None:
+    async def scenario():
         watch = HostWatch.open("wm0", kind)
         await asyncio.to_thread(machine.run, "sh", "-c", change)
         async with asyncio.timeout(60):

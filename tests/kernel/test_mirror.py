@@ -1,19 +1,14 @@
 """Mirrors in a real kernel, with a directory in which other hosts say what a test lets them say."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address
-from pathlib import Path
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.model import Entry
-from weavemesh.directory.service import Directory
 from weavemesh.linux import nftables
 from weavemesh.mirror import mirrors as service
 from weavemesh.mirror import saved
@@ -52,10 +47,10 @@ RULES = f"""table netdev weavemesh-mirror {{
 """
 
 
-def with_mirrors(machine: Machine, host: Host, play: Callable[[Mirrors], Awaitable[None]]) -> None:
+def with_mirrors(machine, host, play):
     """Run the mirrors of a host with the container `web`. Another host, OTHER, has the collector."""
 
-    async def scenario(directory: Directory, pool: AddressPool) -> None:
+    async def scenario(directory, pool):
         await pool.allocate(HOST_IDENT, deadline_s=5)
         directory.put("web", WEB)
         host.say(OTHER, COLLECTOR)
@@ -70,19 +65,17 @@ def with_mirrors(machine: Machine, host: Host, play: Callable[[Mirrors], Awaitab
     machine.call_async(lambda: host.run(scenario))
 
 
-def test_rules_and_interfaces_follow_the_mirrors(
-    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rules_and_interfaces_follow_the_mirrors(machine, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "CHECK_INTERVAL_S", 0.1)
 
-    async def add(mirrors: Mirrors) -> None:
+    async def add(mirrors):
         await mirrors.add(MIRROR)
         assert machine.nft("list ruleset") == RULES
         machine.ip("link", "delete", "wmm0a200046-in")
         machine.nft("flush ruleset")
         await until(lambda: machine.nft("list ruleset").count('dup to "wmm0a200046-in"') == 2)
 
-    async def find_again_and_remove(mirrors: Mirrors) -> None:
+    async def find_again_and_remove(mirrors):
         assert tuple(mirrors) == (MIRROR,)
         await mirrors.remove("web")
         assert machine.nft("list ruleset") == ""
@@ -93,15 +86,13 @@ def test_rules_and_interfaces_follow_the_mirrors(
     with_mirrors(machine, host, find_again_and_remove)
 
 
-def test_a_mirror_ends_when_its_collector_was_gone_for_long(
-    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_mirror_ends_when_its_collector_was_gone_for_long(machine, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "GONE_S", 0.5)
     monkeypatch.setattr(service, "START_S", 0.1)
     monkeypatch.setattr(service, "CHECK_INTERVAL_S", 0.1)
     host = Host(tmp_path)
 
-    async def play(mirrors: Mirrors) -> None:
+    async def play(mirrors):
         await mirrors.add(MIRROR)
         host.say(LIAR, Entry(IPv4Address("10.32.0.130"), "suricata", "container"))
         host.say(OTHER)
@@ -116,15 +107,13 @@ def test_a_mirror_ends_when_its_collector_was_gone_for_long(
     with_mirrors(machine, host, play)
 
 
-def test_an_old_kernel_copies_only_what_the_pod_sends(
-    machine: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def has_none() -> bool:
+def test_an_old_kernel_copies_only_what_the_pod_sends(machine, tmp_path, monkeypatch):
+    async def has_none():
         return False
 
     monkeypatch.setattr(nftables, "has_egress", has_none)
 
-    async def play(mirrors: Mirrors) -> None:
+    async def play(mirrors):
         await mirrors.add(MIRROR)
         assert mirrors.has_egress is False
         assert "hook egress" not in machine.nft("list ruleset")

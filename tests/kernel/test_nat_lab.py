@@ -9,8 +9,7 @@ import sys
 
 import pytest
 
-from tests.toolkit.lab import Lab, Machine
-from tests.toolkit.nat import KINDS, PORT, Internet, NatKind, Site, is_direct_possible
+from tests.toolkit.nat import KINDS, PORT, Internet, NatKind, is_direct_possible
 
 CONES: tuple[NatKind, ...] = ("full-cone", "address-restricted", "port-restricted")
 
@@ -32,14 +31,14 @@ print(json.dumps(received))
 class UdpProcess:
     """A process with a UDP socket: it sends a packet to each address in `to`, then receives `expect` packets."""
 
-    def __init__(self, machine: Machine, to: list[tuple[str, int]], *, expect: int, port: int = PORT) -> None:
+    def __init__(self, machine, to, *, expect, port=PORT):
         arguments = (json.dumps(to), str(expect), str(port))
         self._process = machine.start(sys.executable, "-I", "-c", _SEND_AND_RECEIVE, *arguments, stdout=-1)
         assert self._process.stdout is not None
         self._output = self._process.stdout
         assert self._output.readline() == "ready\n"
 
-    def received(self) -> list[tuple[str, int]]:
+    def received(self):
         with self._output:
             output = self._output.read()
         self._process.wait()
@@ -47,11 +46,11 @@ class UdpProcess:
 
 
 @pytest.fixture
-def internet(lab: Lab) -> Internet:
+def internet(lab):
     return Internet(lab)
 
 
-def source_seen_by(receiver: Machine, sender: Machine, address: str, *, port: int) -> tuple[str, int]:
+def source_seen_by(receiver, sender, address, *, port):
     """The source of a packet from the sender's PORT, as the receiver sees it at this port of its own."""
     receiving = UdpProcess(receiver, [], expect=1, port=port)
     UdpProcess(sender, [(address, port)], expect=0).received()
@@ -59,9 +58,7 @@ def source_seen_by(receiver: Machine, sender: Machine, address: str, *, port: in
     return source
 
 
-def source_of_first_packet(
-    sender: Machine, receiver: Machine, at: tuple[str, int], *, port: int = PORT
-) -> tuple[str, int] | None:
+def source_of_first_packet(sender, receiver, at, *, port=PORT):
     """The source of a packet from this port of the sender. None if it does not reach the receiver's PORT."""
     receiving = UdpProcess(receiver, [], expect=1)
     UdpProcess(sender, [at], expect=0, port=port).received()
@@ -71,13 +68,13 @@ def source_of_first_packet(
     return None if source[0] == "127.0.0.1" else source
 
 
-def passes(sender: Machine, receiver: Machine, at: tuple[str, int], *, port: int) -> bool:
+def passes(sender, receiver, at, *, port):
     """True if a packet from this port of the sender reaches the receiver's PORT at its outside address."""
     return source_of_first_packet(sender, receiver, at, port=port) is not None
 
 
 @pytest.mark.parametrize("kind", CONES)
-def test_a_cone_nat_uses_one_port_for_all_destinations(internet: Internet, kind: NatKind) -> None:
+def test_a_cone_nat_uses_one_port_for_all_destinations(internet, kind):
     first, second = internet.public("first"), internet.public("second")
     site = internet.site("nat", kind)
     host = internet.host("host", site)
@@ -87,7 +84,7 @@ def test_a_cone_nat_uses_one_port_for_all_destinations(internet: Internet, kind:
         assert source_seen_by(receiver, host, internet.address(receiver), port=port) == expected
 
 
-def test_a_symmetric_nat_uses_another_port_for_each_destination(internet: Internet) -> None:
+def test_a_symmetric_nat_uses_another_port_for_each_destination(internet):
     first, second = internet.public("first"), internet.public("second")
     host = internet.behind("host", "symmetric")
     seen = {
@@ -111,7 +108,7 @@ FILTERING: dict[NatKind, tuple[bool, bool, bool]] = {
 
 
 @pytest.mark.parametrize("kind", FILTERING)
-def test_each_kind_filters_by_its_rules(internet: Internet, kind: NatKind) -> None:
+def test_each_kind_filters_by_its_rules(internet, kind):
     contacted, unknown_host = internet.public("contacted"), internet.public("unknown")
     host = internet.behind("host", kind)
     at = source_seen_by(contacted, host, internet.address(contacted), port=7000)
@@ -123,7 +120,7 @@ def test_each_kind_filters_by_its_rules(internet: Internet, kind: NatKind) -> No
     assert passed == FILTERING[kind]
 
 
-def test_a_packet_from_an_unknown_port_does_not_change_the_mapping(internet: Internet) -> None:
+def test_a_packet_from_an_unknown_port_does_not_change_the_mapping(internet):
     contacted = internet.public("contacted")
     site = internet.site("nat", "port-restricted")
     host = internet.host("host", site)
@@ -132,7 +129,7 @@ def test_a_packet_from_an_unknown_port_does_not_change_the_mapping(internet: Int
     assert source_seen_by(contacted, host, internet.address(contacted), port=7000) == at
 
 
-def test_a_double_nat_has_the_outer_address_and_accepts_only_replies(internet: Internet) -> None:
+def test_a_double_nat_has_the_outer_address_and_accepts_only_replies(internet):
     contacted = internet.public("contacted")
     outer = internet.site("outer", "port-restricted")
     inner = internet.site("inner", "port-restricted", behind=outer)
@@ -144,21 +141,21 @@ def test_a_double_nat_has_the_outer_address_and_accepts_only_replies(internet: I
 
 
 @pytest.mark.parametrize("hairpin", [True, False])
-def test_hairpinning(internet: Internet, hairpin: bool) -> None:  # noqa: FBT001 - a parameter of the test
+def test_hairpinning(internet, hairpin):
     site = internet.site("nat", "full-cone", hairpin=hairpin)
     one, other = internet.host("one", site), internet.host("other", site)
     at = (site.address, site.outside_port(other))
     assert source_of_first_packet(one, other, at) == ((site.address, site.outside_port(one)) if hairpin else None)
 
 
-def test_hosts_behind_one_nat_reach_each_other_inside(internet: Internet) -> None:
+def test_hosts_behind_one_nat_reach_each_other_inside(internet):
     site = internet.site("nat", "symmetric")
     one, other = internet.host("one", site), internet.host("other", site)
     source = source_seen_by(other, one, site.inside_address(other), port=7000)
     assert source == (site.inside_address(one), PORT)
 
 
-def test_packets_can_be_blocked_in_one_direction(internet: Internet) -> None:
+def test_packets_can_be_blocked_in_one_direction(internet):
     one, other = internet.public("one"), internet.public("other")
     a, b = internet.address(one), internet.address(other)
     internet.block(a, b)
@@ -168,7 +165,7 @@ def test_packets_can_be_blocked_in_one_direction(internet: Internet) -> None:
     assert passes(one, other, (b, PORT), port=7000)
 
 
-def test_a_host_can_be_cut_off_from_all_but_one(internet: Internet) -> None:
+def test_a_host_can_be_cut_off_from_all_but_one(internet):
     isolated, contacted, unknown_host = (internet.public(name) for name in ("isolated", "contacted", "unknown"))
     internet.isolate(internet.address(isolated), allowed=[internet.address(contacted)])
     assert passes(isolated, contacted, (internet.address(contacted), PORT), port=7000)
@@ -183,7 +180,7 @@ PAIRS = ALL if os.environ.get("WEAVEMESH_NAT_MATRIX") == "all" else HARD
 
 
 @pytest.mark.parametrize(("one", "other"), PAIRS, ids=[f"{one}+{other}" for one, other in PAIRS])
-def test_hole_punching_works_for_exactly_the_expected_pairs(internet: Internet, one: NatKind, other: NatKind) -> None:
+def test_hole_punching_works_for_exactly_the_expected_pairs(internet, one, other):
     """Both hosts send to the address at which a third host sees the other, and to each source of received packets."""
     third = internet.public("third")
     a, b = internet.behind("a", one), internet.behind("b", other)
@@ -215,9 +212,7 @@ sys.exit(1)
 """
 
 
-def punch(
-    one: Machine, seen_one: tuple[str, int], other: Machine, seen_other: tuple[str, int], *, seconds: float
-) -> bool:
+def punch(one, seen_one, other, seen_other, *, seconds):
     arguments = [(one, seen_one), (other, seen_other)]
     processes = [
         machine.start(sys.executable, "-I", "-c", _PUNCH, address, str(port), str(PORT), str(seconds))
@@ -228,7 +223,7 @@ def punch(
     return results[0]
 
 
-def test_a_site_knows_the_inside_addresses_of_its_hosts(internet: Internet) -> None:
-    site: Site = internet.site("nat", "port-restricted")
+def test_a_site_knows_the_inside_addresses_of_its_hosts(internet):
+    site = internet.site("nat", "port-restricted")
     host = internet.host("host", site)
     assert f"{site.inside_address(host)}/24" in host.ip("address", "show", "dev", "wan")

@@ -5,17 +5,16 @@ import socket
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.linux.netns import call_in
 
 pytestmark = pytest.mark.root
 
 
-def current_netns() -> str:
+def current_netns():
     return os.readlink("/proc/thread-self/ns/net")
 
 
-def test_the_function_runs_inside_and_the_caller_stays_outside(host: Machine) -> None:
+def test_the_function_runs_inside_and_the_caller_stays_outside(host):
     before = current_netns()
     inside = host.call(current_netns)
     assert inside == os.readlink(host.netns)
@@ -24,11 +23,11 @@ def test_the_function_runs_inside_and_the_caller_stays_outside(host: Machine) ->
         sock.bind(("192.0.2.1", 0))
 
 
-def test_an_exception_of_the_function_is_raised(host: Machine) -> None:
+def test_an_exception_of_the_function_is_raised(host):
     with pytest.raises(ZeroDivisionError):
         host.call(lambda: 1 // 0)
 
 
-def test_a_file_that_is_not_a_namespace_is_an_os_error() -> None:
+def test_a_file_that_is_not_a_namespace_is_an_os_error():
     with open("/dev/null") as file, pytest.raises(OSError, match="Invalid argument"):
         call_in(file.fileno(), current_netns)

@@ -5,7 +5,6 @@ import socket
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
 from weavemesh.linux.nflog import PacketLog
@@ -16,7 +15,7 @@ GROUP = 6783
 
 
 @pytest.fixture
-def logging_machine(machine: Machine) -> Machine:
+def logging_machine(machine):
     """It logs what it sends to UDP port 5000."""
     machine.nft(
         "add table inet logs; add chain inet logs output { type filter hook output priority 0; }; "
@@ -25,14 +24,14 @@ def logging_machine(machine: Machine) -> Machine:
     return machine
 
 
-def send(*sizes: int) -> None:
+def send(*sizes):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         for size in sizes:
             sender.sendto(bytes(size), ("127.0.0.1", 5000))
 
 
-def test_a_logged_packet_has_prefix_and_headers(logging_machine: Machine) -> None:
-    async def main() -> None:
+def test_a_logged_packet_has_prefix_and_headers(logging_machine):
+    async def main():
         with PacketLog(GROUP) as log:
             send(1, 1000)
             first, second = await log.receive()
@@ -47,11 +46,11 @@ def test_a_logged_packet_has_prefix_and_headers(logging_machine: Machine) -> Non
     logging_machine.call_async(main)
 
 
-def test_packets_are_received_after_too_many(logging_machine: Machine) -> None:
-    async def main() -> None:
+def test_packets_are_received_after_too_many(logging_machine):
+    async def main():
         with PacketLog(GROUP) as log:
             send(*[1] * 100_000)  # nobody reads meanwhile, so the buffer overflows
-            lengths: set[int] = set()
+            lengths = set()
             async with asyncio.timeout(60):
                 while 30 not in lengths:
                     send(2)
@@ -60,8 +59,8 @@ def test_packets_are_received_after_too_many(logging_machine: Machine) -> None:
     logging_machine.call_async(main)
 
 
-def test_a_group_has_one_receiver(logging_machine: Machine) -> None:
-    async def main() -> None:
+def test_a_group_has_one_receiver(logging_machine):
+    async def main():
         with PacketLog(GROUP), pytest.raises(UserError, match=r"another program receives .* 6783; let it use another"):
             PacketLog(GROUP)
         PacketLog(GROUP).close()

@@ -1,12 +1,10 @@
 """The guard restores its table after changes by other programs, and applies new declarations."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from logging import INFO
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
 from weavemesh.base.logs import Event
 from weavemesh.linux import nftables
@@ -22,8 +20,8 @@ ONE = Table(NAME, (CHAIN,), (Map("ports", (MARK,), INET_SERVICE, {(7,): 80}),))
 OTHER = Table(NAME, (Chain("other", ()),))
 
 
-def with_guard(machine: Machine, play: Callable[[NftTableGuard], Awaitable[None]], *, mark_mask: int = 0) -> None:
-    async def main() -> None:
+def with_guard(machine, play, *, mark_mask=0):
+    async def main():
         guard = NftTableGuard(NAME, mark_mask=mark_mask)
         async with asyncio.TaskGroup() as group, asyncio.timeout(60):
             running = group.create_task(guard.run())
@@ -44,8 +42,8 @@ def with_guard(machine: Machine, play: Callable[[NftTableGuard], Awaitable[None]
         f"add chain inet {NAME} one {{ policy drop; }}",
     ],
 )
-def test_the_table_is_restored_after_any_damage(machine: Machine, damage: str) -> None:
-    async def play(guard: NftTableGuard) -> None:
+def test_the_table_is_restored_after_any_damage(machine, damage):
+    async def play(guard):
         guard.declare(ONE)
         await guard.wait_applied()
         before = machine.nft("list ruleset")
@@ -56,8 +54,8 @@ def test_the_table_is_restored_after_any_damage(machine: Machine, damage: str) -
     with_guard(machine, play)
 
 
-def test_a_damaged_table_with_connection_marks_is_replaced_by_one_beside_it(machine: Machine) -> None:
-    async def play(guard: NftTableGuard) -> None:
+def test_a_damaged_table_with_connection_marks_is_replaced_by_one_beside_it(machine):
+    async def play(guard):
         guard.declare(ONE)
         await guard.wait_applied()
         before = machine.nft("list ruleset")
@@ -71,10 +69,8 @@ def test_a_damaged_table_with_connection_marks_is_replaced_by_one_beside_it(mach
     with_guard(machine, play, mark_mask=0xFF000000)
 
 
-def test_new_tables_are_applied_and_our_own_changes_are_ignored(
-    machine: Machine, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def play(guard: NftTableGuard) -> None:
+def test_new_tables_are_applied_and_our_own_changes_are_ignored(machine, caplog):
+    async def play(guard):
         for table in (ONE, OTHER, OTHER, ONE):
             guard.declare(table)
             await guard.wait_applied()
@@ -87,13 +83,13 @@ def test_new_tables_are_applied_and_our_own_changes_are_ignored(
     assert Event.KERNEL_FAILED not in caplog.messages
 
 
-def test_a_large_change_of_our_own_is_not_taken_for_damage(machine: Machine) -> None:
+def test_a_large_change_of_our_own_is_not_taken_for_damage(machine):
     """Otherwise the guard would replace a large table again and again."""
     groups = {"all": group_of(element(0, address) for address in range(200_000))}
     large = Table(NAME, sets=(Set("large", (IPV4_ADDR,), 0),), groups=groups)
 
-    async def main() -> None:
-        changes: list[None] = []
+    async def main():
+        changes = []
         with nftables.watch(NAME, lambda: changes.append(None)):
             nftables._apply(large, None)  # nothing reads the kernel's messages meanwhile
             await nftables.remove(NAME)
@@ -104,8 +100,8 @@ def test_a_large_change_of_our_own_is_not_taken_for_damage(machine: Machine) -> 
     machine.call_async(main)
 
 
-def test_a_table_declared_while_another_is_applied_comes_next(machine: Machine) -> None:
-    async def play(guard: NftTableGuard) -> None:
+def test_a_table_declared_while_another_is_applied_comes_next(machine):
+    async def play(guard):
         guard.declare(ONE)
         await asyncio.sleep(0)  # it is being applied
         guard.declare(OTHER)
@@ -115,8 +111,8 @@ def test_a_table_declared_while_another_is_applied_comes_next(machine: Machine) 
     with_guard(machine, play)
 
 
-def test_a_failure_is_reported_until_a_table_is_applied(machine: Machine) -> None:
-    async def play(guard: NftTableGuard) -> None:
+def test_a_failure_is_reported_until_a_table_is_applied(machine):
+    async def play(guard):
         guard.declare(Table(NAME, (Chain("one", ((jump("nowhere"),),)),)))
         await until(lambda: bool(guard.problems))
         assert [(problem.code, problem.subject) for problem in guard.problems] == [("nftables-failed", NAME)]

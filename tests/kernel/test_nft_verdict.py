@@ -7,7 +7,7 @@ import pytest
 from pyroute2.netlink import NETLINK_NETFILTER
 from pyroute2.netlink.nfnetlink.nftsocket import NFPROTO_INET
 
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.lab import wait_until
 from weavemesh.linux.netlink import NetlinkSocket
 from weavemesh.linux.nft_verdict import Packet, Table
 
@@ -68,14 +68,14 @@ DROPPED = [
 
 
 @pytest.fixture(scope="module")
-def machines(module_lab: Lab) -> tuple[Machine, Machine]:
+def machines(module_lab):
     host, pod = module_lab.machine("host"), module_lab.machine("pod")
     module_lab.wire(host, "wmv1=10.32.0.1/24", pod, "eth0=10.32.0.2/24")
     return host, pod
 
 
 @pytest.mark.parametrize("rules", [*ACCEPTED, *DROPPED])
-def test_verdict_is_that_of_the_kernel(machines: tuple[Machine, Machine], rules: str) -> None:
+def test_verdict_is_that_of_the_kernel(machines, rules):
     host, pod = machines
     ruleset = f"""flush ruleset
         table inet other {{ {MORE}
@@ -88,11 +88,11 @@ def test_verdict_is_that_of_the_kernel(machines: tuple[Machine, Machine], rules:
         }}"""
     host.run("nft", "-f", "-", stdin=ruleset)
 
-    def send() -> None:
+    def send():
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.sendto(b"?", ("10.32.0.1", 53))
 
-    def is_dropped() -> bool:
+    def is_dropped():
         with NetlinkSocket(NETLINK_NETFILTER) as kernel:
             return Table(kernel, NFPROTO_INET, "other").drops("input", QUESTION, policy_drops=True) is not None
 

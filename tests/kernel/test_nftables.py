@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.linux import nftables
 from weavemesh.linux.nft_rules import ACCEPT, INET_SERVICE, MARK, Chain, Map, Table, comment, jump
 from weavemesh.linux.nftables import NftablesError
@@ -14,7 +13,7 @@ ONE = Table(NAME, (Chain("one", ((ACCEPT,),), "forward"),))
 OTHER = Table(NAME, maps=(Map("ports", (MARK,), INET_SERVICE, {(7,): 80}),))
 
 
-def test_a_table_replaces_only_the_one_with_its_name(machine: Machine) -> None:
+def test_a_table_replaces_only_the_one_with_its_name(machine):
     machine.nft("add table inet others")
     machine.call_async(lambda: nftables.apply(ONE))
     assert "chain one" in machine.nft("list ruleset")
@@ -24,13 +23,13 @@ def test_a_table_replaces_only_the_one_with_its_name(machine: Machine) -> None:
     assert machine.nft("list tables") == f"table inet others\ntable inet {NAME}\n"
 
 
-def test_a_comment_cannot_pretend_to_be_rules(machine: Machine) -> None:
+def test_a_comment_cannot_pretend_to_be_rules(machine):
     table = Table(NAME, (Chain("one", ((ACCEPT, comment('x";drop;#\n')),)),))
     machine.call_async(lambda: nftables.apply(table))
     machine.assert_nft_shows(f'table inet {NAME} {{ chain one {{ accept comment "x?;drop;#?"; }}; }}')
 
 
-def test_a_refused_table_leaves_the_old_one_unchanged(machine: Machine) -> None:
+def test_a_refused_table_leaves_the_old_one_unchanged(machine):
     machine.call_async(lambda: nftables.apply(ONE))
     before = machine.nft("list ruleset")
     with pytest.raises(NftablesError, match=r"nftables refuses a rule \(No such file or directory\); see that"):
@@ -38,7 +37,7 @@ def test_a_refused_table_leaves_the_old_one_unchanged(machine: Machine) -> None:
     assert machine.nft("list ruleset") == before
 
 
-def test_a_large_map_is_written_and_emptied(machine: Machine) -> None:
+def test_a_large_map_is_written_and_emptied(machine):
     full = Table(NAME, maps=(Map("ports", (MARK,), INET_SERVICE, {(mark,): 80 for mark in range(3000)}),))
     machine.call_async(lambda: nftables.apply(full))
     assert machine.nft("list ruleset").count(": 80") == 3000
@@ -46,7 +45,7 @@ def test_a_large_map_is_written_and_emptied(machine: Machine) -> None:
     assert machine.nft("list ruleset").count(": 80") == 1
 
 
-def test_removal_deletes_only_our_tables_and_returns_their_names(machine: Machine) -> None:
+def test_removal_deletes_only_our_tables_and_returns_their_names(machine):
     machine.nft("add table inet others")
     machine.call_async(lambda: nftables.apply(ONE))
     assert machine.call_async(nftables.remove_all) == [NAME]
@@ -54,7 +53,7 @@ def test_removal_deletes_only_our_tables_and_returns_their_names(machine: Machin
     assert machine.nft("list tables") == "table inet others\n"
 
 
-def test_a_map_without_counters_has_counted_nothing(machine: Machine) -> None:
+def test_a_map_without_counters_has_counted_nothing(machine):
     """Before Linux 5.7, no map has counters."""
     machine.call_async(lambda: nftables.apply(OTHER))
     assert machine.call_async(lambda: nftables.counters(OTHER, "ports")) == {(7,): (0, 0)}

@@ -5,20 +5,16 @@ from ipaddress import ip_network
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
-from weavemesh.base.problem import Problem
 from weavemesh.linux import iptables, other_firewalls
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
 
-def test_rules_without_a_problem_are_read_only_after_a_change(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    checks: list[object] = []
+def test_rules_without_a_problem_are_read_only_after_a_change(machine, monkeypatch):
+    checks = []
 
-    def check(traffic: object) -> list[Problem]:
+    def check(traffic):
         checks.append(traffic)
         return []
 
@@ -27,7 +23,7 @@ def test_rules_without_a_problem_are_read_only_after_a_change(
     monkeypatch.setattr(other_firewalls, "PAUSE_S", 0)
     monkeypatch.setattr(iptables, "legacy_versions", list)
 
-    async def main() -> None:
+    async def main():
         filters = other_firewalls.OtherFilters("wm0")
         filters.declare((ip_network("10.32.0.0/12"),), host=None, has_dns=True)
         async with asyncio.TaskGroup() as group:

@@ -4,7 +4,6 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.linux import nftables
 from weavemesh.pods.model import PodAddress
 from weavemesh.pods.packet_filter import PodFilter
@@ -14,7 +13,7 @@ pytestmark = pytest.mark.root
 IPV4, IPV6 = IPv4Network("10.32.0.0/12"), IPv6Network("fd57::a20:0/108")
 
 
-def test_rules_of_a_host(machine: Machine) -> None:
+def test_rules_of_a_host(machine):
     wanted = PodFilter(mesh=(IPV4,), interface="wm0", bridges=("cni0",), control_port=6783)
     machine.call_async(lambda: nftables.apply(wanted.table()))
     machine.assert_nft_shows(
@@ -66,7 +65,7 @@ def test_rules_of_a_host(machine: Machine) -> None:
     )
 
 
-def test_rules_of_an_exposed_host(machine: Machine) -> None:
+def test_rules_of_an_exposed_host(machine):
     exposed = PodAddress(IPv4Address("10.32.0.9"), IPv6Address("fd57::a20:9"))
     wanted = PodFilter(mesh=(IPV6,), interface="wm0", control_port=6783, exposed=exposed)
     machine.call_async(lambda: nftables.apply(wanted.table()))
@@ -113,7 +112,7 @@ def test_rules_of_an_exposed_host(machine: Machine) -> None:
     )
 
 
-def test_without_masquerading_there_is_no_address_translation() -> None:
+def test_without_masquerading_there_is_no_address_translation():
     exposed = PodAddress(IPv4Address("10.32.0.9"), None)
     wanted = PodFilter(mesh=(IPV4,), interface="wm0", control_port=6783, exposed=exposed, masquerade=False)
     assert {chain.type for chain in wanted.table().chains} == {"filter"}

@@ -1,33 +1,29 @@
 """The packet filter for pods follows changes of the mesh and of the exposed address, and is restored."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import IPv6Network
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_pods import pod_service
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.request import Changed, Nothing
-from weavemesh.base.types import IPNetwork
 from weavemesh.config.options import Options
 from weavemesh.linux import host
 from weavemesh.linux.rtnetlink import in_thread
 from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
-from weavemesh.pods.service import PodService
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
 ULA = IPv6Network("fd57::/96")
 
 
-def play(machine: Machine, scenario: Callable[[PodService], Awaitable[None]], *, masquerade: bool = True) -> None:
-    async def main() -> None:
+def play(machine, scenario, *, masquerade=True):
+    async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
 
-            async def bridges(networks: Sequence[IPNetwork]) -> tuple[str, ...]:
+            async def bridges(networks):
                 return await in_thread(lambda netlink: host.bridges(netlink, "wm0", networks))
 
             pods = pod_service(pool, bridges=bridges, options=Options(no_masquerade=not masquerade))
@@ -40,12 +36,12 @@ def play(machine: Machine, scenario: Callable[[PodService], Awaitable[None]], *,
     machine.call_async(main)
 
 
-def table(machine: Machine) -> str:
+def table(machine):
     return machine.nft("list", "ruleset")
 
 
-def test_the_table_follows_the_mesh_and_the_exposed_address(machine: Machine) -> None:
-    async def scenario(pods: PodService) -> None:
+def test_the_table_follows_the_mesh_and_the_exposed_address(machine):
+    async def scenario(pods):
         await until(lambda: "masquerade" in table(machine))
         assert "fd57::a20:0/120" in table(machine)
         exposed = await pods.answers()[EXPOSE](ExposeRequest())
@@ -59,8 +55,8 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine: Machine) ->
     play(machine, scenario)
 
 
-def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine: Machine) -> None:
-    async def scenario(pods: PodService) -> None:
+def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine):
+    async def scenario(pods):
         await until(lambda: "tunnel_only" in table(machine))
         machine.ip("link", "add", "cni0", "type", "bridge")
         machine.ip("address", "add", "10.32.0.1/24", "dev", "cni0")
@@ -72,10 +68,10 @@ def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine: M
     play(machine, scenario)
 
 
-def test_without_masquerading_only_the_segment_size_is_changed(machine: Machine) -> None:
+def test_without_masquerading_only_the_segment_size_is_changed(machine):
     machine.nft("add", "table", "inet", "weavemesh-pods", "{ chain postrouting { }; }")
 
-    async def scenario(pods: PodService) -> None:
+    async def scenario(pods):
         await until(lambda: "maxseg size set rt mtu" in table(machine))
         assert "nat hook" not in table(machine)
         await pods.answers()[EXPOSE](ExposeRequest())

@@ -2,20 +2,19 @@
 
 import json
 import subprocess
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.toolkit.agent import addresses_of, pod_leftovers
-from tests.toolkit.lab import Machine, Pod, running, wait_until
+from tests.toolkit.lab import Pod, running, wait_until
 from weavemesh.pods.model import HOST_MAC, host_ifname, pod_mac
 
 pytestmark = pytest.mark.root
 
 
 @pytest.fixture
-def host(host_with_agent: Machine) -> Iterator[Machine]:
+def host(host_with_agent):
     """The host with the agent. After each test, its pods are deleted, and nothing may be left of them."""
     yield host_with_agent
     for name in host_with_agent.ip("netns", "list").split("\n"):
@@ -26,23 +25,23 @@ def host(host_with_agent: Machine) -> Iterator[Machine]:
     assert pod_leftovers(host_with_agent) == []
 
 
-def ips(result: dict[str, list[dict[str, str]]]) -> list[str]:
+def ips(result):
     return [entry["address"].partition("/")[0] for entry in result["ips"]]
 
 
-def link_in(pod: Pod) -> dict[str, object]:
+def link_in(pod):
     (link,) = json.loads(pod.run("ip", "-json", "address", "show", "eth0").stdout)
     assert isinstance(link, dict)
     return link
 
 
-def refused(answer: subprocess.CompletedProcess[str]) -> int:
+def refused(answer):
     """The code of an error."""
     assert answer.returncode == 1
     return int(json.loads(answer.stdout)["code"])
 
 
-def test_pods_and_host_reach_each_other_with_the_first_packet(host: Machine) -> None:
+def test_pods_and_host_reach_each_other_with_the_first_packet(host):
     one, two = host.add_pod("one"), host.add_pod("two")
     first, second, hosts = ips(one.result), ips(two.result), addresses_of(host)
     assert len(first) == len(second) == len(hosts) == 2
@@ -50,7 +49,7 @@ def test_pods_and_host_reach_each_other_with_the_first_packet(host: Machine) -> 
         assert all(source.answers(address, seconds=2) for address in addresses)
 
 
-def test_there_is_no_neighbour_discovery(host: Machine) -> None:
+def test_there_is_no_neighbour_discovery(host):
     dump = ("tcpdump", "-i", "any", "-U", "-w", "/run/capture")
     with running(host.start(*dump, stderr=subprocess.PIPE)) as watcher:
         assert watcher.stderr is not None
@@ -64,7 +63,7 @@ def test_there_is_no_neighbour_discovery(host: Machine) -> None:
     assert host.run(*read, "arp or (icmp6 and (ip6[40] == 135 or ip6[40] == 136))").stdout == ""
 
 
-def test_the_result_describes_the_interfaces(host: Machine) -> None:
+def test_the_result_describes_the_interfaces(host):
     pod = host.add_pod("pod")
     outside_name = host_ifname(pod.ident)
     assert pod.result == {
@@ -88,7 +87,7 @@ def test_the_result_describes_the_interfaces(host: Machine) -> None:
     assert outside["ifalias"].startswith(f"weavemesh {pod.ident} {pod.ipv4} {pod_mac(pod.ident)}")
 
 
-def test_a_pod_without_ipv6_gets_only_ipv4(host: Machine) -> None:
+def test_a_pod_without_ipv6_gets_only_ipv4(host):
     pod = host.add_netns("pod")
     pod.run("sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1", "net.ipv6.conf.default.disable_ipv6=1")
     result = pod.add()
@@ -99,7 +98,7 @@ def test_a_pod_without_ipv6_gets_only_ipv4(host: Machine) -> None:
     assert host.answers(address, seconds=2)
 
 
-def test_a_pod_can_only_send_from_its_own_address(host: Machine) -> None:
+def test_a_pod_can_only_send_from_its_own_address(host):
     pod = host.add_pod("pod")
     pod.run("ip", "address", "add", "10.32.9.9/32", "dev", "eth0")
     there = addresses_of(host)[0]
@@ -107,7 +106,7 @@ def test_a_pod_can_only_send_from_its_own_address(host: Machine) -> None:
     assert pod.run("ping", "-c1", "-W1", "-I", "10.32.9.9", there, check=False).returncode == 1
 
 
-def test_del_leaves_nothing_whatever_the_runtime_sends(host: Machine) -> None:
+def test_del_leaves_nothing_whatever_the_runtime_sends(host):
     pods = [host.add_pod(name) for name in ("one", "two", "three", "four")]
     pods[0].cni("DEL", config={"prevResult": pods[0].result})
     pods[0].cni("DEL", CNI_NETNS="")
@@ -119,7 +118,7 @@ def test_del_leaves_nothing_whatever_the_runtime_sends(host: Machine) -> None:
     assert pod_leftovers(host) == []
 
 
-def test_an_existing_interface_is_an_error_and_stays(host: Machine) -> None:
+def test_an_existing_interface_is_an_error_and_stays(host):
     pod = host.add_pod("pod")
     assert refused(pod.cni("ADD", check=False)) == 101
     pod.cni("CHECK", config={"prevResult": pod.result})
@@ -130,7 +129,7 @@ def test_an_existing_interface_is_an_error_and_stays(host: Machine) -> None:
     assert link_in(foreign)["ifname"] == "eth0"
 
 
-def test_an_incomplete_interface_is_replaced(host: Machine) -> None:
+def test_an_incomplete_interface_is_replaced(host):
     pod = host.add_netns("pod")
     host.ip("link", "add", host_ifname(pod.ident), "type", "veth", "peer", "name", "eth0", "netns", "pod")
     assert len(ips(pod.add())) == 2
@@ -139,21 +138,21 @@ def test_an_incomplete_interface_is_replaced(host: Machine) -> None:
     assert pod_leftovers(host) == []
 
 
-def test_an_old_interface_in_another_namespace_is_replaced(host: Machine) -> None:
+def test_an_old_interface_in_another_namespace_is_replaced(host):
     old, new = host.add_pod("old"), host.add_netns("new")
     new.cni("ADD", CNI_CONTAINERID="wm-old")
     assert old.run("ip", "link", "show", "eth0", check=False).returncode == 1
     assert link_in(new)["operstate"] == "UP"
 
 
-def test_the_hosts_own_namespace_is_refused(host: Machine) -> None:
+def test_the_hosts_own_namespace_is_refused(host):
     pod = host.add_netns("pod")
     assert refused(pod.cni("ADD", CNI_NETNS="/proc/1/ns/net", check=False)) == 8
     assert refused(pod.cni("ADD", CNI_NETNS="/proc/self/status", check=False)) == 5
     assert pod_leftovers(host) == []
 
 
-def test_check_reports_missing_routes_addresses_and_interfaces(host: Machine) -> None:
+def test_check_reports_missing_routes_addresses_and_interfaces(host):
     pod = host.add_pod("pod")
     previous = {"prevResult": pod.result}
     assert pod.cni("CHECK", config=previous).stdout == ""
@@ -174,7 +173,7 @@ def test_check_reports_missing_routes_addresses_and_interfaces(host: Machine) ->
     assert "is missing" in pod.cni("CHECK", config=previous, check=False).stdout
 
 
-def test_a_container_id_that_is_too_long_for_the_alias_works(host: Machine) -> None:
+def test_a_container_id_that_is_too_long_for_the_alias_works(host):
     pod = host.add_netns("pod")
     pod.cni("ADD", CNI_CONTAINERID="x" * 250)
     (link,) = json.loads(host.ip("-json", "link", "show", "type", "veth"))
@@ -184,7 +183,7 @@ def test_a_container_id_that_is_too_long_for_the_alias_works(host: Machine) -> N
     assert pod_leftovers(host) == []
 
 
-def test_twenty_adds_and_dels_at_once(host: Machine) -> None:
+def test_twenty_adds_and_dels_at_once(host):
     pods = [host.add_netns(f"pod{number}") for number in range(20)]
     with ThreadPoolExecutor(20) as threads:
         results = list(threads.map(Pod.add, pods))
@@ -195,7 +194,7 @@ def test_twenty_adds_and_dels_at_once(host: Machine) -> None:
 
 
 @pytest.mark.timeout(600)  # several agents are started one after the other
-def test_an_agent_killed_during_adds_leaves_nothing_after_the_dels(host: Machine) -> None:
+def test_an_agent_killed_during_adds_leaves_nothing_after_the_dels(host):
     pods = [host.add_netns(f"pod{number}") for number in range(10)]
     for round_ in range(4):
         agent = str(host.status()["agent"]["pid"])

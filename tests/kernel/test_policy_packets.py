@@ -2,7 +2,6 @@
 
 import asyncio
 import struct
-from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -16,10 +15,9 @@ from typing import Protocol
 import pytest
 
 from gossip import PeerName
-from tests.toolkit.lab import Lab, Machine
 from tests.toolkit.policy_cases import IPV6_PREFIX, POD_ADDRESSES, case, cases
 from tests.toolkit.policy_clusters import ClusterGenerator
-from tests.toolkit.policy_evaluator import DIRECTIONS, Cluster, Connection, Object, is_allowed, is_allowed_by
+from tests.toolkit.policy_evaluator import DIRECTIONS, Connection, is_allowed, is_allowed_by
 from tests.toolkit.policy_packets import CONNECTIONS, GATEWAY, PolicyLab
 from tests.toolkit.policy_product import entries_of, judged, policies_of
 from tests.toolkit.simulator import each_seed
@@ -50,23 +48,23 @@ STRAYS = {
 
 
 class Enforce(Protocol):
-    def __call__(self, cluster: Cluster, *, unknown: Sequence[str] = ()) -> None:
+    def __call__(self, cluster, *, unknown=()):
         """Return when the policies are in force. `unknown`: addresses of pods that nobody has described yet."""
 
 
 @pytest.fixture(scope="module")
-def policy_lab(module_lab: Lab) -> Iterator[PolicyLab]:
+def policy_lab(module_lab):
     made = PolicyLab(module_lab)
     yield made
     made.close()
 
 
 @contextmanager
-def enforcing(lab: PolicyLab) -> Iterator[Enforce]:
+def enforcing(lab):
     """Both hosts do what their agents do."""
     with _enforcing(lab, lab.one) as one, _enforcing(lab, lab.two) as two:
 
-        def enforce(cluster: Cluster, *, unknown: Sequence[str] = ()) -> None:
+        def enforce(cluster, *, unknown=()):
             one(cluster, unknown=unknown)
             two(cluster, unknown=unknown)
 
@@ -74,17 +72,17 @@ def enforcing(lab: PolicyLab) -> Iterator[Enforce]:
 
 
 @contextmanager
-def _enforcing(lab: PolicyLab, host: Machine) -> Iterator[Enforce]:
+def _enforcing(lab, host):
     rules = PolicyRules(is_enforced=True)
     rules.set_mesh((MESH, embedded_network(IPV6_PREFIX, MESH)))
     guard = table_guard()
     started = SimpleQueue[tuple[asyncio.AbstractEventLoop, asyncio.Task[None]]]()
 
-    async def run() -> None:
+    async def run():
         async with asyncio.TaskGroup() as group:
             started.put((asyncio.get_running_loop(), group.create_task(guard.run())))
 
-    def enforce(cluster: Cluster, *, unknown: Sequence[str] = ()) -> None:
+    def enforce(cluster, *, unknown=()):
         entries = entries_of(cluster)
         rules.set_policies(policies_of(cluster))
         for machine in (lab.one, lab.two):
@@ -93,7 +91,7 @@ def _enforcing(lab: PolicyLab, host: Machine) -> Iterator[Enforce]:
             if machine is host:
                 rules.set_own({IPv4Address(one): None if one in unknown else entries[one] for one in pods})
 
-        async def apply() -> None:
+        async def apply():
             guard.declare(rules.table())
             async with asyncio.timeout(60):
                 await guard.wait_applied()
@@ -110,7 +108,7 @@ def _enforcing(lab: PolicyLab, host: Machine) -> Iterator[Enforce]:
         thread.join()
 
 
-def test_each_case(policy_lab: PolicyLab) -> None:
+def test_each_case(policy_lab):
     """As the table of cases says."""
     wrong = {}
     with enforcing(policy_lab) as enforce:
@@ -122,7 +120,7 @@ def test_each_case(policy_lab: PolicyLab) -> None:
 
 
 @each_seed(4)
-def test_random_policies(policy_lab: PolicyLab, seed: int) -> None:
+def test_random_policies(policy_lab, seed):
     """Policies and pods change while connections are open. Each seed begins with the rules that the last one left."""
     generator = ClusterGenerator(Random(seed), POD_ADDRESSES)
     cluster = generator.cluster()
@@ -136,7 +134,7 @@ def test_random_policies(policy_lab: PolicyLab, seed: int) -> None:
 
 
 @each_seed(2)
-def test_no_packet_meets_half_of_a_change(policy_lab: PolicyLab, seed: int) -> None:
+def test_no_packet_meets_half_of_a_change(policy_lab, seed):
     """What both the old and the new state allow always passes, and what both deny never does.
 
     Either the policies change, or one pod: there is no order between changes of several pods.
@@ -161,7 +159,7 @@ def test_no_packet_meets_half_of_a_change(policy_lab: PolicyLab, seed: int) -> N
             old = new
 
 
-def test_a_policy_that_leaves_a_pod_does_not_close_it(policy_lab: PolicyLab) -> None:
+def test_a_policy_that_leaves_a_pod_does_not_close_it(policy_lab):
     """The policy selects other pods and denies everything, in one change. The first pods are always allowed all."""
     base = case("an empty list of ingress rules lets nobody in").cluster  # it selects the databases
     (closed,) = base.policies
@@ -176,7 +174,7 @@ def test_a_policy_that_leaves_a_pod_does_not_close_it(policy_lab: PolicyLab) -> 
 
 
 @each_seed(2)
-def test_unknown_pods(policy_lab: PolicyLab, seed: int) -> None:
+def test_unknown_pods(policy_lab, seed):
     """Before a pod's labels are known, the kernel treats it as the judge does."""
     generator = ClusterGenerator(Random(seed), POD_ADDRESSES)
     with enforcing(policy_lab) as enforce:
@@ -188,7 +186,7 @@ def test_unknown_pods(policy_lab: PolicyLab, seed: int) -> None:
 
 
 @pytest.mark.parametrize("peer", [{"namespaces": {}}, {"networks": ["0.0.0.0/0", "::/0"]}])
-def test_a_denied_named_port_is_not_open_while_its_pod_is_unknown(policy_lab: PolicyLab, peer: Object) -> None:
+def test_a_denied_named_port_is_not_open_while_its_pod_is_unknown(policy_lab, peer):
     rule = {"action": "Deny", "to": [peer], "protocols": [{"destinationNamedPort": "dns"}]}
     spec = {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": [rule]}
     policy = {"kind": "ClusterNetworkPolicy", "metadata": {"name": "no-dns"}, "spec": spec}
@@ -202,7 +200,7 @@ def test_a_denied_named_port_is_not_open_while_its_pod_is_unknown(policy_lab: Po
         assert policy_lab.wrong(expected) == []
 
 
-def test_a_host_reaches_its_own_pods(policy_lab: PolicyLab) -> None:
+def test_a_host_reaches_its_own_pods(policy_lab):
     """The probes of the kubelet pass, whatever the policies say."""
     with enforcing(policy_lab) as enforce:
         enforce(case("denying an unknown kind of peer denies everybody").cluster)
@@ -217,7 +215,7 @@ def test_a_host_reaches_its_own_pods(policy_lab: PolicyLab) -> None:
         "the smaller priority comes first",
     ],
 )
-def test_packets_outside_connections_are_denied(policy_lab: PolicyLab, name: str) -> None:
+def test_packets_outside_connections_are_denied(policy_lab, name):
     """Connection tracking finds them invalid, but some of them reach sockets, such as UDP with IPv6 and length 0."""
     cluster = case(name).cluster
     pairs = [*zip(POD_ADDRESSES[2], POD_ADDRESSES[1], strict=True)]  # from lab/web to shop/db
@@ -231,14 +229,14 @@ def test_packets_outside_connections_are_denied(policy_lab: PolicyLab, name: str
 
 
 @pytest.mark.parametrize("family", [0, 1], ids=["ipv4", "ipv6"])
-def test_fragments_and_errors_of_allowed_connections_pass(policy_lab: PolicyLab, family: int) -> None:
+def test_fragments_and_errors_of_allowed_connections_pass(policy_lab, family):
     """Policies that allow only UDP, for both directions of both pods, allow the ICMP errors about it."""
     client, server = POD_ADDRESSES[0][family], POD_ADDRESSES[3][family]
     cluster = case("a protocol without a port is all of it").cluster
     (policy,) = cluster.policies
     spec = {"egress": policy["spec"]["ingress"], **policy["spec"]}
 
-    def talk() -> None:
+    def talk():
         with socket(AF_INET6 if family else AF_INET, SOCK_DGRAM) as udp:
             udp.settimeout(30)
             udp.connect((server, 99))  # nobody listens
@@ -256,7 +254,7 @@ def test_fragments_and_errors_of_allowed_connections_pass(policy_lab: PolicyLab,
         policy_lab.machine_of(client).call(talk)
 
 
-def test_dns_cache_of_the_node(policy_lab: PolicyLab) -> None:
+def test_dns_cache_of_the_node(policy_lab):
     """Kubernetes' NodeLocal DNSCache answers in the place of the DNS pods, without connection tracking.
 
     So a pod reaches it if its policies allow DNS to any pod.
@@ -272,7 +270,7 @@ def test_dns_cache_of_the_node(policy_lab: PolicyLab) -> None:
     question = Connection(POD_ADDRESSES[0][0], cache, "UDP", 53)
     cluster = case("without a policy everything is allowed").cluster
 
-    def policy(port: int) -> Object:
+    def policy(port):
         rule = {"to": [{"namespaceSelector": {}}], "ports": [{"protocol": "UDP", "port": port}]}
         spec = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "egress": [rule]}
         metadata = {"name": "dns", "namespace": "shop"}

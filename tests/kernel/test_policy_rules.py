@@ -8,16 +8,13 @@ import os
 import re
 import socket
 import threading
-from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from ipaddress import IPv4Address
-from typing import Any
 
 import pytest
 
 from gossip import PeerName
-from tests.toolkit.lab import Lab, Machine
 from tests.toolkit.policy_exchange import MESH, PodHost, exchange_under_load, from_pods, network_policy
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.linux import conntrack, nftables
@@ -41,7 +38,7 @@ FOR_WEB = network_policy("access", DB, ingress=[from_pods(app="web")])
 class Scene:
     """A host with the pods web and db. Each has an open UDP socket."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab):
         self.host = PodHost(lab, ["web", "db"])
         self.rules = PolicyRules(is_enforced=True)
         self._processors = os.sched_getaffinity(0)
@@ -51,12 +48,12 @@ class Scene:
         for name, pod in self.host.pods.items():  # packets that wait for a neighbor's address are overtaken
             assert pod.answers(str(self.host.addresses[name] - 1)), f"{name} does not reach its host"
 
-    def close(self) -> None:
+    def close(self):
         os.sched_setaffinity(0, self._processors)
         for one in (*self._sockets.values(), self._probe):
             one.close()
 
-    def enforce(self, *documents: Mapping[str, Any]) -> None:
+    def enforce(self, *documents):
         """Bring these policies into force, as an agent that has just started."""
         entries = [self.host.entry(name, app=name) for name in self.host.pods]
         self.rules.set_policies(Policies(tuple(policy for one in documents for policy in read(one))))
@@ -64,7 +61,7 @@ class Scene:
         self.rules.set_pods(PeerName("host"), entries)
         self.rules.set_own({entry.address: entry for entry in entries})
 
-        async def main() -> None:
+        async def main():
             guard = table_guard()
             running = asyncio.ensure_future(guard.run())  # noqa: TID251
             guard.declare(self.rules.table())
@@ -73,7 +70,7 @@ class Scene:
 
         self.host.machine.call_async(main)
 
-    def arrives(self, client: str, server: str) -> bool:
+    def arrives(self, client, server):
         """Whether a datagram of an old or new connection arrives before several later ones from the host.
 
         Several, because a packet can wait behind later ones on each hop.
@@ -88,7 +85,7 @@ class Scene:
         return False
 
 
-def udp_socket(port: int = 0) -> socket.socket:
+def udp_socket(port=0):
     one = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     one.bind(("", port))
     one.settimeout(30)
@@ -96,19 +93,19 @@ def udp_socket(port: int = 0) -> socket.socket:
 
 
 @pytest.fixture
-def scene(lab: Lab) -> Iterator[Scene]:
+def scene(lab):
     scene = Scene(lab)
     yield scene
     scene.close()
 
 
-def test_exchanging_rules_loses_and_leaks_nothing(lab: Lab) -> None:
+def test_exchanging_rules_loses_and_leaks_nothing(lab):
     outcome = exchange_under_load(lab, 100)
     assert (outcome.lost, outcome.leaked) == (0, 0)
     assert outcome.allowed > 100 and outcome.denied > 100
 
 
-def test_a_stricter_policy_ends_open_connections(scene: Scene) -> None:
+def test_a_stricter_policy_ends_open_connections(scene):
     scene.enforce(OPEN)
     assert scene.arrives("web", "db") and scene.arrives("db", "web")
     scene.enforce(CLOSED)
@@ -118,7 +115,7 @@ def test_a_stricter_policy_ends_open_connections(scene: Scene) -> None:
     assert scene.arrives("db", "web") and scene.arrives("web", "db")
 
 
-def test_a_restarted_agent_judges_the_connections_that_old_rules_allowed(scene: Scene) -> None:
+def test_a_restarted_agent_judges_the_connections_that_old_rules_allowed(scene):
     scene.enforce(OPEN)
     assert scene.arrives("web", "db")
     assert nftables_of(scene.host.machine) == [f"{NAME}-a"]
@@ -128,11 +125,11 @@ def test_a_restarted_agent_judges_the_connections_that_old_rules_allowed(scene: 
     assert nftables_of(scene.host.machine) == [f"{NAME}-b"]
 
 
-def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats(scene: Scene) -> None:
+def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats(scene):
     web, db = (scene.host.entry(name, app=name) for name in ("web", "db"))
     scene.enforce(FOR_WEB)
 
-    async def main() -> None:
+    async def main():
         guard = table_guard()
         running = asyncio.ensure_future(guard.run())  # noqa: TID251
         guard.declare(scene.rules.table())
@@ -151,14 +148,14 @@ def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats
     scene.host.machine.call_async(main)
 
 
-def test_rules_that_a_killed_agent_left_stay_until_there_are_new_ones(scene: Scene) -> None:
+def test_rules_that_a_killed_agent_left_stay_until_there_are_new_ones(scene):
     scene.enforce(CLOSED)
     machine = scene.host.machine
     machine.nft(machine.nft("list ruleset").replace(f"{NAME}-a", f"{NAME}-b"))
     machine.nft(f"flush table inet {NAME}-a")  # the agent has ended while it was removing this table
     is_over = threading.Event()
 
-    def send() -> None:
+    def send():
         with scene.host.pods["web"].call(udp_socket) as client:
             while not is_over.is_set():
                 client.sendto(b"leaked", (str(scene.host.addresses["db"]), PORT + 1))
@@ -176,7 +173,7 @@ def test_rules_that_a_killed_agent_left_stay_until_there_are_new_ones(scene: Sce
     assert nftables_of(machine) == [f"{NAME}-c"]
 
 
-def test_a_network_can_have_many_exceptions(scene: Scene) -> None:
+def test_a_network_can_have_many_exceptions(scene):
     exceptions = [f"10.0.{number}.0/24" for number in range(200)]
     for excepted, is_allowed in ((exceptions, True), ([*exceptions, f"{scene.host.addresses['web']}/32"], False)):
         scene.enforce(
@@ -185,7 +182,7 @@ def test_a_network_can_have_many_exceptions(scene: Scene) -> None:
         assert scene.arrives("web", "db") == is_allowed
 
 
-def test_observed_policies_count_denied_packets_but_let_them_pass(scene: Scene) -> None:
+def test_observed_policies_count_denied_packets_but_let_them_pass(scene):
     scene.rules = PolicyRules(is_enforced=False)
     scene.enforce(CLOSED)
     assert scene.arrives("web", "db")
@@ -193,13 +190,13 @@ def test_observed_policies_count_denied_packets_but_let_them_pass(scene: Scene) 
     assert scene.host.machine.call_async(count) == 1
 
 
-def test_packets_of_untracked_connections_pass_only_to_pods_without_policies(scene: Scene) -> None:
+def test_packets_of_untracked_connections_pass_only_to_pods_without_policies(scene):
     scene.host.machine.nft("add table ip test { chain pre { type filter hook prerouting priority raw; notrack; }; }")
     scene.enforce(FOR_WEB)
     assert not scene.arrives("web", "db") and scene.arrives("db", "web")
 
 
-def test_isolated_pods_may_send_untracked_dns_queries_if_a_rule_allows_the_host(scene: Scene) -> None:
+def test_isolated_pods_may_send_untracked_dns_queries_if_a_rule_allows_the_host(scene):
     """As those to the cache of Kubernetes on each node."""
     scene.host.machine.nft("add table ip test { chain pre { type filter hook prerouting priority raw; notrack; }; }")
     gateway = "10.32.1.1"
@@ -218,7 +215,7 @@ def test_isolated_pods_may_send_untracked_dns_queries_if_a_rule_allows_the_host(
             other.recv(100)
 
 
-def test_clearing_marks_keeps_the_bits_of_others(scene: Scene) -> None:
+def test_clearing_marks_keeps_the_bits_of_others(scene):
     scene.enforce(OPEN)
     assert scene.arrives("web", "db")
     machine = scene.host.machine
@@ -233,7 +230,7 @@ def test_clearing_marks_keeps_the_bits_of_others(scene: Scene) -> None:
     assert marks(machine) == {5}
 
 
-def test_the_rules_read_like_the_policies(machine: Machine) -> None:
+def test_the_rules_read_like_the_policies(machine):
     db = Entry(IPv4Address("10.32.0.3"), "db-0", "pod", "shop", DB, (NamedPort("admin", "TCP", 8080),))
     web = Entry(IPv4Address("10.32.0.2"), "web-0", "pod", "shop", {"app": "web"})
     ports = [{"port": PORT}, {"port": "admin"}, {"protocol": "UDP", "port": 5000, "endPort": 5999}]
@@ -384,10 +381,10 @@ def test_the_rules_read_like_the_policies(machine: Machine) -> None:
     )
 
 
-def marks(machine: Machine) -> set[int]:
+def marks(machine):
     """The marks of all connections."""
     return {int(mark) for mark in re.findall(r"mark=(\d+)", machine.run("cat", "/proc/net/nf_conntrack").stdout)}
 
 
-def nftables_of(machine: Machine) -> list[str]:
+def nftables_of(machine):
     return machine.call(nftables.tables)

@@ -1,13 +1,11 @@
 """The relay in a real kernel forwards the packets between two hosts, and no others."""
 
 import socket
-from collections.abc import Iterator
 from ipaddress import ip_address
 
 import pytest
 
 from gossip import PeerName
-from tests.toolkit.lab import Lab, Machine
 from tests.toolkit.nat import Internet
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
@@ -22,7 +20,7 @@ FIRST, SECOND = RELAY_PORTS[0], RELAY_PORTS[1]
 class Scene:
     """Two hosts, a third one that does not use the relay, and the relay, each with an open UDP socket."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab):
         self.lab = lab
         self.internet = Internet(lab)
         machines = [self.internet.public(name) for name in ("one", "other", "stranger", "relay")]
@@ -33,33 +31,33 @@ class Scene:
         self.relay_machine = machines[3]
         self.relay = KernelRelay()
 
-    def forward(self, *pairs: Forwarding) -> None:
+    def forward(self, *pairs):
         self.relay_machine.call_async(lambda: self.relay.forward(pairs))
 
-    def traffic(self) -> dict[tuple[PeerName, PeerName], Traffic]:
+    def traffic(self):
         return dict(self.relay_machine.call_async(self.relay.traffic))
 
-    def end(self, index: int, local_port: int) -> End:
+    def end(self, index, local_port):
         return End(
             Endpoint(ip_address(self.addresses[index]), PORT), Endpoint(ip_address(self.addresses[3]), local_port)
         )
 
-    def say(self, index: int, content: bytes, port: int) -> None:
+    def say(self, index, content, port):
         self.sockets[index].sendto(content, (self.addresses[3], port))
 
-    def heard(self, index: int) -> tuple[bytes, tuple[str, int]] | None:
+    def heard(self, index):
         try:
             content, source = self.sockets[index].recvfrom(2000)
         except TimeoutError:
             return None
         return content, source
 
-    def close(self) -> None:
+    def close(self):
         for one in self.sockets:
             one.close()
 
 
-def open_socket(port: int = PORT, *, family: socket.AddressFamily = socket.AF_INET) -> socket.socket:
+def open_socket(port=PORT, *, family=socket.AF_INET):
     one = socket.socket(family, socket.SOCK_DGRAM)
     one.bind(("", port))
     one.settimeout(0.5)
@@ -67,13 +65,13 @@ def open_socket(port: int = PORT, *, family: socket.AddressFamily = socket.AF_IN
 
 
 @pytest.fixture
-def scene(lab: Lab) -> Iterator[Scene]:
+def scene(lab):
     scene = Scene(lab)
     yield scene
     scene.close()
 
 
-def test_two_hosts_reach_each_other_through_the_relay(scene: Scene) -> None:
+def test_two_hosts_reach_each_other_through_the_relay(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     scene.say(0, b"to the other", FIRST)
     assert scene.heard(1) == (b"to the other", (scene.addresses[3], SECOND))
@@ -83,7 +81,7 @@ def test_two_hosts_reach_each_other_through_the_relay(scene: Scene) -> None:
     assert traffic.packets == 2 and traffic.byte_count == 2 * 28 + len(b"to the other" + b"to the one")
 
 
-def test_unknown_senders_and_connectivity_checks_are_not_forwarded(scene: Scene) -> None:
+def test_unknown_senders_and_connectivity_checks_are_not_forwarded(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     scene.say(2, b"from a stranger", FIRST)
     scene.say(0, b"at the other's port", SECOND)
@@ -91,7 +89,7 @@ def test_unknown_senders_and_connectivity_checks_are_not_forwarded(scene: Scene)
     assert scene.heard(1) is None
 
 
-def test_packets_that_the_host_only_routes_are_not_relayed(scene: Scene) -> None:
+def test_packets_that_the_host_only_routes_are_not_relayed(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     one, _, stranger, relay = scene.machines
     scene.lab.wire(one, "side=203.0.113.1/30", relay, "near=203.0.113.2/30")
@@ -106,7 +104,7 @@ def test_packets_that_the_host_only_routes_are_not_relayed(scene: Scene) -> None
     assert scene.heard(1) is None
 
 
-def test_pairs_are_added_and_removed_independently(scene: Scene) -> None:
+def test_pairs_are_added_and_removed_independently(scene):
     first = Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND))
     second = Forwarding(A, C, scene.end(0, SECOND), scene.end(2, FIRST))
     scene.forward(first)
@@ -122,7 +120,7 @@ def test_pairs_are_added_and_removed_independently(scene: Scene) -> None:
     assert scene.heard(1) == (b"to c, who moved", (scene.addresses[3], FIRST))
 
 
-def test_relayed_packets_are_not_tracked(scene: Scene) -> None:
+def test_relayed_packets_are_not_tracked(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     # This table makes the kernel track connections, like those of Docker and kube-proxy.
     tracking = "table ip wm_test { chain pre { type filter hook prerouting priority filter; ct state new counter; }; }"
@@ -133,7 +131,7 @@ def test_relayed_packets_are_not_tracked(scene: Scene) -> None:
     assert int(count) == 0
 
 
-def test_ipv6_is_forwarded(scene: Scene) -> None:
+def test_ipv6_is_forwarded(scene):
     one, other, _, relay = scene.machines
     scene.lab.wire(one, "six=fd99:1::1/64", relay, "near=fd99:1::2/64")
     scene.lab.wire(other, "six=fd99:2::1/64", relay, "far=fd99:2::2/64")
@@ -152,7 +150,7 @@ def test_ipv6_is_forwarded(scene: Scene) -> None:
     assert scene.traffic() == {(A, B): Traffic(1, 48 + len(b"to the other"))}
 
 
-def test_a_flushed_table_is_restored_by_the_next_change(scene: Scene) -> None:
+def test_a_flushed_table_is_restored_by_the_next_change(scene):
     first = Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND))
     scene.forward(first)
     scene.relay_machine.run("nft", "flush ruleset")
@@ -161,7 +159,7 @@ def test_a_flushed_table_is_restored_by_the_next_change(scene: Scene) -> None:
     assert scene.heard(1) is not None
 
 
-def test_rules_of_a_relay(machine: Machine) -> None:
+def test_rules_of_a_relay(machine):
     ends = [
         End(Endpoint(ip_address(f"192.0.2.{number}"), PORT), Endpoint(ip_address("192.0.2.9"), port))
         for number, port in ((1, FIRST), (2, SECOND))
@@ -203,13 +201,13 @@ def test_rules_of_a_relay(machine: Machine) -> None:
     )
 
 
-def test_the_ports_of_the_relay_are_reserved(scene: Scene) -> None:
+def test_the_ports_of_the_relay_are_reserved(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     reserved = scene.relay_machine.run("cat", "/proc/sys/net/ipv4/ip_local_reserved_ports").stdout.strip()
     assert reserved == f"{RELAY_PORTS[0]}-{RELAY_PORTS[-1]}"
 
 
-def test_a_restarted_agent_keeps_the_present_pairs_at_first(scene: Scene) -> None:
+def test_a_restarted_agent_keeps_the_present_pairs_at_first(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     listing = scene.relay_machine.run("nft", "list", "table", "inet", TABLE).stdout
     scene.relay = KernelRelay()
@@ -221,7 +219,7 @@ def test_a_restarted_agent_keeps_the_present_pairs_at_first(scene: Scene) -> Non
     )
 
 
-def test_a_pair_that_is_not_renewed_after_a_restart_is_removed(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pair_that_is_not_renewed_after_a_restart_is_removed(scene, monkeypatch):
     monkeypatch.setattr("weavemesh.connectivity.relay_nftables.ALLOCATIONS_REFRESHED_S", 0.1)
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     scene.say(0, b"before", FIRST)

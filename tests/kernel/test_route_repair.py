@@ -5,7 +5,6 @@ from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.pods.model import AttachmentSpec, PodAddress, host_ifname
 from weavemesh.pods.wiring import PodWiring
 
@@ -16,12 +15,12 @@ NAME = host_ifname(IDENT)
 
 
 @pytest.mark.parametrize("disabled", ["0", "1"])
-def test_routes_and_neighbours_of_a_pod_are_restored(machine: Machine, disabled: str) -> None:
+def test_routes_and_neighbours_of_a_pod_are_restored(machine, disabled):
     machine.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     machine.ip("netns", "add", "pod")
     machine.run("ip", "netns", "exec", "pod", "sysctl", "-qw", f"net.ipv6.conf.default.disable_ipv6={disabled}")
 
-    def shown() -> list[str]:
+    def shown():
         commands = (
             ("route", "show", "dev", NAME),
             ("-6", "route", "show", "dev", NAME),
@@ -29,7 +28,7 @@ def test_routes_and_neighbours_of_a_pod_are_restored(machine: Machine, disabled:
         )
         return [line for command in commands for line in sorted(machine.ip(*command).splitlines())]
 
-    async def scenario() -> None:
+    async def scenario():
         wiring = PodWiring()
         netns = os.open(f"/proc/{machine.init_pid}/root/run/netns/pod", os.O_RDONLY)
         try:

@@ -5,16 +5,12 @@ pyroute2 ignores unknown attribute names without an error. So the tests also che
 
 import errno
 import json
-from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_network
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import pytest
 from msgspec.structs import replace
 
-from tests.toolkit.lab import Machine
-from weavemesh.base.types import IPNetwork
-from weavemesh.linux import netlink as netlink_module
 from weavemesh.linux import rtnetlink
 from weavemesh.linux.netlink import KernelError, NetlinkSocket
 from weavemesh.linux.rtnetlink import LOOPBACK_INDEX, PROTOCOL, KernelRoute, RouteSocket, VethPeer
@@ -27,13 +23,13 @@ GATEWAY4, GATEWAY6 = IPv4Address("169.254.1.1"), IPv6Address("fe80::1")
 
 
 @pytest.fixture
-def netlink(host: Machine) -> Iterator[RouteSocket]:
+def netlink(host):
     with host.call(RouteSocket) as netlink:
         yield netlink
 
 
 @pytest.fixture
-def veth(host: Machine, netlink: RouteSocket) -> tuple[int, int]:
+def veth(host, netlink):
     """The indexes of a veth pair. Both ends are up, and in the namespace of the host."""
     with host.netns.open() as netns:
         peer = VethPeer(name="far", mac="02:00:00:00:00:02", netns_fd=netns.fileno())
@@ -43,23 +39,23 @@ def veth(host: Machine, netlink: RouteSocket) -> tuple[int, int]:
     return near, far
 
 
-def index_of(netlink: RouteSocket, name: str) -> int:
+def index_of(netlink, name):
     link = netlink.link(name)
     assert link is not None
     return link.index
 
 
-def show(host: Machine, *words: str) -> Any:
+def show(host, *words):
     return json.loads(host.run("ip", "-d", "-json", *words).stdout)
 
 
-def to(network: str, index: int | None, *, protocol: int = PROTOCOL) -> KernelRoute:
+def to(network, index, *, protocol=PROTOCOL):
     return KernelRoute(
         ip_network(network), "unreachable" if index is None else "unicast", 254, index, None, 0, protocol
     )
 
 
-def test_a_link_is_created_changed_and_deleted(host: Machine, netlink: RouteSocket) -> None:
+def test_a_link_is_created_changed_and_deleted(host, netlink):
     assert netlink.link("wmp7") is None
     netlink.perform(rtnetlink.add_link("wmp7", "veth"))
     made = netlink.link("wmp7")
@@ -80,7 +76,7 @@ def test_a_link_is_created_changed_and_deleted(host: Machine, netlink: RouteSock
     netlink.perform(rtnetlink.delete_link("wmp7"), allowed=(errno.ENODEV,))
 
 
-def test_the_ends_of_a_veth_pair_know_each_other(host: Machine, netlink: RouteSocket, veth: tuple[int, int]) -> None:
+def test_the_ends_of_a_veth_pair_know_each_other(host, netlink, veth):
     near, far = netlink.link("near"), netlink.link("far")
     assert near is not None and far is not None
     assert (near.index, near.peer_index, far.index, far.peer_index) == (veth[0], veth[1], veth[1], veth[0])
@@ -93,11 +89,11 @@ def test_the_ends_of_a_veth_pair_know_each_other(host: Machine, netlink: RouteSo
     assert netlink.link("far") is None
 
 
-def test_link_local_addresses_can_be_disabled(netlink: RouteSocket, veth: tuple[int, int]) -> None:
+def test_link_local_addresses_can_be_disabled(netlink, veth):
     assert netlink.addresses(veth[0]) == netlink.addresses(veth[1]) == ()
 
 
-def test_an_error_has_the_message_of_the_kernel(netlink: RouteSocket) -> None:
+def test_an_error_has_the_message_of_the_kernel(netlink):
     with pytest.raises(KernelError, match="create wmp7: Unknown device type") as caught:
         netlink.perform(rtnetlink.add_link("wmp7", "nonsense"))
     assert (caught.value.errno, caught.value.strerror) == (errno.EOPNOTSUPP, "Unknown device type")
@@ -107,9 +103,7 @@ def test_an_error_has_the_message_of_the_kernel(netlink: RouteSocket) -> None:
     assert netlink.link("lo") is not None, "the socket can still be used"
 
 
-def test_addresses_are_added_without_duplicate_detection_and_removed(
-    netlink: RouteSocket, veth: tuple[int, int]
-) -> None:
+def test_addresses_are_added_without_duplicate_detection_and_removed(netlink, veth):
     addresses = IPv4Interface("10.32.0.1/32"), IPv6Interface("fd00:77::1/64")
     for address in addresses * 2:  # adding an address twice is no error
         netlink.perform(rtnetlink.add_address(veth[0], address))
@@ -124,9 +118,7 @@ def test_addresses_are_added_without_duplicate_detection_and_removed(
     assert netlink.addresses(veth[0]) == ()
 
 
-def test_requests_that_connect_a_pod_can_be_repeated(
-    host: Machine, netlink: RouteSocket, veth: tuple[int, int]
-) -> None:
+def test_requests_that_connect_a_pod_can_be_repeated(host, netlink, veth):
     index = veth[1]
     for _ in range(2):
         netlink.perform(
@@ -151,12 +143,12 @@ def test_requests_that_connect_a_pod_can_be_repeated(
     assert neighbours == {(str(one), "ee:ee:ee:ee:ee:ee", "PERMANENT") for one in (GATEWAY4, GATEWAY6)}
 
 
-def test_without_a_route_there_is_no_outgoing_interface(netlink: RouteSocket) -> None:
+def test_without_a_route_there_is_no_outgoing_interface(netlink):
     assert netlink.index_towards(IPv4Address("198.51.100.1")) is None
     assert netlink.index_towards(IPv6Address("2001:db8::1")) is None
 
 
-def test_our_routes_are_added_replaced_and_removed(netlink: RouteSocket) -> None:
+def test_our_routes_are_added_replaced_and_removed(netlink):
     index = index_of(netlink, "eth0")
     source = replace(to("10.40.0.0/16", index), source=IPv4Address("192.0.2.1"))
     last = replace(to("10.40.0.0/16", None), metric=4278198272)
@@ -176,9 +168,9 @@ def test_our_routes_are_added_replaced_and_removed(netlink: RouteSocket) -> None
     assert netlink.routes() == ()
 
 
-def test_the_mtu_of_a_route_is_set_read_replaced_and_removed(host: Machine, netlink: RouteSocket) -> None:
+def test_the_mtu_of_a_route_is_set_read_replaced_and_removed(host, netlink):
     index = index_of(netlink, "eth0")
-    networks: tuple[IPNetwork, ...] = (IPv4Network("10.33.0.0/16"), IPv6Network("2001:db8::/64"))
+    networks = (IPv4Network("10.33.0.0/16"), IPv6Network("2001:db8::/64"))
     for network in networks:
         plain = replace(to(str(network), index), metric=1024 if network.version == 6 else 0)
         for mtu in (1232, 1408, None):
@@ -191,7 +183,7 @@ def test_the_mtu_of_a_route_is_set_read_replaced_and_removed(host: Machine, netl
         assert netlink.routes() == ()
 
 
-def test_thousands_of_routes_are_read(host: Machine, netlink: RouteSocket) -> None:
+def test_thousands_of_routes_are_read(host, netlink):
     program = "".join(f"route add 10.{60 + i // 256}.{i % 256}.0/24 dev eth0 proto 87\n" for i in range(3000))
     host.run("sh", "-c", f"ip -batch - <<'X'\n{program}X")
     host.run("ip", "-6", "route", "add", "unreachable", "2001:db8::/64", "metric", "7", "proto", "87")
@@ -206,7 +198,7 @@ def test_thousands_of_routes_are_read(host: Machine, netlink: RouteSocket) -> No
     assert len(netlink.routes(protocol=None)) > 3002
 
 
-def test_only_default_routes_are_listed(host: Machine, netlink: RouteSocket) -> None:
+def test_only_default_routes_are_listed(host, netlink):
     assert netlink.default_routes() == ()
     host.run("ip", "route", "add", "10.0.0.0/8", "dev", "eth0")
     host.run("ip", "route", "add", "default", "via", "192.0.2.9", "table", "300")
@@ -216,7 +208,7 @@ def test_only_default_routes_are_listed(host: Machine, netlink: RouteSocket) -> 
     assert found == {("0.0.0.0/0", 300, index), ("::/0", 254, index)}
 
 
-def test_a_multipath_route_has_the_interface_of_its_first_hop(host: Machine, netlink: RouteSocket) -> None:
+def test_a_multipath_route_has_the_interface_of_its_first_hop(host, netlink):
     ways = ("nexthop", "dev", "eth0", "nexthop", "via", "192.0.2.9")
     if host.run("ip", "route", "add", "10.33.0.0/16", "proto", "88", *ways, check=False).returncode != 0:
         pytest.skip("needs a kernel with multipath routes")
@@ -224,15 +216,15 @@ def test_a_multipath_route_has_the_interface_of_its_first_hop(host: Machine, net
     assert route.index == index_of(netlink, "eth0")
 
 
-def test_each_failure_among_many_requests_is_reported(netlink: RouteSocket) -> None:
+def test_each_failure_among_many_requests_is_reported(netlink):
     index = index_of(netlink, "eth0")
     routes = [to(str(IPv4Network((0x0A400000 + 256 * i, 24))), index) for i in range(450)]
-    wanted: list[int | None] = [None] * len(routes)
+    wanted = [None] * len(routes)
     for there in (0, 199, 200, 449):
         netlink.perform(rtnetlink.add_route(routes[there]))
         wanted[there] = errno.EEXIST
 
-    def outcomes(requests: list[netlink_module.Request]) -> list[int | None]:
+    def outcomes(requests):
         return [None if failure is None else failure.errno for failure in netlink.attempt(requests)]
 
     assert outcomes([rtnetlink.add_route(one) for one in routes]) == wanted
@@ -243,17 +235,15 @@ def test_each_failure_among_many_requests_is_reported(netlink: RouteSocket) -> N
 
 
 @pytest.mark.parametrize("times", [1, 10_000])
-def test_a_dump_is_repeated_if_something_changed_meanwhile(
-    host: Machine, monkeypatch: pytest.MonkeyPatch, times: int
-) -> None:
+def test_a_dump_is_repeated_if_something_changed_meanwhile(host, monkeypatch, times):
     """Another socket adds an address after each datagram of the dump."""
-    receive: Callable[[NetlinkSocket], Any] = NetlinkSocket._receive
+    receive = NetlinkSocket._receive
     with host.call(RouteSocket) as netlink, host.call(RouteSocket) as other:
         many = [IPv4Interface((0x0A070000 + number, 32)) for number in range(2500)]  # in more than two datagrams
         assert not any(netlink.attempt([rtnetlink.add_address(LOOPBACK_INDEX, one) for one in many]))
         changes = 0
 
-        def receive_and_add_address(socket: NetlinkSocket) -> Any:
+        def receive_and_add_address(socket):
             nonlocal changes
             received = receive(socket)
             if socket is netlink and changes < times:

@@ -8,13 +8,12 @@ import socket
 import stat
 import subprocess
 import threading
-from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
 
 from tests.toolkit.agent import DEFERRED_DELETES, file_of, kill_agent, pod_leftovers
-from tests.toolkit.lab import CNI_CONFIG, CNI_PLUGIN, Machine, Pod, interrupt, wait_until
+from tests.toolkit.lab import CNI_CONFIG, CNI_PLUGIN, Pod, interrupt, wait_until
 from weavemesh.cni.frame import ANSWER_HEADER, ENVIRONMENT_BYTES_MAX, STDIN_BYTES_MAX
 from weavemesh.cni.result import VERSIONS
 
@@ -25,23 +24,23 @@ SOCKET = "/run/weavemesh/cni.sock"
 
 
 @pytest.fixture
-def pod(machine: Machine) -> Pod:
+def pod(machine):
     """A pod on a host without an agent."""
     file_of(machine, "/run/weavemesh").mkdir()
     return machine.add_netns("pod")
 
 
-def code(answer: subprocess.CompletedProcess[str]) -> int:
+def code(answer):
     """The code of the error."""
     assert answer.returncode == 1
     return int(json.loads(answer.stdout)["code"])
 
 
 @contextmanager
-def bad_agent(machine: Machine, behave: Callable[[socket.socket], None]) -> Iterator[None]:
+def bad_agent(machine, behave):
     """Listen in place of the agent, and handle one call with `behave`."""
 
-    def serve() -> None:
+    def serve():
         connection, _ = listener.accept()
         with connection:
             behave(connection)
@@ -56,7 +55,7 @@ def bad_agent(machine: Machine, behave: Callable[[socket.socket], None]) -> Iter
 
 
 @contextmanager
-def waiting_add(pod: Pod) -> Iterator[subprocess.Popen[str]]:
+def waiting_add(pod):
     """An ADD that waits, because its agent has found no mesh yet and so has no address."""
     pod.machine.weavemesh("up", "--observer", "--wait", "0")
     wait_until(file_of(pod.machine, SOCKET).exists, what="the agent's socket")
@@ -71,7 +70,7 @@ def waiting_add(pod: Pod) -> Iterator[subprocess.Popen[str]]:
         yield process
 
 
-def test_the_executable_is_static_and_small() -> None:
+def test_the_executable_is_static_and_small():
     shown = subprocess.run(["ldd", CNI_PLUGIN], capture_output=True, text=True, check=False)
     assert "not a dynamic executable" in shown.stderr
     if shutil.which("musl-gcc") is None:
@@ -79,20 +78,20 @@ def test_the_executable_is_static_and_small() -> None:
     assert CNI_PLUGIN.stat().st_size <= 64 * KIB
 
 
-def test_without_a_command_it_prints_its_versions() -> None:
+def test_without_a_command_it_prints_its_versions():
     answer = subprocess.run([CNI_PLUGIN], env={}, capture_output=True, text=True, check=True)
     assert answer.stdout == ""
     assert all(version in answer.stderr for version in VERSIONS)
 
 
-def test_version_needs_no_agent() -> None:
+def test_version_needs_no_agent():
     variables = {"CNI_COMMAND": "VERSION", "CNI_NETNS": "dummy", "CNI_CONTAINERID": ""}
     answer = subprocess.run([CNI_PLUGIN], env=variables, capture_output=True, text=True, check=True)
     assert json.loads(answer.stdout) == {"cniVersion": "1.1.0", "supportedVersions": list(VERSIONS)}
 
 
-def test_invalid_variables_are_error_4_with_their_names(pod: Pod) -> None:
-    wrong: list[tuple[str, dict[str, str], list[str]]] = [
+def test_invalid_variables_are_error_4_with_their_names(pod):
+    wrong = [
         ("add", {}, ["CNI_COMMAND"]),
         ("", {}, ["CNI_COMMAND"]),
         ("ADD", {"CNI_CONTAINERID": ""}, ["CNI_CONTAINERID"]),
@@ -113,7 +112,7 @@ def test_invalid_variables_are_error_4_with_their_names(pod: Pod) -> None:
     assert not file_of(pod.machine, DEFERRED_DELETES).exists()
 
 
-def test_without_an_agent_each_command_has_the_specified_error(pod: Pod) -> None:
+def test_without_an_agent_each_command_has_the_specified_error(pod):
     old = {"cniVersion": "0.4.0"}
     answers = {verb: pod.cni(verb, config=old, check=False) for verb in ("ADD", "CHECK", "GC", "STATUS")}
     assert {verb: code(answer) for verb, answer in answers.items()} == {"ADD": 11, "CHECK": 11, "GC": 11, "STATUS": 50}
@@ -127,7 +126,7 @@ def test_without_an_agent_each_command_has_the_specified_error(pod: Pod) -> None
     assert code(pod.cni("ADD", check=False)) == 11, "a dead agent's socket is no agent"
 
 
-def test_a_del_without_an_agent_is_done_when_an_agent_starts(host_with_agent: Machine) -> None:
+def test_a_del_without_an_agent_is_done_when_an_agent_starts(host_with_agent):
     host, tombstones = host_with_agent, file_of(host_with_agent, DEFERRED_DELETES)
     assert stat.S_IMODE(file_of(host, SOCKET).stat().st_mode) == 0o600
     pods = [host.add_pod(name) for name in ("one", "two", "three")]
@@ -144,7 +143,7 @@ def test_a_del_without_an_agent_is_done_when_an_agent_starts(host_with_agent: Ma
     wait_until(lambda: not pod_leftovers(host), what="the DELs to be done")
 
 
-def test_a_deferred_del_is_done_before_the_next_add(host_with_agent: Machine) -> None:
+def test_a_deferred_del_is_done_before_the_next_add(host_with_agent):
     pod = host_with_agent.add_pod("pod")
     pod.cni("DEL", WEAVEMESH_CNI_SOCKET="/nowhere")
     assert pod.ident in pod_leftovers(host_with_agent)
@@ -153,7 +152,7 @@ def test_a_deferred_del_is_done_before_the_next_add(host_with_agent: Machine) ->
     pod.cni("DEL")
 
 
-def test_size_and_number_of_deferred_dels_are_limited(pod: Pod) -> None:
+def test_size_and_number_of_deferred_dels_are_limited(pod):
     tombstones = file_of(pod.machine, DEFERRED_DELETES)
     tombstones.mkdir(parents=True)
     assert code(pod.cni("DEL", config={"padding": "x" * 200 * KIB}, check=False)) == 11
@@ -165,15 +164,15 @@ def test_size_and_number_of_deferred_dels_are_limited(pod: Pod) -> None:
     assert "too many" in full.stdout
 
 
-def test_too_large_input_is_refused(pod: Pod) -> None:
+def test_too_large_input_is_refused(pod):
     assert code(pod.cni("ADD", config="x" * (STDIN_BYTES_MAX + 1), check=False)) == 6
     assert code(pod.cni("ADD", CNI_ARGS="x" * ENVIRONMENT_BYTES_MAX, check=False)) == 4
 
 
-def test_only_cni_variables_are_passed_to_the_agent(pod: Pod) -> None:
-    received: list[bytes] = []
+def test_only_cni_variables_are_passed_to_the_agent(pod):
+    received = []
 
-    def behave(connection: socket.socket) -> None:
+    def behave(connection):
         received.append(connection.recv(65536))
         connection.sendall(ANSWER_HEADER.pack(b"WMA1", 3, 5) + b"hello")
 
@@ -186,8 +185,8 @@ def test_only_cni_variables_are_passed_to_the_agent(pod: Pod) -> None:
 
 
 @pytest.mark.parametrize("sent", [b"", b"HTTP/1.1 400 Bad Request\r\n", ANSWER_HEADER.pack(b"WMA1", 0, 9) + b"cut"])
-def test_an_invalid_answer_counts_as_no_agent(pod: Pod, sent: bytes) -> None:
-    def behave(connection: socket.socket) -> None:
+def test_an_invalid_answer_counts_as_no_agent(pod, sent):
+    def behave(connection):
         connection.recv(65536)
         connection.sendall(sent)
 
@@ -195,7 +194,7 @@ def test_an_invalid_answer_counts_as_no_agent(pod: Pod, sent: bytes) -> None:
         assert code(pod.cni("ADD", check=False)) == 11
 
 
-def test_the_wait_for_an_agent_that_hangs_has_a_deadline(host_with_agent: Machine) -> None:
+def test_the_wait_for_an_agent_that_hangs_has_a_deadline(host_with_agent):
     agent = str(host_with_agent.status()["agent"]["pid"])
     host_with_agent.run("kill", "-STOP", agent)
     try:
@@ -204,7 +203,7 @@ def test_the_wait_for_an_agent_that_hangs_has_a_deadline(host_with_agent: Machin
         host_with_agent.run("kill", "-CONT", agent)
 
 
-def test_the_agent_undoes_an_add_if_the_executable_was_killed(pair: tuple[Machine, Machine]) -> None:
+def test_the_agent_undoes_an_add_if_the_executable_was_killed(pair):
     one, other = pair
     other.weavemesh("up")
     pod = one.add_netns("pod")
@@ -216,7 +215,7 @@ def test_the_agent_undoes_an_add_if_the_executable_was_killed(pair: tuple[Machin
     assert pod.add()["ips"]
 
 
-def test_if_the_agent_ends_during_an_add_the_error_is_try_again(pair: tuple[Machine, Machine]) -> None:
+def test_if_the_agent_ends_during_an_add_the_error_is_try_again(pair):
     pod = pair[0].add_netns("pod")
     with waiting_add(pod) as add:
         kill_agent(pod.machine)

@@ -1,11 +1,9 @@
 """Host settings are changed in a real network namespace, which has its own copy of net/."""
 
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
-from tests.toolkit.lab import Machine
 from weavemesh.linux.sysctl import Change, Settings
 
 pytestmark = pytest.mark.root
@@ -14,11 +12,11 @@ Pass = Callable[[Callable[[Settings], object]], Settings]
 
 
 @pytest.fixture
-def one_pass(machine: Machine) -> Pass:
+def one_pass(machine):
     """A function that makes one pass over the settings of a new namespace with the interface eth0."""
 
-    def run(task: Callable[[Settings], object]) -> Settings:
-        def work() -> Settings:
+    def run(task):
+        def work():
             settings = Settings()
             task(settings)
             return settings
@@ -32,13 +30,13 @@ def one_pass(machine: Machine) -> Pass:
     return run
 
 
-def read(one_pass: Pass, key: str) -> str | None:
-    values: list[str | None] = []
+def read(one_pass, key):
+    values = []
     one_pass(lambda settings: values.append(settings.read(key)))
     return values[0]
 
 
-def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(one_pass: Pass) -> None:
+def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(one_pass):
     first = one_pass(Settings.prepare_host)
     assert first.problems == []
     assert Change("net.ipv4.ip_forward", "0", "1") in first.changed
@@ -48,7 +46,7 @@ def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(one_
     assert (again.changed, again.problems) == ([], [])
 
 
-def test_an_interface_that_ignores_router_advertisements_still_ignores_them(one_pass: Pass) -> None:
+def test_an_interface_that_ignores_router_advertisements_still_ignores_them(one_pass):
     one_pass(lambda settings: settings.ensure("net/ipv6/conf/eth0/accept_ra", "0"))
     one_pass(Settings.prepare_host)
     assert read(one_pass, "net/ipv6/conf/eth0/accept_ra") == "0"
@@ -58,24 +56,22 @@ def test_an_interface_that_ignores_router_advertisements_still_ignores_them(one_
     ("everywhere", "here", "afterwards"),
     [("1", "0", "2"), ("0", "1", "2"), ("1", "2", "2"), ("0", "0", "0"), ("2", "1", "1")],
 )
-def test_a_strict_reverse_path_filter_becomes_loose(
-    one_pass: Pass, everywhere: str, here: str, afterwards: str
-) -> None:
+def test_a_strict_reverse_path_filter_becomes_loose(one_pass, everywhere, here, afterwards):
     one_pass(lambda settings: settings.ensure("net/ipv4/conf/all/rp_filter", everywhere))
     one_pass(lambda settings: settings.ensure("net/ipv4/conf/eth0/rp_filter", here))
     one_pass(lambda settings: settings.prepare_interface("eth0"))
     assert read(one_pass, "net/ipv4/conf/eth0/rp_filter") == afterwards
 
 
-def test_ipv6_is_enabled_on_the_device(one_pass: Pass) -> None:
+def test_ipv6_is_enabled_on_the_device(one_pass):
     one_pass(lambda settings: settings.ensure("net/ipv6/conf/eth0/disable_ipv6", "1"))
     settings = one_pass(lambda settings: settings.enable_ipv6("eth0"))
     assert Change("net.ipv6.conf.eth0.disable_ipv6", "1", "0") in settings.changed
     assert settings.has_ipv6()
 
 
-def test_a_setting_that_cannot_be_changed_is_reported_with_a_remedy(one_pass: Pass) -> None:
-    outcome: list[bool] = []
+def test_a_setting_that_cannot_be_changed_is_reported_with_a_remedy(one_pass):
+    outcome = []
     settings = one_pass(lambda settings: outcome.append(settings.ensure("net/ipv4/ip_forward", "nonsense")))
     assert outcome == [False]
     assert settings.changed == []
@@ -85,12 +81,12 @@ def test_a_setting_that_cannot_be_changed_is_reported_with_a_remedy(one_pass: Pa
     assert read(one_pass, "net/ipv4/ip_forward") == "0"
 
 
-def test_a_setting_that_does_not_exist_is_no_failure(one_pass: Pass) -> None:
+def test_a_setting_that_does_not_exist_is_no_failure(one_pass):
     settings = one_pass(lambda settings: settings.ensure("net/ipv4/no_such_setting", "1"))
     assert (settings.changed, settings.problems) == ([], [])
 
 
-def test_the_number_of_tracked_connections_is_read(tmp_path: Path) -> None:
+def test_the_number_of_tracked_connections_is_read(tmp_path):
     assert Settings(root=tmp_path).conntrack() is None
     folder = tmp_path / "net" / "netfilter"
     folder.mkdir(parents=True)

@@ -11,7 +11,6 @@ import pytest
 
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import every_ping_answered
-from tests.toolkit.tunnel import TunnelHost
 from weavemesh.agent.cleanup import remove_everything
 from weavemesh.base.errors import UserError
 from weavemesh.linux.wireguard.device import DeviceError
@@ -21,7 +20,7 @@ from weavemesh.tunnel.apply import Kernel
 pytestmark = [pytest.mark.root, pytest.mark.parametrize("datapath", ["userspace"], indirect=True)]
 
 
-def processes(host: TunnelHost) -> list[int]:
+def processes(host):
     """The running wireguard-go processes of the host's interface."""
     found = []
     for folder in Path("/proc").iterdir():
@@ -35,11 +34,11 @@ def processes(host: TunnelHost) -> list[int]:
     return found
 
 
-def socket_path(host: TunnelHost) -> Path:
+def socket_path(host):
     return SOCKET_FOLDER / f"{host.interface}.sock"
 
 
-def test_the_process_has_its_own_session_and_no_secrets_or_pipes(ends: tuple[TunnelHost, ...]) -> None:
+def test_the_process_has_its_own_session_and_no_secrets_or_pipes(ends):
     one, two = ends
     os.environ["WEAVEMESH_SECRET"] = "not for others"
     try:
@@ -53,7 +52,7 @@ def test_the_process_has_its_own_session_and_no_secrets_or_pipes(ends: tuple[Tun
     assert {os.readlink(f"/proc/{pid}/fd/{number}") for number in range(3)} == {"/dev/null"}
 
 
-def test_the_process_outlives_a_killed_agent_and_is_used_again(ends: tuple[TunnelHost, ...]) -> None:
+def test_the_process_outlives_a_killed_agent_and_is_used_again(ends):
     one, two = ends
     two.join(one)
     program = (
@@ -73,7 +72,7 @@ def test_the_process_outlives_a_killed_agent_and_is_used_again(ends: tuple[Tunne
     assert one.answers("10.34.0.1")
 
 
-def test_a_killed_process_is_started_again_by_the_next_apply(ends: tuple[TunnelHost, ...]) -> None:
+def test_a_killed_process_is_started_again_by_the_next_apply(ends):
     one, two = ends
     desired = one.join(two)
     two.join(one)
@@ -90,7 +89,7 @@ def test_a_killed_process_is_started_again_by_the_next_apply(ends: tuple[TunnelH
     assert one.answers("10.34.0.1")
 
 
-def test_a_device_without_its_socket_is_created_again(ends: tuple[TunnelHost, ...]) -> None:
+def test_a_device_without_its_socket_is_created_again(ends):
     one, two = ends
     desired = one.join(two)
     two.join(one)
@@ -100,7 +99,7 @@ def test_a_device_without_its_socket_is_created_again(ends: tuple[TunnelHost, ..
     assert one.answers("10.34.0.1")
 
 
-def test_the_socket_of_another_namespace_is_left_alone(ends: tuple[TunnelHost, ...]) -> None:
+def test_the_socket_of_another_namespace_is_left_alone(ends):
     one, two = ends
     one.join(two)
     two.interface = one.interface
@@ -114,9 +113,7 @@ def test_the_socket_of_another_namespace_is_left_alone(ends: tuple[TunnelHost, .
         two.join(one)
 
 
-def test_a_process_that_hangs_is_reported_and_not_replaced(
-    ends: tuple[TunnelHost, ...], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_process_that_hangs_is_reported_and_not_replaced(ends, monkeypatch):
     one, two = ends
     desired = one.join(two)
     (pid,) = processes(one)
@@ -132,7 +129,7 @@ def test_a_process_that_hangs_is_reported_and_not_replaced(
     assert processes(one) == [pid]
 
 
-def test_a_failed_start_is_reported_with_the_reason(ends: tuple[TunnelHost, ...], tmp_path: Path) -> None:
+def test_a_failed_start_is_reported_with_the_reason(ends, tmp_path):
     one, two = ends
     program = tmp_path / "wireguard-go"
     program.write_text("#!/bin/sh\necho 'no tun for you' >&2\nexit 1\n")
@@ -144,7 +141,7 @@ def test_a_failed_start_is_reported_with_the_reason(ends: tuple[TunnelHost, ...]
     assert problem.code == "tunnel-device-failed" and "no tun for you" in problem.sentence
 
 
-def test_without_any_wireguard_the_remedy_is_reported(ends: tuple[TunnelHost, ...], tmp_path: Path) -> None:
+def test_without_any_wireguard_the_remedy_is_reported(ends, tmp_path):
     one, _ = ends
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", str(tmp_path))
@@ -152,21 +149,21 @@ def test_without_any_wireguard_the_remedy_is_reported(ends: tuple[TunnelHost, ..
             one.call_async(lambda: _open(one))
 
 
-async def _open(one: TunnelHost) -> None:
+async def _open(one):
     kernel = await Kernel.open(interface=one.interface, datapath="userspace")
     await kernel.close()
 
 
-def test_without_a_process_there_is_no_wait(ends: tuple[TunnelHost, ...]) -> None:
+def test_without_a_process_there_is_no_wait(ends):
     one, _ = ends
 
-    async def wait() -> bool:
+    async def wait():
         return await Userspace(one.interface).wait_until_gone()
 
     assert one.call_async(wait) is False
 
 
-def test_a_restart_of_the_agent_loses_no_packet(ends: tuple[TunnelHost, ...]) -> None:
+def test_a_restart_of_the_agent_loses_no_packet(ends):
     one, two = ends
     one.join(two)
     two.join(one)
@@ -178,7 +175,7 @@ def test_a_restart_of_the_agent_loses_no_packet(ends: tuple[TunnelHost, ...]) ->
     assert processes(one) == before
 
 
-def test_the_reason_of_a_refusal_is_reported(ends: tuple[TunnelHost, ...]) -> None:
+def test_the_reason_of_a_refusal_is_reported(ends):
     one, two = ends
     one.join(two)
     with one.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as other_program:

@@ -2,14 +2,13 @@
 
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv6Address, ip_network
 
 import pytest
 
-from tests.toolkit.tunnel import PRESHARED, TunnelHost
+from tests.toolkit.tunnel import PRESHARED
 from tests.unit.weavemesh.tunnel.overlay_sample import endpoint, public_key
-from weavemesh.base.types import Endpoint, IPNetwork
+from weavemesh.base.types import Endpoint
 from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, SetPeer
 from weavemesh.linux.wireguard.kernel import ALLOWED_IPS_MAX, KernelWireGuard
 from weavemesh.tunnel.diff import NO_PRESHARED_KEY
@@ -18,12 +17,12 @@ pytestmark = [pytest.mark.root, pytest.mark.parametrize("datapath", ["kernel"], 
 
 
 @pytest.fixture
-def host(ends: tuple[TunnelHost, ...]) -> TunnelHost:
+def host(ends):
     return ends[0]
 
 
-def play(host: TunnelHost, scenario: Callable[[KernelWireGuard], Awaitable[None]]) -> None:
-    async def main() -> None:
+def play(host, scenario):
+    async def main():
         device = KernelWireGuard(host.interface)
         await device.create()
         await scenario(device)
@@ -31,18 +30,18 @@ def play(host: TunnelHost, scenario: Callable[[KernelWireGuard], Awaitable[None]
     host.call_async(main)
 
 
-def networks(count: int) -> tuple[IPNetwork, ...]:
+def networks(count):
     return tuple(ip_network(f"10.{40 + number // 256}.{number % 256}.0/24") for number in range(count))
 
 
-def change(number: int, allowed_ips: tuple[IPNetwork, ...] = (), *, exists: bool = False) -> SetPeer:
+def change(number, allowed_ips=(), *, exists=False):
     return SetPeer(public_key(number), exists, None, None, allowed_ips)
 
 
-def test_the_allowed_ips_of_a_peer_can_need_several_messages(host: TunnelHost) -> None:
+def test_the_allowed_ips_of_a_peer_can_need_several_messages(host):
     many = networks(6 * ALLOWED_IPS_MAX + 1)
 
-    async def scenario(device: KernelWireGuard) -> None:
+    async def scenario(device):
         await device.configure(private_key=host.private_key, listen_port=6783)
         for number in (1, 2, 3):
             await device.set_peers([change(number)])
@@ -62,8 +61,8 @@ def test_the_allowed_ips_of_a_peer_can_need_several_messages(host: TunnelHost) -
     play(host, scenario)
 
 
-def test_an_allowed_ip_has_one_peer_at_a_time(host: TunnelHost) -> None:
-    async def scenario(device: KernelWireGuard) -> None:
+def test_an_allowed_ip_has_one_peer_at_a_time(host):
+    async def scenario(device):
         await device.set_peers([change(1, networks(2))])
         await device.set_peers([change(2, networks(1))])
         found = {peer.public_key: peer.allowed_ips for peer in (await device.read()).peers}
@@ -72,8 +71,8 @@ def test_an_allowed_ip_has_one_peer_at_a_time(host: TunnelHost) -> None:
     play(host, scenario)
 
 
-def test_a_change_does_not_add_a_removed_peer_again(host: TunnelHost) -> None:
-    async def scenario(device: KernelWireGuard) -> None:
+def test_a_change_does_not_add_a_removed_peer_again(host):
+    async def scenario(device):
         await device.set_peers([change(1, networks(1), exists=True)])
         await device.remove_peer(public_key(1))
         assert (await device.read()).peers == ()
@@ -81,8 +80,8 @@ def test_a_change_does_not_add_a_removed_peer_again(host: TunnelHost) -> None:
     play(host, scenario)
 
 
-def test_many_peers_need_few_requests(host: TunnelHost) -> None:
-    async def scenario(device: KernelWireGuard) -> None:
+def test_many_peers_need_few_requests(host):
+    async def scenario(device):
         changes = [SetPeer(public_key(number), False, PRESHARED, endpoint(1), ()) for number in range(1, 1001)]
         await device.set_peers(changes)
         assert device.requests <= 10
@@ -91,10 +90,10 @@ def test_many_peers_need_few_requests(host: TunnelHost) -> None:
     play(host, scenario)
 
 
-def test_preshared_keys_and_endpoints_are_set_kept_and_removed(host: TunnelHost) -> None:
+def test_preshared_keys_and_endpoints_are_set_kept_and_removed(host):
     endpoint6 = Endpoint(IPv6Address("2001:db8::1"), 6783)
 
-    async def scenario(device: KernelWireGuard) -> None:
+    async def scenario(device):
         await device.set_peers([SetPeer(public_key(1), False, PRESHARED, endpoint(1), ())])
         await device.set_peers([SetPeer(public_key(2), False, None, endpoint6, ())])
         await device.set_peers([change(1, networks(1), exists=True)])
@@ -107,8 +106,8 @@ def test_preshared_keys_and_endpoints_are_set_kept_and_removed(host: TunnelHost)
     play(host, scenario)
 
 
-def test_simultaneous_requests_get_their_own_answers(host: TunnelHost) -> None:
-    async def scenario(device: KernelWireGuard) -> None:
+def test_simultaneous_requests_get_their_own_answers(host):
+    async def scenario(device):
         await asyncio.gather(
             *(device.set_peers([change(number)]) for number in range(1, 200)), device.read(), device.read()
         )
@@ -117,7 +116,7 @@ def test_simultaneous_requests_get_their_own_answers(host: TunnelHost) -> None:
     play(host, scenario)
 
 
-def test_each_peer_decrypts_in_its_own_kernel_thread(host: TunnelHost) -> None:
+def test_each_peer_decrypts_in_its_own_kernel_thread(host):
     """The kernel refuses this for a device without peers."""
     program = (
         "import asyncio, sys\n"
@@ -137,8 +136,8 @@ def test_each_peer_decrypts_in_its_own_kernel_thread(host: TunnelHost) -> None:
     assert host.run("cat", threaded).stdout == "1\n"
 
 
-def test_an_error_has_the_message_of_the_kernel(host: TunnelHost) -> None:
-    async def scenario(device: KernelWireGuard) -> None:
+def test_an_error_has_the_message_of_the_kernel(host):
+    async def scenario(device):
         host.run("ip", "link", "del", host.interface)
         with pytest.raises(DeviceError, match="No such device"):
             await device.read()

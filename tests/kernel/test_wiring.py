@@ -8,9 +8,9 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 import pytest
 
-from tests.toolkit.lab import Machine, Pod
+from tests.toolkit.lab import Pod
 from weavemesh.pods import wiring as pods_wiring
-from weavemesh.pods.model import DEFAULT_ROUTES, AttachmentSpec, PodAddress, PodLink, WiredPod, host_ifname, pod_mac
+from weavemesh.pods.model import DEFAULT_ROUTES, AttachmentSpec, PodAddress, PodLink, host_ifname, pod_mac
 
 pytestmark = pytest.mark.root
 
@@ -20,37 +20,37 @@ NAME = host_ifname("net/c1/eth0")
 
 
 @pytest.fixture
-def container(machine: Machine) -> Pod:
+def container(machine):
     """A network namespace on a host that forwards, without any agent."""
     machine.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
     machine.ip("netns", "add", "pod")
     return Pod(machine, "pod")
 
 
-def attach(container: Pod, **changes: object) -> WiredPod:
-    known: dict[str, object] = {"ifname": "eth0", "mtu": 1380, "mesh": MESH, **changes}
+def attach(container, **changes):
+    known = {"ifname": "eth0", "mtu": 1380, "mesh": MESH, **changes}
     with container.netns.open() as netns:
-        order = AttachmentSpec("net/c1/eth0", netns.fileno(), **known)  # type: ignore[arg-type]  # the test's own keywords
+        order = AttachmentSpec("net/c1/eth0", netns.fileno(), **known)  # the test's own keywords
         return container.machine.call(lambda: pods_wiring.attach(order, FIRST))
 
 
-def check(container: Pod) -> tuple[str, ...]:
+def check(container):
     with container.netns.open() as netns:
         return container.machine.call(lambda: pods_wiring.check("net/c1/eth0", netns.fileno(), "eth0", FIRST))
 
 
-def ip(container: Pod, *words: str) -> str:
+def ip(container, *words):
     return container.run("ip", *words).stdout
 
 
-def test_a_pod_without_a_default_route_gets_one(container: Pod) -> None:
+def test_a_pod_without_a_default_route_gets_one(container):
     wired = attach(container)
     assert wired.routes == DEFAULT_ROUTES
     assert "default via 169.254.1.1" in ip(container, "route")
     assert "10.32.0.0/12" not in ip(container, "route")
 
 
-def test_an_existing_default_route_is_kept_and_the_mesh_gets_a_route(container: Pod) -> None:
+def test_an_existing_default_route_is_kept_and_the_mesh_gets_a_route(container):
     ip(container, "link", "add", "other", "type", "veth", "peer", "name", "far")
     ip(container, "link", "set", "other", "up")
     ip(container, "route", "add", "default", "dev", "other")
@@ -61,7 +61,7 @@ def test_an_existing_default_route_is_kept_and_the_mesh_gets_a_route(container: 
     assert "default via fe80::1" in ip(container, "-6", "route")
 
 
-def test_a_pod_can_have_only_a_route_to_the_mesh_and_its_own_mac(container: Pod) -> None:
+def test_a_pod_can_have_only_a_route_to_the_mesh_and_its_own_mac(container):
     wired = attach(container, is_default=False, mac="02:00:00:00:00:07", ifname="mesh0")
     assert (wired.routes, wired.mac) == (MESH, "02:00:00:00:00:07")
     assert "02:00:00:00:00:07" in ip(container, "link", "show", "mesh0")
@@ -69,7 +69,7 @@ def test_a_pod_can_have_only_a_route_to_the_mesh_and_its_own_mac(container: Pod)
     assert "default" not in ip(container, "route")
 
 
-def test_detaching_removes_the_interface_and_its_routes(container: Pod) -> None:
+def test_detaching_removes_the_interface_and_its_routes(container):
     attach(container)
     assert check(container) == ()
     assert container.machine.call(lambda: pods_wiring.detach(NAME)) is True
@@ -80,13 +80,13 @@ def test_detaching_removes_the_interface_and_its_routes(container: Pod) -> None:
     assert container.machine.call(lambda: pods_wiring.list_pod_links({})) == {}
 
 
-def test_the_interfaces_get_no_other_address(container: Pod) -> None:
+def test_the_interfaces_get_no_other_address(container):
     attach(container)
     assert "inet" not in container.machine.ip("address", "show", NAME)
     assert "fe80" not in ip(container, "address", "show", "eth0")
 
 
-def test_links_are_found_with_their_idents_and_labels(container: Pod) -> None:
+def test_links_are_found_with_their_idents_and_labels(container):
     attach(container, label="shop/web")
     container.machine.ip("link", "add", "wmv0123456789", "type", "veth", "peer", "name", "wmvother")
     wiring = pods_wiring.PodWiring()

@@ -1,7 +1,6 @@
 """A cluster for each test module, with and without weavemesh."""
 
 import os
-from collections.abc import Generator, Iterator
 
 import pytest
 
@@ -12,7 +11,7 @@ from tests.kubernetes.product import Mesh
 
 
 @pytest.fixture(scope="session")
-def _can_run() -> None:
+def _can_run():
     """Skip or fail if this machine cannot run a cluster."""
     if os.geteuid() != 0:
         pytest.skip("needs root: network namespaces")
@@ -25,14 +24,14 @@ def _can_run() -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster(_can_run: None) -> Iterator[Cluster]:
+def cluster(_can_run):
     """Three nodes that have no network for pods yet."""
     with Cluster(NODES, name=cluster_name(), images=[project_image()]) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
-def mesh(cluster: Cluster) -> Mesh:
+def mesh(cluster):
     """weavemesh on all nodes of the cluster, ready."""
     mesh = Mesh(cluster)
     mesh.install()
@@ -42,7 +41,7 @@ def mesh(cluster: Cluster) -> Mesh:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+def pytest_runtest_makereport(item):
     """Add the logs of the agents to the report of a failed test."""
     report = yield
     mesh = getattr(item, "funcargs", {}).get("mesh")

@@ -1,9 +1,6 @@
 """A cluster in two clouds behind NATs: all pods reach each other, and all traffic between the clouds is encrypted."""
 
-from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
 
 import dpkt
 import pytest
@@ -33,19 +30,19 @@ class Clouds:
     kinds: tuple[NatKind, NatKind]
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self):
         return self.mesh.cluster
 
-    def path(self, node: str, other: str) -> tuple[str | None, str, str]:
+    def path(self, node, other):
         """The path between two nodes, the state of the tunnel, and why the path is not direct."""
-        peers: list[dict[str, Any]] = self.mesh.status(node)["peers"]
+        peers = self.mesh.status(node)["peers"]
         nicknames = {peer["name"]: peer["nickname"] for peer in peers}
         for peer in peers:
             if peer["nickname"] == other:
                 return nicknames.get(peer["via"], peer["via"]), peer["tunnel"], peer["why_not_direct"] or ""
         return None, "none", ""
 
-    def wait_for_path(self, one: str, other: str, *, via: str) -> None:
+    def wait_for_path(self, one, other, *, via):
         """Wait until both nodes use this path, and it works."""
         wait_until(
             lambda: self.path(one, other)[:2] == self.path(other, one)[:2] == (via, "live"),
@@ -55,7 +52,7 @@ class Clouds:
 
 
 @pytest.fixture(scope="module", params=CLOUDS, ids="+".join)
-def clouds(_can_run: None, request: pytest.FixtureRequest) -> Iterator[Clouds]:
+def clouds(_can_run, request):
     with Cluster(NODES, name=cluster_name(), images=[project_image()], clouds=request.param) as cluster:
         mesh = Mesh(cluster)
         install_from_behind_a_router(mesh)
@@ -64,7 +61,7 @@ def clouds(_can_run: None, request: pytest.FixtureRequest) -> Iterator[Clouds]:
         yield Clouds(mesh, start_pods(cluster, web("far"), service("far")), request.param)
 
 
-def install_from_behind_a_router(mesh: Mesh) -> None:
+def install_from_behind_a_router(mesh):
     """Start the public node last, so that a node behind a NAT creates the mesh."""
     public = mesh.cluster.nodes[PUBLIC].services
     public.stop("kubelet")
@@ -75,22 +72,22 @@ def install_from_behind_a_router(mesh: Mesh) -> None:
 
 
 @pytest.fixture
-def mesh(clouds: Clouds) -> Mesh:
+def mesh(clouds):
     return clouds.mesh
 
 
-def test_every_pod_reaches_every_pod(clouds: Clouds) -> None:
+def test_every_pod_reaches_every_pod(clouds):
     assert {pod.node for pod in clouds.pods} == set(clouds.cluster.nodes)
     assert not unanswered(clouds.pods, [pod.address for pod in clouds.pods])
 
 
-def test_services_work_between_clouds(clouds: Clouds) -> None:
+def test_services_work_between_clouds(clouds):
     address = clouds.cluster.kubectl("get", "service", "far", "-o", "jsonpath={.spec.clusterIP}")
     for pod in clouds.pods:
         wait_until_service(pod, address, {one.name for one in clouds.pods})
 
 
-def test_the_status_says_which_paths_are_direct_and_why_others_are_not(clouds: Clouds) -> None:
+def test_the_status_says_which_paths_are_direct_and_why_others_are_not(clouds):
     assert [site.router.name for name in ("n2", "n4") if (site := clouds.cluster.site_of(name))] == ["cloud1"] * 2
     between = "direct" if is_direct_possible(*clouds.kinds) else PUBLIC
     for one, other, via in (
@@ -106,12 +103,12 @@ def test_the_status_says_which_paths_are_direct_and_why_others_are_not(clouds: C
     assert "n3" in clouds.mesh.run("n2", "why", "n3")
 
 
-def test_kubectl_reaches_pods_behind_nats(clouds: Clouds) -> None:
+def test_kubectl_reaches_pods_behind_nats(clouds):
     for pod in clouds.pods:
         assert clouds.cluster.kubectl("exec", pod.name, "--", "hostname").strip() == pod.name
 
 
-def test_there_is_no_plaintext_between_the_clouds(clouds: Clouds, tmp_path: Path) -> None:
+def test_there_is_no_plaintext_between_the_clouds(clouds, tmp_path):
     """Between the clouds there are only packets of the mesh and TLS of the control plane."""
     assert clouds.cluster.internet is not None
     core = clouds.cluster.internet.core
@@ -129,7 +126,7 @@ def test_there_is_no_plaintext_between_the_clouds(clouds: Clouds, tmp_path: Path
     assert not [ports for ports in tcp_ports(seen) if ports.isdisjoint({PORT, API_PORT})]
 
 
-def tcp_ports(seen: Capture) -> set[frozenset[int]]:
+def tcp_ports(seen):
     """Both ports of each captured TCP connection: a NAT may give a client any port."""
     packets = [dpkt.ethernet.Ethernet(frame).data for frame in seen.frames()]
     segments = [packet.data for packet in packets if isinstance(getattr(packet, "data", None), dpkt.tcp.TCP)]

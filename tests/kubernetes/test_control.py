@@ -1,6 +1,5 @@
 """The test cluster itself, with a plain bridge instead of weavemesh."""
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,18 +9,18 @@ from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import clusters_folder
 from tests.kubernetes.node import is_running
 from tests.kubernetes.pod import start_pods, unanswered, web
-from tests.toolkit.lab import CGROUPS, Machine
+from tests.toolkit.lab import CGROUPS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
-def bare(_can_run: None) -> Iterator[Cluster]:
+def bare(_can_run):
     with Cluster(2, name=cluster_name()) as cluster:
         yield cluster
 
 
-def test_nodes_wait_for_a_network_and_the_cluster_is_removed_completely(bare: Cluster) -> None:
+def test_nodes_wait_for_a_network_and_the_cluster_is_removed_completely(bare):
     messages = bare.kubectl("get", "nodes", "-o", "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].message}")
     assert messages.count("cni plugin not initialized") == 2
     install_bridge(bare)
@@ -29,7 +28,7 @@ def test_nodes_wait_for_a_network_and_the_cluster_is_removed_completely(bare: Cl
     pods = start_pods(bare, web("web"))
     assert not unanswered(pods, [pod.address for pod in pods])
     assert pods[0].name == bare.kubectl("exec", pods[0].name, "--", "hostname").strip()
-    machines: list[Machine] = [bare.control.machine, *(node.machine for node in bare.nodes.values())]
+    machines = [bare.control.machine, *(node.machine for node in bare.nodes.values())]
     bare.__exit__()
     assert not [machine.name for machine in machines if is_running(machine.init_pid)]
     assert not is_running(pods[0].pid)

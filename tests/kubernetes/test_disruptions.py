@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 
 from tests.kubernetes.direct import made_directly
-from tests.kubernetes.pod import RunningPod, start_pods, web
-from tests.kubernetes.product import NAMESPACE, Mesh
+from tests.kubernetes.pod import start_pods, web
+from tests.kubernetes.product import NAMESPACE
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
 
@@ -19,7 +19,7 @@ DOWN_S = 60.0
 
 
 @pytest.fixture(scope="module")
-def web_pods(mesh: Mesh) -> list[RunningPod]:
+def web_pods(mesh):
     """A pod on each node. All of them have reached each other."""
     pods = start_pods(mesh.cluster, web("steady"))
     for one in pods:
@@ -28,14 +28,14 @@ def web_pods(mesh: Mesh) -> list[RunningPod]:
     return pods
 
 
-def flow(pods: list[RunningPod]) -> Pings:
+def flow(pods):
     """A hundred pings per second from a pod on n1 to one on n2."""
     one = next(pod for pod in pods if pod.node == "n1")
     other = next(pod for pod in pods if pod.node == "n2")
     return Pings(one, other.address)
 
 
-def test_a_rolling_update_loses_no_packet(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_a_rolling_update_loses_no_packet(mesh, web_pods):
     before = {name: mesh.agent_pod(name) for name in mesh.cluster.nodes}
     with flow(web_pods) as pings:
         wait_until(lambda: True, seconds=1, what="the first pings")
@@ -47,7 +47,7 @@ def test_a_rolling_update_loses_no_packet(mesh: Mesh, web_pods: list[RunningPod]
     assert pings.answers() and pings.lost_since_mark() == 0
 
 
-def test_a_killed_agent_loses_no_packet_and_starts_again(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_a_killed_agent_loses_no_packet_and_starts_again(mesh, web_pods):
     machine = mesh.cluster.nodes["n2"].machine
     killed = mesh.agent_pid("n2")
     with flow(web_pods) as pings:
@@ -59,11 +59,11 @@ def test_a_killed_agent_loses_no_packet_and_starts_again(mesh: Mesh, web_pods: l
     wait_until(lambda: mesh.status("n2")["ok"], seconds=30, what="the node to be well")
 
 
-def test_the_agent_replaces_a_deleted_wireguard_pod(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_the_agent_replaces_a_deleted_wireguard_pod(mesh, web_pods):
     """The agent runs wireguard-go itself until the next pod does."""
     machine = mesh.cluster.nodes["n2"].machine
 
-    def processes() -> list[int]:
+    def processes():
         return machine.processes("wireguard-go --foreground")
 
     before = wait_until(processes, seconds=30, what="the pod that runs wireguard-go")
@@ -77,7 +77,7 @@ def test_the_agent_replaces_a_deleted_wireguard_pod(mesh: Mesh, web_pods: list[R
     wait_until(lambda: mesh.status("n2")["ok"], seconds=30, what="the node to be well")
 
 
-def test_everything_works_without_the_api_server(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_everything_works_without_the_api_server(mesh, web_pods):
     """Pods stay connected, a killed agent starts again, and new pods get addresses."""
     control, node = mesh.cluster.control, mesh.cluster.nodes["n2"]
     with flow(web_pods) as pings:
@@ -101,7 +101,7 @@ def test_everything_works_without_the_api_server(mesh: Mesh, web_pods: list[Runn
     assert pings.answers() and pings.lost_since_mark() == 0
 
 
-def _restarted(mesh: Mesh, node: str, killed: int) -> bool:
+def _restarted(mesh, node, killed):
     """Whether a new agent is ready. This does not need the API server."""
     machine = mesh.cluster.nodes[node].machine
     pids = machine.processes("weavemesh kubernetes agent$")

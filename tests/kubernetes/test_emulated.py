@@ -2,19 +2,16 @@
 
 import json
 import time
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from pathlib import Path
-from typing import Any
 
 import pytest
 
 from deploy.demo.capture import Capture
 from tests.kubernetes.cluster import NODES
-from tests.kubernetes.emulated import EmulatedNode, emulated_node
-from tests.kubernetes.pod import RunningPod, apply, service, start_pods, unanswered, wait_until_service, web
-from tests.kubernetes.product import NAMESPACE, Mesh
+from tests.kubernetes.emulated import emulated_node
+from tests.kubernetes.pod import apply, service, start_pods, unanswered, wait_until_service, web
+from tests.kubernetes.product import NAMESPACE
 from tests.toolkit.lab import LabError, wait_until
 from tests.toolkit.nat import PORT
 from tests.toolkit.pings import Pings
@@ -32,7 +29,7 @@ class MachineHangs(LabError):
 
 
 @pytest.fixture(scope="module")
-def stock(mesh: Mesh) -> Iterator[EmulatedNode]:
+def stock(mesh):
     """An emulated node that has joined the mesh. If its machine hangs, it is replaced once."""
     with ExitStack() as stack:
         try:
@@ -44,7 +41,7 @@ def stock(mesh: Mesh) -> Iterator[EmulatedNode]:
 
 
 @pytest.fixture(scope="module")
-def near(mesh: Mesh, stock: EmulatedNode) -> list[RunningPod]:
+def near(mesh, stock):
     """A pod on each of the other nodes."""
     assert stock
     names = list(mesh.cluster.nodes)
@@ -52,12 +49,12 @@ def near(mesh: Mesh, stock: EmulatedNode) -> list[RunningPod]:
 
 
 @pytest.fixture(scope="module")
-def far(mesh: Mesh, stock: EmulatedNode) -> list[tuple[str, str]]:
+def far(mesh, stock):
     """Names and addresses of two pods on the emulated node."""
     assert stock
     apply(mesh.cluster, web("far", replicas=2, node=NAME), service("far"))
 
-    def running() -> list[tuple[str, str]]:
+    def running():
         items = json.loads(mesh.cluster.kubectl("get", "pods", "-l", "app=far", "-o", "json"))["items"]
         found = [(item["metadata"]["name"], item["status"].get("podIP", "")) for item in items if _is_ready(item)]
         return found if len(found) == 2 else []
@@ -65,7 +62,7 @@ def far(mesh: Mesh, stock: EmulatedNode) -> list[tuple[str, str]]:
     return wait_until(running, seconds=TIMEOUT_S, what="two pods to run there")
 
 
-def test_the_node_uses_wireguard_of_its_kernel(mesh: Mesh, stock: EmulatedNode) -> None:
+def test_the_node_uses_wireguard_of_its_kernel(mesh, stock):
     assert stock
     status = status_of(mesh)
     assert status["encryption"]["datapath"] == "kernel" and status["ok"]
@@ -75,7 +72,7 @@ def test_the_node_uses_wireguard_of_its_kernel(mesh: Mesh, stock: EmulatedNode) 
     assert others == {"userspace (wireguard-go)"}
 
 
-def test_apparmor_confines_the_agent(mesh: Mesh, stock: EmulatedNode) -> None:
+def test_apparmor_confines_the_agent(mesh, stock):
     """The runtime uses this AppArmor profile for all containers that are not privileged."""
     assert stock
     show = "print(open('/proc/1/attr/current').read())"
@@ -83,16 +80,14 @@ def test_apparmor_confines_the_agent(mesh: Mesh, stock: EmulatedNode) -> None:
     assert profile.strip() == "cri-containerd.apparmor.d (enforce)"
 
 
-def test_the_wireguard_pod_is_idle(mesh: Mesh, stock: EmulatedNode) -> None:
+def test_the_wireguard_pod_is_idle(mesh, stock):
     assert stock
     select = (f"--field-selector=spec.nodeName={NAME}", "-l", "app.kubernetes.io/component=wireguard", "-o", "name")
     (pod,) = mesh.cluster.kubectl("-n", NAMESPACE, "get", "pods", *select).split()
     assert "so this pod has nothing to do" in mesh.cluster.kubectl("-n", NAMESPACE, "logs", pod)
 
 
-def test_pods_on_the_node_and_all_others_reach_each_other(
-    mesh: Mesh, stock: EmulatedNode, near: list[RunningPod], far: list[tuple[str, str]], tmp_path: Path
-) -> None:
+def test_pods_on_the_node_and_all_others_reach_each_other(mesh, stock, near, far, tmp_path):
     """All packets between the node and the others are encrypted."""
     others = [pod.address for pod in near] + [address for _, address in far]
     with Capture(mesh.cluster.control.machine, stock.wire, tmp_path) as seen:
@@ -105,12 +100,12 @@ def test_pods_on_the_node_and_all_others_reach_each_other(
     assert verdict.wireguard > 0 and verdict.marker == 0 and seen.markers(MARKER[4:]) == 0
 
 
-def test_a_service_reaches_pods_on_the_node(mesh: Mesh, near: list[RunningPod], far: list[tuple[str, str]]) -> None:
+def test_a_service_reaches_pods_on_the_node(mesh, near, far):
     address = mesh.cluster.kubectl("get", "service", "far", "-o", "jsonpath={.spec.clusterIP}")
     wait_until_service(near[0], address, {name for name, _ in far})
 
 
-def test_replacing_the_agent_loses_no_packet(mesh: Mesh, near: list[RunningPod], far: list[tuple[str, str]]) -> None:
+def test_replacing_the_agent_loses_no_packet(mesh, near, far):
     """The tunnels in the kernel need no process."""
     before = mesh.agent_pod(NAME)
     assert near[0].answers(far[0][1], seconds=10)
@@ -123,14 +118,14 @@ def test_replacing_the_agent_loses_no_packet(mesh: Mesh, near: list[RunningPod],
     assert pings.answers() and pings.lost_since_mark() == 0
 
 
-def status_of(mesh: Mesh) -> Any:
+def status_of(mesh):
     """The decoded output of `weavemesh status --json` on the emulated node; empty if the agent does not answer."""
     output = mesh.run(NAME, "status", "--json", check=False)
     return json.loads(output) if output.startswith("{") else {}
 
 
 @contextmanager
-def _in_mesh(mesh: Mesh) -> Iterator[EmulatedNode]:
+def _in_mesh(mesh):
     """Run an emulated node, and wait until it is in the mesh. MachineHangs or LabError, with its console output."""
     with emulated_node(mesh.cluster, NAME) as node:
         try:
@@ -143,11 +138,11 @@ def _in_mesh(mesh: Mesh) -> Iterator[EmulatedNode]:
         yield node
 
 
-def _is_in_mesh(mesh: Mesh, node: EmulatedNode) -> bool:
+def _is_in_mesh(mesh, node):
     node.check()
     return bool(mesh.agent_pod(NAME)) and bool(status_of(mesh).get("ok"))
 
 
-def _is_ready(item: dict[str, Any]) -> bool:
+def _is_ready(item):
     states = item["status"].get("containerStatuses", [])
     return bool(states) and all(one["ready"] for one in states)

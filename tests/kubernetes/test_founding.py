@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.kubernetes.product import Mesh
 from tests.kubernetes.reset import forget_everything
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -10,7 +9,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 TIMES = 3
 
 
-def test_agents_that_start_at_the_same_time_create_one_mesh(mesh: Mesh) -> None:
+def test_agents_that_start_at_the_same_time_create_one_mesh(mesh):
     found = []
     for _ in range(TIMES):
         forget_everything(mesh)

@@ -1,7 +1,7 @@
 """The guides' commands for Kubernetes work by the letter. The tests share one cluster, in the order of its life."""
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 
 import pytest
@@ -9,13 +9,13 @@ import pytest
 from tests.guides.guide import Guide
 from tests.guides.hosts import install, ssh_server
 from tests.guides.terminal import HOME, Terminal
-from tests.kubernetes.cluster import NODES, Cluster
+from tests.kubernetes.cluster import NODES
 from tests.kubernetes.image import BOX
 from tests.kubernetes.pod import apply, pods_of
 from tests.kubernetes.product import NAMESPACE, Mesh
 from tests.kubernetes.reset import wait_until_clean
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -25,7 +25,7 @@ Section = Callable[..., Guide]
 
 
 @pytest.fixture(scope="module")
-def laptop(cluster: Cluster) -> Machine:
+def laptop(cluster):
     """The administrator's machine, with kubectl."""
     machine = cluster.add_host("laptop")
     install({machine: "10.200.0.100"})
@@ -35,11 +35,11 @@ def laptop(cluster: Cluster) -> Machine:
 
 
 @pytest.fixture
-def section(cluster: Cluster, laptop: Machine) -> Iterator[Section]:
+def section(cluster, laptop):
     """Gives the blocks under a heading, or those with these numbers. The test must use all their commands."""
-    guides: list[Guide] = []
+    guides = []
 
-    def read(page: str, heading: str, *numbers: int) -> Guide:
+    def read(page, heading, *numbers):
         chosen = [block for block in blocks(page, heading) if not numbers or block.number in numbers]
         guides.append(Guide(chosen, cluster.lab, host=laptop.name))
         return guides[-1]
@@ -49,7 +49,7 @@ def section(cluster: Cluster, laptop: Machine) -> Iterator[Section]:
         guide.assert_finished()
 
 
-def test_getting_started_and_uninstalling(section: Section, cluster: Cluster) -> None:
+def test_getting_started_and_uninstalling(section, cluster):
     guide = section("docs/getting-started.md", "Kubernetes")
     guide.run("rollout status")
     assert "all is well" in guide.repeat("weavemesh status")
@@ -57,7 +57,7 @@ def test_getting_started_and_uninstalling(section: Section, cluster: Cluster) ->
     wait_until_clean(Mesh(cluster))
 
 
-def test_installing(section: Section, cluster: Cluster) -> None:
+def test_installing(section, cluster):
     """The second block is for Kubernetes 1.30 and newer."""
     has_policies = "validatingadmissionpolicies" in cluster.kubectl("api-resources")
     guide = section(PAGE, "Install", *(() if has_policies else (1, 3)))
@@ -69,7 +69,7 @@ def test_installing(section: Section, cluster: Cluster) -> None:
     section(PAGE, "Webhooks and metrics-server").run()
 
 
-def test_capturing(section: Section, cluster: Cluster, laptop: Machine) -> None:
+def test_capturing(section, cluster, laptop):
     """The pod runs on another node than the agent that kubectl chooses."""
     status = cluster.kubectl(
         "-n", NAMESPACE, "exec", "ds/weavemesh", "--", "weavemesh", "status", "--json", check=False
@@ -93,7 +93,7 @@ def test_capturing(section: Section, cluster: Cluster, laptop: Machine) -> None:
     wait_until(lambda: not machine.processes("tcpdump"), what="the end of the capture")
 
 
-def test_the_map(section: Section, laptop: Machine) -> None:
+def test_the_map(section, laptop):
     guide = section("docs/guides/map.md", "From another machine", 2, 3)
     with guide.running("weavemesh ui") as ui:
         url = ui.wait_for("Ctrl-C").split()[1]
@@ -103,13 +103,13 @@ def test_the_map(section: Section, laptop: Machine) -> None:
     assert "weavemesh-" in guide.run()
 
 
-def test_the_config_map_of_the_dashboard(section: Section, cluster: Cluster) -> None:
+def test_the_config_map_of_the_dashboard(section, cluster):
     cluster.kubectl("create", "namespace", "monitoring")
     section("docs/guides/monitoring.md", "Dashboard").run()
     assert "panels" in cluster.kubectl("-n", "monitoring", "get", "configmap", "-l", "grafana_dashboard", "-o", "yaml")
 
 
-def test_a_host_outside_joins_and_gets_the_next_secret(section: Section, cluster: Cluster, laptop: Machine) -> None:
+def test_a_host_outside_joins_and_gets_the_next_secret(section, cluster, laptop):
     host9 = cluster.add_host("host9")
     install({host9: "10.200.0.101"})
     for machine in (laptop, host9):
@@ -131,7 +131,7 @@ def test_a_host_outside_joins_and_gets_the_next_secret(section: Section, cluster
     host9.weavemesh("down", "--leave")
 
 
-def test_replacing_pods_of_weavemesh(section: Section, cluster: Cluster) -> None:
+def test_replacing_pods_of_weavemesh(section, cluster):
     mesh = Mesh(cluster)
     assert "deleted" in section(PAGE, "Upgrade").run()
     section("docs/guides/compromised-host.md", "Kubernetes", 2).run()
@@ -139,7 +139,7 @@ def test_replacing_pods_of_weavemesh(section: Section, cluster: Cluster) -> None
     mesh.wait_for_peers(NODES)
 
 
-def test_setting_the_endpoint_of_a_node(section: Section, cluster: Cluster) -> None:
+def test_setting_the_endpoint_of_a_node(section, cluster):
     cluster.nodes["n1"].machine.ip("address", "add", "198.51.100.7", "dev", "eth0")
     section(PAGE, "Nodes in several clouds").run()
     targets = partial(cluster.nodes["n2"].machine.weavemesh, "status", "targets", check=False)

@@ -5,12 +5,12 @@ import re
 
 import pytest
 
-from tests.kubernetes.cluster import NODES, Cluster
+from tests.kubernetes.cluster import NODES
 from tests.kubernetes.control import POD_RANGE, SERVICE_RANGE
 from tests.kubernetes.pki import SERVICE_IP
-from tests.kubernetes.pod import RunningPod, apply, pods_of, service, start_pods, unanswered, web
+from tests.kubernetes.pod import apply, pods_of, service, start_pods, unanswered, web
 from tests.kubernetes.product import NAMESPACE, Mesh
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -26,7 +26,7 @@ KUBERNETES_RULE = re.compile(r"KUBE-|CNI-|^#|^COMMIT|^\*")
 
 
 @pytest.fixture(scope="module")
-def firewalls(cluster: Cluster) -> dict[str, str]:
+def firewalls(cluster):
     """Add firewall rules to each node. Returns them as they are before the installation."""
     before = {}
     for name, node in cluster.nodes.items():
@@ -37,21 +37,19 @@ def firewalls(cluster: Cluster) -> dict[str, str]:
 
 
 @pytest.fixture(scope="module")
-def web_pods(firewalls: dict[str, str], mesh: Mesh) -> list[RunningPod]:
+def web_pods(firewalls, mesh):
     assert firewalls
     return start_pods(mesh.cluster, web("all", replicas=12), service("all"))
 
 
-def foreign_rules(machine: Machine) -> str:
+def foreign_rules(machine):
     """All rules except those of weavemesh, kube-proxy and the kubelet."""
     admin = machine.run("nft", "list", "table", "inet", "admin").stdout
     saved = machine.run("iptables-save").stdout
     return admin + "\n".join(line for line in saved.splitlines() if not KUBERNETES_RULE.search(line) and "-A" in line)
 
 
-def test_without_the_secret_the_agents_wait_and_kubectl_describe_says_why(
-    cluster: Cluster, firewalls: dict[str, str]
-) -> None:
+def test_without_the_secret_the_agents_wait_and_kubectl_describe_says_why(cluster, firewalls):
     assert firewalls
     mesh = Mesh(cluster)
     documents = mesh.manifest.split("---\n")
@@ -61,7 +59,7 @@ def test_without_the_secret_the_agents_wait_and_kubectl_describe_says_why(
     cluster.kubectl("delete", "namespace", NAMESPACE)
 
 
-def test_all_nodes_become_ready_in_one_mesh(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_all_nodes_become_ready_in_one_mesh(mesh, web_pods):
     assert web_pods
     rings = mesh.rings()
     assert len(rings) == NODES and len(set(rings.values())) == 1 and all(rings.values())
@@ -73,13 +71,13 @@ def test_all_nodes_become_ready_in_one_mesh(mesh: Mesh, web_pods: list[RunningPo
     assert json.loads(mesh.cluster.kubectl("-n", NAMESPACE, "get", "configmap", "weavemesh", "-o", "json"))["data"]
 
 
-def test_the_status_in_any_agent_pod_shows_the_whole_mesh(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_the_status_in_any_agent_pod_shows_the_whole_mesh(mesh, web_pods):
     status = mesh.cluster.kubectl("-n", NAMESPACE, "exec", "ds/weavemesh", "--", "weavemesh", "status")
     assert "all is well" in status and f"Peers: {NODES}" in status
     assert sum(len(mesh.status(name)["pods"]) for name in mesh.cluster.nodes) == len(web_pods)
 
 
-def test_every_pod_reaches_every_pod_and_every_host(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_every_pod_reaches_every_pod_and_every_host(mesh, web_pods):
     assert {pod.node for pod in web_pods} == set(mesh.cluster.nodes)
     assert len({pod.address for pod in web_pods}) == len(web_pods)
     hosts = [node.address for node in mesh.cluster.nodes.values()]
@@ -87,16 +85,14 @@ def test_every_pod_reaches_every_pod_and_every_host(mesh: Mesh, web_pods: list[R
     assert not unanswered(web_pods, [*(pod.address for pod in web_pods), *hosts, outside])
 
 
-def test_every_pod_reaches_the_api_server_through_its_service(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_every_pod_reaches_the_api_server_through_its_service(mesh, web_pods):
     assert mesh
     for pod in web_pods:
         found = pod.run("openssl", "s_client", "-connect", f"{SERVICE_IP}:443", timeout_s=20)
         assert "kube-apiserver" in found.stdout, f"{pod.name}: {found.stderr}"
 
 
-def test_the_rules_of_other_programs_are_unchanged(
-    mesh: Mesh, firewalls: dict[str, str], web_pods: list[RunningPod]
-) -> None:
+def test_the_rules_of_other_programs_are_unchanged(mesh, firewalls, web_pods):
     assert web_pods
     for name, before in firewalls.items():
         machine = mesh.cluster.nodes[name].machine
@@ -107,11 +103,11 @@ def test_the_rules_of_other_programs_are_unchanged(
         assert "weavemesh" not in machine.run("iptables-save").stdout
 
 
-def test_the_ranges_of_the_cluster_do_not_overlap() -> None:
+def test_the_ranges_of_the_cluster_do_not_overlap():
     assert POD_RANGE == "10.32.0.0/12" and SERVICE_RANGE == "10.96.0.0/16"
 
 
-def test_the_addresses_of_deleted_pods_become_free(mesh: Mesh, web_pods: list[RunningPod]) -> None:
+def test_the_addresses_of_deleted_pods_become_free(mesh, web_pods):
     mesh.cluster.kubectl("scale", "deployment/all", "--replicas=0")
     wait_until(
         lambda: all(mesh.status(name)["pods"] == [] for name in mesh.cluster.nodes),

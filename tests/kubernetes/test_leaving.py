@@ -1,9 +1,7 @@
 """Nodes that are deleted, switched off or replaced, and what happens to their addresses."""
 
 import time
-from collections.abc import Iterator
 from ipaddress import IPv4Network, ip_network
-from typing import Any
 
 import pytest
 
@@ -24,7 +22,7 @@ WHOLE = ip_network("10.32.0.0/12").num_addresses
 
 
 @pytest.fixture
-def mesh(_can_run: None) -> Iterator[Mesh]:
+def mesh(_can_run):
     """A new mesh for each test, because the tests delete nodes."""
     with Cluster(NODES, name=cluster_name(), images=[project_image()]) as cluster:
         mesh = Mesh(cluster)
@@ -37,25 +35,25 @@ def mesh(_can_run: None) -> Iterator[Mesh]:
         yield mesh
 
 
-def peers(mesh: Mesh, node: str) -> dict[str, Any]:
+def peers(mesh, node):
     """The status of all peers by node, from the agent of one node."""
     return {peer["nickname"]: peer for peer in mesh.status(node)["peers"]}
 
 
-def owned(mesh: Mesh, node: str) -> dict[str, int]:
+def owned(mesh, node):
     """The number of addresses that each peer owns, from the agent of one node."""
-    found: dict[str, int] = {}
+    found = {}
     for entry in mesh.status(node)["ipam"]["entries"]:
         found[entry["nickname"]] = found.get(entry["nickname"], 0) + entry["ips"]
     return found
 
 
-def blocks(mesh: Mesh, node: str) -> list[IPv4Network]:
+def blocks(mesh, node):
     """All blocks of the ring, from the agent of one node."""
     return [IPv4Network(one) for peer in mesh.status(node)["peers"] for one in peer["owned"]]
 
 
-def assert_one_ring(mesh: Mesh) -> None:
+def assert_one_ring(mesh):
     """Check that all agents know the same owners, and that each address has exactly one."""
     known = [sorted(blocks(mesh, name)) for name in mesh.cluster.nodes]
     assert all(one == known[0] for one in known)
@@ -64,7 +62,7 @@ def assert_one_ring(mesh: Mesh) -> None:
     assert len(set(mesh.rings().values())) == 1
 
 
-def test_others_get_the_addresses_of_a_deleted_node(mesh: Mesh) -> None:
+def test_others_get_the_addresses_of_a_deleted_node(mesh):
     assert owned(mesh, "n1").get("n3")
     mesh.cluster.end_node("n3", keep_disk=False)
     mesh.cluster.kubectl("delete", "node", "n3")
@@ -83,7 +81,7 @@ def test_others_get_the_addresses_of_a_deleted_node(mesh: Mesh) -> None:
     assert not unanswered(pods, [pod.address for pod in pods])
 
 
-def test_a_node_that_is_switched_off_keeps_its_addresses(mesh: Mesh) -> None:
+def test_a_node_that_is_switched_off_keeps_its_addresses(mesh):
     before = owned(mesh, "n1")
     name_before = peers(mesh, "n1")["n3"]["name"]
     mesh.cluster.end_node("n3", keep_disk=True)
@@ -97,7 +95,7 @@ def test_a_node_that_is_switched_off_keeps_its_addresses(mesh: Mesh) -> None:
     assert_one_ring(mesh)
 
 
-def test_a_cluster_that_was_switched_off_for_longer_than_the_lease_is_unchanged(mesh: Mesh) -> None:
+def test_a_cluster_that_was_switched_off_for_longer_than_the_lease_is_unchanged(mesh):
     """A cluster may be switched off at night. Then no node reclaims the addresses of another."""
     before, names = owned(mesh, "n1"), [*mesh.cluster.nodes]
     for name in names:
@@ -113,7 +111,7 @@ def test_a_cluster_that_was_switched_off_for_longer_than_the_lease_is_unchanged(
     assert not unanswered(pods, [pod.address for pod in pods])
 
 
-def test_a_deleted_and_reinstalled_node_is_a_new_peer(mesh: Mesh) -> None:
+def test_a_deleted_and_reinstalled_node_is_a_new_peer(mesh):
     name_before = peers(mesh, "n1")["n3"]["name"]
     mesh.cluster.end_node("n3", keep_disk=False)
     mesh.cluster.kubectl("delete", "node", "n3")
@@ -128,7 +126,7 @@ def test_a_deleted_and_reinstalled_node_is_a_new_peer(mesh: Mesh) -> None:
     assert not unanswered(pods, [pod.address for pod in pods])
 
 
-def test_a_reinstalled_node_is_a_new_peer(mesh: Mesh) -> None:
+def test_a_reinstalled_node_is_a_new_peer(mesh):
     """The disk is lost, but the Node object stays. Its annotation names the new peer, so the old one is removed."""
     name_before = peers(mesh, "n1")["n3"]["name"]
     mesh.cluster.end_node("n3", keep_disk=False)
@@ -143,7 +141,7 @@ def test_a_reinstalled_node_is_a_new_peer(mesh: Mesh) -> None:
     assert_one_ring(mesh)
 
 
-def test_a_deleted_node_that_returns_with_its_disk_gets_new_addresses(mesh: Mesh) -> None:
+def test_a_deleted_node_that_returns_with_its_disk_gets_new_addresses(mesh):
     name_before = peers(mesh, "n1")["n3"]["name"]
     mesh.cluster.end_node("n3", keep_disk=True)
     mesh.cluster.kubectl("delete", "node", "n3")

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.kubernetes.administrator import Administrator
-from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.folder import PROJECT
-from tests.kubernetes.pod import RunningPod, pods_of, start_pods, unanswered, web
+from tests.kubernetes.pod import pods_of, start_pods, unanswered, web
 from tests.kubernetes.product import Mesh
 from tests.kubernetes.reset import finish_uninstall, wait_until_clean
 from tests.kubernetes.weavenet import BRIDGE, CONFIGURATION, install_weave_net
@@ -26,7 +25,7 @@ PODS = 6
 
 
 @pytest.fixture(scope="module")
-def administrator(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Administrator:
+def administrator(cluster, tmp_path_factory):
     """The administrator of a cluster with Weave Net and some pods."""
     install_weave_net(cluster)
     cluster.kubectl("wait", "--for=condition=Ready", "nodes", "--all", "--timeout=90s")
@@ -35,7 +34,7 @@ def administrator(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) ->
 
 
 @pytest.fixture(scope="module")
-def installed(cluster: Cluster, administrator: Administrator) -> Mesh:
+def installed(cluster, administrator):
     """weavemesh, installed in addition to Weave Net (steps 1 and 2)."""
     steps = blocks(PAGE, "Migrate node by node")
     administrator.run(steps[0].text)
@@ -46,14 +45,14 @@ def installed(cluster: Cluster, administrator: Administrator) -> Mesh:
     return mesh
 
 
-def test_pods_stay_in_weave_net_after_the_installation(cluster: Cluster, installed: Mesh) -> None:
+def test_pods_stay_in_weave_net_after_the_installation(cluster, installed):
     installed.wait_for_peers(len(cluster.nodes))
     cluster.kubectl("scale", "deployment/app", f"--replicas={PODS + 3}")
     assert networks(pods_of(cluster, "app", count=PODS + 3)) == {OLD}
     cluster.kubectl("scale", "deployment/app", f"--replicas={PODS}")
 
 
-def test_pods_move_node_by_node(cluster: Cluster, installed: Mesh, administrator: Administrator) -> None:
+def test_pods_move_node_by_node(cluster, installed, administrator):
     _, _, keep, bind, move, *_ = blocks(PAGE, "Migrate node by node")
     administrator.run(keep.text)
     administrator.run(bind.text)
@@ -70,7 +69,7 @@ def test_pods_move_node_by_node(cluster: Cluster, installed: Mesh, administrator
     assert installed.status("n1")["ok"]
 
 
-def test_going_back_to_weave_net(cluster: Cluster, installed: Mesh, administrator: Administrator) -> None:
+def test_going_back_to_weave_net(cluster, installed, administrator):
     administrator.run(blocks(PAGE, "Go back")[0].text)
     for name in cluster.nodes:
         wait_until(partial(_has_configuration, cluster, name), seconds=60, what=f"Weave Net's configuration on {name}")
@@ -81,9 +80,7 @@ def test_going_back_to_weave_net(cluster: Cluster, installed: Mesh, administrato
     wait_until_clean(installed)
 
 
-def test_migrating_all_at_once_with_the_same_range(
-    cluster: Cluster, installed: Mesh, administrator: Administrator
-) -> None:
+def test_migrating_all_at_once_with_the_same_range(cluster, installed, administrator):
     """The agent starts only after Weave Net's bridge is removed, because it has the same address range."""
     install_weavemesh, *_ = blocks(INSTALL, "Install")
     (anew,) = blocks(PAGE, "Migrate all at once")
@@ -108,20 +105,20 @@ def test_migrating_all_at_once_with_the_same_range(
         assert weave_net_leftovers(cluster, name) == []
 
 
-def commands_of_step_2() -> list[str]:
+def commands_of_step_2():
     """The commands of step 2, which are in the text of the guide."""
     line = (PROJECT / PAGE).read_text().partition("2. On each node:")[2].split("`")[1]
     return [command.strip() for command in line.split(";")]
 
 
-def networks(pods: list[RunningPod]) -> set[object]:
+def networks(pods):
     return {network for pod in pods for network in (OLD, NEW) if ip_address(pod.address) in network}
 
 
-def wait_for_network(cluster: Cluster, network: object, *, owner: Mesh | None = None) -> list[RunningPod]:
+def wait_for_network(cluster, network, *, owner=None):
     """Wait until all pods have addresses in this network. With `owner`, its agents must know these pods."""
 
-    def found() -> list[RunningPod]:
+    def found():
         pods = pods_of(cluster, "app")
         known = PODS if owner is None else sum(len(owner.status(name)["pods"]) for name in cluster.nodes)
         return pods if networks(pods) == {network} and len(pods) == known == PODS else []
@@ -134,7 +131,7 @@ def wait_for_network(cluster: Cluster, network: object, *, owner: Mesh | None = 
         raise LabError(f"{error}:\n{shown}{known}") from error
 
 
-def weave_net_leftovers(cluster: Cluster, name: str) -> list[str]:
+def weave_net_leftovers(cluster, name):
     """All files and devices of Weave Net on a node."""
     machine = cluster.nodes[name].machine
     links = json.loads(machine.ip("-json", "link"))
@@ -142,11 +139,11 @@ def weave_net_leftovers(cluster: Cluster, name: str) -> list[str]:
     return found + [link["ifname"] for link in links if link["ifname"] == BRIDGE]
 
 
-def _has_configuration(cluster: Cluster, name: str) -> bool:
+def _has_configuration(cluster, name):
     return Path(f"/proc/{cluster.nodes[name].machine.init_pid}/root{CONFIGURATION}").exists()
 
 
-def _refuses(mesh: Mesh) -> bool:
+def _refuses(mesh):
     """Whether an agent reports that the address range is in use."""
     select = ("-n", "weavemesh", "logs", "-l", "app.kubernetes.io/component=agent", "--tail=20")
     return "overlaps this host's route" in mesh.cluster.kubectl(*select, check=False)

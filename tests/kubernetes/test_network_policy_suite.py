@@ -6,7 +6,6 @@ import pytest
 
 from tests.kubernetes.binary import missing
 from tests.kubernetes.e2e import failures, specs
-from tests.kubernetes.product import Mesh
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(3600)]
 
@@ -14,11 +13,11 @@ SCTP = r"\[Feature:SCTPConnectivity\]"
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _is_built() -> None:
+def _is_built():
     assert "e2e" not in missing(), "run `python -m tests.kubernetes build` first"
 
 
-def kernel_has_sctp() -> bool:
+def kernel_has_sctp():
     try:
         socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_SCTP).close()
     except OSError:
@@ -26,16 +25,16 @@ def kernel_has_sctp() -> bool:
     return True
 
 
-def test_specs_of_kubernetes_pass(mesh: Mesh) -> None:
+def test_specs_of_kubernetes_pass(mesh):
     check(mesh, specs(mesh.cluster, "NetworkPolicy", skip=SCTP), count=30)
 
 
 @pytest.mark.skipif(not kernel_has_sctp(), reason="needs a kernel with SCTP")
-def test_specs_with_sctp_pass(mesh: Mesh) -> None:
+def test_specs_with_sctp_pass(mesh):
     check(mesh, specs(mesh.cluster, f"NetworkPolicy.*{SCTP}"), count=3)
 
 
-def check(mesh: Mesh, names: list[str], *, count: int) -> None:
+def check(mesh, names, *, count):
     assert len(names) == count
     failed = failures(mesh.cluster, names)
     assert not failed, "\n\n".join([*failed, *failed.values()])

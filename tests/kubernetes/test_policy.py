@@ -1,16 +1,13 @@
 """Network policies of the API server are in force on all nodes, also after changes and failures."""
 
 import json
-from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any
 
 import pytest
 
 from tests.kubernetes.direct import made_directly
-from tests.kubernetes.pod import WEB_PORT, RunningPod, apply, delete, get_from, pods_of, service, start_pods, web
-from tests.kubernetes.product import Mesh
+from tests.kubernetes.pod import WEB_PORT, apply, delete, get_from, pods_of, service, start_pods, web
 from tests.toolkit.cri import SANDBOX_NAMESPACE
 from tests.toolkit.lab import wait_until
 
@@ -25,12 +22,12 @@ Pairs = set[tuple[str, str]]
 DENY_ALL: dict[str, object] = {"podSelector": {}, "policyTypes": ["Ingress"]}
 
 
-def policy(name: str, spec: dict[str, object], *, namespace: str = "default") -> dict[str, object]:
+def policy(name, spec, *, namespace="default"):
     metadata = {"name": name, "namespace": namespace}
     return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec}
 
 
-def allow(peer: dict[str, object]) -> dict[str, object]:
+def allow(peer):
     """Only this peer may connect to the servers."""
     return {"podSelector": {"matchLabels": {"app": "server"}}, "ingress": [{"from": [peer]}]}
 
@@ -38,7 +35,7 @@ def allow(peer: dict[str, object]) -> dict[str, object]:
 class Shop:
     """A server and a client on each node, and clients in another namespace."""
 
-    def __init__(self, mesh: Mesh) -> None:
+    def __init__(self, mesh):
         self.mesh = mesh
         self.cluster = mesh.cluster
         self.all = {(one, other) for one in mesh.cluster.nodes for other in mesh.cluster.nodes}
@@ -49,30 +46,30 @@ class Shop:
             for name, namespace in (("server", "default"), ("client", "default"), ("friend", "friends"))
         )
 
-    def reached(self, clients: Collection[RunningPod]) -> Pairs:
+    def reached(self, clients):
         """Which clients reach which servers. All try at once."""
         pairs = [(one, other) for one in clients for other in self.servers]
         with ThreadPoolExecutor(len(pairs)) as pool:
             answers = pool.map(lambda pair: pair[0].reaches(pair[1].address), pairs)
             return {(one.node, other.node) for (one, other), ok in zip(pairs, answers, strict=True) if ok}
 
-    def wait_for(self, wanted: Pairs, clients: Collection[RunningPod], what: str, *, seconds: float = 60) -> None:
+    def wait_for(self, wanted, clients, what, *, seconds=60):
         """Wait until exactly these clients reach these servers."""
         wait_until(lambda: self.reached(clients) == wanted, what=what, seconds=seconds)
 
     @staticmethod
-    def _in(namespace: str, one: Any) -> Any:
+    def _in(namespace, one):
         one["metadata"]["namespace"] = namespace
         return one
 
 
 @pytest.fixture(scope="module")
-def shop_of_module(mesh: Mesh) -> Shop:
+def shop_of_module(mesh):
     return Shop(mesh)
 
 
 @pytest.fixture
-def shop(shop_of_module: Shop) -> Iterator[Shop]:
+def shop(shop_of_module):
     """Without policies, everybody reaches everybody."""
     one = shop_of_module
     one.wait_for(one.all, one.clients, "the clients to reach the servers")
@@ -80,7 +77,7 @@ def shop(shop_of_module: Shop) -> Iterator[Shop]:
     one.cluster.kubectl("delete", "networkpolicies", "--all", "--all-namespaces")
 
 
-def test_default_deny_closes_pods_to_all_but_their_own_node(shop: Shop) -> None:
+def test_default_deny_closes_pods_to_all_but_their_own_node(shop):
     apply(shop.cluster, policy("deny", DENY_ALL))
     shop.wait_for(set(), shop.clients, "the servers to be closed")
     for server in shop.servers:
@@ -89,7 +86,7 @@ def test_default_deny_closes_pods_to_all_but_their_own_node(shop: Shop) -> None:
     shop.wait_for(shop.all, shop.clients, "the servers to be open again")
 
 
-def test_clients_are_allowed_by_their_labels(shop: Shop) -> None:
+def test_clients_are_allowed_by_their_labels(shop):
     apply(shop.cluster, policy("roles", allow({"podSelector": {"matchLabels": {"role": "buyer"}}})))
     shop.wait_for(set(), shop.clients, "the servers to be closed")
     buyer = shop.clients[0]
@@ -99,7 +96,7 @@ def test_clients_are_allowed_by_their_labels(shop: Shop) -> None:
     shop.wait_for(set(), shop.clients, "the buyer to be denied again")
 
 
-def test_clients_are_allowed_by_the_labels_of_their_namespace(shop: Shop) -> None:
+def test_clients_are_allowed_by_the_labels_of_their_namespace(shop):
     apply(shop.cluster, policy("teams", allow({"namespaceSelector": {"matchLabels": {"team": "a"}}})))
     shop.wait_for(set(), [*shop.clients, *shop.friends], "the servers to be closed")
     shop.cluster.kubectl("label", "namespace", "friends", "team=a")
@@ -109,7 +106,7 @@ def test_clients_are_allowed_by_the_labels_of_their_namespace(shop: Shop) -> Non
     shop.wait_for(set(), shop.friends, "the namespace to be denied again")
 
 
-def test_the_last_of_many_labels_counts(shop: Shop) -> None:
+def test_the_last_of_many_labels_counts(shop):
     labels = [*(f"label{n}=x" for n in range(100)), "zone=a"]
     selector, friend = {"matchLabels": {"zone": "a"}}, shop.friends[0]
     apply(shop.cluster, policy("zones", allow({"namespaceSelector": selector, "podSelector": selector})))
@@ -118,11 +115,11 @@ def test_the_last_of_many_labels_counts(shop: Shop) -> None:
     shop.wait_for({(friend.node, node) for node in shop.cluster.nodes}, shop.friends, "one friend to be allowed")
 
 
-def test_a_sidecar_has_named_ports_even_in_a_pod_with_the_name_of_its_namespace(shop: Shop) -> None:
+def test_a_sidecar_has_named_ports_even_in_a_pod_with_the_name_of_its_namespace(shop):
     if int(json.loads(shop.cluster.kubectl("get", "--raw", "/version"))["minor"].rstrip("+")) < 29:
         pytest.skip("needs Kubernetes 1.29: sidecars")
-    main: Any = web("proxied")
-    other: Any = web("other", port=9000)
+    main = web("proxied")
+    other = web("other", port=9000)
     pod, (sidecar,) = main["spec"]["template"], other["spec"]["template"]["spec"]["containers"]
     sidecar |= {"name": "proxy", "restartPolicy": "Always", "ports": [{"name": "proxy", "containerPort": 9000}]}
     sidecar["args"].append("--udp-port=9001")
@@ -137,14 +134,14 @@ def test_a_sidecar_has_named_ports_even_in_a_pod_with_the_name_of_its_namespace(
     delete(shop.cluster, pod)
 
 
-def test_why_explains_each_pod_of_a_service(shop: Shop) -> None:
+def test_why_explains_each_pod_of_a_service(shop):
     apply(shop.cluster, service("server"), policy("deny", DENY_ALL))
     why = partial(shop.mesh.run, "n1", "why", shop.clients[0].name, "server", "tcp/80", check=False)
     wait_until(lambda: why().count("ingress is denied") == len(shop.servers), seconds=60, what="all verdicts")
     assert f"leads to default/{shop.servers[0].name} at tcp/{WEB_PORT}" in why()
 
 
-def test_policies_stay_in_force_without_the_agent_and_without_the_api_server(shop: Shop) -> None:
+def test_policies_stay_in_force_without_the_agent_and_without_the_api_server(shop):
     clients = allow({"podSelector": {"matchLabels": {"app": "client"}}})
     apply(shop.cluster, policy("clients", clients), policy("clients", clients, namespace=SANDBOX_NAMESPACE))
     shop.wait_for(set(), shop.friends, "the servers to be closed")
@@ -173,7 +170,7 @@ def test_policies_stay_in_force_without_the_agent_and_without_the_api_server(sho
     assert shop.reached(shop.friends) == set()
 
 
-def _restarted(mesh: Mesh, killed: int) -> bool:
+def _restarted(mesh, killed):
     pids = mesh.cluster.nodes["n2"].machine.processes("weavemesh kubernetes agent$")
     return bool(pids) and killed not in pids and mesh.is_ready("n2")
 
@@ -207,7 +204,7 @@ CLUSTER_POLICY_KIND = {
 """Like the real one, but without the description of the fields."""
 
 
-def test_policies_for_the_whole_cluster_count_once_their_kind_is_installed(shop: Shop) -> None:
+def test_policies_for_the_whole_cluster_count_once_their_kind_is_installed(shop):
     apply(shop.cluster, CLUSTER_POLICY_KIND)
     shop.cluster.kubectl("wait", "--for=condition=Established", "crd", "--all")
     spec = {

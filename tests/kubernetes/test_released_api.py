@@ -2,7 +2,6 @@
 
 import copy
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -29,27 +28,27 @@ PATHS = [
 
 
 @pytest.fixture(scope="module", params=SUPPORTED)
-def api(request: pytest.FixtureRequest) -> ReleasedApi:
+def api(request):
     return ReleasedApi(request.param)
 
 
-def documents() -> list[Any]:
+def documents():
     texts = [(MANIFESTS / name).read_text() for name in ("weavemesh.yaml", "uninstall.yaml")]
     return [document for text in texts for document in yaml.safe_load_all(text) if document]
 
 
-def test_there_is_a_client_for_each_supported_release() -> None:
+def test_there_is_a_client_for_each_supported_release():
     assert list(releases()) == SUPPORTED
 
 
 @pytest.mark.timeout(120)
-def test_the_release_has_all_fields_of_the_manifests(api: ReleasedApi) -> None:
+def test_the_release_has_all_fields_of_the_manifests(api):
     assert len(documents()) > 8
     assert [unknown for document in documents() for unknown in api.unknown_fields(document)] == []
 
 
 @pytest.mark.timeout(120)
-def test_only_the_oldest_release_lacks_the_admission_policy(api: ReleasedApi) -> None:
+def test_only_the_oldest_release_lacks_the_admission_policy(api):
     objects = list(yaml.safe_load_all((MANIFESTS / "own-node.yaml").read_text()))
     unknown = [unknown for one in objects for unknown in api.unknown_fields(one)]
     assert [one for one in unknown if "there is no" not in one] == []
@@ -57,12 +56,12 @@ def test_only_the_oldest_release_lacks_the_admission_policy(api: ReleasedApi) ->
 
 
 @pytest.mark.timeout(120)
-def test_the_release_has_all_paths(api: ReleasedApi) -> None:
+def test_the_release_has_all_paths(api):
     assert [path for path in PATHS if not api.has_path(path)] == []
     assert not api.has_path("/apis/apps/v1/namespaces/{namespace}/daemonset")
 
 
-def test_unknown_fields_are_named(api: ReleasedApi) -> None:
+def test_unknown_fields_are_named(api):
     (agent,) = [
         copy.deepcopy(document)
         for document in documents()
@@ -77,13 +76,13 @@ def test_unknown_fields_are_named(api: ReleasedApi) -> None:
     ]
 
 
-def test_a_field_of_a_later_release_is_unknown() -> None:
+def test_a_field_of_a_later_release_is_unknown():
     """Native sidecars came after 1.20."""
     pod = {"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"name": "one", "restartPolicy": "Always"}]}}
     assert ReleasedApi("1.20").unknown_fields(pod) == ["Pod.spec.containers.restartPolicy"]
     assert ReleasedApi("1.31").unknown_fields(pod) == []
 
 
-def test_the_pinned_clients_have_no_urls() -> None:
+def test_the_pinned_clients_have_no_urls():
     text = (Path(__file__).parent / "clients.txt").read_text()
     assert "://" not in text

@@ -2,11 +2,8 @@
 
 import json
 import time
-from typing import Any
 
 import pytest
-
-from tests.kubernetes.product import Mesh
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -15,7 +12,7 @@ GONE_S = 15.0
 """Longer than the agents wait before they remove the peer of a deleted node."""
 
 
-def patch(mesh: Mesh, path: str, change: object) -> int:
+def patch(mesh, path, change):
     """The HTTP status of a patch request with the token of the agent on n1."""
     machine, control = mesh.cluster.nodes["n1"].machine, mesh.cluster.control
     token = machine.run("cat", f"/proc/{mesh.agent_pid('n1')}/root{TOKEN}").stdout
@@ -40,7 +37,7 @@ def patch(mesh: Mesh, path: str, change: object) -> int:
     return int(machine.run(*words, stdin="\n".join(lines)).stdout)
 
 
-def node(mesh: Mesh, name: str) -> Any:
+def node(mesh, name):
     return json.loads(mesh.cluster.kubectl("get", "node", name, "-o", "json"))
 
 
@@ -51,11 +48,11 @@ ANNOTATION = {"metadata": {"annotations": {"weavemesh.io/peer": "invented"}}}
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize("change", [TAINT, LABEL, ANNOTATION], ids=["taint", "label", "annotation"])
-def test_the_token_cannot_change_node_objects(mesh: Mesh, name: str, change: object) -> None:
+def test_the_token_cannot_change_node_objects(mesh, name, change):
     assert patch(mesh, f"/api/v1/nodes/{name}", change) == 403
 
 
-def test_the_token_can_change_annotations_but_not_taints_through_the_status(mesh: Mesh) -> None:
+def test_the_token_can_change_annotations_but_not_taints_through_the_status(mesh):
     assert all(mesh.rings().values())
     assert (
         patch(mesh, "/api/v1/nodes/n1/status", TAINT | {"metadata": {"annotations": {"example.com/note": "yes"}}})
@@ -66,7 +63,7 @@ def test_the_token_can_change_annotations_but_not_taints_through_the_status(mesh
     assert "example.com/away" not in str(found["spec"])
 
 
-def test_false_annotations_do_not_remove_a_running_peer(mesh: Mesh) -> None:
+def test_false_annotations_do_not_remove_a_running_peer(mesh):
     """Before Kubernetes 1.30, the token can also change the annotations of other nodes."""
     before = {peer["name"] for peer in mesh.status("n1")["peers"]}
     (theirs,) = [peer["name"] for peer in mesh.status("n3")["peers"] if peer["ourselves"]]

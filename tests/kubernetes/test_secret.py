@@ -6,9 +6,8 @@ import pytest
 
 from tests.kubernetes.administrator import Administrator
 from tests.kubernetes.pod import start_pods, web
-from tests.kubernetes.product import Mesh
 from tests.toolkit.agent import SECRET_FILE
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.pages import blocks
 from tests.toolkit.pings import Pings
 
@@ -20,12 +19,12 @@ MOUNTED_S = 240.0
 """A kubelet updates mounted Secrets about once a minute."""
 
 
-def linked(machine: Machine) -> set[str]:
+def linked(machine):
     """The reachable peers, from the agent of this machine."""
     return {peer["nickname"] for peer in machine.status()["peers"] if peer["reachable"]}
 
 
-def accepted(mesh: Mesh) -> set[tuple[str, ...]]:
+def accepted(mesh):
     """The fingerprints of the secrets that each agent accepts."""
     return {
         tuple(peer["secrets"])
@@ -35,9 +34,7 @@ def accepted(mesh: Mesh) -> set[tuple[str, ...]]:
     }
 
 
-def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(
-    mesh: Mesh, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(mesh, tmp_path_factory):
     cluster, administrator = mesh.cluster, Administrator(mesh.cluster, tmp_path_factory.mktemp("administrator"))
     add, look, replace, *_ = blocks(PAGE, "Kubernetes")
     one, other, *_ = start_pods(cluster, web("steady"))

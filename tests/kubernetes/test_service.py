@@ -1,6 +1,5 @@
 """Services, node ports, host ports and source addresses, with both kinds of iptables and with nftables."""
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -35,20 +34,20 @@ class Shop:
     on_hosts: list[RunningPod]
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self):
         return self.mesh.cluster
 
-    def of_service(self, field: str) -> str:
+    def of_service(self, field):
         return self.cluster.kubectl("get", "service", "shop", "-o", f"jsonpath={{.spec.{field}}}")
 
-    def on(self, node: str) -> RunningPod:
+    def on(self, node):
         return next(pod for pod in self.pods if pod.node == node)
 
 
 @pytest.fixture(scope="module", params=KINDS)
-def shop(_can_run: None, request: pytest.FixtureRequest) -> Iterator[Shop]:
+def shop(_can_run, request):
     images = [project_image()]
-    iptables: IptablesKind = "legacy" if request.param == "legacy" else "nft"
+    iptables = "legacy" if request.param == "legacy" else "nft"
     with Cluster(NODES, name=cluster_name(), images=images, iptables=iptables) as cluster:
         mesh = Mesh(cluster)
         mesh.install()
@@ -71,45 +70,43 @@ def shop(_can_run: None, request: pytest.FixtureRequest) -> Iterator[Shop]:
 
 
 @pytest.fixture
-def mesh(shop: Shop) -> Mesh:
+def mesh(shop):
     return shop.mesh
 
 
-def reached(client: RunningPod | Machine, address: str, *, port: int, tries: int = 24) -> set[str]:
+def reached(client, address, *, port, tries=24):
     """The names of all pods that answer at the address of a Service."""
     if isinstance(client, Machine):
         return {get_from(client, address, "/hostname", port=port) for _ in range(tries)}
     return {client.get(address, "/hostname", port=port) for _ in range(tries)}
 
 
-def source_of(client: str) -> str:
+def source_of(client):
     return client.rpartition(":")[0]
 
 
-def test_services_use_the_selected_kind_of_rules(shop: Shop, request: pytest.FixtureRequest) -> None:
+def test_services_use_the_selected_kind_of_rules(shop, request):
     kind = request.node.callspec.params["shop"]
     for node in shop.cluster.nodes.values():
         run = node.machine.run
-        saved: dict[str, int] = {
-            one: run(f"iptables-{one}-save", "-t", "nat").stdout.count("KUBE-SVC-") for one in IPTABLES
-        }
+        saved = {one: run(f"iptables-{one}-save", "-t", "nat").stdout.count("KUBE-SVC-") for one in IPTABLES}
         saved[NFTABLES] = run("nft", "list", "tables").stdout.count("table ip kube-proxy")
         assert [one for one, count in saved.items() if count] == [kind]
 
 
-def test_a_pod_reaches_all_pods_of_a_service(shop: Shop) -> None:
+def test_a_pod_reaches_all_pods_of_a_service(shop):
     address = shop.of_service("clusterIP")
     for pod in shop.pods:
         assert reached(pod, address, port=80) == {one.name for one in shop.pods}
 
 
-def test_a_node_reaches_all_pods_of_a_service(shop: Shop) -> None:
+def test_a_node_reaches_all_pods_of_a_service(shop):
     address = shop.of_service("clusterIP")
     for node in shop.cluster.nodes.values():
         assert reached(node.machine, address, port=80) == {one.name for one in shop.pods}
 
 
-def test_node_ports_reach_all_pods(shop: Shop) -> None:
+def test_node_ports_reach_all_pods(shop):
     port = int(shop.of_service("ports[0].nodePort"))
     assert port in NODE_PORTS
     outside = shop.cluster.control.machine
@@ -117,7 +114,7 @@ def test_node_ports_reach_all_pods(shop: Shop) -> None:
         assert reached(outside, node.address, port=port) == {one.name for one in shop.pods}
 
 
-def test_a_host_port_reaches_the_pod_of_its_node(shop: Shop) -> None:
+def test_a_host_port_reaches_the_pod_of_its_node(shop):
     outside = shop.cluster.control.machine
     others = {name: shop.on(name) for name in shop.cluster.nodes}
     for name, node in shop.cluster.nodes.items():
@@ -126,7 +123,7 @@ def test_a_host_port_reaches_the_pod_of_its_node(shop: Shop) -> None:
             assert pod.get(node.address, "/hostname", port=HOST_PORT) == others[name].name
 
 
-def test_pods_see_the_address_of_the_client(shop: Shop) -> None:
+def test_pods_see_the_address_of_the_client(shop):
     address = shop.of_service("clusterIP")
     for one in shop.pods:
         for other in shop.pods:
@@ -136,7 +133,7 @@ def test_pods_see_the_address_of_the_client(shop: Shop) -> None:
         assert one.address in sources and len(sources) <= 2
 
 
-def test_nodes_and_pods_reach_each_other(shop: Shop) -> None:
+def test_nodes_and_pods_reach_each_other(shop):
     for node in shop.cluster.nodes.values():
         for pod in shop.pods:
             assert get_from(node.machine, pod.address, "/hostname") == pod.name
@@ -144,7 +141,7 @@ def test_nodes_and_pods_reach_each_other(shop: Shop) -> None:
     assert not workloads.unanswered(shop.pods, hosts)
 
 
-def test_pods_in_the_host_network_and_other_pods_reach_each_other(shop: Shop) -> None:
+def test_pods_in_the_host_network_and_other_pods_reach_each_other(shop):
     assert {pod.address for pod in shop.on_hosts} == {node.address for node in shop.cluster.nodes.values()}
     for host in shop.on_hosts:
         for pod in shop.pods:
@@ -152,14 +149,14 @@ def test_pods_in_the_host_network_and_other_pods_reach_each_other(shop: Shop) ->
             assert pod.get(host.address, "/hostname", port=8085) == host.node
 
 
-def test_kubectl_logs_and_exec_work(shop: Shop) -> None:
+def test_kubectl_logs_and_exec_work(shop):
     """`kubectl logs` and `exec` go through the kubelet."""
     pod = shop.pods[0]
     assert "Started HTTP server" in shop.cluster.kubectl("logs", pod.name)
     assert shop.cluster.kubectl("exec", pod.name, "--", "hostname").strip() == pod.name
 
 
-def test_a_host_outside_the_cluster_joins_and_reaches_pods(shop: Shop) -> None:
+def test_a_host_outside_the_cluster_joins_and_reaches_pods(shop):
     host = shop.cluster.add_host("outside")
     host.write_file(SECRET_FILE, shop.mesh.secret)
     host.weavemesh("up", *(node.address for node in shop.cluster.nodes.values()))
@@ -179,7 +176,7 @@ def test_a_host_outside_the_cluster_joins_and_reaches_pods(shop: Shop) -> None:
     )
 
 
-def test_an_api_server_outside_the_mesh_reaches_pods_once_its_machine_has_joined(shop: Shop) -> None:
+def test_an_api_server_outside_the_mesh_reaches_pods_once_its_machine_has_joined(shop):
     control = shop.cluster.control
     paths = [f"/api/v1/namespaces/default/pods/{pod.name}:{workloads.WEB_PORT}/proxy/hostname" for pod in shop.pods]
     assert "error trying to reach service" in control.kubectl("get", "--raw", paths[0], check=False).stderr

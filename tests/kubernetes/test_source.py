@@ -37,5 +37,5 @@ Components: main
         ("", []),
     ],
 )
-def test_both_formats_of_package_lists_are_read(text: str, found: list[str]) -> None:
+def test_both_formats_of_package_lists_are_read(text, found):
     assert list(source_lines(text)) == found

@@ -4,14 +4,14 @@ import pytest
 
 from tests.kubernetes.bridge import install_bridge
 from tests.kubernetes.pod import delete, start_pods, unanswered, web
-from tests.kubernetes.product import NAMESPACE, Mesh
+from tests.kubernetes.product import NAMESPACE
 from tests.kubernetes.reset import begin_uninstall, finish_uninstall, leftovers, wait_until_clean
 from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def test_nodes_become_clean_and_pods_can_be_deleted(mesh: Mesh) -> None:
+def test_nodes_become_clean_and_pods_can_be_deleted(mesh):
     cluster = mesh.cluster
     pods = start_pods(cluster, web("left", replicas=6))
     assert leftovers(cluster.nodes["n1"].machine), "the check finds everything while weavemesh runs"

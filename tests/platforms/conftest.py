@@ -4,17 +4,16 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.platforms.debian import Hosts, boot, copy_project, make_root
+from tests.platforms.debian import boot, copy_project, make_root
 
 
 @pytest.fixture(scope="session")
-def roots() -> Iterator[Callable[[int], Path]]:
+def roots():
     """The root of a release. Its copy of the repository has the sdist in dist/, and the wheel built from that."""
     if os.geteuid() != 0:
         pytest.skip("needs root: namespaces")
@@ -25,7 +24,7 @@ def roots() -> Iterator[Callable[[int], Path]]:
 
 
 @pytest.fixture
-def hosts(roots: Callable[[int], Path], release: int) -> Iterator[Hosts]:
+def hosts(roots, release):
     """Two fresh hosts with the test's parameter `release`."""
     with boot(roots(release)) as hosts:
         yield hosts

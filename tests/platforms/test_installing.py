@@ -8,7 +8,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.platforms.debian import COPY, RELEASES, Host, Hosts
+from tests.platforms.debian import COPY, RELEASES
 from tests.toolkit.containerimage import build_root
 from tests.toolkit.lab import CNI_CONFIG, wait_until
 from tests.toolkit.pages import blocks
@@ -32,12 +32,12 @@ printf '[containers]\\ncgroups = "disabled"\\n' >/etc/containers/containers.conf
 """The root of a host is an overlay, and its control group may have no controllers."""
 
 
-def commands(page: str, heading: str, number: int = 1) -> str:
+def commands(page, heading, number=1):
     return blocks(page, heading)[number - 1].text
 
 
 @each_release
-def test_getting_started(hosts: Hosts) -> None:
+def test_getting_started(hosts):
     hosts.install(commands(START, "Install"))
     assert_hosts_connect(hosts)
     assert_cni_plugin_works(hosts)
@@ -47,7 +47,7 @@ def test_getting_started(hosts: Hosts) -> None:
 
 
 @pytest.mark.parametrize("release", [13], ids="debian{}".format)
-def test_readme(hosts: Hosts) -> None:
+def test_readme(hosts):
     hosts.install(commands("README.md", "weavemesh"))
     for command in blocks("README.md", "weavemesh")[2].commands():
         getattr(hosts, str(command.host))(command.line)
@@ -56,14 +56,14 @@ def test_readme(hosts: Hosts) -> None:
 
 
 @each_release
-def test_wheel_needs_no_compiler(hosts: Hosts) -> None:
+def test_wheel_needs_no_compiler(hosts):
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "Wheel") + TOOLS)
     assert_hosts_connect(hosts)
     assert_cni_plugin_works(hosts)
 
 
 @each_release
-def test_sdist_without_a_compiler_says_how_to_get_the_cni_plugin(hosts: Hosts) -> None:
+def test_sdist_without_a_compiler_says_how_to_get_the_cni_plugin(hosts):
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "sdist") + TOOLS)
     assert_hosts_connect(hosts)
     remedy = re.search(r"`(apt-get install .+?)`", hosts.host2("weavemesh cni install", status=1))
@@ -73,14 +73,14 @@ def test_sdist_without_a_compiler_says_how_to_get_the_cni_plugin(hosts: Hosts) -
 
 
 @each_release
-def test_git_repository(hosts: Hosts) -> None:
+def test_git_repository(hosts):
     repository = f"mkdir -p /srv/git; cp -r {COPY}/.git /srv/git/weavemesh\n"
     hosts.install(repository + commands(INSTALL, "With pip") + commands(INSTALL, "git") + TOOLS)
     assert_hosts_connect(hosts)
 
 
 @each_release
-def test_debian_package_brings_no_kernel_and_leaves_nothing(hosts: Hosts) -> None:
+def test_debian_package_brings_no_kernel_and_leaves_nothing(hosts):
     builder, other = hosts
     builder(commands(INSTALL, "Debian package", 1), online=True)
     (package,) = builder.path(f"{COPY}/dist").glob("*.deb")
@@ -107,7 +107,7 @@ def test_debian_package_brings_no_kernel_and_leaves_nothing(hosts: Hosts) -> Non
 
 
 @each_release
-def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts: Hosts, release: int) -> None:
+def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts, release):
     host, has_cni = hosts.host2, release == 12
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "Wheel") + TOOLS)
     host(RUNTIME_SETTINGS + ("echo '[network]\nnetwork_backend = \"cni\"' >>/etc/containers/containers.conf" * has_cni))
@@ -141,7 +141,7 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts: Ho
 
 @pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"], ids="python{}".format)
 @pytest.mark.parametrize("release", [13], ids="debian{}".format)
-def test_python_of_conda_forge(hosts: Hosts, version: str) -> None:
+def test_python_of_conda_forge(hosts, version):
     micromamba = shutil.which("micromamba")
     if micromamba is None:
         pytest.skip("needs micromamba, which installs the versions of Python")
@@ -158,7 +158,7 @@ def test_python_of_conda_forge(hosts: Hosts, version: str) -> None:
     assert_service_runs(hosts)
 
 
-def assert_hosts_connect(hosts: Hosts) -> None:
+def assert_hosts_connect(hosts):
     """A second host joins, and two containers talk. The parts that the agent loads only on demand work, too."""
     hosts.follow(START, "Connect two hosts")
     hosts.follow(START, "Connect containers")
@@ -176,7 +176,7 @@ def assert_hosts_connect(hosts: Hosts) -> None:
         assert "internal-error" not in host("cat /run/weavemesh/agent.log")
 
 
-def assert_cni_plugin_works(hosts: Hosts, options: str = "") -> None:
+def assert_cni_plugin_works(hosts, options=""):
     installed = re.search(r"installed (\S+/weavemesh)\n", hosts.host2(f"weavemesh cni install {options}"))
     assert installed is not None
     variables = "CNI_COMMAND=ADD CNI_CONTAINERID=wm CNI_NETNS=/run/netns/pod CNI_IFNAME=eth0"
@@ -184,7 +184,7 @@ def assert_cni_plugin_works(hosts: Hosts, options: str = "") -> None:
     hosts.host2("ip netns exec pod ping -c1 -w60 10.32.0.2")
 
 
-def assert_service_runs(hosts: Hosts) -> None:
+def assert_service_runs(hosts):
     """With the restrictions of the unit, under this systemd and this Python."""
     hosts.follow(START, "Start at boot")
     host = hosts.host2
@@ -194,7 +194,7 @@ def assert_service_runs(hosts: Hosts) -> None:
     wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
 
 
-def leftovers(host: Host) -> list[str]:
+def leftovers(host):
     """Files, interfaces, routes, tables and processes of weavemesh."""
     files = host("find / /run -xdev -name '*weavemesh*' ! -path '/run/systemd/*' ! -path '/root/*'")
     network = host("ip -o link; ip route show table all; ip -6 route show table all")

@@ -7,10 +7,10 @@ from weavemesh.control.transport import framing
 
 
 @given(contents=st.lists(st.binary(max_size=300)), cuts=st.lists(st.integers(min_value=1, max_value=50)))
-def test_frames_survive_any_segmentation_of_the_stream(contents: list[bytes], cuts: list[int]) -> None:
+def test_frames_survive_any_segmentation_of_the_stream(contents, cuts):
     stream = b"".join(map(framing.encode_frame, contents))
     decoder = framing.FrameDecoder()
-    frames: list[framing.Frame] = []
+    frames = []
     at = 0
     for size in [*cuts, len(stream) + 1]:
         frames += decoder.feed(stream[at : at + size])
@@ -19,7 +19,7 @@ def test_frames_survive_any_segmentation_of_the_stream(contents: list[bytes], cu
 
 
 @given(chunks=st.lists(st.binary(max_size=200), max_size=20))
-def test_random_bytes_raise_only_violations(chunks: list[bytes]) -> None:
+def test_random_bytes_raise_only_violations(chunks):
     decoder = framing.FrameDecoder()
     try:
         for chunk in chunks:
@@ -29,7 +29,7 @@ def test_random_bytes_raise_only_violations(chunks: list[bytes]) -> None:
 
 
 @given(reason=st.text(max_size=500), features=st.lists(st.text(max_size=20), max_size=80))
-def test_messages_are_sanitized(reason: str, features: list[str]) -> None:
+def test_messages_are_sanitized(reason, features):
     goodbye = framing.decode_message(_content(framing.encode_message(framing.Goodbye(reason))))
     assert isinstance(goodbye, framing.Goodbye)
     assert goodbye.reason.isprintable()
@@ -39,12 +39,12 @@ def test_messages_are_sanitized(reason: str, features: list[str]) -> None:
 
 
 @given(st.binary(max_size=500))
-def test_random_bytes_are_no_message(content: bytes) -> None:
+def test_random_bytes_are_no_message(content):
     message = framing.decode_message(content)
     assert message is None or isinstance(message, framing.Hello | framing.Goodbye)
 
 
-def _content(encoded: bytes) -> bytes:
+def _content(encoded):
     [frame] = framing.FrameDecoder().feed(encoded)
     assert frame.is_message
     return frame.content

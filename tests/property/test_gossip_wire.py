@@ -62,7 +62,7 @@ anything = st.recursive(
 )
 
 
-def decode_or_none(encoded: bytes) -> wire.Frame | None:
+def decode_or_none(encoded):
     """Return the decoded frame, or None if it is invalid. Other errors pass through."""
     try:
         return wire.decode(encoded)
@@ -71,7 +71,7 @@ def decode_or_none(encoded: bytes) -> wire.Frame | None:
 
 
 @given(frame=frames)
-def test_frame_round_trip(frame: wire.Frame) -> None:
+def test_frame_round_trip(frame):
     assert wire.decode(wire.encode(frame)) == frame
 
 
@@ -79,19 +79,19 @@ def test_frame_round_trip(frame: wire.Frame) -> None:
 @example(encoded=b"\x91" * 100_000)
 @example(encoded=b"\x92\x01\xa1\xff")
 @example(encoded=b"\x92\x02\xd6\xff\x00\x00\x00\x00")
-def test_random_bytes_are_a_frame_or_a_violation(encoded: bytes) -> None:
+def test_random_bytes_are_a_frame_or_a_violation(encoded):
     decode_or_none(encoded)
 
 
 @given(kind=st.integers(-1, 12), rest=st.lists(anything, max_size=9))
-def test_any_messagepack_is_a_frame_or_a_violation(kind: int, rest: list[object]) -> None:
+def test_any_messagepack_is_a_frame_or_a_violation(kind, rest):
     frame = decode_or_none(msgspec.msgpack.encode([kind, *rest]))
     # An accepted frame is within all limits, so it can be encoded again.
     assert frame is None or wire.decode(wire.encode(frame)) == frame
 
 
 @given(frame=frames, at=st.integers(0, 2000), flip=st.integers(1, 255))
-def test_damaged_frame_is_a_frame_or_a_violation(frame: wire.Frame, at: int, flip: int) -> None:
+def test_damaged_frame_is_a_frame_or_a_violation(frame, at, flip):
     damaged = bytearray(wire.encode(frame))
     damaged[at % len(damaged)] ^= flip
     heard = decode_or_none(bytes(damaged))
@@ -99,7 +99,7 @@ def test_damaged_frame_is_a_frame_or_a_violation(frame: wire.Frame, at: int, fli
 
 
 @given(frame=frames, appended=st.lists(anything, min_size=1, max_size=3))
-def test_appended_elements_are_ignored(frame: wire.Frame, appended: list[object]) -> None:
+def test_appended_elements_are_ignored(frame, appended):
     elements = msgspec.msgpack.decode(wire.encode(frame))
     assert wire.decode(msgspec.msgpack.encode([*elements, *appended])) == frame
 
@@ -110,9 +110,7 @@ def test_appended_elements_are_ignored(frame: wire.Frame, appended: list[object]
     summary=st.binary(max_size=300),
     links=st.lists(names, max_size=8).map(tuple),
 )
-def test_sealed_record_stays_authentic_over_the_wire(
-    epoch: int, version: int, summary: bytes, links: tuple[PeerName, ...]
-) -> None:
+def test_sealed_record_stays_authentic_over_the_wire(epoch, version, summary, links):
     body = RecordBody(summary, links)
     heard = wire.decode(wire.encode(wire.Records((seal(FakeSigner("ann"), epoch, version, body),))))
     assert isinstance(heard, wire.Records)
@@ -122,7 +120,7 @@ def test_sealed_record_stays_authentic_over_the_wire(
 
 
 @given(body=st.one_of(st.binary(max_size=300), anything.map(msgspec.msgpack.encode)))
-def test_any_body_is_readable_or_a_violation(body: bytes) -> None:
+def test_any_body_is_readable_or_a_violation(body):
     record = Record(FakeSigner("ann").name, 1, 1, b"", body, b"")
     try:
         open_body(record)
@@ -131,7 +129,7 @@ def test_any_body_is_readable_or_a_violation(body: bytes) -> None:
 
 
 @given(encoded=st.one_of(st.binary(max_size=300), anything.map(msgspec.msgpack.encode)))
-def test_any_snapshot_is_readable_or_corrupt(encoded: bytes) -> None:
+def test_any_snapshot_is_readable_or_corrupt(encoded):
     try:
         decode_snapshot(encoded)
     except SnapshotCorrupt as error:
@@ -140,7 +138,7 @@ def test_any_snapshot_is_readable_or_corrupt(encoded: bytes) -> None:
 
 @settings(deadline=None)
 @given(said=st.lists(st.one_of(frames.map(wire.encode), st.binary(max_size=100)), max_size=20))
-def test_mesh_survives_any_frames_and_stores_no_unsigned_record(said: list[bytes]) -> None:
+def test_mesh_survives_any_frames_and_stores_no_unsigned_record(said):
     mesh = Mesh(
         signer=FakeSigner("me"),
         verify=fake_verify,

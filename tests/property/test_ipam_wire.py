@@ -49,19 +49,19 @@ messages = st.one_of(
 
 
 @given(statements)
-def test_statement_round_trip(statement: wire.Statement) -> None:
+def test_statement_round_trip(statement):
     heard = wire.decode_statement(wire.encode_statement(statement), UNIVERSE)
     assert [*heard.blocks] == [*statement.blocks]
     assert msgspec.structs.replace(heard, blocks=statement.blocks) == statement
 
 
 @given(messages)
-def test_message_round_trip(message: wire.Message) -> None:
+def test_message_round_trip(message):
     assert wire.decode_message(wire.encode_message(message), UNIVERSE) == message
 
 
 @given(ring_ids, ownerships)
-def test_ring_round_trip(ring_id: bytes, entries: OwnershipMap) -> None:
+def test_ring_round_trip(ring_id, entries):
     ring = Ring(ring_id, UNIVERSE, [(UNIVERSE, Ownership(1, Owner("anne"))), *entries])
     heard, universe = wire.decode_ring(wire.encode_ring(ring, UNIVERSE))
     assert heard is not None and ([*heard], heard.ring_id, universe) == ([*ring], ring_id, UNIVERSE)
@@ -69,7 +69,7 @@ def test_ring_round_trip(ring_id: bytes, entries: OwnershipMap) -> None:
 
 
 @given(st.lists(st.tuples(blocks, st.sampled_from(["anne", "bert", "carl"]).map(Owner)), max_size=20))
-def test_each_owner_has_few_donors_and_is_not_among_them(transfers: list[tuple[Block, Owner]]) -> None:
+def test_each_owner_has_few_donors_and_is_not_among_them(transfers):
     ring = Ring.create(bytes(16), UNIVERSE, (Owner("first"),))
     for version, (block, owner) in enumerate(transfers, start=2):
         ring.put(block, Ownership(version, owner))
@@ -78,7 +78,7 @@ def test_each_owner_has_few_donors_and_is_not_among_them(transfers: list[tuple[B
         assert owner not in donors and len({*donors}) == len(donors) <= DONORS_MAX
 
 
-def decode_anything(payload: bytes) -> None:
+def decode_anything(payload):
     with suppress(RemoteViolation):
         ring, universe = wire.decode_ring(payload)
         assert universe.is_aligned and (ring is None or ring.check() == [])
@@ -89,11 +89,11 @@ def decode_anything(payload: bytes) -> None:
 
 
 @given(st.sampled_from([b"", wire.RING_FORMAT, wire.STATEMENT_FORMAT, wire.MESSAGE_FORMAT]), st.binary(max_size=200))
-def test_random_bytes_raise_only_remote_violation(form: bytes, payload: bytes) -> None:
+def test_random_bytes_raise_only_remote_violation(form, payload):
     decode_anything(form + payload)
 
 
 @given(st.one_of(statements.map(wire.encode_statement), messages.map(wire.encode_message)), st.data())
-def test_damaged_payload_is_valid_or_rejected(payload: bytes, data: st.DataObject) -> None:
+def test_damaged_payload_is_valid_or_rejected(payload, data):
     place = data.draw(st.integers(0, len(payload) - 1))
     decode_anything(payload[:place] + data.draw(st.binary(max_size=3)) + payload[place + 1 :])

@@ -72,7 +72,7 @@ lines = st.builds(
 )
 
 
-def answer(device: DeviceState) -> str:
+def answer(device):
     """The answer of an implementation to `get=1`."""
     said = [f"private_key={bytes(device.private_key).hex()}"] if device.private_key else []
     said.append(f"listen_port={device.listen_port}")
@@ -91,7 +91,7 @@ def answer(device: DeviceState) -> str:
 
 
 @given(device=devices)
-def test_device_state_round_trip(device: DeviceState) -> None:
+def test_device_state_round_trip(device):
     text = answer(device)
     assert uapi.StateReader().read(text) == device
     assert uapi.decode_errno(text) == 0
@@ -107,7 +107,7 @@ def test_device_state_round_trip(device: DeviceState) -> None:
         allowed_ips=network_lists,
     )
 )
-def test_request_for_a_peer_contains_the_whole_change(change: SetPeer) -> None:
+def test_request_for_a_peer_contains_the_whole_change(change):
     text = uapi.encode_peers([change])
     (peer,) = uapi.StateReader().read(text).peers
     said = SetPeer(
@@ -122,25 +122,21 @@ def test_request_for_a_peer_contains_the_whole_change(change: SetPeer) -> None:
 
 
 @given(private_key=st.none() | secret_keys.map(PrivateKey), listen_port=st.none() | ports)
-def test_request_for_the_device_contains_the_given_values(
-    private_key: PrivateKey | None, listen_port: int | None
-) -> None:
+def test_request_for_the_device_contains_the_given_values(private_key, listen_port):
     text = uapi.encode_device(private_key=private_key, listen_port=listen_port)
     assert uapi.StateReader().read(text) == DeviceState(private_key, listen_port or 0, ())
     assert text.index("\n\n") == len(text) - 2
 
 
 @given(allowed_ips=network_lists)
-def test_discarded_allowed_ips_go_to_a_peer_that_does_not_exist(
-    allowed_ips: tuple[IPv4Network | IPv6Network, ...],
-) -> None:
+def test_discarded_allowed_ips_go_to_a_peer_that_does_not_exist(allowed_ips):
     taker, gone = uapi.StateReader().read(uapi.encode_discard(allowed_ips)).peers
     assert taker.public_key == gone.public_key == DISCARD_KEY
     assert (taker.allowed_ips, gone.allowed_ips) == (allowed_ips, ())
 
 
 @given(text=st.one_of(st.text(), st.lists(lines, max_size=12).map("\n".join)))
-def test_random_text_raises_only_violations(text: str) -> None:
+def test_random_text_raises_only_violations(text):
     for decode in (uapi.StateReader().read, uapi.decode_errno):
         try:
             decode(text)
@@ -149,7 +145,7 @@ def test_random_text_raises_only_violations(text: str) -> None:
 
 
 @given(device=devices, cut=st.integers(min_value=0), line=lines)
-def test_damaged_answer_raises_only_violations(device: DeviceState, cut: int, line: str) -> None:
+def test_damaged_answer_raises_only_violations(device, cut, line):
     text = answer(device)
     at = cut % (len(text) + 1)
     for broken in (text[:at], f"{text[:at]}\n{line}\n{text[at:]}"):

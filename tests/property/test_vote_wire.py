@@ -32,7 +32,7 @@ electorates = (
 
 
 @st.composite
-def votes(draw: st.DrawFn) -> Vote:
+def votes(draw):
     name = draw(names)
     known = tuple(sorted({name, *draw(some_names)}))
     first, second = sorted([draw(ballots), draw(ballots)])
@@ -44,7 +44,7 @@ def votes(draw: st.DrawFn) -> Vote:
 states = st.lists(votes(), max_size=5, unique_by=lambda vote: vote.name)
 
 
-def decode_anything(payload: bytes) -> None:
+def decode_anything(payload):
     """Decoded votes keep their invariants, and can be encoded again."""
     with suppress(RemoteViolation):
         heard = decode_votes(payload)
@@ -55,18 +55,18 @@ def decode_anything(payload: bytes) -> None:
 
 
 @given(states)
-def test_votes_round_trip(told: list[Vote]) -> None:
+def test_votes_round_trip(told):
     assert decode_votes(encode_votes(told)) == tuple(sorted(told, key=lambda vote: vote.name))
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_raise_only_remote_violation(payload: bytes) -> None:
+def test_random_bytes_raise_only_remote_violation(payload):
     decode_anything(payload)
     decode_anything(bytes([ipam_crdt.votes.FORMAT]) + payload)
 
 
 @given(states.map(encode_votes), st.data())
-def test_damaged_payload_is_valid_or_rejected(payload: bytes, data: st.DataObject) -> None:
+def test_damaged_payload_is_valid_or_rejected(payload, data):
     place = data.draw(st.integers(0, len(payload) - 1))
     change = data.draw(st.binary(max_size=3))
     decode_anything(payload[:place] + change + payload[place + 1 :])
@@ -99,16 +99,16 @@ plausible = st.tuples(
 
 
 @given(values | plausible)
-def test_any_messagepack_is_valid_or_rejected(value: object) -> None:
+def test_any_messagepack_is_valid_or_rejected(value):
     decode_anything(bytes([ipam_crdt.votes.FORMAT]) + msgspec.msgpack.encode(value))
 
 
-def an_election(electorate: Electorate | None) -> Election:
+def an_election(electorate):
     return Election(Owner("a"), electorate=electorate, snapshot=None, rng=Random(1), now=0.0)
 
 
 @given(st.sampled_from([None, Electorate.counted(3), Electorate.addressed(2)]), st.lists(states, max_size=6))
-def test_promises_never_decrease_whatever_others_send(electorate: Electorate | None, heard: list[list[Vote]]) -> None:
+def test_promises_never_decrease_whatever_others_send(electorate, heard):
     election = an_election(electorate)
     promised = ipam_crdt.votes.NO_BALLOT
     for number, told in enumerate(heard):
@@ -125,7 +125,7 @@ def test_promises_never_decrease_whatever_others_send(electorate: Electorate | N
 
 
 @given(states, states)
-def test_votes_merge_to_the_same_state_in_any_order(one: list[Vote], other: list[Vote]) -> None:
+def test_votes_merge_to_the_same_state_in_any_order(one, other):
     forth, back = an_election(None), an_election(None)
     told = [encode_votes([vote for vote in some if vote.name != "a"]) for some in (one, other)]
     for payload in told:

@@ -1,7 +1,6 @@
 """The source of a release."""
 
 import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -10,7 +9,7 @@ from tests.toolkit.lab import PROJECT
 
 
 @pytest.fixture
-def old_source(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+def old_source(request, tmp_path):
     """The packages of a release, from the history of this repository."""
     commit = (FOLDER / request.param / "commit").read_text().strip()
     packed = subprocess.run(

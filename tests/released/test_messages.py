@@ -9,7 +9,7 @@ from tests.released.record import FOLDER, releases
 
 
 @pytest.mark.parametrize("release", releases())
-def test_messages_of_a_release_are_read_as_they_were_meant(release: str) -> None:
+def test_messages_of_a_release_are_read_as_they_were_meant(release):
     wrong = []
     for name, sample in json.loads((FOLDER / release / "messages.json").read_text()).items():
         try:

@@ -18,7 +18,7 @@ present = cache(offers.all_offers)
 
 @pytest.mark.parametrize("release", releases())
 @pytest.mark.parametrize("kind", ["api", "commands", "exit-statuses", "files", "metrics", "variables"])
-def test_everything_that_was_released_is_still_offered(release: str, kind: str) -> None:
+def test_everything_that_was_released_is_still_offered(release, kind):
     released = json.loads((FOLDER / release / f"{kind}.json").read_text())
     missing = offers.broken(released, present()[kind])
     assert not missing, "\n".join([f"not as in {release}:", *missing, ADVICE])
@@ -39,6 +39,6 @@ BEFORE = {
         ({"--port": "repeatable | value", "--more": "value", "answer.state": "'new' | 'old' | 'odd'"}, None),
     ],
 )
-def test_only_what_breaks_a_program_is_reported(change: dict[str, str | None], sentence: str | None) -> None:
+def test_only_what_breaks_a_program_is_reported(change, sentence):
     now = {part: kind for part, kind in {**BEFORE["up"], **change}.items() if kind is not None}
     assert offers.broken(BEFORE, {"up": now}) == ([sentence] if sentence else [])

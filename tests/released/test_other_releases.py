@@ -3,24 +3,23 @@
 import json
 import re
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from tests.released import state
 from tests.released.record import FOLDER, releases
 from tests.toolkit.agent import file_of, wait_until_well
-from tests.toolkit.lab import PROJECT, Lab
+from tests.toolkit.lab import PROJECT
 from weavemesh.base.state_folder import seal, unseal
 
 pytestmark = pytest.mark.root
 
 
-def _newer_seal(content: bytes) -> bytes:
+def _newer_seal(content):
     return content.replace(b"weavemesh-state 1 ", b"weavemesh-state 2 ", 1)
 
 
-def _other_content(_: bytes) -> bytes:
+def _other_content(_):
     return seal(b"7")
 
 
@@ -37,7 +36,7 @@ NEWER: list[tuple[str, Callable[[bytes], bytes]]] = [
 ]
 
 
-def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab: Lab) -> None:
+def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab):
     one, _ = state.hosts(lab)
     state.restore(FOLDER / releases()[-1] / "state", one)
     folder = file_of(one, state.STATE)
@@ -45,7 +44,7 @@ def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab: Lab)
     options["options"]["of_a_newer_release"] = True
     (folder / "last-options.json").write_text(json.dumps(options))
 
-    def stored() -> dict[str, bytes]:
+    def stored():
         return {path.name: path.read_bytes() for path in folder.iterdir() if path.name not in ("lock", "epoch")}
 
     for name, change in NEWER:
@@ -68,7 +67,7 @@ def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab: Lab)
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_source", releases(), indirect=True)
 @pytest.mark.parametrize("old", ["agent", "command"])
-def test_each_command_works_with_the_agent_of_another_release(lab: Lab, old_source: Path, old: str) -> None:
+def test_each_command_works_with_the_agent_of_another_release(lab, old_source, old):
     one, _ = state.start(lab, FOLDER / releases()[-1] / "state")
     for folder in ("build", "deploy"):  # for `cni install`
         (old_source / folder).symlink_to(PROJECT / folder)

@@ -2,7 +2,6 @@
 
 import json
 from itertools import product
-from pathlib import Path
 
 import pytest
 
@@ -10,11 +9,11 @@ from tests.released import offers, state
 from tests.released.messages import differences
 from tests.released.record import FOLDER, releases
 from tests.toolkit.agent import bring_up, resolve, undisturbed, wait_until_well
-from tests.toolkit.lab import PROJECT, Lab, Machine, wait_until
+from tests.toolkit.lab import PROJECT, wait_until
 
 
 @pytest.mark.parametrize("release", releases())
-def test_each_stored_file_is_read(release: str) -> None:
+def test_each_stored_file_is_read(release):
     folder = FOLDER / release / "state"
     for name, content in json.loads((folder / "stored.json").read_text()).items():
         assert not differences(content, state.read(folder / name), name)
@@ -22,7 +21,7 @@ def test_each_stored_file_is_read(release: str) -> None:
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("release", releases())
-def test_agents_continue_with_the_state_of_a_release(lab: Lab, release: str) -> None:
+def test_agents_continue_with_the_state_of_a_release(lab, release):
     folder = FOLDER / release / "state"
     seen = json.loads((folder / "seen.json").read_text())
     for machine in state.start(lab, folder):
@@ -32,7 +31,7 @@ def test_agents_continue_with_the_state_of_a_release(lab: Lab, release: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", releases())
-def test_commands_print_the_json_of_a_release(lab: Lab, release: str) -> None:
+def test_commands_print_the_json_of_a_release(lab, release):
     one, _ = state.start(lab, FOLDER / release / "state")
     released = json.loads((FOLDER / release / "outputs.json").read_text())
     missing = offers.broken(released, state.outputs(one))
@@ -41,7 +40,7 @@ def test_commands_print_the_json_of_a_release(lab: Lab, release: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("old_source", releases(), indirect=True)
-def test_old_and_new_agents_run_in_one_mesh(pair: tuple[Machine, Machine], old_source: Path) -> None:
+def test_old_and_new_agents_run_in_one_mesh(pair, old_source):
     new, old = pair
     old.environment["PYTHONPATH"] = str(old_source)
     old.weavemesh("up")
@@ -66,7 +65,7 @@ def test_old_and_new_agents_run_in_one_mesh(pair: tuple[Machine, Machine], old_s
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_source", releases(), indirect=True)
-def test_a_rolling_downgrade_and_upgrade_loses_no_packet(pair: tuple[Machine, Machine], old_source: Path) -> None:
+def test_a_rolling_downgrade_and_upgrade_loses_no_packet(pair, old_source):
     one, other = pair
     near, far = bring_up(one, other)
     _, (closed, _) = one.add_container("closed")
@@ -87,10 +86,8 @@ def test_a_rolling_downgrade_and_upgrade_loses_no_packet(pair: tuple[Machine, Ma
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_source", releases(), indirect=True)
-def test_old_and_new_agents_take_over_the_blocks_of_each_other(
-    trio: tuple[Machine, Machine, Machine], old_source: Path
-) -> None:
-    def owners(machine: Machine) -> dict[str, list[str]]:
+def test_old_and_new_agents_take_over_the_blocks_of_each_other(trio, old_source):
+    def owners(machine):
         return {entry["nickname"]: entry["ranges"] for entry in machine.status()["ipam"]["entries"]}
 
     new, old, guest = trio

@@ -1,11 +1,9 @@
 """Blocks that a release has given away under a fast clock are used again after an upgrade."""
 
-from pathlib import Path
-
 import pytest
 
 from tests.toolkit.agent import wait_until_connected, wait_until_well
-from tests.toolkit.lab import Machine, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.wall_clock import WallClock
 
 RANGE = "--ipalloc-range", "10.32.0.0/26"
@@ -15,13 +13,11 @@ RANGE = "--ipalloc-range", "10.32.0.0/26"
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("old_source", ["0.1.0"], indirect=True)
-def test_upgrade_of_the_donor_brings_the_blocks_back(
-    trio: tuple[Machine, Machine, Machine], old_source: Path, tmp_path: Path
-) -> None:
-    def owners(machine: Machine) -> dict[str, int]:
+def test_upgrade_of_the_donor_brings_the_blocks_back(trio, old_source, tmp_path):
+    def owners(machine):
         return {entry["nickname"]: entry["ips"] for entry in machine.status()["ipam"]["entries"]}
 
-    def remedies() -> str:
+    def remedies():
         return " ".join(finding["remedy"] for finding in asker.status()["ipam"]["findings"])
 
     donor, asker, old = trio

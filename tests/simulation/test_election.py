@@ -1,21 +1,20 @@
 """Elections under chaos: never more than one ring, and in the end exactly one."""
 
 import random
-from collections.abc import Callable
 from functools import partial
 from itertools import combinations
 
 import pytest
 
 from ipam_crdt.paxos import Election
-from ipam_crdt.votes import Decree, Electorate, Vote
-from tests.simulation.election_simulator import DECIDED_WITHIN_S, ElectionHost, ElectionSimulator
+from ipam_crdt.votes import Electorate
+from tests.simulation.election_simulator import DECIDED_WITHIN_S, ElectionSimulator
 from tests.toolkit.simulator import each_seed, trace_in_another_process
 
 CHAOS_S = 12.0
 
 
-def a_network(seed: int, rng: random.Random) -> ElectionSimulator:
+def a_network(seed, rng):
     return ElectionSimulator(
         seed=seed,
         loss=rng.choice([0.0, 0.05, 0.2, 0.4]),
@@ -24,7 +23,7 @@ def a_network(seed: int, rng: random.Random) -> ElectionSimulator:
     )
 
 
-def harm(sim: ElectionSimulator, rng: random.Random) -> None:
+def harm(sim, rng):
     """Start all hosts at random times, and disturb them for a while."""
     for host in sim.hosts:
         sim.at(rng.uniform(0, 2), partial(sim.start, host))
@@ -33,33 +32,33 @@ def harm(sim: ElectionSimulator, rng: random.Random) -> None:
     sim.run(CHAOS_S)
 
 
-def fall(sim: ElectionSimulator, rng: random.Random) -> None:
+def fall(sim, rng):
     host = rng.choice(sim.hosts)
     if host.is_up:
         sim.crash(host)
 
 
-def rise(sim: ElectionSimulator, rng: random.Random) -> None:
+def rise(sim, rng):
     sim.start(rng.choice(sim.hosts))
 
 
-def cut(sim: ElectionSimulator, rng: random.Random) -> None:
+def cut(sim, rng):
     sim.cut(rng.choice(sim.hosts), rng.choice(sim.hosts))
 
 
-def part(sim: ElectionSimulator, rng: random.Random) -> None:
+def part(sim, rng):
     some = [host for host in sim.hosts if rng.random() < 0.5]
     sim.part(some, [host for host in sim.hosts if host not in some])
 
 
-def heal(sim: ElectionSimulator, _: random.Random) -> None:
+def heal(sim, _):
     sim.heal()
 
 
 DEEDS = (fall, rise, rise, cut, part, part, heal)
 
 
-def run_chaos(seed: int) -> ElectionSimulator:
+def run_chaos(seed):
     """With equal command lines: disturb the hosts, heal a majority or all, and expect one ring on all of them."""
     rng = random.Random(seed)
     sim = a_network(seed, rng)
@@ -81,7 +80,7 @@ def run_chaos(seed: int) -> ElectionSimulator:
     return sim
 
 
-def heal_majority(sim: ElectionSimulator, rng: random.Random, initial: list[ElectionHost]) -> None:
+def heal_majority(sim, rng, initial):
     """Heal everything. A minority may stay down."""
     sim.heal()
     sim.loss = sim.crash_rate = 0.0
@@ -93,7 +92,7 @@ def heal_majority(sim: ElectionSimulator, rng: random.Random, initial: list[Elec
             sim.start(host)
 
 
-def run_muddle(seed: int) -> ElectionSimulator:
+def run_muddle(seed):
     """With command lines that contradict each other, but do not describe two meshes: never two rings."""
     rng = random.Random(seed)
     sim = a_network(seed, rng)
@@ -108,7 +107,7 @@ def run_muddle(seed: int) -> ElectionSimulator:
     return sim
 
 
-def a_muddle(rng: random.Random) -> list[tuple[int, ...]]:
+def a_muddle(rng):
     """The addresses given to each of up to 7 hosts: a chain, a circle, a star, or any lists that do not describe two
     meshes.
     """
@@ -136,9 +135,9 @@ def a_muddle(rng: random.Random) -> list[tuple[int, ...]]:
             return lists
 
 
-def is_two_meshes(lists: list[tuple[int, ...]]) -> bool:
+def is_two_meshes(lists):
     """Whether there are two separate groups, each a majority of a list whose members name each other."""
-    quorums: list[set[int]] = []
+    quorums = []
     for index, targets in enumerate(lists):
         mutual = [one for one in targets if index in lists[one] and len(lists[one]) == len(targets)]
         majority = (1 + len(targets)) // 2 + 1
@@ -147,20 +146,20 @@ def is_two_meshes(lists: list[tuple[int, ...]]) -> bool:
 
 
 @each_seed(25)
-def test_initial_peers_create_exactly_one_ring(seed: int) -> None:
+def test_initial_peers_create_exactly_one_ring(seed):
     run_chaos(seed)
 
 
 @each_seed(25)
-def test_contradicting_command_lines_create_at_most_one_ring(seed: int) -> None:
+def test_contradicting_command_lines_create_at_most_one_ring(seed):
     run_muddle(seed)
 
 
-def test_same_seed_gives_the_same_trace() -> None:
+def test_same_seed_gives_the_same_trace():
     assert run_chaos(4).trace == trace_in_another_process(run_chaos, 4)
 
 
-def settled(*lists: tuple[int, ...]) -> ElectionSimulator:
+def settled(*lists):
     """Hosts with these addresses, after a while without disturbance."""
     sim = ElectionSimulator()
     for targets in lists:
@@ -171,37 +170,37 @@ def settled(*lists: tuple[int, ...]) -> ElectionSimulator:
     return sim
 
 
-def test_in_a_chain_only_peers_that_name_each_other_create_a_ring() -> None:
+def test_in_a_chain_only_peers_that_name_each_other_create_a_ring():
     sim = settled((1,), (2,), (3,), (2,))
     assert [decree.owners for decree in sim.decrees] == [("host2", "host3")]
     assert [host.name for host in sim.undecided()] == ["host0", "host1"]
 
 
-def test_circle_creates_no_ring_and_explains_why() -> None:
+def test_circle_creates_no_ring_and_explains_why():
     sim = settled((1,), (2,), (0,))
     assert sim.decrees == []
     for host in sim.hosts:
         assert "together name" in host.core.explain().sentence
 
 
-def test_contradicting_groups_that_hear_each_other_create_no_ring() -> None:
+def test_contradicting_groups_that_hear_each_other_create_no_ring():
     sim = settled((1, 2), (0, 2), (3, 0), (2, 0))
     assert sim.decrees == []
 
 
-def test_majority_does_not_wait_for_a_peer_with_a_shorter_list() -> None:
+def test_majority_does_not_wait_for_a_peer_with_a_shorter_list():
     sim = settled((1, 2), (0, 2), (0,))
     assert len(sim.decrees) == 1
     assert [host.name for host in sim.undecided()] == ["host2"]
 
 
-def test_two_groups_that_name_only_themselves_create_two_meshes() -> None:
+def test_two_groups_that_name_only_themselves_create_two_meshes():
     """This is the limit of the rule: the groups look like two meshes that happen to be connected."""
     with pytest.raises(AssertionError, match="a second decree"):
         settled((1,), (0,), (3,), (2,))
 
 
-def test_more_peers_than_counted_create_no_ring() -> None:
+def test_more_peers_than_counted_create_no_ring():
     sim = ElectionSimulator()
     for _ in range(4):
         sim.add(Electorate.counted(3))
@@ -213,11 +212,11 @@ def test_more_peers_than_counted_create_no_ring() -> None:
         assert "more than 3 initial peers" in host.core.explain().sentence
 
 
-def one_less(electorate: Electorate) -> int:
+def one_less(electorate):
     return max(electorate.expected // 2, 1)
 
 
-def keep_no_promise(election: Election, vote: Vote) -> None:
+def keep_no_promise(election, vote):
     """Send promises without storing them first."""
     news, before = election._news, election.vote()
     WRITE(election, vote)
@@ -225,15 +224,15 @@ def keep_no_promise(election: Election, vote: Vote) -> None:
         election._news = news
 
 
-def choose_our_own(election: Election, _: list[Vote]) -> Decree:
+def choose_our_own(election, _):
     return CHOOSE(election, [])
 
 
-def count_whoever_expects_as_many(own: Vote, votes: tuple[Vote, ...]) -> list[Vote]:
+def count_whoever_expects_as_many(own, votes):
     return [vote for vote in votes if vote.electorate == own.electorate]
 
 
-def never_wake(_: Election) -> float | None:
+def never_wake(_):
     return None
 
 
@@ -251,9 +250,7 @@ CHOOSE = Election._choose
         ("ipam_crdt.paxos.Election.deadline", never_wake, run_chaos),
     ],
 )
-def test_simulator_finds_a_deliberate_bug(
-    place: str, mutation: object, run: Callable[[int], ElectionSimulator], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_simulator_finds_a_deliberate_bug(place, mutation, run, monkeypatch):
     """Each of these bugs breaks an invariant soon. A check that cannot fail proves nothing."""
     monkeypatch.setattr(place, mutation)
     with pytest.raises(AssertionError):

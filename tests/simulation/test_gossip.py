@@ -3,7 +3,6 @@ bugs.
 """
 
 import random
-from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -16,7 +15,7 @@ from gossip.document import write_document
 from gossip.link_trimmer import SPARE_LINKS
 from gossip.mesh import decode_snapshot
 from gossip.record import RecordBody
-from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
+from tests.simulation.gossip_simulator import GossipSimulator
 from tests.toolkit.simulator import each_seed, trace_in_another_process
 from tests.unit.gossip.fake_signer import FakeSigner
 
@@ -35,7 +34,7 @@ class FutureBody(RecordBody, frozen=True, omit_defaults=False):
     future: str = "unheard of"
 
 
-def run_chaos(seed: int) -> GossipSimulator:
+def run_chaos(seed):
     """Start hosts, disturb them for a while, heal everything, and expect all of them to agree."""
     rng = random.Random(seed)
     delay_s = rng.choice([(0.001, 0.01), (0.001, 0.2), (0.05, 0.05)])
@@ -54,20 +53,20 @@ def run_chaos(seed: int) -> GossipSimulator:
     return sim
 
 
-def start(sim: GossipSimulator, rng: random.Random, host: GossipHost) -> None:
+def start(sim, rng, host):
     """Start a host with a few targets. The host before it is always one of them, so that the mesh can connect."""
     others = [sim.hosts[host.index - 1].target] if host.index > 0 else []
     others += [rng.choice(sim.hosts).target for _ in range(rng.randint(0, 2))]
     sim.start(host, *dict.fromkeys(others))
 
 
-def disturb(sim: GossipSimulator, rng: random.Random) -> None:
+def disturb(sim, rng):
     """Do one random thing that can happen to a mesh."""
     one, other = rng.choice(sim.hosts), rng.choice(sim.hosts)
     rng.choice([fall, fall, cut_one, cut_many, heal, freeze, clog, publish, publish])(sim, rng, one, other)
 
 
-def fall(sim: GossipSimulator, rng: random.Random, one: GossipHost, _: GossipHost) -> None:
+def fall(sim, rng, one, _):
     """Crash a running host, or start a stopped one. Now and then it restarts from a backup without its epoch."""
     if not one.is_up:
         start(sim, rng, one)
@@ -78,31 +77,31 @@ def fall(sim: GossipSimulator, rng: random.Random, one: GossipHost, _: GossipHos
         start(sim, rng, one)
 
 
-def cut_one(sim: GossipSimulator, _: random.Random, one: GossipHost, other: GossipHost) -> None:
+def cut_one(sim, _, one, other):
     if one is not other:
         sim.cut(one, other)
 
 
-def cut_many(sim: GossipSimulator, rng: random.Random, _one: GossipHost, _other: GossipHost) -> None:
+def cut_many(sim, rng, _one, _other):
     middle = rng.randint(1, len(sim.hosts) - 1)
     sim.part(sim.hosts[:middle], sim.hosts[middle:])
 
 
-def freeze(sim: GossipSimulator, rng: random.Random, one: GossipHost, _: GossipHost) -> None:
+def freeze(sim, rng, one, _):
     sim.freeze(one, rng.choice([0.5, 2.0, 10.0]))
 
 
-def clog(sim: GossipSimulator, rng: random.Random, one: GossipHost, _: GossipHost) -> None:
+def clog(sim, rng, one, _):
     if one.is_up:
         sim.clog(one, is_clogged=True)
         sim.at(sim.now + rng.uniform(0.1, 5.0), partial(sim.clog, one, is_clogged=False), host=one)
 
 
-def heal(sim: GossipSimulator, _: random.Random, _one: GossipHost, _other: GossipHost) -> None:
+def heal(sim, _, _one, _other):
     sim.heal()
 
 
-def publish(sim: GossipSimulator, _: random.Random, one: GossipHost, other: GossipHost) -> None:
+def publish(sim, _, one, other):
     if one.is_up:
         sim.describe(one, b"step %d" % sim.steps)
         sim.say(one, b"word%d" % sim.steps)
@@ -110,13 +109,13 @@ def publish(sim: GossipSimulator, _: random.Random, one: GossipHost, other: Goss
         sim.unicast(one, other, b"to you %d" % sim.steps)
 
 
-def no_target_waits(sim: GossipSimulator) -> bool:
+def no_target_waits(sim):
     """Return whether every target was found."""
     views = [view for host in sim.hosts for view in host.core.targets()]
     return all(view.phase in (TargetPhase.LINKED, TargetPhase.REACHED, TargetPhase.OURSELVES) for view in views)
 
 
-def wait_for_quiet(sim: GossipSimulator) -> None:
+def wait_for_quiet(sim):
     """Let time pass until no link was opened for QUIET_S."""
     for _ in range(10):
         opened = sim.links_opened()
@@ -126,7 +125,7 @@ def wait_for_quiet(sim: GossipSimulator) -> None:
     raise AssertionError("links go on being opened")
 
 
-def assert_settled(sim: GossipSimulator) -> None:
+def assert_settled(sim):
     """All hosts agree, each pair has at most one link, there are no more dials, and unicasts arrive once."""
     sim.run_until(partial(no_target_waits, sim), at_most_s=45)
     wait_for_quiet(sim)
@@ -153,15 +152,15 @@ def assert_settled(sim: GossipSimulator) -> None:
 
 
 @each_seed(30)
-def test_all_peers_agree_after_any_disturbance(seed: int) -> None:
+def test_all_peers_agree_after_any_disturbance(seed):
     run_chaos(seed)
 
 
-def test_same_seed_gives_the_same_trace() -> None:
+def test_same_seed_gives_the_same_trace():
     assert run_chaos(7).trace == trace_in_another_process(run_chaos, 7)
 
 
-def test_restarted_peer_remembers_peers_and_targets() -> None:
+def test_restarted_peer_remembers_peers_and_targets():
     sim = GossipSimulator(host_count=3)
     sim.start(sim.hosts[0])
     sim.start(sim.hosts[1], sim.hosts[0].target)
@@ -183,7 +182,7 @@ def test_restarted_peer_remembers_peers_and_targets() -> None:
 
 
 @pytest.mark.parametrize("host_count", [3, 7, 30])
-def test_dead_peer_is_unreachable_for_all_within_five_seconds(host_count: int) -> None:
+def test_dead_peer_is_unreachable_for_all_within_five_seconds(host_count):
     sim = GossipSimulator(seed=2, host_count=host_count, delay_s=(0.01, 0.05))
     sim.start_all()
     sim.run_until(sim.agrees, at_most_s=30)
@@ -191,7 +190,7 @@ def test_dead_peer_is_unreachable_for_all_within_five_seconds(host_count: int) -
     dead_host = sim.hosts[2]
     sim.crash(dead_host, is_silent=True)
 
-    def is_seen_by_all() -> bool:
+    def is_seen_by_all():
         return all(not host.is_up or dead_host.name not in host.core.reachable() for host in sim.hosts)
 
     sim.run_until(is_seen_by_all, at_most_s=5, step_s=0.1)
@@ -202,7 +201,7 @@ def test_dead_peer_is_unreachable_for_all_within_five_seconds(host_count: int) -
         assert dead.last_heard is not None
 
 
-def test_busy_hosts_are_not_taken_for_dead() -> None:
+def test_busy_hosts_are_not_taken_for_dead():
     sim = GossipSimulator(seed=8, host_count=20, delay_s=(0.01, 0.05))
     rng = random.Random(8)
     sim.start_all()
@@ -216,7 +215,7 @@ def test_busy_hosts_are_not_taken_for_dead() -> None:
 
 
 @pytest.mark.slow
-def test_hub_ends_up_with_as_few_links_as_any_peer() -> None:
+def test_hub_ends_up_with_as_few_links_as_any_peer():
     sim = GossipSimulator(seed=9, host_count=70, delay_s=(0.05, 0.05))
     sim.start_all()
     sim.run_until(sim.agrees, at_most_s=60)
@@ -229,7 +228,7 @@ def test_hub_ends_up_with_as_few_links_as_any_peer() -> None:
     assert sim.links_opened() == opened, "no more links are opened"
 
 
-def lie(sim: GossipSimulator, liar: GossipHost, rng: random.Random, invented: list[record.Record]) -> None:
+def lie(sim, liar, rng, invented):
     """Send different invented peers to each neighbour."""
     for number in liar.pipes:
         told = rng.sample(invented, len(invented) // 2)
@@ -237,7 +236,7 @@ def lie(sim: GossipSimulator, liar: GossipHost, rng: random.Random, invented: li
             sim.perform(liar, gossip.SendFrame(number, wire.encode(wire.Records(tuple(told[first : first + 500])))))
 
 
-def bytes_in(sim: GossipSimulator, seconds: float) -> int:
+def bytes_in(sim, seconds):
     """Return the number of bytes that all hosts send in this time."""
     before = sum(host.bytes_sent for host in sim.hosts)
     sim.run(seconds)
@@ -245,7 +244,7 @@ def bytes_in(sim: GossipSimulator, seconds: float) -> int:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_invented_peers_cost_little_and_keep_no_new_peer_out(seed: int) -> None:
+def test_invented_peers_cost_little_and_keep_no_new_peer_out(seed):
     sim = GossipSimulator(seed=seed, host_count=9, delay_s=(0.01, 0.05))
     rng = random.Random(seed)
     *owners, newcomer, liar = sim.hosts
@@ -275,7 +274,7 @@ def test_invented_peers_cost_little_and_keep_no_new_peer_out(seed: int) -> None:
     assert bytes_in(sim, 30) <= 2 * quiet, "the traffic is normal again"
 
 
-def mesh_with_liar(seed: int) -> tuple[GossipSimulator, GossipHost, list[GossipHost]]:
+def mesh_with_liar(seed):
     """Hosts with documents that agree, a liar among them that owns addresses, and the others."""
     sim = GossipSimulator(seed=seed, host_count=12, delay_s=(0.01, 0.05), has_documents=True)
     sim.start_all()
@@ -284,7 +283,7 @@ def mesh_with_liar(seed: int) -> tuple[GossipSimulator, GossipHost, list[GossipH
     return sim, sim.hosts[seed], [host for host in sim.hosts if host is not sim.hosts[seed]]
 
 
-def tell_all(sim: GossipSimulator, liar: GossipHost, *frames: wire.Frame) -> None:
+def tell_all(sim, liar, *frames):
     """Send frames to all neighbours of a liar."""
     for number in [*liar.pipes]:
         for frame in frames:
@@ -292,7 +291,7 @@ def tell_all(sim: GossipSimulator, liar: GossipHost, *frames: wire.Frame) -> Non
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_liar_cannot_change_or_hold_up_documents_of_others(seed: int) -> None:
+def test_liar_cannot_change_or_hold_up_documents_of_others(seed):
     """It always announces newer documents of all others, and sends none, or forged ones."""
     sim, liar, honest = mesh_with_liar(seed)
     rng = random.Random(seed)
@@ -307,13 +306,13 @@ def test_liar_cannot_change_or_hold_up_documents_of_others(seed: int) -> None:
         publisher = rng.choice(honest)
         sim.publish_document(publisher, b"pods of step %d" % step)
 
-        def is_known_to_all(publisher: GossipHost = publisher) -> bool:
+        def is_known_to_all(publisher=publisher):
             return all(host.core.document(publisher.name) == publisher.documents[-1] for host in honest)
 
         sim.run_until(is_known_to_all, at_most_s=3.0, step_s=0.1)
 
 
-def test_flood_of_documents_is_limited() -> None:
+def test_flood_of_documents_is_limited():
     """An owner of addresses signs large documents as fast as it can."""
     sim, liar, honest = mesh_with_liar(0)
     liar.has_lost_count = True  # its core replaces these documents with its own
@@ -333,7 +332,7 @@ def test_flood_of_documents_is_limited() -> None:
     sim.run_until(lambda: all(host.core.document(honest[0].name) == b"more pods" for host in honest), at_most_s=2)
 
 
-def test_peer_cannot_be_surrounded_by_invented_ones() -> None:
+def test_peer_cannot_be_surrounded_by_invented_ones():
     """The invented peers have links only to the victim. So it would keep these rather than links to peers with many."""
     sim = GossipSimulator(seed=3, host_count=20, delay_s=(0.01, 0.05))
     victim, *owners = sim.hosts[:6]
@@ -350,7 +349,7 @@ def test_peer_cannot_be_surrounded_by_invented_ones() -> None:
     assert len(honest.intersection(link.peer for link in victim.core.links())) >= LINKS_WANTED_MIN
 
 
-def test_later_release_works_with_this_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_later_release_works_with_this_one(monkeypatch):
     """The hosts at the ends of a chain have a release with an additional field in its records."""
     sim = GossipSimulator(seed=10, host_count=4, discovery=False)
     for host in sim.hosts:
@@ -369,7 +368,7 @@ def test_later_release_works_with_this_one(monkeypatch: pytest.MonkeyPatch) -> N
     assert [host.core.counters() for host in sim.hosts] == [Counters()] * 4
 
 
-def test_two_halves_join_after_a_partition() -> None:
+def test_two_halves_join_after_a_partition():
     sim = GossipSimulator(seed=3, host_count=12)
     sim.start_all()
     sim.run_until(sim.agrees, at_most_s=10)
@@ -386,7 +385,7 @@ def test_two_halves_join_after_a_partition() -> None:
     assert len(sim.topologies()) == 1
 
 
-def test_without_discovery_a_chain_stays_a_chain() -> None:
+def test_without_discovery_a_chain_stays_a_chain():
     sim = GossipSimulator(seed=4, host_count=6, discovery=False)
     for host in sim.hosts:
         sim.start(host, *([sim.hosts[host.index - 1].target] if host.index else []))
@@ -402,7 +401,7 @@ def test_without_discovery_a_chain_stays_a_chain() -> None:
     assert last.unicasts == [(first.name, b"across")]
 
 
-def test_machines_with_one_identity_send_few_records() -> None:
+def test_machines_with_one_identity_send_few_records():
     sim = GossipSimulator(seed=5, host_count=4)
     original, clone, *others = sim.hosts
     clone.signer = original.signer
@@ -418,7 +417,7 @@ def test_machines_with_one_identity_send_few_records() -> None:
     assert original.core.counters().overtaken > 0, "the clone is noticed"
 
 
-def test_fifty_peers_need_few_links_and_little_traffic() -> None:
+def test_fifty_peers_need_few_links_and_little_traffic():
     sim = GossipSimulator(seed=6, host_count=50, delay_s=(0.05, 0.05))
     for host in sim.hosts:
         sim.start(host, sim.hosts[max(0, host.index - 1)].target)
@@ -434,7 +433,7 @@ def test_fifty_peers_need_few_links_and_little_traffic() -> None:
     assert sim.links_opened() == opened
 
 
-def test_hundred_peers_connect_within_seconds() -> None:
+def test_hundred_peers_connect_within_seconds():
     """`tests/bench/gossip_scale.py` does the same with a thousand."""
     sim = GossipSimulator(seed=12, host_count=100, delay_s=(0.05, 0.05))
     rng = random.Random(12)
@@ -450,56 +449,56 @@ def test_hundred_peers_connect_within_seconds() -> None:
     sim.run_until(partial(all_have_heard, sim, publisher, b"changed"), at_most_s=3, step_s=0.1)
 
 
-def all_have_heard(sim: GossipSimulator, publisher: GossipHost, text: bytes) -> bool:
+def all_have_heard(sim, publisher, text):
     views = [host.core.peer(publisher.name) for host in sim.hosts]
     return all(view is not None and view.summary is not None and view.summary.endswith(text) for view in views)
 
 
-def ignores_rank(patch: pytest.MonkeyPatch) -> None:
+def ignores_rank(patch):
     """An older record replaces a newer one."""
     patch.setattr(record.Record, "rank", property(lambda it: (0, it.version % 3, it.signature[:8])))
 
 
-def believes_all(patch: pytest.MonkeyPatch) -> None:
+def believes_all(patch):
     """A summary that was never published is accepted."""
     original = record.open_body
     patch.setattr(gossip.record_store, "open_body", lambda it: record.RecordBody(b"invented", original(it).links))
 
 
-def never_pushes(patch: pytest.MonkeyPatch) -> None:
+def never_pushes(patch):
     patch.setattr(record_sync.RecordSync, "push", lambda *_args, **_options: None)
     patch.setattr(record_sync.RecordSync, "state_hash", lambda *_args: None)
 
 
-def never_gives_up(patch: pytest.MonkeyPatch) -> None:
+def never_gives_up(patch):
     patch.setattr(gossip.failure_detector, "SILENCE_MAX_S", 1e9)
 
 
-def never_explores(patch: pytest.MonkeyPatch) -> None:
+def never_explores(patch):
     patch.setattr(discovery.Discovery, "choose", lambda *_args, **_options: [])
 
 
-def keeps_all_links(patch: pytest.MonkeyPatch) -> None:
+def keeps_all_links(patch):
     """All links to one peer are kept."""
     patch.setattr(link.LinkTable, "surplus", lambda *_args: [])
 
 
-def forgets_debts(patch: pytest.MonkeyPatch) -> None:
+def forgets_debts(patch):
     """What a blocked link has missed is never sent, and nothing repairs it."""
     patch.setattr(record_sync.RecordSync, "unblock", lambda *_args: None)
     patch.setattr(record_sync.RecordSync, "state_hash", lambda *_args: None)
 
 
-def ignores_rank_of_documents(patch: pytest.MonkeyPatch) -> None:
+def ignores_rank_of_documents(patch):
     """An older document replaces a newer one."""
     patch.setattr(document.Document, "rank", property(lambda it: (0, it.version % 3, it.signature[:8])))
 
 
-def never_requests_documents(patch: pytest.MonkeyPatch) -> None:
+def never_requests_documents(patch):
     patch.setattr(gossip.wanted_documents.WantedDocuments, "_request", lambda *_args: {})
 
 
-def never_repairs_documents(patch: pytest.MonkeyPatch) -> None:
+def never_repairs_documents(patch):
     patch.setattr(document_sync.DocumentSync, "hash_received", lambda *_args: None)
 
 
@@ -518,7 +517,7 @@ def never_repairs_documents(patch: pytest.MonkeyPatch) -> None:
         never_repairs_documents,
     ],
 )
-def test_simulator_finds_a_deliberate_bug(put_in: Callable[[pytest.MonkeyPatch], None]) -> None:
+def test_simulator_finds_a_deliberate_bug(put_in):
     with pytest.MonkeyPatch.context() as patch:
         put_in(patch)
         with pytest.raises(Exception):  # noqa: B017 - any violated invariant

@@ -4,16 +4,15 @@ The limits are made small, so that a few dozen invented peers fill them.
 """
 
 import random
-from collections.abc import Callable, Iterator
-from typing import Any, cast
+from collections.abc import Callable
+from typing import cast
 
 import pytest
 
 import gossip
-from gossip import UNPROVEN, FairBucket, Lineage, Mesh, PeerName, document_sync, record_store, shares, wanted_documents
-from gossip.link import Link
+from gossip import UNPROVEN, FairBucket, Mesh, PeerName, document_sync, record_store, shares, wanted_documents
 from tests.simulation.gossip_liar import Liar
-from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
+from tests.simulation.gossip_simulator import GossipSimulator
 from tests.toolkit.simulator import each_seed
 from tests.unit.gossip.fake_signer import fake_verify
 
@@ -29,7 +28,7 @@ ATTACKS = (*FLOODS, *FILLS, Liar.flood_strangers, Liar.announce_nothing, Liar.an
 
 
 @pytest.fixture(autouse=True)
-def _small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def _small_limits(monkeypatch):
     monkeypatch.setattr(shares, "UNPROVEN_MAX", USUAL_PEERS)
     monkeypatch.setattr(shares, "WORK_BURST_US", BURST_US)
     monkeypatch.setattr(shares, "WORK_US_PER_SECOND", US_PER_SECOND)
@@ -43,9 +42,9 @@ class Attacked(GossipSimulator):
     The third host is unproven, like the ghosts. The last one joins during the attack, and owns nothing at first.
     """
 
-    def __init__(self, seed: int, *, ghost_count: int = GHOSTS) -> None:
+    def __init__(self, seed, *, ghost_count=GHOSTS):
         self.verified = 0
-        self.blamed: set[Lineage] = set()
+        self.blamed = set()
         super().__init__(
             seed=seed, host_count=6, delay_s=(0.005, 0.02), discovery=False, has_documents=True, verify=self._count
         )
@@ -59,39 +58,39 @@ class Attacked(GossipSimulator):
         for host in self.owners:
             self.unicast(host, self.liars_host, b"hello")
 
-    def lineages(self) -> Iterator[Lineage]:
+    def lineages(self):
         first = self.hosts[0].name
         yield (first,)
         yield from ((first, host.name) for host in (self.hosts[1], self.hosts[3], self.liars_host))
         yield from ((UNPROVEN, first, host.name) for host in (self.hosts[2], *self.owners[4:]))
         yield from ((UNPROVEN, first, self.liars_host.name, ghost.name) for ghost in self.liar.ghosts)
 
-    def tell_owners(self, host: GossipHost) -> None:
+    def tell_owners(self, host):
         lineages = {PeerName(lineage[-1]): lineage for lineage in self.lineages()}
         self.feed(host, gossip.NameOwners(frozenset(lineages), lineages))
 
-    def build(self, host: GossipHost) -> Mesh:
+    def build(self, host):
         return cast("Mesh", self.liar) if host is self.liars_host else super().build(host)
 
-    def join(self, host: GossipHost) -> None:
+    def join(self, host):
         if host is not self.liars_host:
             super().join(host)
             self.tell_owners(host)
 
-    def perform(self, host: GossipHost, output: gossip.Output) -> None:
+    def perform(self, host, output):
         if isinstance(output, gossip.Excess):
             self.blamed.add(output.largest)
         super().perform(host, output)
 
-    def _check_record(self, host: GossipHost, peer: PeerName) -> None:
+    def _check_record(self, host, peer):
         if peer != self.liars_host.name:
             super()._check_record(host, peer)
 
-    def _count(self, *signed: Any) -> bool:
+    def _count(self, *signed):
         self.verified += 1
         return fake_verify(*signed)
 
-    def assert_news_comes_through(self, publisher: GossipHost) -> None:
+    def assert_news_comes_through(self, publisher):
         """A longer record and document than before, and a unicast to each other host."""
         text = b"%d " % self.steps + bytes(int(self.now * 100))
         others = [host for host in self.owners if host is not publisher]
@@ -107,7 +106,7 @@ class Attacked(GossipSimulator):
                 assert other.core.document(publisher.name) == text, "the document"
                 assert (publisher.name, text) in other.unicasts, "the unicast"
 
-    def admit_newcomer(self) -> None:
+    def admit_newcomer(self):
         """It asks a distant host for addresses. The others learn that it owns some one after the other."""
         self.start(self.newcomer, self.owners[-1].target)
         self.run(3.0)
@@ -120,14 +119,14 @@ class Attacked(GossipSimulator):
             self.run(0.2)
         assert all(host.core.document(self.newcomer.name) for host in self.owners), "the document of the newcomer"
 
-    def held_bytes(self, host: GossipHost) -> tuple[int, int]:
+    def held_bytes(self, host):
         """Of the ghosts' records, and of their documents."""
         views = (host.core.peer(ghost.name) for ghost in self.liar.ghosts)
         documents = (host.core.document(ghost.name) or b"" for ghost in self.liar.ghosts)
         return sum(len(view.summary or b"") for view in views if view), sum(map(len, documents))
 
 
-def run_attack(seed: int, attack: Attack) -> Attacked:
+def run_attack(seed, attack):
     sim, rng = Attacked(seed), random.Random(seed)
     sim.liar.attack, sim.verified, began = attack, 0, sim.now
     sim.run(ATTACK_S / 2)
@@ -148,7 +147,7 @@ def run_attack(seed: int, attack: Attack) -> Attacked:
 
 @each_seed(2)
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_news_of_others_comes_through_at_a_bounded_cost(seed: int, attack: Attack) -> None:
+def test_news_of_others_comes_through_at_a_bounded_cost(seed, attack):
     sim = run_attack(seed, attack)
     honest = {host.name for host in sim.owners}
     assert not [lineage for lineage in sim.blamed if lineage[-1] in honest]
@@ -156,14 +155,14 @@ def test_news_of_others_comes_through_at_a_bounded_cost(seed: int, attack: Attac
         assert any(sim.liars_host.name in lineage for lineage in sim.blamed)
 
 
-def bytes_in(sim: Attacked, seconds: float) -> int:
+def bytes_in(sim, seconds):
     before = sum(host.bytes_sent for host in sim.owners)
     sim.run(seconds)
     return sum(host.bytes_sent for host in sim.owners) - before
 
 
 @pytest.mark.parametrize("attack", [Liar.flood_records, *FILLS])
-def test_all_is_as_before_a_minute_after_the_liar_has_left(attack: Attack) -> None:
+def test_all_is_as_before_a_minute_after_the_liar_has_left(attack):
     quiet = run_attack(0, lambda _: None)
     assert not quiet.blamed
     sim = run_attack(0, attack)
@@ -176,7 +175,7 @@ def test_all_is_as_before_a_minute_after_the_liar_has_left(attack: Attack) -> No
     assert [sim.held_bytes(host)[1] for host in sim.owners] == [0] * len(sim.owners)
 
 
-def test_honest_peers_that_all_came_through_one_meet_no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_honest_peers_that_all_came_through_one_meet_no_limit(monkeypatch):
     """The liar plays a thousand usual hosts here, and the limits have their real sizes."""
     monkeypatch.undo()
     sim = Attacked(0, ghost_count=1000)
@@ -192,19 +191,19 @@ def test_honest_peers_that_all_came_through_one_meet_no_limit(monkeypatch: pytes
 # Deliberate bugs: each makes one limit global again.
 
 
-def work_is_global(patch: pytest.MonkeyPatch) -> None:
+def work_is_global(patch):
     ready_at = FairBucket.ready_at
     patch.setattr(FairBucket, "ready_at", lambda self, _user, now, count=1: ready_at(self, (), now, count=count))
 
 
-def first_comer_keeps_room(patch: pytest.MonkeyPatch) -> None:
+def first_comer_keeps_room(patch):
     patch.setattr(gossip.FairShare, "_loser", lambda _self, own: own[0])
 
 
-def early_announcements_are_global(patch: pytest.MonkeyPatch) -> None:
+def early_announcements_are_global(patch):
     announced, origins = wanted_documents.WantedDocuments.announced, set[tuple[int, PeerName]]()
 
-    def within_one_limit(self: Any, link: Link, origin: PeerName, *rest: Any, **options: Any) -> None:
+    def within_one_limit(self, link, origin, *rest, **options):
         if len(origins) < 5000:
             origins.add((id(self), origin))
         if (id(self), origin) in origins:
@@ -213,17 +212,17 @@ def early_announcements_are_global(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(wanted_documents.WantedDocuments, "announced", within_one_limit)
 
 
-def all_neighbours_are_reliable(patch: pytest.MonkeyPatch) -> None:
+def all_neighbours_are_reliable(patch):
     patch.setattr(wanted_documents.WantedDocuments, "_reliability", lambda *_: 0)
 
 
-def non_owners_are_all_alike(patch: pytest.MonkeyPatch) -> None:
+def non_owners_are_all_alike(patch):
     patch.setattr(record_store.RecordStore, "_host_of", lambda *_: None)
 
 
-def unicasts_count_for_the_stated_source(patch: pytest.MonkeyPatch) -> None:
-    def admits(self: Any, _link: Link, unicast: Any, now: float, **_: object) -> bool:
-        has_time: bool = self._shares.take(self._shares.of(unicast.source), now, work_us=shares.SIGNED_US)
+def unicasts_count_for_the_stated_source(patch):
+    def admits(self, _link, unicast, now, **_):
+        has_time = self._shares.take(self._shares.of(unicast.source), now, work_us=shares.SIGNED_US)
         return has_time and unicast.payload not in (b"forged", b"hello")
 
     patch.setattr(gossip.router.Router, "_admits", admits)
@@ -244,9 +243,7 @@ def unicasts_count_for_the_stated_source(patch: pytest.MonkeyPatch) -> None:
         (unicasts_count_for_the_stated_source, Liar.forge_unicasts),
     ],
 )
-def test_simulator_finds_a_global_limit(
-    monkeypatch: pytest.MonkeyPatch, put_in: Callable[[pytest.MonkeyPatch], None], attack: Attack
-) -> None:
+def test_simulator_finds_a_global_limit(monkeypatch, put_in, attack):
     put_in(monkeypatch)
     with pytest.raises(AssertionError, match=r"the record|the document|the unicast|addresses, please"):
         for seed in range(5):

@@ -1,15 +1,14 @@
 """Honest peers that all came through one first host, when they are busy together."""
 
 import random
-from collections.abc import Iterable
 
 import pytest
 
-from gossip import UNPROVEN, Excess, Lineage, NameOwners, Output, PeerName, shares
+from gossip import UNPROVEN, Excess, Lineage, NameOwners, PeerName, shares
 from gossip.document_sync import USUAL_BYTES
 from gossip.link import LinkTable
 from gossip.shares import Shares
-from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
+from tests.simulation.gossip_simulator import GossipSimulator
 
 RESTART_US = 10_000
 """What the records, the links and the document of one peer cost each other peer if all restart together."""
@@ -18,29 +17,29 @@ RESTART_US = 10_000
 class Busy(GossipSimulator):
     """All hosts have the same first one as their donor, and records of the usual length."""
 
-    def __init__(self, host_count: int) -> None:
+    def __init__(self, host_count):
         super().__init__(host_count=host_count, delay_s=(0.002, 0.01), has_documents=True)
-        self.excess: list[Excess] = []
+        self.excess = []
         self.start_all()
         self.run(20)
 
-    def join(self, host: GossipHost) -> None:
+    def join(self, host):
         self.describe(host, b"life %d" % host.life + bytes(550))
         self.feed(host, NameOwners(frozenset(self._by_name), through_first(self._by_name)))
         self.publish_document(host, b"pods of life %d" % host.life)
 
-    def perform(self, host: GossipHost, output: Output) -> None:
+    def perform(self, host, output):
         if isinstance(output, Excess):
             self.excess.append(output)
         super().perform(host, output)
 
 
-def through_first(names: Iterable[str]) -> dict[PeerName, Lineage]:
+def through_first(names):
     first, *others = map(PeerName, names)
     return {first: (first,)} | {name: (first, name) for name in others}
 
 
-def test_too_many_documents_wait_and_nothing_else_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_documents_wait_and_nothing_else_is_lost(monkeypatch):
     monkeypatch.setattr(shares, "WORK_BURST_US", 300_000)
     sim, rng = Busy(12), random.Random(1)
     for number in range(1000):
@@ -54,7 +53,7 @@ def test_too_many_documents_wait_and_nothing_else_is_lost(monkeypatch: pytest.Mo
     assert not sim.excess
 
 
-def work_done(lineages: dict[PeerName, Lineage]) -> float:
+def work_done(lineages):
     """The part of its work for a restart that each peer may cause, within ten seconds."""
     limits, taken = Shares(LinkTable()), 0
     limits.name_owners(lineages)
@@ -65,7 +64,7 @@ def work_done(lineages: dict[PeerName, Lineage]) -> float:
     return taken / 10 / len(lineages)
 
 
-def test_a_thousand_proven_peers_may_restart_together_unless_they_are_of_one_member() -> None:
+def test_a_thousand_proven_peers_may_restart_together_unless_they_are_of_one_member():
     lineages = through_first(f"host{number}" for number in range(1000))
     assert work_done(lineages) == 1
     assert work_done({name: ("first", "mallory", name) for name in lineages}) < 0.95

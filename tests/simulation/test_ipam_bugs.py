@@ -5,15 +5,8 @@ from functools import partial
 
 import pytest
 
-from ipam_crdt import Allocator, Output, Owner, Persist
-from ipam_crdt.block import Block
-from ipam_crdt.clock import Clock
-from ipam_crdt.donor_selection import DonorSelection
-from ipam_crdt.reclaim import Reclaim
-from ipam_crdt.ring import Change, Ownership, Ring
-from ipam_crdt.space import Space
-from ipam_crdt.state import AllocatorState
-from ipam_crdt.statements import Statements
+from ipam_crdt import Allocator, Persist
+from ipam_crdt.ring import Ownership
 from tests.simulation import ipam_inventors as inventors
 from tests.simulation.ipam_chaos import run_chaos, run_long, run_lost_transfer
 from tests.simulation.ipam_clocks import run_late_return, run_wrong_clock
@@ -24,53 +17,53 @@ SEEDS_TRIED = 12
 OUTPUTS = Allocator.outputs
 
 
-def promise_before_persisting(allocator: Allocator) -> list[Output]:
+def promise_before_persisting(allocator):
     return sorted(OUTPUTS(allocator), key=lambda output: isinstance(output, Persist))
 
 
-def never_wake(_: Allocator) -> None:
+def never_wake(_):
     """No deadline."""
 
 
-def transfer_without_a_newer_version(state: AllocatorState, block: Block, to: Owner, _: int) -> list[Change]:
+def transfer_without_a_newer_version(state, block, to, _):
     assert state.ring is not None
     return state.set_ownership(block, Ownership(state.ring.version(block), to))
 
 
-def give_what_is_in_use(space: Space, *_: object, **__: object) -> Block | None:
+def give_what_is_in_use(space, *_, **__):
     return max(space.blocks, default=None)
 
 
-def the_owner_alone(_: Statements, owner: Owner) -> list[Owner]:
+def the_owner_alone(_, owner):
     return [owner]
 
 
-def yes(*_: object, **__: object) -> bool:
+def yes(*_, **__):
     return True
 
 
-def no(*_: object, **__: object) -> bool:
+def no(*_, **__):
     return False
 
 
-def nothing(*_: object, **__: object) -> list[Change]:
+def nothing(*_, **__):
     return []
 
 
-def use_at_once(reclaim: Reclaim) -> list[Change]:
+def use_at_once(reclaim):
     reclaim._state.set_reclaimed({})
     return []
 
 
-def follow_the_wall_clock(clock: Clock, _: object) -> None:
+def follow_the_wall_clock(clock, _):
     clock.offset = clock.wall_offset
 
 
-def any_owner(selection: DonorSelection, _: Ring, candidates: list[Owner]) -> Owner:
+def any_owner(selection, _, candidates):
     return selection._rng.choice(candidates)
 
 
-def equal(*_: object) -> float:
+def equal(*_):
     return 0.001
 
 
@@ -114,7 +107,7 @@ GLOBAL_LIMITS: dict[str, tuple[Callable[[inventors.InventingSimulator], None], t
 
 
 @pytest.mark.parametrize("limit", GLOBAL_LIMITS)
-def test_simulator_finds_each_limit_that_is_not_shared_fairly(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_finds_each_limit_that_is_not_shared_fairly(limit, monkeypatch):
     attack, (place, replacement) = GLOBAL_LIMITS[limit]
     monkeypatch.setattr(f"ipam_crdt.{place}", replacement)
     with pytest.raises(AssertionError):
@@ -123,7 +116,7 @@ def test_simulator_finds_each_limit_that_is_not_shared_fairly(limit: str, monkey
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_simulator_finds_each_missing_rule(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_finds_each_missing_rule(rule, monkeypatch):
     place, replacement, run, first_seed = RULES[rule]
     monkeypatch.setattr(f"ipam_crdt.{place}", replacement)
     with pytest.raises(AssertionError):

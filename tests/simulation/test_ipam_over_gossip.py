@@ -1,16 +1,15 @@
 """Address rings over real gossip, as in an agent, with the disturbances of test_ipam.py."""
 
 import random
-from collections.abc import Callable
 from functools import partial
 from typing import cast
 
 import gossip
-from gossip import Delivered, Mesh, PeerChanged, PeerName, PublishAddresses, Recalled
-from ipam_crdt import Allocate, Allocator, Owner
-from tests.simulation.gossip_simulator import GossipHost, GossipSimulator
+from gossip import Delivered, PeerChanged, PeerName, PublishAddresses, Recalled
+from ipam_crdt import Allocate, Owner
+from tests.simulation.gossip_simulator import GossipSimulator
 from tests.simulation.ipam_chaos import MEDIUM, draw, run_in
-from tests.simulation.ipam_simulator import LISTENING_S, IpamHost, IpamSimulator
+from tests.simulation.ipam_simulator import LISTENING_S, IpamSimulator
 from tests.toolkit.simulator import each_seed
 from tests.unit.gossip.fake_signer import FakeSigner
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
@@ -24,40 +23,40 @@ NEWS_S = 0.1
 class Pool:
     """The part of an agent's address pool that `Membership` needs."""
 
-    def __init__(self, host: IpamHost, feed: Callable[[object], None]) -> None:
+    def __init__(self, host, feed):
         self._host = host
         self._feed = feed
         self.lineages = Lineages()
 
-    def feed(self, event: object, _cause: object = ()) -> None:
+    def feed(self, event, _cause=()):
         self._feed(event)
 
     @property
-    def allocator(self) -> Allocator:
+    def allocator(self):
         return self._host.core
 
-    def digest(self) -> bytes:
+    def digest(self):
         return self._host.core.digest() if self._host.is_up else b""
 
-    def state(self) -> bytes:
+    def state(self):
         return self._host.core.state() if self._host.is_up else b""
 
 
 class RingGossip(GossipSimulator):
     """The gossip of hosts that have an allocator each."""
 
-    def __init__(self, rings: "IpamOverGossip") -> None:
+    def __init__(self, rings):
         super().__init__(seed=rings.seed, host_count=len(rings.hosts), delay_s=rings.delay_s, clock=rings.clock)
         self._rings = rings
         self.cuts = rings.cuts
 
-    def build(self, host: GossipHost) -> Mesh:
+    def build(self, host):
         mesh = super().build(host)
         mesh.register(RING_CHANNEL, self._rings.pools[host.index])
         mesh.register(NEWCOMER_CHANNEL, NoState())
         return mesh
 
-    def perform(self, host: GossipHost, output: gossip.Output) -> None:
+    def perform(self, host, output):
         membership = self._rings.memberships.get(host.index)
         match output:
             case Delivered() if membership is not None:
@@ -73,23 +72,23 @@ class RingGossip(GossipSimulator):
 class IpamOverGossip(IpamSimulator):
     """Allocators that communicate only through gossip and `Membership`, as in the agent."""
 
-    def __init__(self, *, seed: int, host_count: int, universe: str, delay_s: tuple[float, float]) -> None:
+    def __init__(self, *, seed, host_count, universe, delay_s):
         super().__init__(seed=seed, host_count=host_count, universe=universe, delay_s=delay_s)
         self.pools = [Pool(host, partial(self._feed_soon, host)) for host in self.hosts]
-        self.memberships: dict[int, Membership] = {}
+        self.memberships = {}
         """Of the running hosts."""
         self.gossip = RingGossip(self)
 
-    def name_of(self, index: int) -> Owner:
+    def name_of(self, index):
         return Owner(FakeSigner(f"host{index}").name)
 
-    def start(self, host: IpamHost) -> None:
+    def start(self, host):
         if not host.is_up:
             first, *others = (other.target for other in self.gossip.hosts if other.index != host.index)
             self.gossip.start(self.gossip.hosts[host.index], first, *self.rng.sample(others, k=min(1, len(others))))
             super().start(host)
 
-    def join(self, host: IpamHost) -> None:
+    def join(self, host):
         node = self.gossip.hosts[host.index]
         self.memberships[host.index] = Membership(
             node.core,
@@ -101,30 +100,30 @@ class IpamOverGossip(IpamSimulator):
         )
         self.repeat(host, NEWS_S, self._look_around)
 
-    def crash(self, host: IpamHost) -> None:
+    def crash(self, host):
         super().crash(host)
         self.memberships.pop(host.index, None)
         self.gossip.crash(self.gossip.hosts[host.index], is_silent=self.rng.random() < 0.5)
 
-    def mend(self, one: IpamHost, other: IpamHost) -> None:
+    def mend(self, one, other):
         self.gossip.mend(self.gossip.hosts[one.index], self.gossip.hosts[other.index])
 
-    def heal(self) -> None:
+    def heal(self):
         self.gossip.heal()
 
-    def inform(self, host: IpamHost) -> None:
+    def inform(self, host):
         """`Membership` does it."""
 
-    def publish(self, host: IpamHost, payload: bytes) -> None:
+    def publish(self, host, payload):
         self._tell_gossip(host, PublishAddresses(payload))
 
-    def announce(self, host: IpamHost, payload: bytes) -> None:
+    def announce(self, host, payload):
         self._tell_gossip(host, gossip.GossipNews(RING_CHANNEL, payload))
 
-    def send(self, host: IpamHost, other: IpamHost, payload: bytes) -> None:
+    def send(self, host, other, payload):
         self._tell_gossip(host, gossip.SendUnicast(RING_CHANNEL, PeerName(other.name), payload))
 
-    def _look_around(self, host: IpamHost) -> None:
+    def _look_around(self, host):
         if self.gossip.hosts[host.index].core.reachable() and self.now > host.started_at + LISTENING_S:
             host.heard_at = self.now
             host.is_outdated = False
@@ -135,15 +134,15 @@ class IpamOverGossip(IpamSimulator):
         if self.rng.random() < NEWS_S / 2:
             membership.request_ring()
 
-    def _tell_gossip(self, host: IpamHost, event: gossip.Input) -> None:
+    def _tell_gossip(self, host, event):
         self.gossip.feed(self.gossip.hosts[host.index], event)
 
-    def _feed_soon(self, host: IpamHost, event: object) -> None:
+    def _feed_soon(self, host, event):
         self.at(self.now, partial(self.feed, host, event), host=host)
 
 
 @each_seed(12)
-def test_no_address_has_two_owners_whatever_happens_to_links(seed: int) -> None:
+def test_no_address_has_two_owners_whatever_happens_to_links(seed):
     rng = random.Random(seed)
     plan = draw(rng)
     host_count, delay_s = min(6, plan.host_count), min(plan.delay_s, MEDIUM)
@@ -152,7 +151,7 @@ def test_no_address_has_two_owners_whatever_happens_to_links(seed: int) -> None:
 
 
 @each_seed(4)
-def test_host_restored_from_backup_learns_its_transfers(seed: int) -> None:
+def test_host_restored_from_backup_learns_its_transfers(seed):
     rng = random.Random(seed)
     sim = IpamOverGossip(seed=seed, host_count=4, universe="10.32.0.0/24", delay_s=MEDIUM)
     with sim.reporting():

@@ -9,7 +9,7 @@ from tests.toolkit.simulator import each_seed
 
 
 @pytest.mark.parametrize(("universe", "rounds"), [("10.32.0.0/12", 1_000), ("10.32.0.0/24", 50), ("10.32.0.0/29", 50)])
-def test_hosts_that_join_and_leave_change_nothing(universe: str, rounds: int) -> None:
+def test_hosts_that_join_and_leave_change_nothing(universe, rounds):
     mesh = Turnover(universe)
     staying = mesh.first, mesh.join(mesh.first)
     usable = [mesh.peers[name].usable() for name in staying]
@@ -22,7 +22,7 @@ def test_hosts_that_join_and_leave_change_nothing(universe: str, rounds: int) ->
 
 
 @each_seed(6)
-def test_nothing_is_lost_if_hosts_join_and_leave_at_the_same_time(seed: int) -> None:
+def test_nothing_is_lost_if_hosts_join_and_leave_at_the_same_time(seed):
     """Any host may leave, also the first one, the donor of another, and one that has just accepted blocks."""
     mesh = Turnover(("10.32.0.0/12", "10.32.0.0/24")[seed % 2], seed=seed)
     for _ in range(15):
@@ -39,7 +39,7 @@ def test_nothing_is_lost_if_hosts_join_and_leave_at_the_same_time(seed: int) -> 
         mesh.assert_nothing_is_lost()
 
 
-def test_all_hosts_can_be_replaced_again_and_again() -> None:
+def test_all_hosts_can_be_replaced_again_and_again():
     mesh = Turnover()
     for _ in range(150):
         mesh.join([*mesh.peers][-1])
@@ -49,7 +49,7 @@ def test_all_hosts_can_be_replaced_again_and_again() -> None:
     assert max(len(mesh.statements[name]) for name in mesh.peers) < 1_000
 
 
-def test_blocks_are_reclaimed_in_time_although_the_host_that_was_joined_has_left() -> None:
+def test_blocks_are_reclaimed_in_time_although_the_host_that_was_joined_has_left():
     mesh = Turnover()
     second = mesh.join(mesh.first)
     third = mesh.join(second)
@@ -61,7 +61,7 @@ def test_blocks_are_reclaimed_in_time_although_the_host_that_was_joined_has_left
     mesh.assert_nothing_is_lost()
 
 
-def test_host_stays_removed_if_the_host_that_removed_it_leaves() -> None:
+def test_host_stays_removed_if_the_host_that_removed_it_leaves():
     mesh = Turnover()
     _, remover, removed = (mesh.join(mesh.first) for _ in range(3))
     mesh.stop(removed)
@@ -72,7 +72,7 @@ def test_host_stays_removed_if_the_host_that_removed_it_leaves() -> None:
 
 
 @pytest.mark.parametrize(("universe", "count"), [("10.32.0.0/12", 200), ("10.32.0.0/16", 2 * GONE_MAX)])
-def test_many_hosts_can_vanish_and_be_removed_at_once(universe: str, count: int) -> None:
+def test_many_hosts_can_vanish_and_be_removed_at_once(universe, count):
     mesh, vanished = Turnover(universe), []
     second = mesh.join(mesh.first)
     for _ in range(count):
@@ -93,7 +93,7 @@ def test_many_hosts_can_vanish_and_be_removed_at_once(universe: str, count: int)
     mesh.assert_nothing_is_lost()
 
 
-def test_host_that_was_away_follows_long_statements_in_any_order() -> None:
+def test_host_that_was_away_follows_long_statements_in_any_order():
     mesh = Turnover()
     second, away = mesh.join(mesh.first), mesh.join(mesh.first)
     mesh.stop(away)

@@ -15,9 +15,7 @@ NARROWED_WITHIN_S = 1.4
 """The third retransmission of TCP: see `weavemesh.connectivity.tunnel_prober.USED_INTERVAL_S`."""
 
 
-def settled(
-    *, used: bool, host_count: int = 2, seconds: float = 30.0, device_mtu: int = 1420, capacity: int = 1440
-) -> MtuSimulator:
+def settled(*, used, host_count=2, seconds=30.0, device_mtu=1420, capacity=1440):
     """Agents without faults, so many seconds after their start. With `used`, all tunnels are in use."""
     sim = MtuSimulator(host_count=host_count, device_mtu=device_mtu, capacity=capacity)
     for host in sim.hosts:
@@ -29,7 +27,7 @@ def settled(
 
 @pytest.mark.parametrize("capacity", [capacity for capacity in CAPACITIES if capacity < 1420])
 @pytest.mark.parametrize("after_s", [0.0, 0.31, 0.62, 0.93])
-def test_a_smaller_mtu_is_found_before_the_third_retransmission_of_tcp(capacity: int, after_s: float) -> None:
+def test_a_smaller_mtu_is_found_before_the_third_retransmission_of_tcp(capacity, after_s):
     sim = settled(used=True, seconds=30.0 + after_s)
     one, other = sim.hosts
     assert sim.mtu(one, other) == 1420
@@ -40,7 +38,7 @@ def test_a_smaller_mtu_is_found_before_the_third_retransmission_of_tcp(capacity:
     assert sim.mtu(one, other) == sim.largest_common_size(one, other)
 
 
-def test_a_smaller_mtu_in_one_direction_does_not_change_the_other() -> None:
+def test_a_smaller_mtu_in_one_direction_does_not_change_the_other():
     sim = settled(used=True)
     one, other = sim.hosts
     sim.capacity[0, 1] = 1236
@@ -48,7 +46,7 @@ def test_a_smaller_mtu_in_one_direction_does_not_change_the_other() -> None:
     assert (sim.mtu(one, other), sim.mtu(other, one)) == (1216, 1420)
 
 
-def test_a_smaller_mtu_of_an_idle_path_is_found_when_it_comes_into_use() -> None:
+def test_a_smaller_mtu_of_an_idle_path_is_found_when_it_comes_into_use():
     sim = settled(used=False, host_count=4)
     one, other, *_ = sim.hosts
     sim.set_capacity(1236)
@@ -57,7 +55,7 @@ def test_a_smaller_mtu_of_an_idle_path_is_found_when_it_comes_into_use() -> None
     assert sim.mtu(one, other) == 1216
 
 
-def test_a_larger_mtu_is_found_at_once_on_a_new_path_and_else_after_the_raise_interval() -> None:
+def test_a_larger_mtu_is_found_at_once_on_a_new_path_and_else_after_the_raise_interval():
     sim = settled(used=True, capacity=1300)
     one, other = sim.hosts
     assert sim.mtu(one, other) == 1280
@@ -71,19 +69,19 @@ def test_a_larger_mtu_is_found_at_once_on_a_new_path_and_else_after_the_raise_in
 
 @pytest.mark.parametrize("capacity", [capacity for capacity in CAPACITIES if capacity >= 1024])
 @pytest.mark.parametrize("state", ["idle", "used"])
-def test_jumbo_frames_are_found_where_they_pass(capacity: int, state: str) -> None:
+def test_jumbo_frames_are_found_where_they_pass(capacity, state):
     sim = settled(used=state == "used", device_mtu=8921, capacity=capacity)
     for one, other in (sim.hosts, sim.hosts[::-1]):
         assert sim.mtu(one, other) == sim.largest_common_size(one, other)
 
 
-def test_before_the_first_answer_the_mtu_of_common_networks_is_assumed() -> None:
+def test_before_the_first_answer_the_mtu_of_common_networks_is_assumed():
     sim = settled(used=False, device_mtu=8921, capacity=0)
     assert sim.mtu(sim.hosts[0], sim.hosts[1]) == 1408
     assert sim.hosts[0].changes == []
 
 
-def test_a_cut_path_keeps_its_mtu() -> None:
+def test_a_cut_path_keeps_its_mtu():
     sim = settled(used=True)
     one, other = sim.hosts
     sim.part([one], [other])
@@ -97,7 +95,7 @@ def test_a_cut_path_keeps_its_mtu() -> None:
     assert sim.mtu(one, other) == 1216, "the path is probed as before"
 
 
-def test_a_restarted_agent_keeps_the_mtu() -> None:
+def test_a_restarted_agent_keeps_the_mtu():
     sim = settled(used=True, capacity=1236)
     one, other = sim.hosts
     before = len(one.changes)
@@ -109,7 +107,7 @@ def test_a_restarted_agent_keeps_the_mtu() -> None:
 
 
 @pytest.mark.parametrize("loss", [0.02, 0.1])
-def test_packet_loss_reduces_the_mtu_only_for_a_moment(loss: float) -> None:
+def test_packet_loss_reduces_the_mtu_only_for_a_moment(loss):
     sim = settled(used=True)
     sim.loss = loss
     wrong = 0
@@ -120,7 +118,7 @@ def test_packet_loss_reduces_the_mtu_only_for_a_moment(loss: float) -> None:
 
 
 @pytest.mark.slow
-def test_probes_to_200_peers_are_less_than_30_packets_a_second() -> None:
+def test_probes_to_200_peers_are_less_than_30_packets_a_second():
     """Ten of the tunnels are in use. Jumbo frames do not pass, so the MTU of each path has to be searched."""
     sim = MtuSimulator(host_count=201, device_mtu=8921, capacity=1440)
     busy = sim.hosts[0]
@@ -138,7 +136,7 @@ def test_probes_to_200_peers_are_less_than_30_packets_a_second() -> None:
 
 
 @each_seed(4)
-def test_each_path_has_the_best_mtu_after_any_disturbance(seed: int) -> None:
+def test_each_path_has_the_best_mtu_after_any_disturbance(seed):
     rng = random.Random(seed)
     sim = MtuSimulator(
         seed=seed,
@@ -164,7 +162,7 @@ def test_each_path_has_the_best_mtu_after_any_disturbance(seed: int) -> None:
             )
 
 
-def disturb(sim: MtuSimulator, rng: random.Random) -> None:
+def disturb(sim, rng):
     one, other = rng.sample(sim.hosts, 2)
     match rng.randint(0, 6):
         case 0 | 1:

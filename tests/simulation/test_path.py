@@ -7,8 +7,8 @@ from itertools import combinations
 import pytest
 
 from gossip import PeerName
-from tests.simulation.path_simulator import PathHost, PathSimulator
-from tests.toolkit.nat import KINDS, NatKind, is_direct_possible
+from tests.simulation.path_simulator import PathSimulator
+from tests.toolkit.nat import KINDS, is_direct_possible
 from tests.toolkit.simulator import each_seed
 from weavemesh.connectivity.events import DIRECT, AddressesChanged
 from weavemesh.connectivity.timing import CHECKS_MAX, CHECKS_PER_SECOND
@@ -17,7 +17,7 @@ QUIET_S = 75.0
 """Two of the longest intervals between searches, and a margin."""
 
 
-def assert_checks_are_limited(sim: PathSimulator) -> None:
+def assert_checks_are_limited(sim):
     """A token bucket limits checks of searches. Refreshes and allocation requests grow with the number of paths."""
     for host in sim.hosts:
         duration = sim.now
@@ -25,7 +25,7 @@ def assert_checks_are_limited(sim: PathSimulator) -> None:
         assert len(host.checks) <= most, f"{host.name} sent {len(host.checks)} checks in {duration:.0f} s"
 
 
-def assert_best_paths(sim: PathSimulator) -> None:
+def assert_best_paths(sim):
     """After a quiet time, each pair has the best possible path, both ends agree on it, and packets pass.
 
     The path is direct if the two NATs allow that. Otherwise both ends use the same relay, or both have a direct path by
@@ -45,11 +45,11 @@ def assert_best_paths(sim: PathSimulator) -> None:
             assert sim.packets_pass(host, other) and sim.packets_pass(other, host), f"{pair}: packets are lost"
 
 
-def are_connected(sim: PathSimulator, one: PathHost, other: PathHost) -> bool:
+def are_connected(sim, one, other):
     return not sim.is_parted(one, other)
 
 
-def can_be_direct(sim: PathSimulator, one: PathHost, other: PathHost) -> bool:
+def can_be_direct(sim, one, other):
     """Two hosts behind NATs need a third one without a NAT, which tells them their outside endpoints."""
     is_told = "none" in (one.nat.kind, other.nat.kind) or all(
         any(third.nat.kind == "none" and third.is_up and are_connected(sim, host, third) for third in sim.hosts)
@@ -58,7 +58,7 @@ def can_be_direct(sim: PathSimulator, one: PathHost, other: PathHost) -> bool:
     return is_told and are_connected(sim, one, other) and is_direct_possible(one.nat.kind, other.nat.kind)
 
 
-def can_be_relayed(sim: PathSimulator, one: PathHost, other: PathHost) -> bool:
+def can_be_relayed(sim, one, other):
     return any(
         relay.forwards
         and relay.is_up
@@ -70,9 +70,9 @@ def can_be_relayed(sim: PathSimulator, one: PathHost, other: PathHost) -> bool:
     )
 
 
-def run_chaos(seed: int) -> PathSimulator:
+def run_chaos(seed):
     rng = random.Random(seed)
-    kinds: list[NatKind] = ["none", *(rng.choice(KINDS) for _ in range(rng.randint(1, 6)))]
+    kinds = ["none", *(rng.choice(KINDS) for _ in range(rng.randint(1, 6)))]
     rng.shuffle(kinds)
     sim = PathSimulator(
         seed=seed,
@@ -99,7 +99,7 @@ def run_chaos(seed: int) -> PathSimulator:
     return sim
 
 
-def disturb(sim: PathSimulator, rng: random.Random) -> None:
+def disturb(sim, rng):
     host, other = rng.sample(sim.hosts, 2)
     match rng.randint(0, 6):
         case 0:
@@ -122,7 +122,7 @@ def disturb(sim: PathSimulator, rng: random.Random) -> None:
 
 
 @each_seed(4)
-def test_after_any_disturbance_each_pair_has_its_best_path(seed: int) -> None:
+def test_after_any_disturbance_each_pair_has_its_best_path(seed):
     run_chaos(seed)
 
 
@@ -139,13 +139,13 @@ def test_after_any_disturbance_each_pair_has_its_best_path(seed: int) -> None:
         600514,  # the same, while the direct path is silent
     ],
 )
-def test_seeds_that_once_failed(seed: int) -> None:
+def test_seeds_that_once_failed(seed):
     run_chaos(seed)
 
 
-def settled(kinds: list[NatKind], *, seconds: float = 5.0, **options: object) -> PathSimulator:
+def settled(kinds, *, seconds=5.0, **options):
     """A simulation without faults, so many seconds after the start of all hosts."""
-    sim = PathSimulator(kinds=kinds, **options)  # type: ignore[arg-type]  # as the simulator takes them
+    sim = PathSimulator(kinds=kinds, **options)  # as the simulator takes them
     for host in sim.hosts:
         sim.start(host)
     sim.run(seconds)
@@ -154,7 +154,7 @@ def settled(kinds: list[NatKind], *, seconds: float = 5.0, **options: object) ->
 
 @pytest.mark.parametrize("one", KINDS)
 @pytest.mark.parametrize("other", KINDS)
-def test_each_pair_of_nats_connects_within_a_second(one: NatKind, other: NatKind) -> None:
+def test_each_pair_of_nats_connects_within_a_second(one, other):
     sim = settled([one, other, "none"], seconds=1.0)
     first, second, _ = sim.hosts
     assert sim.packets_pass(first, second) and sim.packets_pass(second, first)
@@ -162,7 +162,7 @@ def test_each_pair_of_nats_connects_within_a_second(one: NatKind, other: NatKind
     assert_best_paths(sim)
 
 
-def test_a_cut_path_is_replaced_within_3_s_and_restored_within_60_s() -> None:
+def test_a_cut_path_is_replaced_within_3_s_and_restored_within_60_s():
     sim = settled(["none", "none", "none"], seconds=10.0)
     one, other, relay = sim.hosts
     sim.cuts |= {(0, 1), (1, 0)}
@@ -174,7 +174,7 @@ def test_a_cut_path_is_replaced_within_3_s_and_restored_within_60_s() -> None:
     assert sim.via(one, other) == sim.via(other, one) == DIRECT
 
 
-def test_a_path_cut_in_one_direction_is_replaced() -> None:
+def test_a_path_cut_in_one_direction_is_replaced():
     sim = settled(["none", "none", "none"], seconds=10.0)
     sim.cuts |= {(0, 1)}
     sim.run(3.0)
@@ -183,7 +183,7 @@ def test_a_path_cut_in_one_direction_is_replaced() -> None:
 
 
 @pytest.mark.parametrize("seed", [15, 23])
-def test_answers_over_a_relay_do_not_restore_a_cut_path(seed: int) -> None:
+def test_answers_over_a_relay_do_not_restore_a_cut_path(seed):
     sim = PathSimulator(seed=seed, kinds=["none", "none", "none", "none"], loss=0.1)
     one, other = sim.hosts[:2]
     for host in sim.hosts:
@@ -196,7 +196,7 @@ def test_answers_over_a_relay_do_not_restore_a_cut_path(seed: int) -> None:
     assert sim.via(one, other) == sim.via(other, one) not in (DIRECT, None)
 
 
-def test_a_dead_relay_is_replaced_within_3_s() -> None:
+def test_a_dead_relay_is_replaced_within_3_s():
     sim = settled(["symmetric", "symmetric", "none", "none", "none"], seconds=10.0)
     one, other = sim.hosts[:2]
     relay = sim.by_name[PeerName(sim.via(one, other) or "")]
@@ -206,7 +206,7 @@ def test_a_dead_relay_is_replaced_within_3_s() -> None:
     assert sim.packets_pass(one, other) and sim.packets_pass(other, one)
 
 
-def test_a_relay_without_agent_forwards_until_it_is_replaced() -> None:
+def test_a_relay_without_agent_forwards_until_it_is_replaced():
     sim = settled(["symmetric", "symmetric", "none", "none"], seconds=10.0)
     one, other = sim.hosts[:2]
     relay = sim.by_name[PeerName(sim.via(one, other) or "")]
@@ -217,7 +217,7 @@ def test_a_relay_without_agent_forwards_until_it_is_replaced() -> None:
     assert sim.via(one, other) == sim.via(other, one) not in (relay.name, None)
 
 
-def test_the_fastest_relay_is_chosen_and_kept() -> None:
+def test_the_fastest_relay_is_chosen_and_kept():
     sim = PathSimulator(kinds=["symmetric", "symmetric", "none", "none", "none"])
     for index in (2, 3, 4):
         for end in (0, 1):
@@ -233,14 +233,14 @@ def test_the_fastest_relay_is_chosen_and_kept() -> None:
     assert one.changes[other.name] == changed
 
 
-def test_a_host_with_relaying_disabled_is_not_used() -> None:
+def test_a_host_with_relaying_disabled_is_not_used():
     sim = settled(["symmetric", "symmetric", "none"], seconds=20.0, forwards=[True, True, False])
     one, other, _ = sim.hosts
     assert sim.via(one, other) is None
     assert_checks_are_limited(sim)
 
 
-def test_a_path_with_one_direction_does_not_cause_endless_checks() -> None:
+def test_a_path_with_one_direction_does_not_cause_endless_checks():
     """Found by seed 50385."""
     sim = settled(["none", "symmetric"], seconds=20.0)
     host, other = sim.hosts
@@ -254,7 +254,7 @@ def test_a_path_with_one_direction_does_not_cause_endless_checks() -> None:
     assert len(host.checks) - before <= 3 * CHECKS_PER_SECOND * 100
 
 
-def test_checks_of_unreachable_peers_are_limited() -> None:
+def test_checks_of_unreachable_peers_are_limited():
     sim = PathSimulator(kinds=["none"] * 60)
     for host in sim.hosts[1:]:
         sim.cuts |= {(0, host.index), (host.index, 0)}
@@ -268,7 +268,7 @@ def test_checks_of_unreachable_peers_are_limited() -> None:
 @pytest.mark.parametrize("agent_runs", [False, True], ids=["paused", "disconnected"])
 @pytest.mark.parametrize("index", range(3), ids=["relay", "controlling end", "other end"])
 @pytest.mark.parametrize("seconds", [5, 15, 26, 31, 38, 62, 200])
-def test_relayed_path_works_soon_after_a_standstill(seconds: int, index: int, *, agent_runs: bool) -> None:
+def test_relayed_path_works_soon_after_a_standstill(seconds, index, *, agent_runs):
     sim = PathSimulator(seed=seconds, kinds=["none", "symmetric", "symmetric"])
     for host in sim.hosts:
         sim.start(host)

@@ -1,20 +1,19 @@
 """Honest hosts get their paths while invented hosts flood and fill limits. Each limit that is not fair is found."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import permutations
 from operator import attrgetter
 
 import pytest
 
-from gossip import Lineage
 from tests.simulation.path_liars import LiarSimulator, Lies
-from tests.simulation.path_simulator import PathHost, PathsAndProbes
+from tests.simulation.path_simulator import PathsAndProbes
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
 from weavemesh.connectivity import observed_endpoints, relay_selection, timing
 from weavemesh.connectivity.events import AddressesChanged
-from weavemesh.connectivity.fairness import FairQueue, SharedTimeouts
+from weavemesh.connectivity.fairness import SharedTimeouts
 from weavemesh.connectivity.relay import Relay
 from weavemesh.peers.peer import ProbeName
 
@@ -44,7 +43,7 @@ ATTACKS = {
 }
 
 
-def run(attack: Attack, seed: int, bug: Callable[[PathsAndProbes], None] = lambda _: None) -> None:
+def run(attack, seed, bug=lambda _: None):
     sim = LiarSimulator(seed=seed, kinds=["none", attack.kind, attack.kind], lies=attack.lies, bug=bug)
     hub, old, new = sim.hosts
     sim.cuts |= {(1, 2), (2, 1)} if attack.is_cut else set()
@@ -55,7 +54,7 @@ def run(attack: Attack, seed: int, bug: Callable[[PathsAndProbes], None] = lambd
         sim.feed(old, AddressesChanged())
     sim.start(new)
 
-    def is_alive(one: PathHost, other: PathHost) -> bool:
+    def is_alive(one, other):
         health = one.core.prober.health(ProbeName(other.name))
         return health is not None and health.is_alive(sim.now) and sim.packets_pass(one, other)
 
@@ -70,38 +69,38 @@ def run(attack: Attack, seed: int, bug: Callable[[PathsAndProbes], None] = lambd
 
 @pytest.mark.parametrize("attack", ATTACKS)
 @each_seed(1)
-def test_a_new_host_gets_its_tunnels_during_an_attack(attack: str, seed: int) -> None:
+def test_a_new_host_gets_its_tunnels_during_an_attack(attack, seed):
     run(ATTACKS[attack], seed)
 
 
 Bug = Callable[[pytest.MonkeyPatch, PathsAndProbes], None]
 
 
-def one_user(bucket: str) -> Bug:
-    def bug(patch: pytest.MonkeyPatch, cores: PathsAndProbes) -> None:
+def one_user(bucket):
+    def bug(patch, cores):
         take = attrgetter(bucket)(cores).take
         patch.setattr(attrgetter(bucket)(cores), "take", lambda _, now, count=1: take((), now, count=count))
 
     return bug
 
 
-def first_come(queue: str) -> Bug:
-    def bug(patch: pytest.MonkeyPatch, cores: PathsAndProbes) -> None:
-        waiting: FairQueue[str] = attrgetter(queue)(cores)
+def first_come(queue):
+    def bug(patch, cores):
+        waiting = attrgetter(queue)(cores)
         patch.setattr(waiting, "_next", lambda: next(iter(waiting._waiting)))
 
     return bug
 
 
-def replaced(owner: object, name: str, by: object) -> Bug:
+def replaced(owner, name, by):
     return lambda patch, _: patch.setattr(owner, name, by)
 
 
-def equal_shares(peers: Iterable[str], _: object) -> dict[str, float]:
+def equal_shares(peers, _):
     return dict.fromkeys(peers, 1.0)
 
 
-def believe_each_answer(timeouts: SharedTimeouts, _: Lineage, after_s: float) -> None:
+def believe_each_answer(timeouts, _, after_s):
     timeouts.answered(after_s)
 
 
@@ -124,7 +123,7 @@ BUGS: dict[str, tuple[str, Bug]] = {
 
 
 @pytest.mark.parametrize("name", BUGS)
-def test_the_simulation_finds_a_limit_that_is_not_fair(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulation_finds_a_limit_that_is_not_fair(name, monkeypatch):
     attack, bug = BUGS[name]
     with pytest.raises(AssertionError):
         for seed in range(1, 4):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -24,20 +23,20 @@ AGREE_S = 60.0
 class Agent:
     """One host on which peers run one after the other."""
 
-    def __init__(self, network: MemoryNetwork, host: str) -> None:
+    def __init__(self, network, host):
         self.host = host
         self._network = network
-        self.peer: LinkedPeer | None = None
-        self._task: asyncio.Task[None] | None = None
+        self.peer = None
+        self._task = None
 
     @property
-    def is_started(self) -> bool:
+    def is_started(self):
         return self._task is not None
 
-    def start(self, group: asyncio.TaskGroup, *targets: str) -> None:
+    def start(self, group, *targets):
         self._task = group.create_task(self._live(targets))
 
-    async def stop(self) -> None:
+    async def stop(self):
         """Cancel the peer at whatever step it is."""
         task, self._task = self._task, None
         if task is not None:
@@ -46,7 +45,7 @@ class Agent:
                 await task
         self.peer = None
 
-    async def _live(self, targets: tuple[str, ...]) -> None:
+    async def _live(self, targets):
         peer = self.peer = LinkedPeer(self._network, self.host)
         listener = await peer.transport.listen(PORT)
         try:
@@ -60,7 +59,7 @@ class Agent:
             listener.close()
 
 
-def agree(agents: list[Agent]) -> bool:
+def agree(agents):
     peers = [agent.peer for agent in agents if agent.peer is not None]
     if len(peers) < sum(agent.is_started for agent in agents):
         return False
@@ -68,14 +67,14 @@ def agree(agents: list[Agent]) -> bool:
     return all({*peer.mesh.reachable(), peer.identity.name} == names for peer in peers)
 
 
-async def until_agreed(agents: list[Agent]) -> None:
+async def until_agreed(agents):
     async with asyncio.timeout(AGREE_S):
         while not agree(agents):  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.5)
 
 
 @asynccontextmanager
-async def hosts(count: int, seed: int) -> AsyncIterator[tuple[asyncio.TaskGroup, MemoryNetwork, list[Agent]]]:
+async def hosts(count, seed):
     rng = random.Random(seed)
     network = MemoryNetwork(delay=lambda _source, _destination: rng.uniform(0.001, 0.2))
     agents = [Agent(network, f"host{number}") for number in range(count)]
@@ -87,8 +86,8 @@ async def hosts(count: int, seed: int) -> AsyncIterator[tuple[asyncio.TaskGroup,
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_remaining_peers_agree_after_any_disturbance(seed: int) -> None:
-    async def scenario() -> None:
+def test_remaining_peers_agree_after_any_disturbance(seed):
+    async def scenario():
         rng = random.Random(seed)
         async with hosts(5, seed) as (group, network, agents):
             for agent in agents:
@@ -117,12 +116,12 @@ def test_remaining_peers_agree_after_any_disturbance(seed: int) -> None:
     run(seed, scenario())
 
 
-def test_peer_can_be_cancelled_between_any_two_steps() -> None:
+def test_peer_can_be_cancelled_between_any_two_steps():
     """The second of three peers is cancelled in the 1st, 2nd, 3rd … round of the loop after its start, and starts
     again.
     """
 
-    async def scenario(rounds: int) -> bool:
+    async def scenario(rounds):
         loop = asyncio.get_running_loop()
         assert isinstance(loop, SimLoop)
         async with hosts(3, rounds) as (group, _, agents):
@@ -145,20 +144,20 @@ def test_peer_can_be_cancelled_between_any_two_steps() -> None:
     assert not settled[0]
 
 
-def test_slow_reader_gets_the_newest_state() -> None:
+def test_slow_reader_gets_the_newest_state():
     """While a link is cut in both directions, the news of a channel becomes one state, not a queue."""
 
     class Words:
-        def __init__(self) -> None:
+        def __init__(self):
             self.text = b""
 
-        def digest(self) -> bytes:
+        def digest(self):
             return self.text[:16]
 
-        def state(self) -> bytes:
+        def state(self):
             return self.text
 
-    async def scenario() -> None:
+    async def scenario():
         async with hosts(2, 1) as (group, network, agents):
             one, other = agents
             words = Words()

@@ -6,11 +6,11 @@ import pytest
 from tests.toolkit.simloop import SimLoop, Standstill, run
 
 
-def order_of(seed: int) -> list[int]:
-    async def scenario() -> list[int]:
-        order: list[int] = []
+def order_of(seed):
+    async def scenario():
+        order = []
 
-        async def note(number: int) -> None:
+        async def note(number):
             await asyncio.sleep(1.0)
             order.append(number)
 
@@ -22,8 +22,8 @@ def order_of(seed: int) -> list[int]:
     return run(seed, scenario())
 
 
-def test_simulated_hours_take_no_time() -> None:
-    async def scenario() -> float:
+def test_simulated_hours_take_no_time():
+    async def scenario():
         loop = asyncio.get_running_loop()
         await asyncio.sleep(7200)
         return loop.time()
@@ -33,13 +33,13 @@ def test_simulated_hours_take_no_time() -> None:
     assert time.perf_counter() - before < 5
 
 
-def test_seed_decides_the_order() -> None:
+def test_seed_decides_the_order():
     assert order_of(1) == order_of(1)
     assert order_of(1) != order_of(2)
     assert sorted(order_of(1)) == list(range(20))
 
 
-def test_standstill_is_an_error() -> None:
+def test_standstill_is_an_error():
     loop = SimLoop(1)
     with pytest.raises(Standstill):
         loop.run_until_complete(loop.create_future())

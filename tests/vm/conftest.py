@@ -4,11 +4,11 @@ import os
 
 import pytest
 
-from tests.toolkit.vm.kernel import GuestKernel, find_kernel
+from tests.toolkit.vm.kernel import find_kernel
 
 
 @pytest.fixture(scope="session")
-def kernel() -> GuestKernel:
+def kernel():
     """The kernel that was built before: these tests do not build one."""
     found = find_kernel()
     if found is None:

@@ -2,25 +2,23 @@
 
 import os
 import signal
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.toolkit.vm.guest import Guest, GuestError, GuestStopped
-from tests.toolkit.vm.kernel import GuestKernel
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
 
 @pytest.fixture(scope="module")
-def guest(kernel: GuestKernel) -> Iterator[Guest]:
+def guest(kernel):
     with Guest(kernel, name="tried", memory_mib=192) as booted:
         yield booted
 
 
-def processes_of(guest: Guest) -> list[str]:
+def processes_of(guest):
     """The host's processes of a guest: its folder is in their command lines."""
     found = []
     for entry in Path("/proc").iterdir():
@@ -32,24 +30,24 @@ def processes_of(guest: Guest) -> list[str]:
     return found
 
 
-def test_output_errors_and_status_are_returned(guest: Guest) -> None:
+def test_output_errors_and_status_are_returned(guest):
     result = guest.run("sh", "-c", "cat; echo wrong >&2; exit 7", stdin="right\n", check=False)
     assert (result.stdout, result.stderr, result.returncode) == ("right\n", "wrong\n", 7)
 
 
-def test_a_failed_command_is_an_error_with_its_output(guest: Guest) -> None:
+def test_a_failed_command_is_an_error_with_its_output(guest):
     with pytest.raises(GuestError, match=r"tried: sh -c .* → 3\nbecause"):
         guest.run("sh", "-c", "echo because; exit 3")
 
 
-def test_arguments_and_environment_are_passed_unchanged(guest: Guest) -> None:
+def test_arguments_and_environment_are_passed_unchanged(guest):
     awkward = "a b'c\"d$e\\f\n*"
     assert guest.run("printf", "%s", awkward).stdout == awkward
     assert guest.run("sh", "-c", 'printf %s "$AWKWARD"', env={"AWKWARD": awkward}).stdout == awkward
     assert guest.run("pwd").stdout.strip() == os.getcwd()
 
 
-def test_commands_run_at_the_same_time(guest: Guest) -> None:
+def test_commands_run_at_the_same_time(guest):
     pipe = "/run/meeting"
     guest.run("mkfifo", pipe)
     reader = guest.start("cat", pipe)
@@ -58,7 +56,7 @@ def test_commands_run_at_the_same_time(guest: Guest) -> None:
     assert reader.wait().stdout == "met\n"
 
 
-def test_a_guest_has_its_own_kernel_with_wireguard(guest: Guest) -> None:
+def test_a_guest_has_its_own_kernel_with_wireguard(guest):
     assert guest.run("cat", "/proc/version").stdout != Path("/proc/version").read_text()
     guest.run("ip", "link", "add", "wm9", "type", "wireguard")
     assert guest.run("wg", "show", "interfaces").stdout == "wm9\n"
@@ -66,20 +64,20 @@ def test_a_guest_has_its_own_kernel_with_wireguard(guest: Guest) -> None:
     assert not Path("/sys/class/net/wm9").exists()
 
 
-def test_a_guest_can_read_and_not_change_the_files_of_the_host(guest: Guest, tmp_path: Path) -> None:
+def test_a_guest_can_read_and_not_change_the_files_of_the_host(guest, tmp_path):
     file = tmp_path / "file"
     file.write_text("mine\n")
     assert guest.run("sh", "-c", 'cat "$1"; echo theirs >"$1"; cat "$1"', "sh", str(file)).stdout == "mine\ntheirs\n"
     assert file.read_text() == "mine\n"
 
 
-def test_a_command_that_does_not_end_is_an_error(guest: Guest) -> None:
+def test_a_command_that_does_not_end_is_an_error(guest):
     with pytest.raises(GuestError, match=r"timed out after 0\.2 s, waiting for the end of sleep"):
         guest.run("sleep", "infinity", timeout_s=0.2)
     assert guest.run("echo", "still here").stdout == "still here\n"
 
 
-def test_a_frozen_guest_is_an_error(kernel: GuestKernel, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_frozen_guest_is_an_error(kernel, monkeypatch):
     monkeypatch.setattr("tests.toolkit.vm.guest.SILENT_S", 12.0)
     with Guest(kernel, name="frozen", memory_mib=128) as guest:
         guest.run("sleep", "15")  # quiet, but alive
@@ -90,7 +88,7 @@ def test_a_frozen_guest_is_an_error(kernel: GuestKernel, monkeypatch: pytest.Mon
             guest.run("true", timeout_s=60)
 
 
-def test_nothing_is_left_of_a_guest(kernel: GuestKernel) -> None:
+def test_nothing_is_left_of_a_guest(kernel):
     with Guest(kernel, memory_mib=128) as guest:
         guest.start("sleep", "infinity")
         assert processes_of(guest)
@@ -98,7 +96,7 @@ def test_nothing_is_left_of_a_guest(kernel: GuestKernel) -> None:
     assert not processes_of(guest)
 
 
-def test_the_end_of_a_guest_is_an_error_for_its_commands(kernel: GuestKernel) -> None:
+def test_the_end_of_a_guest_is_an_error_for_its_commands(kernel):
     with Guest(kernel, name="mortal", memory_mib=128) as guest:
         waiting = guest.start("sleep", "infinity")
         guest.power_off()
@@ -106,6 +104,6 @@ def test_the_end_of_a_guest_is_an_error_for_its_commands(kernel: GuestKernel) ->
             waiting.wait()
 
 
-def test_a_guest_that_cannot_boot_is_an_error(kernel: GuestKernel) -> None:
+def test_a_guest_that_cannot_boot_is_an_error(kernel):
     with pytest.raises(GuestError, match="has died"), Guest(kernel, memory_mib=4):
         pass

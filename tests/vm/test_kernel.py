@@ -2,7 +2,6 @@
 
 import gzip
 import stat
-from pathlib import Path
 
 import pytest
 
@@ -10,23 +9,23 @@ from tests.toolkit.vm.kernel import CACHE_VARIABLE, KERNEL_VARIABLE, KernelMissi
 
 
 @pytest.fixture(autouse=True)
-def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def cache(tmp_path, monkeypatch):
     monkeypatch.setenv(CACHE_VARIABLE, str(tmp_path / "cache"))
     monkeypatch.delenv(KERNEL_VARIABLE, raising=False)
     return tmp_path / "cache"
 
 
-def test_without_a_built_kernel_none_is_found() -> None:
+def test_without_a_built_kernel_none_is_found():
     assert find_kernel() is None
 
 
-def test_a_named_kernel_that_does_not_exist_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_named_kernel_that_does_not_exist_is_refused(monkeypatch):
     monkeypatch.setenv(KERNEL_VARIABLE, "/nowhere")
     with pytest.raises(KernelMissing, match=f"{KERNEL_VARIABLE} names /nowhere"):
         find_kernel()
 
 
-def test_a_compressed_kernel_is_unpacked_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_compressed_kernel_is_unpacked_once(tmp_path, monkeypatch):
     packed = tmp_path / "linux.gz"
     packed.write_bytes(gzip.compress(b"a program"))
     monkeypatch.setenv(KERNEL_VARIABLE, str(packed))
@@ -37,7 +36,7 @@ def test_a_compressed_kernel_is_unpacked_once(tmp_path: Path, monkeypatch: pytes
     assert first.program.parent == cache_folder()
 
 
-def test_the_shim_is_built_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_shim_is_built_once(tmp_path, monkeypatch):
     (tmp_path / "linux").write_text("")
     monkeypatch.setenv(KERNEL_VARIABLE, str(tmp_path / "linux"))
     first = find_kernel()

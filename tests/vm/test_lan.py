@@ -2,18 +2,16 @@
 
 import subprocess
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from tests.toolkit.vm.guest import Guest
-from tests.toolkit.vm.kernel import GuestKernel
 from tests.toolkit.vm.lan import Lans, wire
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]
 
 
-def test_guests_in_one_lan_reach_each_other_and_no_others(kernel: GuestKernel, tmp_path: Path) -> None:
+def test_guests_in_one_lan_reach_each_other_and_no_others(kernel, tmp_path):
     with ExitStack() as stack:
         lans = stack.enter_context(Lans())
         guests = []
@@ -32,7 +30,7 @@ def test_guests_in_one_lan_reach_each_other_and_no_others(kernel: GuestKernel, t
         assert b"visible!" in (tmp_path / "frames").read_bytes()
 
 
-def test_the_namespace_of_the_lans_is_removed() -> None:
+def test_the_namespace_of_the_lans_is_removed():
     with Lans() as lans:
         inside = subprocess.run([*lans.prefix, "ip", "-br", "link"], capture_output=True, text=True, check=True).stdout
         assert inside.split()[0] == "lo" and len(inside.splitlines()) == 1

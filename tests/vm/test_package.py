@@ -1,14 +1,12 @@
 """The Debian package is installed, started, upgraded, removed and purged on a machine with systemd."""
 
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.toolkit.lab import wait_until
 from tests.toolkit.vm.guest import Guest
-from tests.toolkit.vm.kernel import GuestKernel
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
@@ -21,7 +19,7 @@ EXPOSURE_MAX = 40
 
 
 @pytest.fixture(scope="session")
-def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def package(tmp_path_factory):
     built = subprocess.run(
         [PROJECT / "deploy/debian/build.sh", tmp_path_factory.mktemp("deb")], capture_output=True, text=True, check=True
     )
@@ -29,21 +27,21 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def guest(kernel: GuestKernel) -> Iterator[Guest]:
+def guest(kernel):
     """A new machine. What is installed there disappears with it."""
     with Guest(kernel, systemd=True) as guest:
         yield guest
 
 
-def is_healthy(guest: Guest) -> bool:
+def is_healthy(guest):
     return guest.run("weavemesh", "status", check=False).returncode == 0
 
 
-def main_pid(guest: Guest) -> str:
+def main_pid(guest):
     return guest.run("systemctl", "show", "-P", "MainPID", "weavemesh").stdout.strip()
 
 
-def test_install_upgrade_remove_and_purge(guest: Guest, package: Path) -> None:
+def test_install_upgrade_remove_and_purge(guest, package):
     guest.run("cp", str(package), "/run/weavemesh.deb")
     guest.run("dpkg", "-i", "/run/weavemesh.deb", timeout_s=INSTALL_S)
     assert "rotate" in guest.run("zcat", "/usr/share/man/man8/weavemesh.8.gz").stdout
@@ -73,7 +71,7 @@ def test_install_upgrade_remove_and_purge(guest: Guest, package: Path) -> None:
     assert guest.run("sh", "-c", left, check=False).stdout == ""
 
 
-def test_the_unit_restricts_the_service() -> None:
+def test_the_unit_restricts_the_service():
     """By the rating of systemd itself."""
     unit = str(PROJECT / "deploy/systemd/weavemesh.service")
     rating = subprocess.run(

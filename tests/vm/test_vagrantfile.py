@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.timeout(180)]
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def folder(tmp_path):
     """A copy of the folder, because Vagrant writes files into it."""
     if shutil.which("vagrant") is None:
         pytest.skip("needs vagrant (Debian: vagrant, vagrant-libvirt)")
@@ -23,7 +23,7 @@ def folder(tmp_path: Path) -> Path:
     )
 
 
-def vagrant(folder: Path, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+def vagrant(folder, *words, **variables):
     environment = {**os.environ, "VAGRANT_HOME": str(folder / "home"), **variables}
     return subprocess.run(
         ["vagrant", *words], cwd=folder, env=environment, capture_output=True, text=True, timeout=120, check=False
@@ -31,7 +31,7 @@ def vagrant(folder: Path, *words: str, **variables: str) -> subprocess.Completed
 
 
 @pytest.mark.parametrize("variables", [{}, {"WEAVEMESH_HOSTS": "5"}, {"WEAVEMESH_CLOUDS": "1"}])
-def test_the_vagrantfile_is_valid(folder: Path, variables: dict[str, str]) -> None:
+def test_the_vagrantfile_is_valid(folder, variables):
     # Vagrant can check the part for VirtualBox even if VirtualBox is not installed.
     checks = {"virtualbox": ["--ignore-provider"]}
     if "vagrant-libvirt" in vagrant(folder, "plugin", "list").stdout:
@@ -43,7 +43,7 @@ def test_the_vagrantfile_is_valid(folder: Path, variables: dict[str, str]) -> No
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600
 
 
-def test_the_machines_are_those_of_the_demonstration(folder: Path) -> None:
+def test_the_machines_are_those_of_the_demonstration(folder):
     vagrant(folder, "validate", "--ignore-provider")
     shown = vagrant(folder, "status", "--machine-readable", VAGRANT_DEFAULT_PROVIDER="libvirt").stdout
     if "provider-name" not in shown:
@@ -53,6 +53,6 @@ def test_the_machines_are_those_of_the_demonstration(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("variable", ["WEAVEMESH_HOSTS=6", "WEAVEMESH_CLOUDS=3"])
-def test_values_out_of_range_are_refused(folder: Path, variable: str) -> None:
+def test_values_out_of_range_are_refused(folder, variable):
     name, _, value = variable.partition("=")
     assert f"{name} is " in vagrant(folder, "validate", "--ignore-provider", **{name: value}).stderr

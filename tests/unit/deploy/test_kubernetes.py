@@ -5,10 +5,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
 import yaml
@@ -19,11 +16,11 @@ UNINSTALL = KUBERNETES / "uninstall.yaml"
 POLICY = KUBERNETES / "own-node.yaml"
 
 
-def objects(path: Path) -> list[Any]:
+def objects(path):
     return list(yaml.safe_load_all(path.read_text()))
 
 
-def pods() -> Iterator[tuple[str, Any]]:
+def pods():
     """The name and the pod specification of each DaemonSet."""
     for path in (PLAIN, UNINSTALL):
         for one in objects(path):
@@ -31,7 +28,7 @@ def pods() -> Iterator[tuple[str, Any]]:
                 yield one["metadata"]["name"], one["spec"]["template"]["spec"]
 
 
-def containers() -> Iterator[tuple[str, Any]]:
+def containers():
     for name, pod in pods():
         for container in (*pod.get("initContainers", ()), *pod["containers"]):
             yield f"{name}/{container['name']}", container
@@ -40,7 +37,7 @@ def containers() -> Iterator[tuple[str, Any]]:
 PODS, CONTAINERS = dict(pods()), dict(containers())
 
 
-def builder() -> ModuleType:
+def builder():
     specification = importlib.util.spec_from_file_location("build", KUBERNETES / "build.py")
     assert specification is not None
     assert specification.loader is not None
@@ -49,12 +46,12 @@ def builder() -> ModuleType:
     return module
 
 
-def test_the_generated_files_are_up_to_date() -> None:
+def test_the_generated_files_are_up_to_date():
     for path, content in builder().generated().items():
         assert path.read_text() == content, f"{path.name}: run deploy/kubernetes/build.py"
 
 
-def test_every_file_of_the_base_is_used() -> None:
+def test_every_file_of_the_base_is_used():
     parts = builder().PARTS
     for folder in set(parts.values()):
         resources = yaml.safe_load((KUBERNETES / "base" / folder / "kustomization.yaml").read_text())["resources"]
@@ -63,7 +60,7 @@ def test_every_file_of_the_base_is_used() -> None:
     assert sorted(path.stem for path in templates.iterdir()) == sorted([*parts, "monitoring", "own-node"])
 
 
-def kubectl() -> str:
+def kubectl():
     """The installed kubectl, or the one that the tests on Kubernetes have built."""
     built = Path(os.environ.get("WEAVEMESH_KUBE_BIN", Path.home() / ".cache" / "wm-kube" / "bin")) / "kubectl"
     program = shutil.which("kubectl") or (str(built) if built.exists() else None)
@@ -72,21 +69,21 @@ def kubectl() -> str:
     return program
 
 
-def kustomized(name: str) -> list[Any]:
+def kustomized(name):
     words = [kubectl(), "kustomize", str(KUBERNETES / name)]
     done = subprocess.run(words, capture_output=True, text=True, check=True, timeout=20)
     return in_order(yaml.safe_load_all(done.stdout))
 
 
-def in_order(found: Any) -> list[Any]:
+def in_order(found):
     return sorted(found, key=lambda one: (one["kind"], one["metadata"]["name"]))
 
 
-def test_the_kustomize_base_is_the_plain_manifest() -> None:
+def test_the_kustomize_base_is_the_plain_manifest():
     assert kustomized("base") == in_order(objects(PLAIN))
 
 
-def test_the_overlay_for_kernel_wireguard_changes_only_the_data_path() -> None:
+def test_the_overlay_for_kernel_wireguard_changes_only_the_data_path():
     found = kustomized("overlays/kernel-wireguard-only")
     agents_env = CONTAINERS["weavemesh/agent"]["env"]
     assert [one["metadata"]["name"] for one in found if one["kind"] == "DaemonSet"] == ["weavemesh"]
@@ -100,7 +97,7 @@ def test_the_overlay_for_kernel_wireguard_changes_only_the_data_path() -> None:
     assert [one for one in in_order(objects(PLAIN)) if one["metadata"]["name"] != "weavemesh-wireguard"] == found
 
 
-def test_an_overlay_can_add_and_replace_options() -> None:
+def test_an_overlay_can_add_and_replace_options():
     (agent,) = [
         one
         for one in kustomized("overlays/own-range")
@@ -113,7 +110,7 @@ def test_an_overlay_can_add_and_replace_options() -> None:
 
 
 @pytest.mark.parametrize("name", CONTAINERS)
-def test_every_container_has_minimal_permissions(name: str) -> None:
+def test_every_container_has_minimal_permissions(name):
     rights = CONTAINERS[name]["securityContext"]
     assert rights["privileged"] is False
     assert rights["allowPrivilegeEscalation"] is False
@@ -128,7 +125,7 @@ def test_every_container_has_minimal_permissions(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PODS)
-def test_every_pod_runs_on_all_nodes_with_high_priority(name: str) -> None:
+def test_every_pod_runs_on_all_nodes_with_high_priority(name):
     pod = PODS[name]
     assert pod["tolerations"] == [{"operator": "Exists"}]
     assert pod["priorityClassName"] == "system-node-critical"
@@ -137,7 +134,7 @@ def test_every_pod_runs_on_all_nodes_with_high_priority(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PODS)
-def test_mounts_and_volumes_match(name: str) -> None:
+def test_mounts_and_volumes_match(name):
     pod = PODS[name]
     mounted = {
         mount["name"]
@@ -147,7 +144,7 @@ def test_mounts_and_volumes_match(name: str) -> None:
     assert mounted == {volume["name"] for volume in pod["volumes"]}
 
 
-def test_every_capability_and_every_mount_has_a_comment() -> None:
+def test_every_capability_and_every_mount_has_a_comment():
     for part in ("agent", "wireguard"):
         text = (KUBERNETES / "base" / part / f"{part}.yaml").read_text()
         found = re.findall(r"(.*)\n +- (name: .+\n +mountPath: .+|[A-Z_]+)\n", text)
@@ -156,14 +153,14 @@ def test_every_capability_and_every_mount_has_a_comment() -> None:
             assert before.strip().startswith("#"), f"{part}: {right}"
 
 
-def test_the_secret_is_required_and_private() -> None:
+def test_the_secret_is_required_and_private():
     (secret,) = [volume["secret"] for volume in PODS["weavemesh"]["volumes"] if "secret" in volume]
     assert secret["secretName"] == "weavemesh"
     assert secret["defaultMode"] == 0o400
     assert "optional" not in secret
 
 
-def test_agents_are_updated_one_by_one_and_wireguard_pods_only_on_delete() -> None:
+def test_agents_are_updated_one_by_one_and_wireguard_pods_only_on_delete():
     strategies = {one["metadata"]["name"]: one["spec"]["updateStrategy"] for one in objects(PLAIN) if "spec" in one}
     assert strategies == {
         "weavemesh": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
@@ -171,13 +168,13 @@ def test_agents_are_updated_one_by_one_and_wireguard_pods_only_on_delete() -> No
     }
 
 
-def test_the_namespace_allows_privileged_pods() -> None:
+def test_the_namespace_allows_privileged_pods():
     (namespace,) = [one for one in objects(PLAIN) if one["kind"] == "Namespace"]
     levels = {name: value for name, value in namespace["metadata"]["labels"].items() if "pod-security" in name}
     assert levels == {f"pod-security.kubernetes.io/{mode}": "privileged" for mode in ("enforce", "audit", "warn")}
 
 
-def test_every_selector_matches_only_its_own_pods() -> None:
+def test_every_selector_matches_only_its_own_pods():
     sets = [one for path in (PLAIN, UNINSTALL) for one in objects(path) if one["kind"] == "DaemonSet"]
     selectors = [one["spec"]["selector"]["matchLabels"] for one in sets]
     assert len({tuple(selector.items()) for selector in selectors}) == len(sets)
@@ -186,22 +183,22 @@ def test_every_selector_matches_only_its_own_pods() -> None:
 
 
 @pytest.mark.parametrize("path", [PLAIN, UNINSTALL, POLICY], ids=lambda path: path.name)
-def test_the_newest_release_knows_every_field(path: Path) -> None:
+def test_the_newest_release_knows_every_field(path):
     """This uses the models of the official client. The tests on Kubernetes apply the manifests to version 1.20."""
     for one in objects(path):
         assert known(one) == one
 
 
-def test_an_unknown_field_is_detected() -> None:
+def test_an_unknown_field_is_detected():
     one = objects(PLAIN)[0]
     one["metadata"]["lables"] = {}
     assert known(one) != one
 
 
-def known(one: Any) -> Any:
+def known(one):
     """The object with only those fields that the official client knows."""
     from kubernetes import client
 
     model = getattr(client, f"V1{one['kind']}")
-    serializer: Any = client.ApiClient()
+    serializer = client.ApiClient()
     return serializer.sanitize_for_serialization(model.from_dict(one))

@@ -4,9 +4,7 @@ import json
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -23,22 +21,22 @@ VARIABLES = {"$host": ".*", "$__range": "1h", "$__rate_interval": "5m"}
 """Variables of the dashboard, with possible values."""
 
 
-def samples() -> Mapping[str, list[Mapping[str, str]]]:
+def samples():
     """The labels of all samples that an agent exports, by metric."""
-    found: dict[str, list[Mapping[str, str]]] = {"up": [{"job": "weavemesh"}]}
+    found = {"up": [{"job": "weavemesh"}]}
     for family in text_string_to_metric_families(exposition(full_report()).decode()):
         for sample in family.samples:
             found.setdefault(sample.name, []).append(sample.labels)
     return found
 
 
-def alert_queries() -> Iterator[tuple[str, str, str]]:
+def alert_queries():
     """The name, the query and the texts of each alert."""
     for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]:
         yield rule["alert"], rule["expr"], " ".join(rule["annotations"].values())
 
 
-def panel_queries() -> Iterator[tuple[str, str, str]]:
+def panel_queries():
     """The title, the query and the legend of each panel. The columns of a table count as its legend."""
     for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"]:
         columns = [
@@ -55,7 +53,7 @@ QUERIES = [*alert_queries(), *panel_queries()]
 
 
 @pytest.mark.parametrize(("query", "text"), [pytest.param(query, text, id=name) for name, query, text in QUERIES])
-def test_each_metric_and_label_exists(query: str, text: str) -> None:
+def test_each_metric_and_label_exists(query, text):
     exported = samples()
     used = re.findall(r"\b(weave\w*|process_\w+|up)\b(?:\{(.*?)\})?", query)
     assert used
@@ -72,7 +70,7 @@ def test_each_metric_and_label_exists(query: str, text: str) -> None:
     assert {label for names in named for label in names.split(", ")} | set(shown) <= labels
 
 
-def promtool(*arguments: str | Path) -> None:
+def promtool(*arguments):
     """Run Prometheus' own checker."""
     if shutil.which("promtool") is None:
         pytest.skip("promtool is missing (Debian's package prometheus has it)")
@@ -81,8 +79,8 @@ def promtool(*arguments: str | Path) -> None:
 
 
 @pytest.mark.slow
-def test_prometheus_accepts_all_queries(tmp_path: Path) -> None:
-    rules: list[dict[str, str]] = []
+def test_prometheus_accepts_all_queries(tmp_path):
+    rules = []
     for _, query, _ in panel_queries():
         for variable, value in VARIABLES.items():
             query = query.replace(variable, value)
@@ -91,9 +89,9 @@ def test_prometheus_accepts_all_queries(tmp_path: Path) -> None:
     promtool("check", "rules", ALERTS, tmp_path / "panels.yaml")
 
 
-def firing(folder: Path, series: Mapping[str, str], expected: Mapping[int, set[str]]) -> None:
+def firing(folder, series, expected):
     """Check which alerts fire, by minute. `series` have a value for each minute, in promtool's notation."""
-    tests: dict[str, Any] = {
+    tests = {
         "interval": "1m",
         "input_series": [{"series": name, "values": values} for name, values in series.items()],
         "promql_expr_test": [
@@ -110,7 +108,7 @@ def firing(folder: Path, series: Mapping[str, str], expected: Mapping[int, set[s
     promtool("test", "rules", path)
 
 
-def series_of(*, up: str, problems: str, live: str, loss: str, waiting: str, used: str) -> dict[str, str]:
+def series_of(*, up, problems, live, loss, waiting, used):
     """What Prometheus reads from host1, which has host2 as its peer."""
     host, peer = 'job="weavemesh",instance="host1"', 'job="weavemesh",instance="host1",peer="b"'
     return {
@@ -127,7 +125,7 @@ def series_of(*, up: str, problems: str, live: str, loss: str, waiting: str, use
 
 
 @pytest.mark.slow
-def test_restart_of_an_agent_or_a_host_fires_no_alert(tmp_path: Path) -> None:
+def test_restart_of_an_agent_or_a_host_fires_no_alert(tmp_path):
     series = series_of(
         up="1x5 0x5 1x48",
         problems="0x5 _x6 1 0x47",
@@ -140,7 +138,7 @@ def test_restart_of_an_agent_or_a_host_fires_no_alert(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_each_lasting_problem_fires_its_alert(tmp_path: Path) -> None:
+def test_each_lasting_problem_fires_its_alert(tmp_path):
     series = series_of(
         up="1x5 0x54", problems="0 1x59", live="1x60", loss="0 0.5x59", waiting="0 1 0 " * 20, used="250x60"
     )

@@ -23,26 +23,26 @@ MIGRATING = DOCS / "guides" / "migrating-from-weave-net.md"
 
 
 @pytest.mark.parametrize("name", pages())
-def test_the_reference_is_up_to_date(name: str) -> None:
+def test_the_reference_is_up_to_date(name):
     assert (FOLDER / name).read_text().split() == pages()[name].split(), "run `make docs`"
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_all_links_are_valid(name: str) -> None:
+def test_all_links_are_valid(name):
     for path, anchor in re.findall(r"\]\(([^):#]*)(?:#([^)]+))?\)", PAGES[name].read_text()):
         target = PAGES[name].parent / path if path else PAGES[name]
         assert target.exists(), path
         assert not anchor or anchor in anchors(target), anchor
 
 
-def anchors(page: Path) -> set[str]:
+def anchors(page):
     """The anchors of all headings in a page."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), flags=re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("name", GUIDES)
-def test_the_metrics_and_variables_in_guides_exist(name: str) -> None:
+def test_the_metrics_and_variables_in_guides_exist(name):
     metrics = {f"{one.name}_total" if one.kind == "counter" else one.name for one in families(ailing_report())}
     named = set(re.findall(r"\bweave(?:mesh)?_[a-z_]*[a-z]\b", PAGES[name].read_text()))
     assert named - metrics <= {"weave_dns_entries", "weave_flows"}  # these exist only in Weave Net
@@ -50,20 +50,20 @@ def test_the_metrics_and_variables_in_guides_exist(name: str) -> None:
     assert set(re.findall(r"\bWEAVEMESH_[A-Z_]*[A-Z]\b", PAGES[name].read_text())) <= variables
 
 
-def variables_in_table() -> dict[str, str]:
+def variables_in_table():
     """The variables of Weave Net in the guide, and what it says about each."""
     rows = re.findall(r"^\| `([A-Z_]+)` \| (.+) \|$", MIGRATING.read_text(), flags=re.MULTILINE)
     return dict(rows)
 
 
-def test_the_table_has_all_variables_of_weave_net() -> None:
+def test_the_table_has_all_variables_of_weave_net():
     listed = {name for name in variables_in_table() if translate({name: "7"})[1]}
     assert listed == set(variables_in_table())
     assert len(listed) == 18
 
 
 @pytest.mark.parametrize("name", sorted(variables_in_table()))
-def test_the_table_says_which_variables_are_used(name: str) -> None:
+def test_the_table_says_which_variables_are_used(name):
     taken, _ = translate({name: "observer"})
     assert bool(taken) == ("used as" in variables_in_table()[name])
     for ours in taken:

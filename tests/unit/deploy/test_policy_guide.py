@@ -4,38 +4,37 @@ from ipaddress import IPv4Address, ip_address
 
 import pytest
 
-from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, Recipe, recipes
+from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
 from weavemesh.directory.model import Entry
 from weavemesh.policy.ends import End
 from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.read import read
-from weavemesh.policy.requests import Decision
 
 RECIPES = recipes()
 
 
-def test_every_recipe_is_checked() -> None:
+def test_every_recipe_is_checked():
     assert {recipe.heading for recipe in RECIPES} == set(ALLOWED) == set(DENIED)
     assert len([recipe for recipe in RECIPES if recipe.is_for_kubernetes]) == 5
 
 
 @pytest.mark.parametrize("recipe", RECIPES, ids=str)
-def test_a_recipe_allows_and_denies_what_the_guide_says(recipe: Recipe) -> None:
+def test_a_recipe_allows_and_denies_what_the_guide_says(recipe):
     for connection in ALLOWED[recipe.heading]:
         assert all(one.allowed for one in decisions(connection, recipe)), connection
     for connection in DENIED[recipe.heading]:
         assert not all(one.allowed for one in decisions(connection, recipe)), connection
 
 
-def test_a_network_policy_replaces_the_baseline() -> None:
+def test_a_network_policy_replaces_the_baseline():
     files = {str(recipe): recipe for recipe in RECIPES}
     both = files["A baseline for a cluster, ClusterNetworkPolicy"], files["A database, NetworkPolicy"]
     assert all(one.allowed for one in decisions("web → db tcp/5432", *both))
     assert not all(one.allowed for one in decisions("prometheus → db tcp/5432", *both))
 
 
-def decisions(connection: str, *applied: Recipe) -> list[Decision]:
+def decisions(connection, *applied):
     """Those for "client → server protocol/port", by the policies of both ends."""
     names, what = connection.split()[:3:2], connection.split()[3]
     protocol, _, port = what.partition("/")
@@ -47,7 +46,7 @@ def decisions(connection: str, *applied: Recipe) -> list[Decision]:
     return [judge(policies, client, server, protocol, int(port) if port else None, one) for one in DIRECTIONS]
 
 
-def end(name: str, *, is_kubernetes: bool) -> End:
+def end(name, *, is_kubernetes):
     if name in OUTSIDE:
         return End(ip_address(OUTSIDE[name]))
     address = IPv4Address("10.32.0.2") + list(PODS).index(name)

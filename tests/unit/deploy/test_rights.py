@@ -1,6 +1,5 @@
 """The agents have exactly the permissions in the API server that they need."""
 
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -19,7 +18,7 @@ Right = tuple[str, str, str, str]
 """Namespace ("" for the cluster), resource, name ("" for any), verb. Resources are written as kubectl does."""
 
 
-def granted() -> set[Right]:
+def granted():
     """The permissions in the manifest. All roles belong to the service account of the agents."""
     return {
         (one["metadata"].get("namespace", ""), f"{resource}.{group}".rstrip("."), name, verb)
@@ -36,13 +35,13 @@ def granted() -> set[Right]:
 class Recorder:
     """Replaces the official client, and records which permission each request needs."""
 
-    def __init__(self) -> None:
-        self.used: list[Right] = []
+    def __init__(self):
+        self.used = []
 
-    def param_serialize(self, method: str, path: str, **_: object) -> tuple[str, str]:
+    def param_serialize(self, method, path, **_):
         return method, path
 
-    def call_api(self, method: str, path: str, **_: object) -> Any:
+    def call_api(self, method, path, **_):
         place, _mark, query = path.partition("?")
         _root, api, *parts = place.split("/")
         group = parts.pop(0) if api == "apis" else ""
@@ -58,10 +57,10 @@ class Recorder:
 class NoStream:
     """A watch without events."""
 
-    def stream(self, **_: object) -> Iterator[bytes]:
+    def stream(self, **_):
         return iter(())
 
-    def close(self) -> None:
+    def close(self):
         """There is no connection."""
 
 
@@ -72,13 +71,13 @@ ANSWER = {
 }
 
 
-def used() -> set[Right]:
+def used():
     """The permissions that the methods of `Cluster` need. No other code sends requests to the API server."""
     recorder = Recorder()
     cluster = Cluster(cast("Any", recorder))
     record = FounderRecord(founder="f", node="n", cluster="u", version="1")
     resources = [one for one in vars(cluster_api).values() if isinstance(one, Resource)] + [pods_on("n")]
-    calls: dict[str, Callable[[], object]] = {
+    calls = {
         "nodes": lambda: cluster.nodes(),
         "list": lambda: [cluster.list(one) for one in (*resources, cluster_api.endpoint_slices("any"))],
         "watch": lambda: [list(cluster.watch(one, "1")) for one in resources if one != cluster_api.SERVICES],
@@ -96,11 +95,11 @@ def used() -> set[Right]:
     return set(recorder.used)
 
 
-def test_the_agents_have_exactly_the_permissions_that_they_use() -> None:
+def test_the_agents_have_exactly_the_permissions_that_they_use():
     assert granted() == used()
 
 
-def test_only_the_agents_have_these_permissions() -> None:
+def test_only_the_agents_have_these_permissions():
     for one in yaml.safe_load_all(PLAIN.read_text()):
         if one["kind"] in ("RoleBinding", "ClusterRoleBinding"):
             assert one["subjects"] == [{"kind": "ServiceAccount", "name": "weavemesh", "namespace": "weavemesh"}]

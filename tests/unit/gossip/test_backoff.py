@@ -6,7 +6,7 @@ from gossip.backoff import BACKOFF_FIRST_S, BACKOFF_JITTER, BACKOFF_LONGEST_S, L
 from tests.unit.gossip.transcript import FixedRandom
 
 
-def test_waits_grow_up_to_the_longest() -> None:
+def test_waits_grow_up_to_the_longest():
     backoff, waits = Backoff(0.0), []
     for _ in range(2000):
         backoff.fail(0.0, FixedRandom())
@@ -16,7 +16,7 @@ def test_waits_grow_up_to_the_longest() -> None:
     assert waits == sorted(waits)
 
 
-def test_waits_have_jitter() -> None:
+def test_waits_have_jitter():
     rng, waits = random.Random(1), []
     for _ in range(100):
         backoff = Backoff(0.0)
@@ -27,7 +27,7 @@ def test_waits_have_jitter() -> None:
     assert max(waits) <= BACKOFF_FIRST_S * (1 + BACKOFF_JITTER)
 
 
-def test_only_a_lasting_link_resets_the_backoff() -> None:
+def test_only_a_lasting_link_resets_the_backoff():
     backoff = Backoff(0.0)
     for _ in range(5):
         backoff.fail(0.0, FixedRandom())
@@ -37,7 +37,7 @@ def test_only_a_lasting_link_resets_the_backoff() -> None:
     assert (backoff.attempts, backoff.next_at) == (1, 200.0 + BACKOFF_FIRST_S)
 
 
-def test_reset_makes_the_next_attempt_due() -> None:
+def test_reset_makes_the_next_attempt_due():
     backoff = Backoff(0.0)
     backoff.fail(0.0, FixedRandom())
     backoff.reset(3.0)

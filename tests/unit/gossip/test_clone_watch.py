@@ -3,7 +3,7 @@ from gossip.clone_watch import SHOWN_S, CloneWatch
 from tests.unit.gossip.transcript import Conversation, record
 
 
-def test_two_foreign_records_make_a_clone() -> None:
+def test_two_foreign_records_make_a_clone():
     watch = CloneWatch()
     watch.record_seen(b"h:1", 10.0)
     assert watch.view(10.0) is None
@@ -13,7 +13,7 @@ def test_two_foreign_records_make_a_clone() -> None:
     assert (view.times, view.last_at, view.summary, view.address) == (2, 11.0, b"h:2", None)
 
 
-def test_single_link_makes_a_clone() -> None:
+def test_single_link_makes_a_clone():
     watch = CloneWatch()
     watch.link_seen("192.0.2.7:1", 5, 10.0)
     view = watch.view(10.0)
@@ -21,7 +21,7 @@ def test_single_link_makes_a_clone() -> None:
     assert (view.summary, view.address, view.epoch) == (None, "192.0.2.7:1", 5)
 
 
-def test_old_signs_of_a_clone_are_forgotten() -> None:
+def test_old_signs_of_a_clone_are_forgotten():
     watch = CloneWatch()
     watch.link_seen("192.0.2.7:1", 5, 10.0)
     assert watch.view(10.0 + SHOWN_S) is not None
@@ -30,7 +30,7 @@ def test_old_signs_of_a_clone_are_forgotten() -> None:
     assert watch.view(20.0 + SHOWN_S) is None, "the count begins anew"
 
 
-def test_mesh_reports_a_clone() -> None:
+def test_mesh_reports_a_clone():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     for version in (1, 2):
@@ -42,7 +42,7 @@ def test_mesh_reports_a_clone() -> None:
     assert Conversation().mesh.clone() is None
 
 
-def test_dial_to_a_clone_is_reported() -> None:
+def test_dial_to_a_clone_is_reported():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.open(1, "me", target="h:1")
@@ -63,7 +63,7 @@ def test_dial_to_a_clone_is_reported() -> None:
     assert clone.address == "192.0.2.1:6783"
 
 
-def test_self_links_are_limited_and_time_out() -> None:
+def test_self_links_are_limited_and_time_out():
     conversation = Conversation()
     for link in range(1, 7):
         conversation.open(link, "me")

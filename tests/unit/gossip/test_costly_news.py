@@ -1,15 +1,14 @@
 """News that is short, but would cost much, or would count for an honest peer that only reacts to a member."""
 
 import random
-from collections.abc import Callable, Iterable
 from itertools import count
 
 import pytest
 
 import gossip
-from gossip import NO_ADDRESSES, UNPROVEN, LinkId, Mesh, MeshOptions, PeerName, Reason, wire
+from gossip import NO_ADDRESSES, UNPROVEN, LinkId, Mesh, MeshOptions, Reason, wire
 from gossip.document import write_document
-from gossip.record import Record, RecordBody, seal
+from gossip.record import RecordBody, seal
 from gossip.topology import Topology
 from gossip.unicast import write_unicast
 from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
@@ -22,9 +21,9 @@ TO_ANNE, TO_MALLORY = LinkId(1), LinkId(2)
 class Observer:
     """A mesh with a link to anne. She has one to mallory, behind whom the ghosts form a chain."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.now = 0.0
-        self.outputs: list[gossip.Output] = []
+        self.outputs = []
         self._versions = count(1)
         self.mesh = Mesh(
             signer=ME,
@@ -44,29 +43,29 @@ class Observer:
         self.say(wire.Records(tuple(self.record(it, MALLORY, *chain[at : at + 3]) for at, it in enumerate(GHOSTS))))
         self.outputs.clear()
 
-    def feed(self, event: gossip.Input) -> None:
+    def feed(self, event):
         self.mesh.receive(event, self.now)
         self.outputs += self.mesh.outputs()
 
-    def name_owners(self, proven: Iterable[FakeSigner], unproven: Iterable[FakeSigner]) -> None:
-        lineages: dict[PeerName, tuple[str, ...]] = {it.name: (FIRST.name, it.name) for it in proven}
+    def name_owners(self, proven, unproven):
+        lineages = {it.name: (FIRST.name, it.name) for it in proven}
         lineages |= {it.name: (UNPROVEN, FIRST.name, MALLORY.name, it.name) for it in unproven}
         self.feed(gossip.NameOwners(frozenset(lineages), lineages))
 
-    def link(self, link: LinkId, peer: FakeSigner) -> None:
+    def link(self, link, peer):
         self.feed(gossip.LinkOpened(link, peer.name, f"192.0.2.{link}:1", outbound=False, target=None))
         self.say(wire.Hello(1, 1, 1, 1, wire.FEATURES), link)
 
-    def say(self, frame: wire.Frame, link: LinkId = TO_ANNE) -> None:
+    def say(self, frame, link=TO_ANNE):
         self.feed(gossip.FrameReceived(link, wire.encode(frame)))
 
-    def record(self, signer: FakeSigner, *links: FakeSigner) -> Record:
+    def record(self, signer, *links):
         return seal(signer, 1, next(self._versions), RecordBody(b"", tuple(it.name for it in links)))
 
-    def publish(self, signer: FakeSigner, *links: FakeSigner) -> None:
+    def publish(self, signer, *links):
         self.say(wire.Records((self.record(signer, *links),)))
 
-    def run(self, seconds: int, each_second: Callable[[int], object] = lambda _: None) -> None:
+    def run(self, seconds, each_second=lambda _: None):
         for second in range(seconds):
             each_second(second)
             for _ in range(10):
@@ -75,22 +74,22 @@ class Observer:
                 for link in self.mesh.links():
                     self.say(wire.Ping(1), link.link)
 
-    def blamed(self) -> set[str]:
+    def blamed(self):
         return {name for output in self.outputs if isinstance(output, gossip.Excess) for name in output.largest[-1:]}
 
-    def sent(self, link: LinkId) -> list[wire.Frame]:
+    def sent(self, link):
         return [wire.decode(it.frame) for it in self.outputs if isinstance(it, gossip.SendFrame) and it.link == link]
 
 
 @pytest.fixture
-def visits(monkeypatch: pytest.MonkeyPatch) -> "count[int]":
+def visits(monkeypatch):
     """Counts how often the search for routes looks at a peer."""
     counter, neighbours = count(), Topology.neighbours
     monkeypatch.setattr(Topology, "neighbours", lambda *arguments: (next(counter), neighbours(*arguments))[1])
     return counter
 
 
-def test_member_that_opens_and_closes_its_link_to_an_honest_peer_costs_little_and_not_that_peer() -> None:
+def test_member_that_opens_and_closes_its_link_to_an_honest_peer_costs_little_and_not_that_peer():
     observer = Observer()
     observer.run(300, lambda second: observer.publish(ANNE, ME, *[MALLORY] * (second % 2)))
     assert not observer.blamed()
@@ -98,7 +97,7 @@ def test_member_that_opens_and_closes_its_link_to_an_honest_peer_costs_little_an
     assert sum(isinstance(output, gossip.PeerChanged) for output in observer.outputs) < 100 * len(GHOSTS)
 
 
-def test_last_change_of_many_peers_is_always_reported() -> None:
+def test_last_change_of_many_peers_is_always_reported():
     observer = Observer()
     observer.run(20, lambda second: observer.publish(ANNE, ME, *[MALLORY] * (second % 2)))
     observer.outputs.clear()
@@ -109,7 +108,7 @@ def test_last_change_of_many_peers_is_always_reported() -> None:
     }
 
 
-def test_record_whose_links_each_shorten_all_routes_costs_a_few_searches(visits: "count[int]") -> None:
+def test_record_whose_links_each_shorten_all_routes_costs_a_few_searches(visits):
     observer = Observer()
     before = next(visits)
     observer.publish(MALLORY, ANNE, *GHOSTS[::4])
@@ -118,10 +117,10 @@ def test_record_whose_links_each_shorten_all_routes_costs_a_few_searches(visits:
     assert [view.hops for view in map(observer.mesh.peer, observer.mesh.reachable()[-1:]) if view] == [1002]
 
 
-def test_searches_for_routes_have_a_limit(visits: "count[int]") -> None:
+def test_searches_for_routes_have_a_limit(visits):
     observer = Observer()
 
-    def break_and_mend_the_chain(_: int) -> None:
+    def break_and_mend_the_chain(_):
         for before, ghost, after in zip(GHOSTS[:20], GHOSTS[1:], GHOSTS[2:], strict=False):
             observer.publish(ghost, before)
             observer.publish(ghost, before, after)
@@ -132,12 +131,12 @@ def test_searches_for_routes_have_a_limit(visits: "count[int]") -> None:
     assert len(observer.mesh.reachable()) == 2 + len(GHOSTS)
 
 
-def test_answers_that_a_member_gets_from_an_honest_peer_do_not_count_against_that_peer() -> None:
+def test_answers_that_a_member_gets_from_an_honest_peer_do_not_count_against_that_peer():
     """Mallory makes anne answer, and hands the answers to others, which send them back to mallory."""
     observer, numbers = Observer(), count(1)
     observer.link(TO_MALLORY, MALLORY)
 
-    def hand_on(_: int) -> None:
+    def hand_on(_):
         for _ in range(30):
             answer = write_unicast(ANNE, "ring", MALLORY.name, bytes(40_000), epoch=1, sequence=next(numbers))
             observer.say(answer, TO_MALLORY)
@@ -150,12 +149,12 @@ def test_answers_that_a_member_gets_from_an_honest_peer_do_not_count_against_tha
     assert [type(frame) for frame in observer.sent(TO_ANNE)] == [wire.Unicast]
 
 
-def test_little_waits_for_a_neighbour_that_never_reads() -> None:
+def test_little_waits_for_a_neighbour_that_never_reads():
     observer = Observer()
     observer.link(TO_MALLORY, MALLORY)
     observer.feed(gossip.LinkBlocked(TO_MALLORY))
 
-    def replace_hosts(second: int) -> None:
+    def replace_hosts(second):
         hosts = [FakeSigner(f"{second} {number}") for number in range(15)]
         observer.name_owners([ME, ANNE, MALLORY], hosts)
         observer.say(wire.Records(tuple(map(observer.record, hosts))))
@@ -170,10 +169,10 @@ def test_little_waits_for_a_neighbour_that_never_reads() -> None:
     assert len(observer.mesh._document_sync._unannounced[MALLORY.name]) < 2500
 
 
-def test_document_of_a_peer_that_was_absent_while_room_was_short_is_wanted_again() -> None:
+def test_document_of_a_peer_that_was_absent_while_room_was_short_is_wanted_again():
     observer, bert = Observer(), FakeSigner("bert")
 
-    def offer(signers: Iterable[FakeSigner], size: int) -> None:
+    def offer(signers, size):
         documents = [write_document(signer, 1, size, bytes(size)) for signer in signers]
         observer.say(wire.DocumentDigest(tuple(wire.DigestEntry(it.origin, *it.rank) for it in documents), False))
         observer.run(1)
@@ -191,7 +190,7 @@ def test_document_of_a_peer_that_was_absent_while_room_was_short_is_wanted_again
     assert observer.mesh.document(bert.name) == bytes(20)
 
 
-def test_records_that_are_ignored_count_for_their_link(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_records_that_are_ignored_count_for_their_link(monkeypatch):
     observer = Observer()
     observer.link(TO_MALLORY, MALLORY)
     monkeypatch.setattr("gossip.record_sync.ENTRY_US", 0)
@@ -201,7 +200,7 @@ def test_records_that_are_ignored_count_for_their_link(monkeypatch: pytest.Monke
     assert observer.mesh.counters().hurried > 0
 
 
-def test_records_in_our_own_name_count_for_their_link() -> None:
+def test_records_in_our_own_name_count_for_their_link():
     observer = Observer()
     old = wire.Records((seal(ME, 0, 1, RecordBody(b"", (), addresses=b"old")),) * 64)
     for link in map(LinkId, range(2, 250)):
@@ -211,10 +210,10 @@ def test_records_in_our_own_name_count_for_their_link() -> None:
     assert 64 <= sum(isinstance(output, gossip.Recalled) for output in observer.outputs) < 10_000
 
 
-def test_new_guests_count_with_the_peer_that_names_them() -> None:
+def test_new_guests_count_with_the_peer_that_names_them():
     observer = Observer()
 
-    def invent_guests(second: int) -> None:
+    def invent_guests(second):
         guests = [FakeSigner(f"guest {second} {number}") for number in range(60)]
         observer.publish(MALLORY, ANNE, *guests)
         body = RecordBody(bytes(3000), (MALLORY.name,))

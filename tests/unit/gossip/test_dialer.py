@@ -3,7 +3,7 @@ from gossip.targets import REDIRECTED_S
 from tests.unit.gossip.transcript import Conversation, record
 
 
-def test_target_is_not_dialled_by_discovery() -> None:
+def test_target_is_not_dialled_by_discovery():
     conversation = Conversation()
     conversation.connect("dan:1")
     conversation.fail("dan:1")
@@ -18,7 +18,7 @@ def test_target_is_not_dialled_by_discovery() -> None:
     """)
 
 
-def test_failed_discovery_dial_is_repeated() -> None:
+def test_failed_discovery_dial_is_repeated():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1, summary=b"dan:1"))
     conversation.pass_time(0.1)
@@ -33,7 +33,7 @@ def test_failed_discovery_dial_is_repeated() -> None:
     assert conversation.mesh.targets() == ()
 
 
-def test_target_waits_only_after_the_last_link_has_ended() -> None:
+def test_target_waits_only_after_the_last_link_has_ended():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.meet(1, "bob", target="h:1")
@@ -44,7 +44,7 @@ def test_target_waits_only_after_the_last_link_has_ended() -> None:
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.WAITING]
 
 
-def test_peer_is_dialled_once_its_address_is_known() -> None:
+def test_peer_is_dialled_once_its_address_is_known():
     conversation = Conversation()
     conversation.feed(PublishSummary(b"me:1"))
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1))
@@ -60,7 +60,7 @@ def test_peer_is_dialled_once_its_address_is_known() -> None:
     """)
 
 
-def refused(*others: str) -> Conversation:
+def refused(*others):
     """Return a conversation in which a full hub has rejected our link and named these addresses."""
     conversation = Conversation()
     conversation.connect("hub:1")
@@ -73,7 +73,7 @@ def refused(*others: str) -> Conversation:
     return conversation
 
 
-def test_named_peers_are_dialled_before_the_full_one() -> None:
+def test_named_peers_are_dialled_before_the_full_one():
     conversation = refused("cat:1")
     while conversation.now < 101.0 + REDIRECTED_S:
         conversation.forget()
@@ -81,7 +81,7 @@ def test_named_peers_are_dialled_before_the_full_one() -> None:
     assert "dial hub:1" in conversation.page(), "the named peer does not answer"
 
 
-def test_full_peer_is_dialled_again_after_all_named_ones_failed() -> None:
+def test_full_peer_is_dialled_again_after_all_named_ones_failed():
     conversation = refused("cat:1", "dan:1")
     conversation.forget()
     conversation.fail("cat:1")
@@ -92,7 +92,7 @@ def test_full_peer_is_dialled_again_after_all_named_ones_failed() -> None:
     assert "dial hub:1" in conversation.page()
 
 
-def test_full_peer_is_dialled_again_if_the_named_one_is_full() -> None:
+def test_full_peer_is_dialled_again_if_the_named_one_is_full():
     conversation = refused("cat:1")
     conversation.open(2, "cat", target="cat:1")
     conversation.forget()

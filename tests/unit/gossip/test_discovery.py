@@ -8,17 +8,17 @@ ME = PeerName("m")
 class Scene:
     """A Discovery, and the state of the mesh around it."""
 
-    def __init__(self, *peers: str, is_enabled: bool = True) -> None:
+    def __init__(self, *peers, is_enabled=True):
         self.discovery = Discovery(me=ME, rng=FixedRandom(), is_enabled=is_enabled, now=0.0)
-        self.linked: list[str] = []
-        self.reachable: list[str] = list(peers)
-        self.silent: list[str] = []
+        self.linked = []
+        self.reachable = list(peers)
+        self.silent = []
         self.is_overloaded = False
-        self.loads: dict[str, int] = {}
+        self.loads = {}
         for peer in peers:
             self.discovery.add(PeerName(peer), 0.0)
 
-    def choose(self, now: float, room: int = 64, unreachable_count: int = 1, slowdown_s: float = 0.0) -> list[str]:
+    def choose(self, now, room=64, unreachable_count=1, slowdown_s=0.0):
         return sorted(
             self.discovery.choose(
                 linked_count=len(self.linked),
@@ -34,15 +34,15 @@ class Scene:
             )
         )
 
-    def deadline(self, unreachable_count: int = 0) -> float | None:
+    def deadline(self, unreachable_count=0):
         return self.discovery.deadline(linked_count=len(self.linked), unreachable_count=unreachable_count)
 
 
-def test_wanted_links_grow_with_the_mesh() -> None:
+def test_wanted_links_grow_with_the_mesh():
     assert [links_wanted(count) for count in (1, 2, 8, 15, 16, 31, 32, 1000, 1024)] == [3, 3, 3, 3, 4, 4, 5, 9, 10]
 
 
-def test_missing_links_are_dialled() -> None:
+def test_missing_links_are_dialled():
     scene = Scene(*"nopqrstuvwx")
     assert len(scene.choose(0.0)) == 3
     scene = Scene(*"nopqrstuvwx")
@@ -50,21 +50,21 @@ def test_missing_links_are_dialled() -> None:
     assert len(scene.choose(0.0)) == 1
 
 
-def test_peer_with_the_smaller_name_dials_first() -> None:
+def test_peer_with_the_smaller_name_dials_first():
     scene = Scene("a", "z")
     assert scene.choose(0.0) == ["z"]
     assert scene.choose(discovery.DIAL_FALLBACK_S - 0.1) == []
     assert scene.choose(discovery.DIAL_FALLBACK_S + discovery.DISCOVERY_INTERVAL_S) == ["a"]
 
 
-def test_peer_with_the_larger_name_waits_after_a_lost_link() -> None:
+def test_peer_with_the_larger_name_waits_after_a_lost_link():
     scene = Scene("a")
     scene.discovery.unlinked(PeerName("a"), Reason("reset"), lived_s=100.0, now=60.0)
     assert scene.choose(61.0) == []
     assert scene.choose(60.0 + discovery.DIAL_FALLBACK_S) == ["a:2"], "its other address this time"
 
 
-def test_new_record_ends_the_backoff() -> None:
+def test_new_record_ends_the_backoff():
     scene = Scene("n")
     assert scene.choose(0.0) == ["n"]
     scene.discovery.failed(Target("n"), Reason("refused"), 1.0)
@@ -76,7 +76,7 @@ def test_new_record_ends_the_backoff() -> None:
     scene.discovery.failed(Target("unknown"), Reason("refused"), 2.0)
 
 
-def test_addresses_of_a_peer_are_tried_in_turn() -> None:
+def test_addresses_of_a_peer_are_tried_in_turn():
     scene = Scene("n")
     dialled = []
     for attempt in range(4):
@@ -86,14 +86,14 @@ def test_addresses_of_a_peer_are_tried_in_turn() -> None:
     assert dialled == ["n", "n:2", "n", "n:2"]
 
 
-def test_peers_with_the_fewest_links_are_preferred() -> None:
+def test_peers_with_the_fewest_links_are_preferred():
     scene = Scene("n", "o", "p", "q")
     scene.linked = ["n", "o"]
     scene.loads = {"p": 9, "q": 3}
     assert scene.choose(0.0) == ["q"]
 
 
-def test_hints_are_dialled_first() -> None:
+def test_hints_are_dialled_first():
     scene = Scene("n")
     scene.reachable = []
     scene.discovery.hint(tuple(Target(f"hint{number}") for number in range(100)))
@@ -107,7 +107,7 @@ def test_hints_are_dialled_first() -> None:
     assert silent.choose(0.0) == []
 
 
-def test_hint_is_dialled_if_no_peer_is_known() -> None:
+def test_hint_is_dialled_if_no_peer_is_known():
     scene = Scene()
     assert scene.discovery.deadline(linked_count=0, unreachable_count=0) is None
     assert not scene.discovery.hint(())
@@ -118,7 +118,7 @@ def test_hint_is_dialled_if_no_peer_is_known() -> None:
     assert not Scene(is_enabled=False).discovery.hint((Target("hint"),)), "only targets are dialled here"
 
 
-def test_dial_that_reaches_another_peer_counts_as_failed() -> None:
+def test_dial_that_reaches_another_peer_counts_as_failed():
     scene = Scene("n")
     scene.choose(0.0)
     scene.discovery.found(Target("n"), PeerName("other"), 0.1)
@@ -127,14 +127,14 @@ def test_dial_that_reaches_another_peer_counts_as_failed() -> None:
     assert scene.choose(1.0) == ["n:2"]
 
 
-def test_linked_peers_and_those_without_address_are_not_dialled() -> None:
+def test_linked_peers_and_those_without_address_are_not_dialled():
     scene = Scene("n", "o", "p")
     scene.linked = ["n"]
     scene.silent = ["o"]
     assert scene.choose(0.0) == ["p"]
 
 
-def test_with_enough_links_only_unreachable_peers_are_dialled() -> None:
+def test_with_enough_links_only_unreachable_peers_are_dialled():
     scene = Scene(*"nopqrst")
     scene.linked = ["n", "o", "p"]
     assert scene.choose(10.0) == [], "all are reachable"
@@ -145,7 +145,7 @@ def test_with_enough_links_only_unreachable_peers_are_dialled() -> None:
     assert scene.choose(10.5 + discovery.EXPLORE_INTERVAL_S) == []
 
 
-def test_overloaded_peer_rarely_dials_those_that_seem_unreachable() -> None:
+def test_overloaded_peer_rarely_dials_those_that_seem_unreachable():
     scene = Scene(*"nopxyz")
     scene.linked, scene.reachable, scene.is_overloaded = [*"nop"], [*"nop"], True
     dialled = [second for second in range(60) if scene.choose(second)]
@@ -155,7 +155,7 @@ def test_overloaded_peer_rarely_dials_those_that_seem_unreachable() -> None:
     ]
 
 
-def test_dials_are_limited() -> None:
+def test_dials_are_limited():
     scene = Scene(*(f"n{number}" for number in range(2000)))
     under_way = [len(scene.choose(discovery.DISCOVERY_INTERVAL_S * number)) for number in range(20)]
     assert under_way[:3] == [3, 1, 1], "the first at once, then one by one"
@@ -164,11 +164,11 @@ def test_dials_are_limited() -> None:
     assert len(scene.choose(0.0, room=2)) == 2
 
 
-def test_check_looks_at_a_limited_sample() -> None:
+def test_check_looks_at_a_limited_sample():
     scene = Scene(*(f"n{number}" for number in range(2000)))
-    asked: list[str] = []
+    asked = []
 
-    def is_linked(peer: PeerName) -> bool:
+    def is_linked(peer):
         asked.append(peer)
         return False
 
@@ -185,7 +185,7 @@ def test_check_looks_at_a_limited_sample() -> None:
     assert len(asked) == discovery.SAMPLE_MAX
 
 
-def test_no_deadline_while_both_conditions_are_fine() -> None:
+def test_no_deadline_while_both_conditions_are_fine():
     scene = Scene()
     assert scene.deadline() is None
     scene = Scene("n")
@@ -195,18 +195,18 @@ def test_no_deadline_while_both_conditions_are_fine() -> None:
     assert scene.deadline(unreachable_count=1) == discovery.EXPLORE_INTERVAL_S
 
 
-def test_disabled_discovery_does_nothing() -> None:
+def test_disabled_discovery_does_nothing():
     scene = Scene("n", is_enabled=False)
     assert scene.deadline(unreachable_count=1) is None
     assert scene.choose(100.0) == []
 
 
-def test_own_name_is_ignored() -> None:
+def test_own_name_is_ignored():
     scene = Scene("m")
     assert scene.deadline() is None
 
 
-def test_busy_host_dials_slowly_unless_it_has_no_link() -> None:
+def test_busy_host_dials_slowly_unless_it_has_no_link():
     scene = Scene("n", "o", "p", "q")
     (first,) = scene.choose(0.0, slowdown_s=2.0)
     scene.discovery.found(Target(first), PeerName(first), 0.1)

@@ -13,15 +13,15 @@ from gossip.wire import FEATURES, ChannelDigest, DigestEntry, DocumentDigest, Do
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 
 
-def document(origin: str, version: int, content: bytes = b"pods") -> Document:
+def document(origin, version, content=b"pods"):
     return write_document(SIGNERS[origin], 1, version, content)
 
 
-def announced(*documents: Document, is_complete: bool = False) -> DocumentDigest:
+def announced(*documents, is_complete=False):
     return DocumentDigest(tuple(DigestEntry(it.origin, *it.rank) for it in documents), is_complete)
 
 
-def conversation_with(*peers: str, features: tuple[str, ...] = FEATURES, snapshot: bytes | None = None) -> Conversation:
+def conversation_with(*peers, features=FEATURES, snapshot=None):
     """A Mesh with a link to each of these peers, in which all own addresses."""
     it = Conversation(snapshot=snapshot)
     it.feed(NameOwners(frozenset(NAMES.values())))
@@ -33,13 +33,13 @@ def conversation_with(*peers: str, features: tuple[str, ...] = FEATURES, snapsho
     return it
 
 
-def receive(conversation: Conversation, link: int, *documents: Document) -> None:
+def receive(conversation, link, *documents):
     """Let a neighbour announce and send documents."""
     conversation.say(link, announced(*documents))
     conversation.say(link, Documents(documents))
 
 
-def test_own_document_is_announced_and_sent_on_request() -> None:
+def test_own_document_is_announced_and_sent_on_request():
     conversation = conversation_with("ann", "bob")
     for _ in range(2):
         conversation.feed(PublishDocument(b"pods"))
@@ -57,7 +57,7 @@ def test_own_document_is_announced_and_sent_on_request() -> None:
     assert conversation.mesh.document(NAMES["me"]) == b"pods"
 
 
-def test_changes_within_a_moment_are_one_document() -> None:
+def test_changes_within_a_moment_are_one_document():
     conversation = conversation_with("ann")
     for content in (b"1", b"2", b"3"):
         conversation.feed(PublishDocument(content))
@@ -71,7 +71,7 @@ def test_changes_within_a_moment_are_one_document() -> None:
     assert conversation.mesh.document(NAMES["me"]) == b"3"
 
 
-def test_new_document_is_requested_once_and_announced_to_others() -> None:
+def test_new_document_is_requested_once_and_announced_to_others():
     conversation = conversation_with("ann", "bob", "cat")
     conversation.say(1, announced(document("eve", 1)))
     conversation.say(2, announced(document("eve", 1)))
@@ -92,7 +92,7 @@ def test_new_document_is_requested_once_and_announced_to_others() -> None:
     assert conversation.mesh.document(NAMES["eve"]) == b"pods"
 
 
-def test_document_is_requested_from_another_neighbour_after_a_timeout() -> None:
+def test_document_is_requested_from_another_neighbour_after_a_timeout():
     conversation = conversation_with("ann", "bob")
     for link in (1, 2):
         conversation.say(link, announced(document("eve", 1)))
@@ -101,7 +101,7 @@ def test_document_is_requested_from_another_neighbour_after_a_timeout() -> None:
     assert "<< 2: request documents eve" in conversation.page()
 
 
-def test_late_document_is_accepted_after_all_its_links_have_ended() -> None:
+def test_late_document_is_accepted_after_all_its_links_have_ended():
     conversation = conversation_with("ann", "bob")
     conversation.say(1, announced(document("eve", 1)))
     conversation.close(1)
@@ -110,7 +110,7 @@ def test_late_document_is_accepted_after_all_its_links_have_ended() -> None:
     assert conversation.mesh.document(NAMES["eve"]) == b"pods"
 
 
-def test_newer_document_that_was_announced_meanwhile_is_requested_next() -> None:
+def test_newer_document_that_was_announced_meanwhile_is_requested_next():
     conversation = conversation_with("ann")
     for version in (1, 2):
         conversation.say(1, announced(document("eve", version)))
@@ -120,7 +120,7 @@ def test_newer_document_that_was_announced_meanwhile_is_requested_next() -> None
     assert "<< 1: request documents eve" in conversation.page()
 
 
-def test_document_of_a_new_peer_waits_until_it_owns_addresses() -> None:
+def test_document_of_a_new_peer_waits_until_it_owns_addresses():
     conversation = conversation_with("ann")
     conversation.feed(NameOwners(frozenset({NAMES["me"], NAMES["ann"]})))
     conversation.forget()
@@ -131,7 +131,7 @@ def test_document_of_a_new_peer_waits_until_it_owns_addresses() -> None:
     assert "<< 1: request documents eve" in conversation.page()
 
 
-def test_document_of_a_former_owner_is_forgotten() -> None:
+def test_document_of_a_former_owner_is_forgotten():
     conversation = conversation_with("ann")
     receive(conversation, 1, document("eve", 1))
     conversation.forget()
@@ -140,7 +140,7 @@ def test_document_of_a_former_owner_is_forgotten() -> None:
     assert conversation.mesh.document(NAMES["eve"]) is None
 
 
-def test_peer_that_owns_no_addresses_publishes_no_document() -> None:
+def test_peer_that_owns_no_addresses_publishes_no_document():
     conversation = Conversation()
     conversation.feed(NameOwners(frozenset({NAMES["ann"]})))
     conversation.feed(PublishDocument(b"pods"))
@@ -149,7 +149,7 @@ def test_peer_that_owns_no_addresses_publishes_no_document() -> None:
     assert conversation.mesh.document(NAMES["me"]) == b"pods"
 
 
-def test_differing_hash_is_answered_with_all_ranks() -> None:
+def test_differing_hash_is_answered_with_all_ranks():
     conversation = conversation_with("ann")
     conversation.feed(PublishDocument(b"pods"))
     conversation.forget()
@@ -165,7 +165,7 @@ def test_differing_hash_is_answered_with_all_ranks() -> None:
     """)
 
 
-def test_earlier_release_gets_no_frames_about_documents() -> None:
+def test_earlier_release_gets_no_frames_about_documents():
     conversation = conversation_with("ann", features=())
     conversation.feed(PublishDocument(b"pods"))
     conversation.say(1, StateHash(conversation.mesh.fingerprint(), ()))
@@ -175,7 +175,7 @@ def test_earlier_release_gets_no_frames_about_documents() -> None:
     assert "<< 1: request documents" not in conversation.page()
 
 
-def test_new_link_and_changed_record_send_no_document() -> None:
+def test_new_link_and_changed_record_send_no_document():
     conversation = conversation_with("ann")
     conversation.feed(PublishDocument(b"pods"))
     conversation.forget()
@@ -185,7 +185,7 @@ def test_new_link_and_changed_record_send_no_document() -> None:
     assert "document" not in conversation.page()
 
 
-def test_blocked_link_gets_the_announcement_afterwards() -> None:
+def test_blocked_link_gets_the_announcement_afterwards():
     conversation = conversation_with("ann")
     conversation.feed(LinkBlocked(LinkId(1)))
     conversation.feed(PublishDocument(b"pods"))
@@ -195,13 +195,13 @@ def test_blocked_link_gets_the_announcement_afterwards() -> None:
     assert "<< 1: document digest me@1.1" in conversation.page()
 
 
-def test_document_that_was_not_requested_is_ignored() -> None:
+def test_document_that_was_not_requested_is_ignored():
     conversation = conversation_with("ann")
     conversation.say(1, Documents((document("eve", 1),)))
     assert conversation.mesh.document(NAMES["eve"]) is None
 
 
-def test_forged_documents_close_the_link() -> None:
+def test_forged_documents_close_the_link():
     conversation = conversation_with("ann")
     forged = replace(document("eve", 1), content=b"lies")
     conversation.say(1, announced(forged))
@@ -211,7 +211,7 @@ def test_forged_documents_close_the_link() -> None:
     assert conversation.mesh.counters() == Counters(forged=FORGED_MAX, violations=1)
 
 
-def test_signature_of_a_record_is_not_valid_for_a_document() -> None:
+def test_signature_of_a_record_is_not_valid_for_a_document():
     conversation = conversation_with("ann")
     its_record = record("eve", 1, 1)
     copied = Document(NAMES["eve"], 1, 1, its_record.public_key, its_record.body, its_record.signature)
@@ -219,7 +219,7 @@ def test_signature_of_a_record_is_not_valid_for_a_document() -> None:
     assert conversation.mesh.document(NAMES["eve"]) is None
 
 
-def test_peer_that_publishes_too_much_has_to_wait() -> None:
+def test_peer_that_publishes_too_much_has_to_wait():
     conversation = conversation_with("ann")
     count = 0
     while count < 100:
@@ -236,7 +236,7 @@ def test_peer_that_publishes_too_much_has_to_wait() -> None:
     assert "<< 1: request documents eve" in conversation.page()
 
 
-def test_neighbour_that_requests_too_much_has_to_wait() -> None:
+def test_neighbour_that_requests_too_much_has_to_wait():
     conversation = conversation_with("ann")
     conversation.feed(PublishDocument(bytes(DOCUMENT_BYTES_MAX)))
     conversation.forget()
@@ -246,7 +246,7 @@ def test_neighbour_that_requests_too_much_has_to_wait() -> None:
     assert sent == -(-DOCUMENT_BYTES_BURST // (DOCUMENT_BYTES_MAX + 512))
 
 
-def test_document_of_a_lost_run_is_replaced() -> None:
+def test_document_of_a_lost_run_is_replaced():
     """A host whose state was lost may write ranks below those of its earlier run."""
     conversation = conversation_with("ann")
     conversation.feed(PublishDocument(b"pods"))
@@ -257,7 +257,7 @@ def test_document_of_a_lost_run_is_replaced() -> None:
     assert conversation.mesh.document(NAMES["me"]) == b"pods"
 
 
-def test_snapshot_has_all_documents() -> None:
+def test_snapshot_has_all_documents():
     conversation = conversation_with("ann")
     conversation.feed(PublishDocument(b"pods"))
     receive(conversation, 1, document("eve", 1))
@@ -265,6 +265,6 @@ def test_snapshot_has_all_documents() -> None:
     assert [again.mesh.document(NAMES[peer]) for peer in ("me", "eve")] == [b"pods", b"pods"]
 
 
-def test_too_large_document_is_a_mistake_of_the_caller() -> None:
+def test_too_large_document_is_a_mistake_of_the_caller():
     with pytest.raises(LocalMisuse):
         Conversation().feed(PublishDocument(bytes(DOCUMENT_BYTES_MAX + 1)))

@@ -9,14 +9,12 @@ from gossip.wire import MESH_CHANNEL
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 
 
-def own(
-    source: str, message: IndirectPing | IndirectAck, *, sequence: int = 1, destination: str = "me"
-) -> wire.Unicast:
+def own(source, message, *, sequence=1, destination="me"):
     payload = msgspec.msgpack.encode(message)
     return write_unicast(SIGNERS[source], MESH_CHANNEL, NAMES[destination], payload, epoch=1, sequence=sequence)
 
 
-def scene() -> Conversation:
+def scene():
     """We have links to ann and bob. They have links to each other and to cat."""
     conversation = Conversation(discovery=False)
     conversation.meet(1, "ann", record("ann", 1, 1, ["me", "bob", "cat"]))
@@ -30,7 +28,7 @@ def scene() -> Conversation:
     return conversation
 
 
-def silence(conversation: Conversation, seconds: float) -> None:
+def silence(conversation, seconds):
     """Let time pass in which only bob is heard."""
     end = conversation.now + seconds
     while conversation.now < end - 1e-9:
@@ -38,13 +36,13 @@ def silence(conversation: Conversation, seconds: float) -> None:
         conversation.say(2, wire.Pong(99))
 
 
-def asked(conversation: Conversation) -> list[str]:
+def asked(conversation):
     """Return the peers that got a message on MESH_CHANNEL."""
     lines = [line for line in conversation.page().splitlines() if line.startswith("<<") and "unicast on mesh" in line]
     return [line.split(" to ")[1].split(",")[0] for line in lines]
 
 
-def test_indirect_pings_avoid_the_silent_link() -> None:
+def test_indirect_pings_avoid_the_silent_link():
     conversation = scene()
     silence(conversation, SUSPECT_S - 0.15)
     assert asked(conversation) == []
@@ -59,7 +57,7 @@ def test_indirect_pings_avoid_the_silent_link() -> None:
     assert (ann.reachable, ann.next_hop) == (True, NAMES["bob"]), "packets to it avoid the silent link"
 
 
-def test_one_frame_ends_the_suspicion() -> None:
+def test_one_frame_ends_the_suspicion():
     conversation = scene()
     silence(conversation, SUSPECT_S + 0.2)
     conversation.say(1, wire.Pong(1))
@@ -69,7 +67,7 @@ def test_one_frame_ends_the_suspicion() -> None:
     assert ann is not None and ann.next_hop == NAMES["ann"]
 
 
-def test_silent_neighbour_without_ack_is_closed_soon() -> None:
+def test_silent_neighbour_without_ack_is_closed_soon():
     conversation = scene()
     silence(conversation, SILENCE_MAX_S - 0.1)
     assert len(conversation.mesh.links()) == 2
@@ -78,7 +76,7 @@ def test_silent_neighbour_without_ack_is_closed_soon() -> None:
     assert "close 1: nothing heard for 3." in conversation.page() and "broken" not in conversation.page()
 
 
-def test_silent_neighbour_with_ack_is_closed_later() -> None:
+def test_silent_neighbour_with_ack_is_closed_later():
     conversation = scene()
     silence(conversation, SUSPECT_S + 0.2)
     conversation.say(2, own("cat", IndirectAck(NAMES["ann"], 1)))
@@ -89,7 +87,7 @@ def test_silent_neighbour_with_ack_is_closed_later() -> None:
     assert f"but {NAMES['cat']} hears it: the connection between us is broken" in conversation.page()
 
 
-def test_invalid_acks_are_ignored() -> None:
+def test_invalid_acks_are_ignored():
     conversation = scene()
     silence(conversation, SUSPECT_S + 0.2)
     conversation.say(2, own("cat", IndirectAck(NAMES["ann"], 7)))
@@ -100,7 +98,7 @@ def test_invalid_acks_are_ignored() -> None:
     assert [link.peer for link in conversation.mesh.links()] == [NAMES["bob"]]
 
 
-def test_helper_that_has_just_heard_the_peer_acks_at_once() -> None:
+def test_helper_that_has_just_heard_the_peer_acks_at_once():
     conversation = scene()
     conversation.say(1, wire.Pong(1))
     conversation.forget()
@@ -109,7 +107,7 @@ def test_helper_that_has_just_heard_the_peer_acks_at_once() -> None:
     assert "<< 1: ping" not in conversation.page()
 
 
-def test_helper_pings_the_peer_and_acks_its_answer() -> None:
+def test_helper_pings_the_peer_and_acks_its_answer():
     conversation = scene()
     silence(conversation, 1.0)
     conversation.forget()
@@ -124,7 +122,7 @@ def test_helper_pings_the_peer_and_acks_its_answer() -> None:
     assert asked(conversation) == [], "once"
 
 
-def test_invalid_indirect_pings_are_ignored() -> None:
+def test_invalid_indirect_pings_are_ignored():
     conversation = scene()
     conversation.say(2, own("cat", IndirectPing(NAMES["eve"], 5)))
     for sequence, payload in ((2, b""), (3, b"\xc1"), (4, msgspec.msgpack.encode([7, "later"]))):
@@ -134,7 +132,7 @@ def test_invalid_indirect_pings_are_ignored() -> None:
     assert len(conversation.mesh.links()) == 2
 
 
-def test_waiting_requesters_are_limited() -> None:
+def test_waiting_requesters_are_limited():
     conversation = scene()
     silence(conversation, 1.0)
     for number in range(3 * REQUESTERS_MAX):
@@ -144,7 +142,7 @@ def test_waiting_requesters_are_limited() -> None:
     assert asked(conversation) == ["cat"], "one ack for each requester"
 
 
-def test_neighbour_without_other_neighbours_needs_no_indirect_ping() -> None:
+def test_neighbour_without_other_neighbours_needs_no_indirect_ping():
     conversation = Conversation(discovery=False)
     conversation.meet(1, "ann", record("ann", 1, 1, ["me"]))
     for _ in range(40):
@@ -153,7 +151,7 @@ def test_neighbour_without_other_neighbours_needs_no_indirect_ping() -> None:
     assert "unicast" not in conversation.page()
 
 
-def test_busy_process_waits_longer_for_others() -> None:
+def test_busy_process_waits_longer_for_others():
     conversation = scene()
     for _ in range(9):
         conversation.pass_time(7.0)

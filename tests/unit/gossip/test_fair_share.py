@@ -3,14 +3,14 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossip import FairBucket, FairShare, Lineage
+from gossip import FairBucket, FairShare
 from gossip.fair_share import RESERVE
 
 groups = st.lists(st.sampled_from("abc"), max_size=3).map(tuple)
 
 
 @given(st.lists(st.tuples(st.integers(0, 20), groups, st.integers(0, 40))))
-def test_room_holds_what_was_not_lost_and_never_more_than_its_limit(steps: list[tuple[int, Lineage, int]]) -> None:
+def test_room_holds_what_was_not_lost_and_never_more_than_its_limit(steps):
     room, sizes = FairShare[int](limit=100), dict[int, int]()
     for key, group, size in steps:
         sizes[key] = size
@@ -22,12 +22,12 @@ def test_room_holds_what_was_not_lost_and_never_more_than_its_limit(steps: list[
         assert room.used <= 100
 
 
-def test_all_room_can_go_to_one_group() -> None:
+def test_all_room_can_go_to_one_group():
     room = FairShare[int](limit=1000)
     assert not [lost for number in range(1000) for lost in room.put(number, ("first",))]
 
 
-def test_invented_users_count_together_however_they_are_nested() -> None:
+def test_invented_users_count_together_however_they_are_nested():
     room = FairShare[str](limit=100)
     for number in range(500):
         room.put(f"ghost{number}", ("first", "mallory", f"hub{number}", f"hub{number % 7}"))
@@ -37,25 +37,25 @@ def test_invented_users_count_together_however_they_are_nested() -> None:
     assert Counter(key.rstrip("0123456789") for key in room) == {"ghost": 50, "anne": 40, "bert": 1}
 
 
-def test_equal_users_do_not_displace_each_other() -> None:
+def test_equal_users_do_not_displace_each_other():
     room = FairShare[str](limit=3)
     for key in ("a1", "a2", "b1"):
         room.put(key, (key[0],))
     assert room.put("b2", ("b",)) == ["b2"]
 
 
-def flood(bucket: FairBucket, now: float) -> int:
+def flood(bucket, now):
     return sum(bucket.take(("first", "mallory", f"ghost{now}-{number}"), now) for number in range(2000))
 
 
-def test_any_number_of_users_get_no_more_than_the_rate() -> None:
+def test_any_number_of_users_get_no_more_than_the_rate():
     bucket = FairBucket(burst=1000, per_second=100)
     taken = sum(flood(bucket, second) for second in range(61))
     assert 1000 + 6000 <= taken <= (1 + RESERVE) * 1000 + 6000
     assert bucket.largest() == ("first", "mallory")
 
 
-def test_light_users_find_tokens_during_a_flood() -> None:
+def test_light_users_find_tokens_during_a_flood():
     bucket = FairBucket(burst=1000, per_second=100)
     for second in range(60):
         flood(bucket, second)

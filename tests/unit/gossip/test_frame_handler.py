@@ -4,14 +4,14 @@ from gossip import Counters, FrameReceived, LinkId, wire
 from tests.unit.gossip.transcript import Conversation, record
 
 
-def test_frames_of_unknown_links_are_ignored() -> None:
+def test_frames_of_unknown_links_are_ignored():
     conversation = Conversation()
     for frame in (wire.encode(wire.Ping(1)), b"\xc1", b""):
         conversation.mesh.receive(FrameReceived(LinkId(7), frame), conversation.now)
     assert conversation.mesh.counters() == Counters()
 
 
-def test_invalid_frame_closes_a_self_link() -> None:
+def test_invalid_frame_closes_a_self_link():
     conversation = Conversation()
     conversation.open(1, "me")
     conversation.forget()
@@ -21,7 +21,7 @@ def test_invalid_frame_closes_a_self_link() -> None:
     ]
 
 
-def test_frames_after_a_violation_are_ignored() -> None:
+def test_frames_after_a_violation_are_ignored():
     conversation = Conversation()
     conversation.meet(1, "bob")
     conversation.mesh.receive(FrameReceived(LinkId(1), b"\xc1"), conversation.now)

@@ -6,7 +6,7 @@ from tests.unit.gossip.sample_link import link
 from tests.unit.gossip.transcript import NAMES
 
 
-def test_opened_link_is_not_a_neighbour_yet() -> None:
+def test_opened_link_is_not_a_neighbour_yet():
     table, one = LinkTable(), link(1)
     table.add(one)
     assert table.is_linked(NAMES["bob"])
@@ -18,7 +18,7 @@ def test_opened_link_is_not_a_neighbour_yet() -> None:
     assert one.serial == 4
 
 
-def test_both_ends_choose_the_same_current_link() -> None:
+def test_both_ends_choose_the_same_current_link():
     # (dialled by the smaller name, serial of the dial, epoch of the other end), the same at both ends.
     links = [(True, 1, 1), (True, 2, 1), (False, 9, 1), (False, 3, 1)]
     for order in itertools.permutations(range(4)):
@@ -33,7 +33,7 @@ def test_both_ends_choose_the_same_current_link() -> None:
         assert current.ident == 1, "dialled by the smaller name, and the later of its dials"
 
 
-def test_link_of_the_newer_run_is_current() -> None:
+def test_link_of_the_newer_run_is_current():
     table, old, new = LinkTable(), link(1, smaller=True), link(2)
     for it, epoch in ((old, 1), (new, 2)):
         table.add(it)
@@ -41,7 +41,7 @@ def test_link_of_the_newer_run_is_current() -> None:
     assert table.current(NAMES["bob"]) is new
 
 
-def test_surplus_links_are_closed_only_after_confirmation() -> None:
+def test_surplus_links_are_closed_only_after_confirmation():
     table, one, other = LinkTable(), link(1), link(2, smaller=True)
     for it in (one, other):
         table.add(it)
@@ -52,7 +52,7 @@ def test_surplus_links_are_closed_only_after_confirmation() -> None:
     assert table.surplus(other) == [one]
 
 
-def test_other_link_becomes_current_after_removal() -> None:
+def test_other_link_becomes_current_after_removal():
     table, one, other = LinkTable(), link(1), link(2, smaller=True)
     for it in (one, other):
         table.add(it)
@@ -65,7 +65,7 @@ def test_other_link_becomes_current_after_removal() -> None:
     assert table.get(LinkId(1)) is None
 
 
-def test_unanswered_pings_are_limited() -> None:
+def test_unanswered_pings_are_limited():
     it = link(1)
     for second in range(100):
         it.next_ping(float(second))
@@ -74,7 +74,7 @@ def test_unanswered_pings_are_limited() -> None:
     assert it.view().rtt_s is None
 
 
-def test_round_trip_time_is_smoothed() -> None:
+def test_round_trip_time_is_smoothed():
     it = link(1)
     first, second = it.next_ping(1.0), it.next_ping(2.0)
     it.pong(first, 1.25)
@@ -83,7 +83,7 @@ def test_round_trip_time_is_smoothed() -> None:
     assert it.view().rtt_s == 0.25 + 1.0
 
 
-def test_answers_of_one_kind_are_rate_limited() -> None:
+def test_answers_of_one_kind_are_rate_limited():
     it = link(1)
     assert it.may_answer("digest", 0.0)
     assert not it.may_answer("digest", ANSWER_INTERVAL_S / 2)

@@ -3,7 +3,7 @@ from gossip.link_manager import SELF_LINKS_MAX
 from tests.unit.gossip.transcript import Conversation, record
 
 
-def test_second_hello_closes_the_link() -> None:
+def test_second_hello_closes_the_link():
     conversation = Conversation()
     conversation.meet(1, "bob")
     conversation.say(1, wire.Hello(1, 1, 1, 1))
@@ -11,14 +11,14 @@ def test_second_hello_closes_the_link() -> None:
     assert conversation.mesh.counters() == Counters(violations=1)
 
 
-def test_later_release_with_a_common_version_is_accepted() -> None:
+def test_later_release_with_a_common_version_is_accepted():
     conversation = Conversation()
     conversation.open(1, "bob")
     conversation.say(1, wire.Hello(1, 9, 1, 1))
     assert conversation.mesh.links()[0].established
 
 
-def test_release_without_a_common_version_gets_the_reason() -> None:
+def test_release_without_a_common_version_gets_the_reason():
     conversation = Conversation()
     conversation.open(1, "bob")
     conversation.forget()
@@ -30,7 +30,7 @@ def test_release_without_a_common_version_gets_the_reason() -> None:
     """)
 
 
-def test_simultaneous_links_need_one_record() -> None:
+def test_simultaneous_links_need_one_record():
     conversation = Conversation()
     conversation.pass_time(1)
     conversation.open(1, "ann")
@@ -55,7 +55,7 @@ def test_simultaneous_links_need_one_record() -> None:
     """)
 
 
-def test_lost_neighbour_is_removed_from_our_record() -> None:
+def test_lost_neighbour_is_removed_from_our_record():
     conversation = Conversation()
     conversation.meet(1, "ann", record("ann", 1, 1, ["me"]))
     conversation.meet(2, "bob", record("bob", 1, 1, ["me"]))
@@ -71,7 +71,7 @@ def test_lost_neighbour_is_removed_from_our_record() -> None:
     """)
 
 
-def test_dialling_end_pings_and_sends_the_round_trip_time() -> None:
+def test_dialling_end_pings_and_sends_the_round_trip_time():
     conversation = Conversation()
     conversation.meet(1, "ann")
     conversation.meet(2, "bob", target="h:2")
@@ -91,7 +91,7 @@ def test_dialling_end_pings_and_sends_the_round_trip_time() -> None:
     """)
 
 
-def test_self_links_are_limited() -> None:
+def test_self_links_are_limited():
     conversation = Conversation()
     for link in range(1, SELF_LINKS_MAX + 1):
         conversation.open(link, "me")
@@ -103,7 +103,7 @@ def test_self_links_are_limited() -> None:
     """)
 
 
-def test_pings_of_all_links_soon_go_out_together() -> None:
+def test_pings_of_all_links_soon_go_out_together():
     conversation = Conversation(discovery=False)
     for link, peer in enumerate(("ann", "bob", "cat"), start=1):
         conversation.meet(link, peer, target=f"{peer}:1")

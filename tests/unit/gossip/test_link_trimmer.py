@@ -1,12 +1,10 @@
 """Which links are closed when there are too many, and when."""
 
-from collections.abc import Mapping
-
 import pytest
 
-from gossip import FrameReceived, LinkId, LinkOpened, PeerName, Target, TargetPhase, wire
+from gossip import FrameReceived, LinkId, LinkOpened, Target, TargetPhase, wire
 from gossip.link_trimmer import LINK_AGE_MIN_S, SPARE_LINKS, TRIM_DELAY_S, TRIM_INTERVAL_S
-from gossip.record import Record, RecordBody, seal
+from gossip.record import RecordBody, seal
 from tests.unit.gossip.fake_signer import FakeSigner
 from tests.unit.gossip.transcript import Conversation
 
@@ -14,17 +12,11 @@ PEERS = sorted((FakeSigner(f"peer {number}") for number in range(15)), key=lambd
 ME = FakeSigner("me").name
 
 
-def said(signer: FakeSigner, *links: PeerName) -> Record:
+def said(signer, *links):
     return seal(signer, 1, 1, RecordBody(b"", tuple(sorted(links))))
 
 
-def linked(
-    conversation: Conversation,
-    links: Mapping[int, tuple[PeerName, ...]],
-    *,
-    target: int | None = None,
-    place: str = "h{number}:1",
-) -> None:
+def linked(conversation, links, *, target=None, place="h{number}:1"):
     """Open links to peers at these addresses, each of which names these neighbours."""
     for number, names in links.items():
         ident, signer = LinkId(number + 1), PEERS[number]
@@ -42,7 +34,7 @@ def linked(
     conversation.forget()
 
 
-def live(conversation: Conversation, seconds: float) -> list[str]:
+def live(conversation, seconds):
     """Let time pass in which all peers are heard. Return the peers whose links were closed."""
     before = {link.peer for link in conversation.mesh.links()}
     for _ in range(round(seconds / 0.25)):
@@ -53,7 +45,7 @@ def live(conversation: Conversation, seconds: float) -> list[str]:
     return sorted(before - {link.peer for link in conversation.mesh.links()})
 
 
-def all_but(but: int) -> tuple[PeerName, ...]:
+def all_but(but):
     return tuple(signer.name for number, signer in enumerate(PEERS[:7]) if number != but)
 
 
@@ -61,7 +53,7 @@ FULL = {number: all_but(number) for number in range(7)}
 """Seven peers, all linked with each other and with us. In this mesh of eight, three links are wanted."""
 
 
-def test_surplus_links_are_closed() -> None:
+def test_surplus_links_are_closed():
     conversation = Conversation()
     linked(conversation, FULL)
     gone = live(conversation, LINK_AGE_MIN_S + 1.0)
@@ -71,7 +63,7 @@ def test_surplus_links_are_closed() -> None:
     assert live(conversation, 3.0) == []
 
 
-def test_many_peers_at_one_address_cannot_displace_links() -> None:
+def test_many_peers_at_one_address_cannot_displace_links():
     conversation = Conversation()
     linked(conversation, {number: all_but(number) for number in range(3)})
     linked(conversation, dict.fromkeys(range(3, 14), (ME,)), place="evil:1")
@@ -84,13 +76,13 @@ def test_many_peers_at_one_address_cannot_displace_links() -> None:
     assert PEERS[14].name in {link.peer for link in conversation.mesh.links()}, "another address has room"
 
 
-def test_young_links_are_kept() -> None:
+def test_young_links_are_kept():
     conversation = Conversation()
     linked(conversation, FULL)
     assert live(conversation, LINK_AGE_MIN_S - 0.25) == []
 
 
-def test_neighbours_with_the_most_links_are_closed_first() -> None:
+def test_neighbours_with_the_most_links_are_closed_first():
     conversation = Conversation()
     linked(conversation, FULL | {0: all_but(0)[:4], 3: (*all_but(3), PEERS[9].name)})
     live(conversation, LINK_AGE_MIN_S - 0.25)
@@ -99,7 +91,7 @@ def test_neighbours_with_the_most_links_are_closed_first() -> None:
     assert len(gone) == 2
 
 
-def test_only_link_of_a_neighbour_to_the_mesh_is_kept() -> None:
+def test_only_link_of_a_neighbour_to_the_mesh_is_kept():
     conversation = Conversation()
     far = tuple(PEERS[number].name for number in (8, 9, 10, 11))
     linked(conversation, FULL | {0: far})
@@ -108,14 +100,14 @@ def test_only_link_of_a_neighbour_to_the_mesh_is_kept() -> None:
     assert len(gone) == 2
 
 
-def test_neighbours_with_few_links_are_kept() -> None:
+def test_neighbours_with_few_links_are_kept():
     conversation = Conversation()
     few = {number: (PEERS[(number + 1) % 7].name, PEERS[(number - 1) % 7].name) for number in range(7)}
     linked(conversation, few)
     assert live(conversation, LINK_AGE_MIN_S + 5.0) == []
 
 
-def test_neighbours_that_need_another_link_are_closed_later() -> None:
+def test_neighbours_that_need_another_link_are_closed_later():
     conversation = Conversation()
     ring = {number: tuple(PEERS[(number + step) % 7].name for step in (1, -1, 2)) for number in range(7)}
     linked(conversation, ring)
@@ -126,7 +118,7 @@ def test_neighbours_that_need_another_link_are_closed_later() -> None:
     assert len(gone) == 1
 
 
-def test_targets_are_closed_last_and_need_no_link_while_reachable() -> None:
+def test_targets_are_closed_last_and_need_no_link_while_reachable():
     conversation = Conversation()
     linked(conversation, FULL | {6: (*all_but(6), PEERS[9].name)}, target=6)
     assert PEERS[6].name not in live(conversation, LINK_AGE_MIN_S + 5.0)
@@ -141,13 +133,13 @@ def test_targets_are_closed_last_and_need_no_link_while_reachable() -> None:
 
 
 @pytest.mark.parametrize("discovery", [False])
-def test_without_discovery_no_link_is_closed(*, discovery: bool) -> None:
+def test_without_discovery_no_link_is_closed(*, discovery):
     conversation = Conversation(discovery=discovery)
     linked(conversation, FULL)
     assert live(conversation, LINK_AGE_MIN_S + 5.0) == []
 
 
-def test_surplus_new_link_is_closed_before_it_is_published() -> None:
+def test_surplus_new_link_is_closed_before_it_is_published():
     conversation = Conversation()
     five = {number: (*all_but(number)[:3], PEERS[8].name) for number in range(5)}
     linked(conversation, five)

@@ -12,13 +12,13 @@ from gossip.unicast import write_unicast
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 
 
-def view(conversation: Conversation, peer: str) -> tuple[bool, bytes]:
+def view(conversation, peer):
     seen = conversation.mesh.peer(NAMES[peer])
     assert seen is not None
     return seen.is_member, seen.addresses
 
 
-def test_former_member_is_reported_with_its_last_addresses() -> None:
+def test_former_member_is_reported_with_its_last_addresses():
     conversation = Conversation()
     conversation.accepted = b"old"
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], addresses=b"all mine", proofs=(b"old",)))
@@ -30,7 +30,7 @@ def test_former_member_is_reported_with_its_last_addresses() -> None:
     assert f"PeerChanged(peer='{NAMES['bob']}')" in str(conversation.mesh.outputs())
 
 
-def test_non_member_is_unreachable_and_ignored() -> None:
+def test_non_member_is_unreachable_and_ignored():
     conversation = Conversation()
     conversation.accepted = b"new"
     bob = record("bob", 1, 1, ["me", "cat"], proofs=(b"old", b"new"))
@@ -48,7 +48,7 @@ def test_non_member_is_unreachable_and_ignored() -> None:
     assert "hello" in conversation.page()
 
 
-def test_own_record_contains_the_published_values() -> None:
+def test_own_record_contains_the_published_values():
     conversation = Conversation()
     conversation.feed(PublishSummary(b"us", (b"proof",)))
     conversation.feed(PublishAddresses(b"mine"))
@@ -58,7 +58,7 @@ def test_own_record_contains_the_published_values() -> None:
     assert (body.summary, body.proofs, body.addresses) == (b"us", (b"proof",), b"mine")
 
 
-def test_restarted_peer_gets_its_earlier_record() -> None:
+def test_restarted_peer_gets_its_earlier_record():
     conversation = Conversation()
     conversation.meet(1, "ann", record("ann", 1, 1, ["me"]), record("bob", 7, 1, ["me"], addresses=b"bob's"))
     conversation.open(2, "bob")
@@ -67,7 +67,7 @@ def test_restarted_peer_gets_its_earlier_record() -> None:
     assert "<< 2: records bob@7.1[me]" in conversation.page()
 
 
-def test_own_earlier_record_is_delivered_if_authentic() -> None:
+def test_own_earlier_record_is_delivered_if_authentic():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.forget()
@@ -82,7 +82,7 @@ def test_own_earlier_record_is_delivered_if_authentic() -> None:
     assert "<< recalled all mine, not by a member" in conversation.page()
 
 
-def test_repeated_earlier_records_are_rate_limited() -> None:
+def test_repeated_earlier_records_are_rate_limited():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.forget()

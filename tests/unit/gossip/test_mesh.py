@@ -20,7 +20,7 @@ from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, Words, re
 # The order of the peer names: eve < ann < cat < bob < me < dan.
 
 
-def test_target_is_dialled_until_it_answers_and_records_are_exchanged() -> None:
+def test_target_is_dialled_until_it_answers_and_records_are_exchanged():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.fail("h:1")
@@ -67,7 +67,7 @@ def test_target_is_dialled_until_it_answers_and_records_are_exchanged() -> None:
     assert conversation.mesh.peer(NAMES["eve"]) is None
 
 
-def test_dialled_peer_answers_a_differing_state_hash() -> None:
+def test_dialled_peer_answers_a_differing_state_hash():
     conversation = Conversation()
     conversation.words.text = b"ours"
     conversation.meet(1, "bob")
@@ -93,7 +93,7 @@ def test_dialled_peer_answers_a_differing_state_hash() -> None:
     """)
 
 
-def test_equal_state_hash_is_not_answered() -> None:
+def test_equal_state_hash_is_not_answered():
     conversation = Conversation()
     conversation.meet(1, "bob")
     conversation.say(1, wire.StateHash(conversation.mesh.fingerprint(), (wire.ChannelDigest("words", b""),)))
@@ -104,7 +104,7 @@ def test_equal_state_hash_is_not_answered() -> None:
     """)
 
 
-def test_answers_are_rate_limited() -> None:
+def test_answers_are_rate_limited():
     conversation = Conversation()
     conversation.meet(1, "bob")
     for _ in range(3):
@@ -130,7 +130,7 @@ def test_answers_are_rate_limited() -> None:
     """)
 
 
-def test_news_goes_to_all_neighbours_except_its_sender() -> None:
+def test_news_goes_to_all_neighbours_except_its_sender():
     conversation = Conversation()
     for link, peer in enumerate(("ann", "bob", "cat"), start=1):
         conversation.meet(link, peer, record(peer, 1, 1, ["me"]))
@@ -158,7 +158,7 @@ def test_news_goes_to_all_neighbours_except_its_sender() -> None:
     """)
 
 
-def test_changes_of_our_record_are_collected() -> None:
+def test_changes_of_our_record_are_collected():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(0.5)
@@ -184,7 +184,7 @@ def test_changes_of_our_record_are_collected() -> None:
     """)
 
 
-def test_silent_link_is_closed_and_its_target_dialled_again() -> None:
+def test_silent_link_is_closed_and_its_target_dialled_again():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), target="h:1")
@@ -216,7 +216,7 @@ def test_silent_link_is_closed_and_its_target_dialled_again() -> None:
     assert (bob.reachable, bob.linked, bob.last_heard) == (False, None, 103.5)
 
 
-def test_stall_of_this_process_closes_no_link() -> None:
+def test_stall_of_this_process_closes_no_link():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(0.5)
@@ -232,7 +232,7 @@ def test_stall_of_this_process_closes_no_link() -> None:
     assert conversation.mesh.links() == ()
 
 
-def test_self_link_is_recognised_at_both_ends() -> None:
+def test_self_link_is_recognised_at_both_ends():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.open(1, "me", target="h:1")
@@ -262,7 +262,7 @@ def test_self_link_is_recognised_at_both_ends() -> None:
     """)
 
 
-def test_link_dialled_by_the_smaller_name_is_kept() -> None:
+def test_link_dialled_by_the_smaller_name_is_kept():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), target="h:1")
@@ -285,7 +285,7 @@ def test_link_dialled_by_the_smaller_name_is_kept() -> None:
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.LINKED]
 
 
-def test_link_dialled_by_the_larger_name_is_closed() -> None:
+def test_link_dialled_by_the_larger_name_is_closed():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.connect("h:1")
@@ -309,7 +309,7 @@ def test_link_dialled_by_the_larger_name_is_closed() -> None:
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.LINKED]
 
 
-def test_link_of_a_newer_run_is_kept() -> None:
+def test_link_of_a_newer_run_is_kept():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.open(2, "bob", outbound=True)
@@ -331,7 +331,7 @@ def test_link_of_a_newer_run_is_kept() -> None:
     """)
 
 
-def test_target_of_a_peer_that_dialled_us_is_not_dialled() -> None:
+def test_target_of_a_peer_that_dialled_us_is_not_dialled():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.meet(1, "dan", target="h:1")
@@ -341,7 +341,7 @@ def test_target_of_a_peer_that_dialled_us_is_not_dialled() -> None:
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.LINKED]
 
 
-def test_known_peers_are_dialled_by_the_smaller_name_first() -> None:
+def test_known_peers_are_dialled_by_the_smaller_name_first():
     conversation = Conversation()
     records = (record("bob", 1, 1, ["me"]), record("dan", 1, 1, [], b"dan:1"), record("cat", 1, 1, [], b"cat:1"))
     conversation.meet(1, "bob", *records)
@@ -363,7 +363,7 @@ def test_known_peers_are_dialled_by_the_smaller_name_first() -> None:
     """)
 
 
-def test_without_discovery_only_targets_are_dialled() -> None:
+def test_without_discovery_only_targets_are_dialled():
     conversation = Conversation(discovery=False)
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1, [], b"dan:1"))
     for _ in range(5):
@@ -375,7 +375,7 @@ def test_without_discovery_only_targets_are_dialled() -> None:
     assert [view.target for view in conversation.mesh.targets()] == ["h:1"]
 
 
-def test_invalid_records_are_ignored_and_counted() -> None:
+def test_invalid_records_are_ignored_and_counted():
     conversation = Conversation()
     genuine = record("bob", 2, 2, ["me"])
     conversation.meet(1, "bob", genuine)
@@ -405,7 +405,7 @@ def test_invalid_records_are_ignored_and_counted() -> None:
     assert conversation.mesh.counters() == Counters(forged=3, stale=2, malformed=1)
 
 
-def test_record_in_our_name_raises_our_epoch() -> None:
+def test_record_in_our_name_raises_our_epoch():
     conversation = Conversation(epoch=3)
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(0.5)
@@ -434,7 +434,7 @@ def test_record_in_our_name_raises_our_epoch() -> None:
     assert conversation.mesh.counters() == Counters(stale=1, overtaken=2)
 
 
-def test_fields_of_a_later_release_are_forwarded() -> None:
+def test_fields_of_a_later_release_are_forwarded():
     body = msgspec.msgpack.encode({"summary": b"h:9", "links": [NAMES["me"]], "future": {"answer": 42}})
     later = Record(
         NAMES["bob"], 1, 1, SIGNERS["bob"].public_key, body, SIGNERS["bob"].sign(signed_bytes(NAMES["bob"], 1, 1, body))
@@ -452,7 +452,7 @@ def test_fields_of_a_later_release_are_forwarded() -> None:
     assert view.summary == b"h:9"
 
 
-def test_unicasts_are_forwarded_and_arrive_once() -> None:
+def test_unicasts_are_forwarded_and_arrive_once():
     conversation = Conversation()
     conversation.meet(
         1, "bob", record("bob", 1, 1, ["me", "cat"]), record("cat", 1, 1, ["bob", "eve"]), record("dan", 1, 1)
@@ -503,12 +503,12 @@ def test_unicasts_are_forwarded_and_arrive_once() -> None:
         (msgspec.msgpack.encode([6, ["not a name"]]), "unreadable frame"),
     ],
 )
-def test_violation_closes_only_its_link(frame: bytes, reason: str) -> None:
+def test_violation_closes_only_its_link(frame, reason):
     conversation = Conversation()
     conversation.meet(1, "bob")
     conversation.meet(2, "cat")
     conversation.mesh.receive(gossip.FrameReceived(LinkId(1), frame), conversation.now)
-    bye = wire.decode(conversation.mesh.outputs()[0].frame)  # type: ignore[union-attr]  # the Bye comes first
+    bye = wire.decode(conversation.mesh.outputs()[0].frame)  # the Bye comes first
     assert isinstance(bye, wire.Bye)
     assert bye.reason.startswith(reason)
     assert [view.link for view in conversation.mesh.links()] == [2]
@@ -517,7 +517,7 @@ def test_violation_closes_only_its_link(frame: bytes, reason: str) -> None:
     assert conversation.mesh.counters() == Counters(violations=1), "frames of a closed link are ignored"
 
 
-def test_frames_before_hello_close_the_link() -> None:
+def test_frames_before_hello_close_the_link():
     conversation = Conversation()
     conversation.open(1, "bob")
     conversation.say(1, wire.Ping(1))
@@ -537,7 +537,7 @@ def test_frames_before_hello_close_the_link() -> None:
     assert conversation.mesh.links() == ()
 
 
-def test_reason_of_a_bye_is_sanitized() -> None:
+def test_reason_of_a_bye_is_sanitized():
     conversation = Conversation()
     conversation.connect("h:1")
     conversation.open(1, "bob", target="h:1")
@@ -551,7 +551,7 @@ def test_reason_of_a_bye_is_sanitized() -> None:
     assert target.reason == Reason("closed by the peer: no room??[2J; run `rm`")
 
 
-def test_snapshot_restores_peers_as_unreachable() -> None:
+def test_snapshot_restores_peers_as_unreachable():
     conversation = Conversation()
     conversation.connect("h:1", "h:2")
     conversation.meet(1, "bob", record("bob", 5, 2, ["me"], b"h:1"), target="h:1")
@@ -569,19 +569,19 @@ def test_snapshot_restores_peers_as_unreachable() -> None:
     assert [view.target for view in again.mesh.targets()] == ["h:1", "h:2"]
 
 
-def test_run_starts_above_the_epoch_of_its_snapshot() -> None:
+def test_run_starts_above_the_epoch_of_its_snapshot():
     conversation = Conversation(epoch=6)
     assert Conversation(snapshot=conversation.mesh.snapshot(), epoch=6).mesh.peers()[0].epoch == 7
     assert Conversation(snapshot=conversation.mesh.snapshot(), epoch=2).mesh.peers()[0].epoch == 7
 
 
-def test_corrupt_snapshot_is_rejected() -> None:
+def test_corrupt_snapshot_is_rejected():
     for snapshot in (b"", b"\xc1", b"\x80", Conversation().mesh.snapshot()[:-3]):
         with pytest.raises(SnapshotCorrupt):
             Conversation(snapshot=snapshot)
 
 
-def test_links_are_limited() -> None:
+def test_links_are_limited():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], b"bob:1"))
     conversation.pass_time(0.2)
@@ -602,7 +602,7 @@ def test_links_are_limited() -> None:
     """)
 
 
-def test_links_without_discovery_are_limited() -> None:
+def test_links_without_discovery_are_limited():
     conversation = Conversation(discovery=False)
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], b"bob:1"))
     for link in range(2, LINKS_MAX + 1):
@@ -623,7 +623,7 @@ def test_links_without_discovery_are_limited() -> None:
     assert (target.phase, target.reason) == (TargetPhase.WAITING, Reason("other targets are dialled first"))
 
 
-def test_links_to_one_peer_are_limited() -> None:
+def test_links_to_one_peer_are_limited():
     conversation = Conversation()
     for link in range(1, LINKS_PER_PEER_MAX + 1):
         conversation.open(link, "bob")
@@ -636,7 +636,7 @@ def test_links_to_one_peer_are_limited() -> None:
     """)
 
 
-def test_records_are_limited() -> None:
+def test_records_are_limited():
     conversation = Conversation()
     conversation.meet(1, "bob")
     records = []
@@ -653,7 +653,7 @@ def test_records_are_limited() -> None:
     assert conversation.mesh.counters() == Counters(refused=11)
 
 
-def test_mistakes_of_the_caller_change_nothing() -> None:
+def test_mistakes_of_the_caller_change_nothing():
     conversation = Conversation()
     conversation.meet(1, "bob")
     before = conversation.mesh.snapshot()
@@ -675,7 +675,7 @@ def test_mistakes_of_the_caller_change_nothing() -> None:
     assert conversation.mesh.outputs() == []
 
 
-def test_counters_are_a_copy() -> None:
+def test_counters_are_a_copy():
     conversation = Conversation()
     counters = conversation.mesh.counters()
     counters.forged = 9

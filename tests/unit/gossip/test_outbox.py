@@ -4,7 +4,7 @@ from gossip.wire import Ping, encode
 from tests.unit.gossip.transcript import NAMES
 
 
-def test_changes_come_last_and_only_once() -> None:
+def test_changes_come_last_and_only_once():
     outbox = Outbox()
     outbox.persist()
     outbox.changed(NAMES["bob"])

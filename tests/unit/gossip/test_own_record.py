@@ -7,20 +7,20 @@ from gossip.record import COUNT_MAX, open_body
 from tests.unit.gossip.transcript import NAMES, SIGNERS, record
 
 
-def own_record(epoch: int = 1) -> OwnRecord:
+def own_record(epoch=1):
     it = OwnRecord(SIGNERS["me"], epoch)
     assert it.write(0.0) is not None
     return it
 
 
-def test_first_record_is_empty_and_written_at_once() -> None:
+def test_first_record_is_empty_and_written_at_once():
     first = OwnRecord(SIGNERS["me"], 5).write(0.0)
     assert first is not None
     assert (first.epoch, first.version) == (5, 1)
     assert (open_body(first).summary, open_body(first).links) == (b"", ())
 
 
-def test_no_record_without_a_change() -> None:
+def test_no_record_without_a_change():
     it = own_record()
     it.set_summary(b"", ())
     it.set_neighbours((), matters=True, now=0.0)
@@ -28,14 +28,14 @@ def test_no_record_without_a_change() -> None:
     assert it.write(100.0) is None
 
 
-def test_first_summary_is_written_at_once() -> None:
+def test_first_summary_is_written_at_once():
     it = own_record()
     it.set_summary(b"one", ())
     second = it.write(0.0)
     assert second is not None and open_body(second).summary == b"one"
 
 
-def test_burst_of_changes_becomes_one_record() -> None:
+def test_burst_of_changes_becomes_one_record():
     it = own_record()
     it.set_summary(b"nought", ())
     assert it.write(0.0) is not None
@@ -49,7 +49,7 @@ def test_burst_of_changes_becomes_one_record() -> None:
     assert (second.version, open_body(second).summary, open_body(second).links) == (3, b"two", (NAMES["ann"],))
 
 
-def test_important_changes_are_written_sooner() -> None:
+def test_important_changes_are_written_sooner():
     it, names = own_record(), tuple(NAMES[nickname] for nickname in ("eve", "ann", "cat"))
     it.set_neighbours(names[:1], matters=True, now=0.1)
     assert it.deadline() == 0.1 + gossip.own_record.NEW_LINK_WAIT_S, "the first link"
@@ -65,7 +65,7 @@ def test_important_changes_are_written_sooner() -> None:
     assert it.deadline() == 2.0 + gossip.own_record.NEW_LINK_INTERVAL_S, "a link that makes a peer reachable"
 
 
-def test_foreign_record_in_our_name_raises_the_epoch_slowly() -> None:
+def test_foreign_record_in_our_name_raises_the_epoch_slowly():
     it = own_record(epoch=3)
     it.overtaken(record("me", 2, 9), 1.0)
     assert it.deadline() is None, "it does not outrank us"
@@ -79,13 +79,13 @@ def test_foreign_record_in_our_name_raises_the_epoch_slowly() -> None:
     assert [(first.epoch, first.version), (second.epoch, second.version)] == [(8, 1), (10, 1)]
 
 
-def test_greatest_epoch_is_ignored() -> None:
+def test_greatest_epoch_is_ignored():
     it = own_record()
     it.overtaken(record("me", COUNT_MAX, 1), 1.0)
     assert it.deadline() is None
 
 
-def test_too_long_summary_and_invalid_epoch_are_rejected() -> None:
+def test_too_long_summary_and_invalid_epoch_are_rejected():
     with pytest.raises(LocalMisuse):
         own_record().set_summary(bytes(SUMMARY_BYTES_MAX + 1), ())
     for epoch in (-1, COUNT_MAX):
@@ -93,7 +93,7 @@ def test_too_long_summary_and_invalid_epoch_are_rejected() -> None:
             OwnRecord(SIGNERS["me"], epoch)
 
 
-def test_undone_change_needs_no_record() -> None:
+def test_undone_change_needs_no_record():
     it = own_record()
     it.set_neighbours((NAMES["ann"],), matters=True, now=1.0)
     it.set_neighbours((), matters=True, now=1.0)

@@ -17,7 +17,7 @@ SIGNERS = [ME, *(FakeSigner(f"peer {number}") for number in range(11))]
 NAMES = [signer.name for signer in SIGNERS]
 
 
-def open_mesh(snapshot: bytes | None, now: float) -> Mesh:
+def open_mesh(snapshot, now):
     mesh = Mesh(
         signer=ME,
         verify=fake_verify,
@@ -32,14 +32,14 @@ def open_mesh(snapshot: bytes | None, now: float) -> Mesh:
     return mesh
 
 
-def random_frame(rng: random.Random, step: int) -> wire.Frame:
+def random_frame(rng, step):
     signers, version = rng.choices(SIGNERS, k=rng.randint(1, 5)), max(0, step + rng.randint(-9, 9))
     entries = tuple(wire.DigestEntry(signer.name, 1, version, b"") for signer in signers)
 
-    def content() -> bytes:
+    def content():
         return bytes(rng.choice((0, 10, 300, 2000)))
 
-    def body() -> RecordBody:
+    def body():
         links = tuple(rng.sample(NAMES, rng.randint(0, 8)))
         return RecordBody(content(), links, addresses=content(), proofs=(b"false",) * (rng.random() < 0.1))
 
@@ -57,13 +57,13 @@ def random_frame(rng: random.Random, step: int) -> wire.Frame:
     return rng.choice(others)
 
 
-def random_owners(rng: random.Random) -> gossip.NameOwners:
+def random_owners(rng):
     owners = rng.sample(NAMES, rng.randint(0, len(NAMES)))
     groups = ((), (NAMES[1],), (NAMES[1], NAMES[2]), (UNPROVEN, NAMES[1]), (UNPROVEN, NAMES[1], NAMES[2]))
     return gossip.NameOwners(frozenset(owners), {owner: (*rng.choice(groups), owner) for owner in owners})
 
 
-def random_inputs(rng: random.Random, step: int, links: list[LinkId]) -> list[gossip.Input]:
+def random_inputs(rng, step, links):
     if len(links) < 3 or rng.random() < 0.02:
         link, hello = LinkId(step + 1), wire.Hello(1, 1, 1, step, wire.FEATURES)
         opened = gossip.LinkOpened(
@@ -83,7 +83,7 @@ def random_inputs(rng: random.Random, step: int, links: list[LinkId]) -> list[go
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_full_limits_break_no_law_and_forgotten_peers_leave_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_limits_break_no_law_and_forgotten_peers_leave_nothing(seed, monkeypatch):
     monkeypatch.setattr(shares, "UNPROVEN_MAX", 4)
     monkeypatch.setattr(shares, "WORK_BURST_US", 50_000)
     monkeypatch.setattr(record_store, "NON_OWNERS_MAX", 3)

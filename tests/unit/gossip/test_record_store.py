@@ -4,7 +4,7 @@ import pytest
 
 from gossip import Counters
 from gossip.link import LinkTable
-from gossip.record import RANK_NONE, Record, RecordBody, is_authentic, seal
+from gossip.record import RANK_NONE, RecordBody, is_authentic, seal
 from gossip.record_archive import ARCHIVE_BYTES_MAX
 from gossip.record_store import NON_OWNER_BODY_BYTES_MAX, NON_OWNERS_BURST, NON_OWNERS_MAX, Merged, RecordStore
 from gossip.shares import Shares
@@ -12,7 +12,7 @@ from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
 from tests.unit.gossip.transcript import NAMES, record
 
 
-def store_of(*records: Record, is_ann_the_owner: bool = False) -> RecordStore:
+def store_of(*records, is_ann_the_owner=False):
     shares = Shares(LinkTable())
     if is_ann_the_owner:
         shares.name_owners({NAMES["ann"]: (NAMES["ann"],)})
@@ -37,7 +37,7 @@ RECORDS = (
 )
 
 
-def test_merge_is_independent_of_order_and_repetition() -> None:
+def test_merge_is_independent_of_order_and_repetition():
     results = {
         (store.fingerprint(), tuple(sorted((entry.origin, entry.rank) for entry in store.digest())))
         for order in itertools.permutations(RECORDS)
@@ -46,7 +46,7 @@ def test_merge_is_independent_of_order_and_repetition() -> None:
     assert len(results) == 1
 
 
-def test_merge_returns_its_result() -> None:
+def test_merge_returns_its_result():
     store = store_of()
     steps = [
         (record("ann", 1, 1, summary=b"s"), Merged.CHANGED),
@@ -59,7 +59,7 @@ def test_merge_returns_its_result() -> None:
     assert [store.merge(each, 1.0) for each, _ in steps] == [merged for _, merged in steps]
 
 
-def test_equal_fingerprints_mean_equal_records() -> None:
+def test_equal_fingerprints_mean_equal_records():
     assert store_of(*RECORDS[:2]).fingerprint() == store_of(RECORDS[1]).fingerprint()
     assert store_of(RECORDS[0], is_ann_the_owner=True).fingerprint() != store_of(RECORDS[1]).fingerprint()
     assert store_of(RECORDS[2]).fingerprint() != store_of(RECORDS[3]).fingerprint()
@@ -67,7 +67,7 @@ def test_equal_fingerprints_mean_equal_records() -> None:
 
 
 @pytest.mark.parametrize(("mine", "theirs"), [((0, 4), (1,)), ((2,), (3, 4)), ((), (0, 4)), ((3,), (3,))])
-def test_exchange_of_digests_makes_two_stores_equal(mine: tuple[int, ...], theirs: tuple[int, ...]) -> None:
+def test_exchange_of_digests_makes_two_stores_equal(mine, theirs):
     one, other = store_of(*(RECORDS[i] for i in mine)), store_of(*(RECORDS[i] for i in theirs))
     digest = one.digest()
     for_them, for_us = other.older_than(digest, 1.0), other.newer_than(digest)
@@ -82,7 +82,7 @@ def test_exchange_of_digests_makes_two_stores_equal(mine: tuple[int, ...], their
     assert one.fingerprint() == other.fingerprint()
 
 
-def test_unknown_origin_has_the_lowest_rank() -> None:
+def test_unknown_origin_has_the_lowest_rank():
     store = store_of(RECORDS[0], is_ann_the_owner=True)
     assert store.rank(NAMES["eve"]) == RANK_NONE
     assert store.get(NAMES["eve"]) is None
@@ -90,10 +90,10 @@ def test_unknown_origin_has_the_lowest_rank() -> None:
     assert list(store) == [NAMES["ann"]]
 
 
-def test_signature_of_an_old_record_is_not_checked() -> None:
-    checked: list[Record] = []
+def test_signature_of_an_old_record_is_not_checked():
+    checked = []
 
-    def verify(it: Record) -> bool:
+    def verify(it):
         checked.append(it)
         return True
 
@@ -105,11 +105,11 @@ def test_signature_of_an_old_record_is_not_checked() -> None:
     assert checked == [RECORDS[1]]
 
 
-def crowd(count: int) -> list[Record]:
+def crowd(count):
     return [seal(signer, 1, 1, RecordBody(b"", ())) for signer in map(FakeSigner, map(str, range(count)))]
 
 
-def test_all_peers_remember_the_same_non_owners() -> None:
+def test_all_peers_remember_the_same_non_owners():
     non_owners = crowd(NON_OWNERS_MAX + 50)
     one, other = store_of(RECORDS[0], is_ann_the_owner=True), store_of(RECORDS[0], is_ann_the_owner=True)
     for store, order in ((one, non_owners), (other, non_owners[::-1])):
@@ -124,7 +124,7 @@ def test_all_peers_remember_the_same_non_owners() -> None:
 
 
 @pytest.mark.parametrize("weight", [1, 4])
-def test_latest_non_owners_are_remembered_whatever_their_names(weight: int) -> None:
+def test_latest_non_owners_are_remembered_whatever_their_names(weight):
     """Otherwise, peers that left long ago keep new ones from being heard. Long lists of transfers count for more."""
     store, origins = store_of(RECORDS[0], is_ann_the_owner=True), []
     for time in range(NON_OWNERS_MAX + 50):
@@ -141,7 +141,7 @@ def test_latest_non_owners_are_remembered_whatever_their_names(weight: int) -> N
     )
 
 
-def test_neighbour_without_addresses_is_remembered() -> None:
+def test_neighbour_without_addresses_is_remembered():
     store, non_owners = store_of(RECORDS[0], is_ann_the_owner=True), crowd(NON_OWNERS_MAX + 1)
     for each in non_owners:
         store.merge(each, 1.0)
@@ -152,7 +152,7 @@ def test_neighbour_without_addresses_is_remembered() -> None:
     assert store.surplus(lambda _: False) == (last,)
 
 
-def test_records_of_non_owners_share_one_rate_limit() -> None:
+def test_records_of_non_owners_share_one_rate_limit():
     store = store_of(RECORDS[0], is_ann_the_owner=True)
     taken = [store.merge(each, 1.0) is Merged.CHANGED for each in crowd(NON_OWNERS_BURST + 5)]
     assert taken == [True] * NON_OWNERS_BURST + [False] * 5
@@ -164,7 +164,7 @@ def test_records_of_non_owners_share_one_rate_limit() -> None:
     assert store.merge(long, 1.0, brought_by=NAMES["cat"]) is Merged.IGNORED
 
 
-def test_peer_that_was_away_gets_the_last_record_of_a_forgotten_one() -> None:
+def test_peer_that_was_away_gets_the_last_record_of_a_forgotten_one():
     old, last = record("bob", 1, 1, addresses=b"mine"), record("bob", 1, 2, addresses=b"ann's")
     store = store_of(last)
     store.forget(last.origin)

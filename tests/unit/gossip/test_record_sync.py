@@ -3,8 +3,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from gossip import Counters, Delivered, LinkId, LocalMisuse, PeerName, SendFrame, record_sync, wire
-from gossip.link import ANSWER_INTERVAL_S, FAILED_CHECKS_BURST, Link
+from gossip import Counters, Delivered, LocalMisuse, SendFrame, record_sync, wire
+from gossip.link import ANSWER_INTERVAL_S, FAILED_CHECKS_BURST
 from gossip.record import Record, RecordBody, seal, signed_bytes
 from gossip.record_sync import RecordSync
 from tests.unit.gossip.fake_signer import FakeSigner
@@ -15,7 +15,7 @@ from tests.unit.gossip.transcript import NAMES, SIGNERS, Words, context_with, re
 class Scene:
     """A RecordSync with links to ann and bob."""
 
-    def __init__(self, *records: Record) -> None:
+    def __init__(self, *records):
         context = context_with(*records)
         self.counters, self.links, self.outbox = context.counters, context.links, context.outbox
         self.store, self.words = context.store, Words(b"ours")
@@ -23,15 +23,15 @@ class Scene:
         self.record_sync.register("words", self.words)
         self.ann, self.bob = (self._linked(number, peer) for number, peer in ((1, "ann"), (2, "bob")))
 
-    def _linked(self, ident: int, peer: str) -> Link:
+    def _linked(self, ident, peer):
         it = link(ident, peer)
         self.links.add(it)
         self.links.establish(it, peer_epoch=1, serial=1)
         return it
 
-    def sent(self, now: float = 100.0) -> list[tuple[LinkId, wire.Frame] | Delivered]:
+    def sent(self, now=100.0):
         self.record_sync.flush(now)
-        outputs: list[tuple[LinkId, wire.Frame] | Delivered] = []
+        outputs = []
         for output in self.outbox.take():
             if isinstance(output, SendFrame):
                 outputs.append((output.link, wire.decode(output.frame)))
@@ -40,7 +40,7 @@ class Scene:
         return outputs
 
 
-def test_state_hash_contains_records_and_channels() -> None:
+def test_state_hash_contains_records_and_channels():
     scene = Scene(record("cat", 1, 1))
     scene.record_sync.state_hash(scene.ann, b"documents")
     assert scene.sent() == [
@@ -48,7 +48,7 @@ def test_state_hash_contains_records_and_channels() -> None:
     ]
 
 
-def test_answer_to_a_digest_has_missing_records_and_a_request() -> None:
+def test_answer_to_a_digest_has_missing_records_and_a_request():
     cat, dan = record("cat", 1, 1), record("dan", 1, 1)
     scene = Scene(cat, record("eve", 1, 1))
     theirs = Scene(dan, record("eve", 1, 2)).store.digest()
@@ -56,13 +56,13 @@ def test_answer_to_a_digest_has_missing_records_and_a_request() -> None:
     assert scene.sent() == [(1, wire.Records((cat,))), (1, wire.Request((NAMES["dan"], NAMES["eve"])))]
 
 
-def test_equal_digest_is_not_answered() -> None:
+def test_equal_digest_is_not_answered():
     scene = Scene(record("cat", 1, 1))
     scene.record_sync.digest_received(scene.ann, wire.Digest(scene.store.digest()), 0.0)
     assert scene.sent() == []
 
 
-def test_only_the_newest_pending_record_is_sent() -> None:
+def test_only_the_newest_pending_record_is_sent():
     scene = Scene()
     for version in (1, 2, 3):
         scene.record_sync.records_received(scene.ann, wire.Records((record("cat", 1, version),)), 0.0)
@@ -70,20 +70,20 @@ def test_only_the_newest_pending_record_is_sent() -> None:
     assert scene.sent() == []
 
 
-def test_record_is_not_sent_to_a_neighbour_that_has_it() -> None:
+def test_record_is_not_sent_to_a_neighbour_that_has_it():
     scene = Scene()
     scene.record_sync.records_received(scene.ann, wire.Records((record("cat", 1, 1),)), 0.0)
     scene.record_sync.records_received(scene.bob, wire.Records((record("cat", 1, 1),)), 0.0)
     assert scene.sent() == []
 
 
-def test_record_is_not_sent_to_its_origin() -> None:
+def test_record_is_not_sent_to_its_origin():
     scene = Scene()
     scene.record_sync.records_received(scene.ann, wire.Records((record("bob", 1, 1),)), 0.0)
     assert scene.sent() == []
 
 
-def test_differing_channel_states_are_exchanged() -> None:
+def test_differing_channel_states_are_exchanged():
     scene = Scene()
     state_hash = wire.StateHash(scene.store.fingerprint(), (wire.ChannelDigest("words", b"theirs"),))
     scene.record_sync.state_hash_received(scene.ann, state_hash, 0.0)
@@ -95,21 +95,21 @@ def test_differing_channel_states_are_exchanged() -> None:
     ]
 
 
-def test_state_of_an_unknown_channel_is_counted() -> None:
+def test_state_of_an_unknown_channel_is_counted():
     scene = Scene()
     scene.record_sync.state_received(scene.ann, wire.State("else", b"", answer=True), 0.0)
     assert scene.sent() == []
     assert scene.counters == Counters(unregistered=1)
 
 
-def test_message_of_an_unknown_channel_is_dropped() -> None:
+def test_message_of_an_unknown_channel_is_dropped():
     scene = Scene()
     scene.record_sync.news_received(scene.ann, wire.News("else", b"hear"))
     assert scene.sent() == []
     assert scene.counters == Counters(unregistered=1)
 
 
-def test_many_records_are_sent_in_batches() -> None:
+def test_many_records_are_sent_in_batches():
     scene = Scene()
     scene.record_sync.records_received(scene.ann, wire.Records((record("cat", 1, 1),)), 0.0)
     assert scene.sent(0.0) == []
@@ -136,14 +136,14 @@ def test_many_records_are_sent_in_batches() -> None:
     ), "there was a pause"
 
 
-def test_own_record_is_sent_at_once() -> None:
+def test_own_record_is_sent_at_once():
     scene = Scene(record("me", 1, 1))
     scene.record_sync.push({NAMES["me"]: None}, brought_by=None, now=1.0)
     assert scene.record_sync.deadline() == 1.0
     assert scene.sent(1.0) == [(1, wire.Records((record("me", 1, 1),))), (2, wire.Records((record("me", 1, 1),)))]
 
 
-def test_pending_records_move_to_the_current_link() -> None:
+def test_pending_records_move_to_the_current_link():
     scene = Scene()
     scene.record_sync.records_received(scene.ann, wire.Records((record("cat", 1, 1),)), 0.0)
     newer = link(3, "bob")
@@ -153,7 +153,7 @@ def test_pending_records_move_to_the_current_link() -> None:
     assert scene.sent(1.0) == [(3, wire.Records((record("cat", 1, 1),)))]
 
 
-def test_forwarded_records_wait_a_moment() -> None:
+def test_forwarded_records_wait_a_moment():
     scene = Scene()
     cat = wire.Records((record("cat", 1, 1),))
     scene.record_sync.records_received(scene.ann, cat, 0.0)
@@ -163,7 +163,7 @@ def test_forwarded_records_wait_a_moment() -> None:
     assert scene.sent(2 * record_sync.FORWARD_DELAY_S) == [(2, wire.Records((record("dan", 1, 1),)))]
 
 
-def test_push_now_sends_pending_records_at_once() -> None:
+def test_push_now_sends_pending_records_at_once():
     scene = Scene()
     for version in (1, 2):
         scene.record_sync.records_received(scene.ann, wire.Records((record("cat", 1, version),)), 0.0)
@@ -172,7 +172,7 @@ def test_push_now_sends_pending_records_at_once() -> None:
     assert scene.sent(0.0) == [(2, wire.Records((record("cat", 1, 2),)))]
 
 
-def test_blocked_link_gets_only_the_newest_state_afterwards() -> None:
+def test_blocked_link_gets_only_the_newest_state_afterwards():
     scene = Scene()
     scene.record_sync.block(scene.bob)
     for number in range(100):
@@ -194,7 +194,7 @@ def test_blocked_link_gets_only_the_newest_state_afterwards() -> None:
     assert scene.bob.pending_channels == {}
 
 
-def test_differing_state_hash_is_ignored_twice_after_new_records() -> None:
+def test_differing_state_hash_is_ignored_twice_after_new_records():
     scene = Scene(record("cat", 1, 1))
     state_hash = wire.StateHash(b"another", ())
     answers = []
@@ -210,7 +210,7 @@ def test_differing_state_hash_is_ignored_twice_after_new_records() -> None:
     assert any(isinstance(output[1], wire.Digest) for output in scene.sent() if not isinstance(output, Delivered))
 
 
-def test_forged_records_of_a_neighbour_are_limited() -> None:
+def test_forged_records_of_a_neighbour_are_limited():
     scene = Scene()
     forged = msgspec.structs.replace(record("cat", 1, 1), version=2)
     news = scene.record_sync.records_received(scene.ann, wire.Records((record("dan", 1, 1), *[forged] * 99)), 0.0)
@@ -219,7 +219,7 @@ def test_forged_records_of_a_neighbour_are_limited() -> None:
     assert scene.counters == Counters(forged=record_sync.FORGED_MAX)
 
 
-def test_checks_of_unreadable_records_are_limited() -> None:
+def test_checks_of_unreadable_records_are_limited():
     scene = Scene()
     unreadable = b"no map"
     signature = SIGNERS["cat"].sign(signed_bytes(NAMES["cat"], 1, 1, unreadable))
@@ -228,14 +228,14 @@ def test_checks_of_unreadable_records_are_limited() -> None:
     assert scene.counters == Counters(malformed=FAILED_CHECKS_BURST + 1)
 
 
-def test_too_large_state_is_counted() -> None:
+def test_too_large_state_is_counted():
     scene = Scene()
     scene.words.text = bytes(wire.PAYLOAD_BYTES_MAX + 1)
     scene.record_sync.state_received(scene.ann, wire.State("words", b"", answer=True), ANSWER_INTERVAL_S)
     assert scene.counters == Counters(oversized=1)
 
 
-def test_frames_with_records_are_limited() -> None:
+def test_frames_with_records_are_limited():
     body = RecordBody(bytes(8000), ())
     records = [seal(FakeSigner(f"peer {number}"), 1, 1, body) for number in range(70)]
     scene = Scene(*records)
@@ -248,12 +248,12 @@ def test_frames_with_records_are_limited() -> None:
     assert all(len(wire.encode(frame)) <= record_sync.RECORDS_FRAME_BYTES + 10_000 for frame in frames)
 
 
-def test_large_answers_are_split() -> None:
+def test_large_answers_are_split():
     scene = Scene()
     signers = [FakeSigner(f"large {number}") for number in range(200)]
     for signer in signers:
         scene.store.merge(seal(signer, 1, 1, RecordBody(bytes(1_000), (), addresses=bytes(20_000))), None)
-    told: dict[PeerName, None] = {}
+    told = {}
     for answer in range(6):
         known = tuple(entry for entry in scene.store.digest() if entry.origin in told)
         scene.record_sync.digest_received(scene.ann, wire.Digest(known), answer * ANSWER_INTERVAL_S)
@@ -263,7 +263,7 @@ def test_large_answers_are_split() -> None:
     assert {signer.name for signer in signers} <= set(told)
 
 
-def test_channels_are_registered_once_and_limited() -> None:
+def test_channels_are_registered_once_and_limited():
     scene = Scene()
     for name in ("words", "", "x" * 33, "mesh"):
         with pytest.raises(LocalMisuse):

@@ -21,7 +21,7 @@ ME, ANN, BOB, CAT = (NAMES[nickname] for nickname in ("me", "ann", "bob", "cat")
 class Bench:
     """The router of "me" with a link to bob, which has one to cat. Ann is known and unreachable."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         context = context_with(*(record(nickname, 1, 1) for nickname in ("me", "ann", "bob", "cat")))
         self.counters, self.links, self.outbox = context.counters, context.links, context.outbox
         record_sync = RecordSync(context)
@@ -45,25 +45,25 @@ class Bench:
         self.router.search(0.0)
         self.outbox.take()
 
-    def hear(self, unicast: wire.Unicast) -> list[gossip.Output]:
+    def hear(self, unicast):
         """Receive a unicast, and return the outputs."""
         self.router.unicast_received(self.link, unicast, 0.0)
         return self.outbox.take()
 
 
-def to_me(source: str = "cat", sequence: int = 1, channel: str = "words") -> wire.Unicast:
+def to_me(source="cat", sequence=1, channel="words"):
     """Return a unicast from `source` to us."""
     return write_unicast(SIGNERS[source], channel, ME, b"hi", epoch=1, sequence=sequence)
 
 
-def test_routes_lead_over_the_neighbour() -> None:
+def test_routes_lead_over_the_neighbour():
     router = Bench().router
     assert (router.route(ME), router.route(BOB), router.route(CAT)) == (Route(0, None), Route(1, BOB), Route(2, BOB))
     assert (router.route(ANN), router.is_reachable(ANN), router.unreachable_count()) == (None, False, 1)
     assert router.check()
 
 
-def test_unreachable_peer_is_reported_after_all_changes() -> None:
+def test_unreachable_peer_is_reported_after_all_changes():
     bench = Bench()
     bench.router.set_links(BOB, (ME,))
     bench.router.set_links(BOB, (ME, CAT))
@@ -76,7 +76,7 @@ def test_unreachable_peer_is_reported_after_all_changes() -> None:
     assert bench.router.deadline() is None
 
 
-def test_search_around_avoided_links_is_rate_limited() -> None:
+def test_search_around_avoided_links_is_rate_limited():
     bench = Bench()
     bench.router.avoid((BOB,))
     bench.router.search(0.0)
@@ -90,7 +90,7 @@ def test_search_around_avoided_links_is_rate_limited() -> None:
     assert bench.outbox.take() == [gossip.PeerChanged(CAT)]
 
 
-def test_unicast_is_signed_and_sent_to_the_next_hop() -> None:
+def test_unicast_is_signed_and_sent_to_the_next_hop():
     bench = Bench()
     for sequence in (1, 2):
         bench.router.send(gossip.SendUnicast("words", CAT, b"hi"))
@@ -102,13 +102,13 @@ def test_unicast_is_signed_and_sent_to_the_next_hop() -> None:
         assert is_authentic_unicast(unicast, fake_verify)
 
 
-def test_unicast_to_ourselves_is_delivered() -> None:
+def test_unicast_to_ourselves_is_delivered():
     bench = Bench()
     bench.router.send(gossip.SendUnicast("words", ME, b"hi"))
     assert bench.outbox.take() == [gossip.Delivered("words", ME, b"hi", unicast=True)]
 
 
-def test_unicast_without_a_route_is_counted() -> None:
+def test_unicast_without_a_route_is_counted():
     bench = Bench()
     bench.router.send(gossip.SendUnicast("words", ANN, b"hi"))
     assert bench.outbox.take() == []
@@ -119,14 +119,14 @@ def test_unicast_without_a_route_is_counted() -> None:
     "event",
     [gossip.SendUnicast("other", BOB, b""), gossip.SendUnicast("words", BOB, bytes(wire.PAYLOAD_BYTES_MAX + 1))],
 )
-def test_invalid_unicast_of_the_caller_is_rejected(event: gossip.SendUnicast) -> None:
+def test_invalid_unicast_of_the_caller_is_rejected(event):
     bench = Bench()
     with pytest.raises(LocalMisuse):
         bench.router.send(event)
     assert bench.outbox.take() == []
 
 
-def test_unicast_is_delivered_once() -> None:
+def test_unicast_is_delivered_once():
     bench = Bench()
     assert bench.hear(to_me()) == [gossip.Delivered("words", CAT, b"hi", unicast=True)]
     assert bench.hear(to_me()) == []
@@ -134,20 +134,20 @@ def test_unicast_is_delivered_once() -> None:
     assert bench.counters == Counters(replayed=1)
 
 
-def test_forged_unicast_does_not_block_the_real_one() -> None:
+def test_forged_unicast_does_not_block_the_real_one():
     bench = Bench()
     assert bench.hear(msgspec.structs.replace(to_me(), payload=b"ho")) == []
     assert bench.counters == Counters(forged=1)
     assert len(bench.hear(to_me())) == 1
 
 
-def test_unicasts_of_non_members_and_unknown_channels_are_counted() -> None:
+def test_unicasts_of_non_members_and_unknown_channels_are_counted():
     bench = Bench()
     assert bench.hear(to_me("eve")) == bench.hear(to_me(channel="other")) == []
     assert bench.counters == Counters(strangers=1, unregistered=1)
 
 
-def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit() -> None:
+def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit():
     bench = Bench()
     passing = write_unicast(SIGNERS["ann"], "other", CAT, b"hi", epoch=1, sequence=1)
     assert bench.hear(msgspec.structs.replace(passing, hops=1)) == [
@@ -158,14 +158,14 @@ def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit() -> None:
     assert bench.counters == Counters(unroutable=1)
 
 
-def test_reordered_unicasts_all_arrive() -> None:
+def test_reordered_unicasts_all_arrive():
     bench = Bench()
     numbers = list(range(1, 40))
     random.Random(1).shuffle(numbers)
     assert sum(len(bench.hear(to_me(sequence=number))) for number in numbers) == 39
 
 
-def test_reachability_is_reported_only_when_it_changes() -> None:
+def test_reachability_is_reported_only_when_it_changes():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me", "cat"]), record("cat", 1, 1, ["bob"]))
     conversation.pass_time(0.2)
@@ -184,7 +184,7 @@ def test_reachability_is_reported_only_when_it_changes() -> None:
     """)
 
 
-def test_unicast_prefers_a_direct_link() -> None:
+def test_unicast_prefers_a_direct_link():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me", "cat"]), record("cat", 1, 1, ["bob"]))
     conversation.meet(2, "cat")
@@ -197,7 +197,7 @@ def test_unicast_prefers_a_direct_link() -> None:
     """)
 
 
-def test_unicast_without_hops_is_dropped() -> None:
+def test_unicast_without_hops_is_dropped():
     conversation = Conversation()
     conversation.meet(1, "bob")
     lost = msgspec.structs.replace(write_unicast(SIGNERS["eve"], "words", BOB, b"", epoch=1, sequence=1), hops=0)
@@ -205,7 +205,7 @@ def test_unicast_without_hops_is_dropped() -> None:
     assert conversation.mesh.counters() == Counters(unroutable=1)
 
 
-def test_pending_records_are_sent_before_a_unicast() -> None:
+def test_pending_records_are_sent_before_a_unicast():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.meet(2, "cat", record("cat", 1, 1, ["me"]))

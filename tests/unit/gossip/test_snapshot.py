@@ -5,7 +5,7 @@ from gossip import SnapshotCorrupt
 from gossip.mesh import decode_snapshot
 
 
-def test_fields_of_a_later_release_are_ignored() -> None:
+def test_fields_of_a_later_release_are_ignored():
     encoded = msgspec.msgpack.encode({"format": 1, "records": [], "targets": ["h:1"], "future": {}})
     assert decode_snapshot(encoded).targets == ("h:1",)
 
@@ -23,6 +23,6 @@ def test_fields_of_a_later_release_are_ignored() -> None:
     ],
     ids=range(7),
 )
-def test_invalid_snapshot_is_corrupt(encoded: bytes) -> None:
+def test_invalid_snapshot_is_corrupt(encoded):
     with pytest.raises(SnapshotCorrupt):
         decode_snapshot(encoded)

@@ -2,7 +2,7 @@ import random
 
 import pytest
 
-from gossip import LocalMisuse, PeerName, Reason, Target, TargetPhase
+from gossip import LocalMisuse, Reason, Target, TargetPhase
 from gossip.backoff import BACKOFF_LONGEST_S
 from gossip.targets import LOST_DIALS_PER_SECOND, REDIRECTED_S, TARGETS_MAX, TargetTable
 from tests.unit.gossip.transcript import NAMES, FixedRandom
@@ -11,21 +11,21 @@ ONE, TWO = Target("one:1"), Target("two:2")
 BOB = NAMES["bob"]
 
 
-def table(*targets: Target) -> TargetTable:
+def table(*targets):
     it = TargetTable(FixedRandom(), may_rest=True)
     it.connect(targets, replace=False, now=0.0)
     return it
 
 
-def start(it: TargetTable, now: float, *linked: PeerName, room: int = 10) -> list[Target]:
+def start(it, now, *linked, room=10):
     return it.start_due(linked.__contains__, lambda _: False, room, now)
 
 
-def phases(it: TargetTable) -> list[TargetPhase]:
+def phases(it):
     return [view.phase for view in it.views()]
 
 
-def test_target_has_one_dial_at_a_time() -> None:
+def test_target_has_one_dial_at_a_time():
     it = table(ONE)
     assert it.deadline() == 0.0
     assert start(it, 0.0) == [ONE]
@@ -33,7 +33,7 @@ def test_target_has_one_dial_at_a_time() -> None:
     assert it.deadline() is None
 
 
-def test_failed_target_waits_with_a_reason() -> None:
+def test_failed_target_waits_with_a_reason():
     it = table(ONE)
     start(it, 0.0)
     assert it.failed(ONE, Reason("refused"), 1.0)
@@ -48,7 +48,7 @@ def test_failed_target_waits_with_a_reason() -> None:
     assert start(it, 1.5) == [ONE]
 
 
-def test_connect_ends_the_backoff() -> None:
+def test_connect_ends_the_backoff():
     it = table(ONE, TWO)
     start(it, 0.0)
     it.failed(ONE, Reason("refused"), 1.0)
@@ -58,13 +58,13 @@ def test_connect_ends_the_backoff() -> None:
     assert phases(it) == [TargetPhase.DIALLING, TargetPhase.LINKED]
 
 
-def test_replace_removes_other_targets() -> None:
+def test_replace_removes_other_targets():
     it = table(ONE, TWO)
     assert it.connect((TWO,), replace=True, now=1.0)
     assert it.names() == (TWO,)
 
 
-def test_results_of_removed_targets_are_ignored() -> None:
+def test_results_of_removed_targets_are_ignored():
     it = table(ONE, TWO)
     start(it, 0.0)
     assert it.forget((ONE,))
@@ -74,7 +74,7 @@ def test_results_of_removed_targets_are_ignored() -> None:
     assert it.names() == (TWO,)
 
 
-def test_targets_of_a_linked_peer_are_not_dialled() -> None:
+def test_targets_of_a_linked_peer_are_not_dialled():
     it = table(ONE, TWO)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
@@ -86,7 +86,7 @@ def test_targets_of_a_linked_peer_are_not_dialled() -> None:
     assert it.deadline() is None
 
 
-def test_due_target_of_a_linked_peer_is_not_dialled() -> None:
+def test_due_target_of_a_linked_peer_is_not_dialled():
     it = table(ONE)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
@@ -95,7 +95,7 @@ def test_due_target_of_a_linked_peer_is_not_dialled() -> None:
     assert phases(it) == [TargetPhase.LINKED]
 
 
-def test_redirecting_target_waits_while_others_are_dialled() -> None:
+def test_redirecting_target_waits_while_others_are_dialled():
     it = table(ONE)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
@@ -104,7 +104,7 @@ def test_redirecting_target_waits_while_others_are_dialled() -> None:
     assert it.deadline() == 1.0 + REDIRECTED_S
 
 
-def test_redirecting_target_is_due_when_the_others_have_failed() -> None:
+def test_redirecting_target_is_due_when_the_others_have_failed():
     it = table(ONE, TWO)
     start(it, 0.0)
     it.found(ONE, BOB, ourselves=False)
@@ -116,8 +116,8 @@ def test_redirecting_target_is_due_when_the_others_have_failed() -> None:
     assert ONE in start(it, 2.0)
 
 
-def test_unreachable_target_is_dialled_after_a_random_time() -> None:
-    def due_after(seed: int, mesh_size: int) -> float:
+def test_unreachable_target_is_dialled_after_a_random_time():
+    def due_after(seed, mesh_size):
         it = TargetTable(random.Random(seed), may_rest=True)
         it.connect((ONE,), replace=True, now=0.0)
         start(it, 0.0)
@@ -138,7 +138,7 @@ def test_unreachable_target_is_dialled_after_a_random_time() -> None:
     assert max(due_after(seed, 1000) for seed in range(50)) <= BACKOFF_LONGEST_S
 
 
-def test_target_that_leads_to_ourselves_is_not_dialled() -> None:
+def test_target_that_leads_to_ourselves_is_not_dialled():
     it = table(ONE)
     start(it, 0.0)
     assert it.found(ONE, NAMES["me"], ourselves=True)
@@ -147,13 +147,13 @@ def test_target_that_leads_to_ourselves_is_not_dialled() -> None:
     assert start(it, 9.0) == [ONE]
 
 
-def test_target_waits_without_room() -> None:
+def test_target_waits_without_room():
     it = table(ONE, TWO)
     assert start(it, 0.0, room=1) == [ONE]
     assert it.views()[1].reason == Reason("other targets are dialled first")
 
 
-def test_targets_are_limited() -> None:
+def test_targets_are_limited():
     with pytest.raises(LocalMisuse):
         table(*(Target(f"h:{port}") for port in range(TARGETS_MAX + 1)))
     full = table(*(Target(f"h:{port}") for port in range(TARGETS_MAX)))

@@ -6,7 +6,7 @@ from gossip.topology import Edges, Route, RoutingTable, Topology
 A, B, C, D = (PeerName(letter) for letter in "abcd")
 
 
-def graph(*edges: str) -> Topology:
+def graph(*edges):
     topology = Topology()
     for peer in sorted(set("".join(edges))):
         neighbours = tuple(PeerName((set(edge) - {peer}).pop()) for edge in edges if peer in edge)
@@ -14,14 +14,14 @@ def graph(*edges: str) -> Topology:
     return topology
 
 
-def routes(topology: Topology, start: PeerName, *avoided: PeerName) -> dict[PeerName, Route]:
+def routes(topology, start, *avoided):
     """Return all routes of a new search."""
     table = RoutingTable(topology, start)
     table.search(avoided)
     return {peer: route for peer in table.reached() if (route := table.route(peer)) is not None}
 
 
-def test_link_counts_only_if_both_ends_name_it() -> None:
+def test_link_counts_only_if_both_ends_name_it():
     topology = Topology()
     assert topology.set_links(A, (B, C)) == Edges([], [])
     assert topology.set_links(B, (A,)) == Edges([A], [])
@@ -31,7 +31,7 @@ def test_link_counts_only_if_both_ends_name_it() -> None:
     assert routes(topology, A) == {A: Route(0, None)}
 
 
-def test_route_is_the_shortest() -> None:
+def test_route_is_the_shortest():
     topology = Topology()
     for peer, neighbours in {A: (B, C), B: (A, C, D), C: (A, B), D: (B,)}.items():
         topology.set_links(peer, neighbours)
@@ -39,20 +39,20 @@ def test_route_is_the_shortest() -> None:
     assert routes(topology, D)[C] == Route(2, B)
 
 
-def test_repeated_links_change_nothing() -> None:
+def test_repeated_links_change_nothing():
     topology = Topology()
     topology.set_links(A, (B,))
     topology.set_links(B, (A,))
     assert topology.set_links(A, (B,)) == Edges([], [])
 
 
-def test_link_to_itself_is_ignored() -> None:
+def test_link_to_itself_is_ignored():
     topology = Topology()
     assert topology.set_links(A, (A,)) == Edges([], [])
     assert routes(topology, A) == {A: Route(0, None)}
 
 
-def test_updated_routes_are_as_short_as_searched_ones() -> None:
+def test_updated_routes_are_as_short_as_searched_ones():
     rng = random.Random(1)
     peers = [PeerName(f"p{number}") for number in range(14)]
     topology = Topology()
@@ -74,7 +74,7 @@ def test_updated_routes_are_as_short_as_searched_ones() -> None:
             assert to == peers[0] or kept.next_hop in topology.neighbours(peers[0])
 
 
-def test_avoided_links_are_used_only_if_necessary() -> None:
+def test_avoided_links_are_used_only_if_necessary():
     topology = graph("ab", "ac", "bc", "cd", "ae")
     plain = routes(topology, PeerName("a"))
     assert (plain[PeerName("b")].hops, plain[PeerName("e")].hops) == (1, 1)
@@ -84,7 +84,7 @@ def test_avoided_links_are_used_only_if_necessary() -> None:
     assert sorted(around) == sorted(plain)
 
 
-def test_has_other_route() -> None:
+def test_has_other_route():
     topology = graph("ab", "bc", "ca", "cd")
     assert topology.has_other_route(PeerName("a"), PeerName("b"))
     assert not topology.has_other_route(PeerName("c"), PeerName("d"))

@@ -1,6 +1,6 @@
 """Peers that may be invented give way to others: at links, dials and in the snapshot."""
 
-from gossip import UNPROVEN, LinkId, LinkOpened, NameOwners, PeerName, wire
+from gossip import UNPROVEN, LinkId, LinkOpened, NameOwners, wire
 from gossip.document import write_document
 from gossip.link import LINKS_MAX
 from gossip.link_trimmer import UNPROVEN_AGE_S
@@ -12,18 +12,18 @@ from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 GHOSTS = [FakeSigner(f"ghost {number}") for number in range(200)]
 
 
-def among_ghosts(*, discovery: bool = True) -> Conversation:
+def among_ghosts(*, discovery=True):
     conversation = Conversation(discovery=discovery)
     lineages = {ghost.name: (UNPROVEN, NAMES["eve"], ghost.name) for ghost in GHOSTS}
     conversation.feed(NameOwners(frozenset({*lineages, *NAMES.values()}), lineages))
     return conversation
 
 
-def linked(conversation: Conversation) -> list[PeerName]:
+def linked(conversation):
     return [link.peer for link in conversation.mesh.links()]
 
 
-def test_old_link_to_an_unproven_peer_gives_way_to_a_new_link() -> None:
+def test_old_link_to_an_unproven_peer_gives_way_to_a_new_link():
     conversation = among_ghosts(discovery=False)
     numbers = range(10, 10 + LINKS_MAX)
     for number in numbers:
@@ -39,7 +39,7 @@ def test_old_link_to_an_unproven_peer_gives_way_to_a_new_link() -> None:
     assert NAMES["ann"] in linked(conversation) and len(linked(conversation)) == LINKS_MAX
 
 
-def test_proven_peer_is_dialled_before_a_crowd_of_unproven_ones() -> None:
+def test_proven_peer_is_dialled_before_a_crowd_of_unproven_ones():
     conversation = among_ghosts()
     crowd = [seal(ghost, 1, 1, RecordBody(b"ghost%d:1" % number, ())) for number, ghost in enumerate(GHOSTS)]
     conversation.meet(1, "bob", *crowd, record("dan", 1, 1, summary=b"dan:1"))
@@ -47,7 +47,7 @@ def test_proven_peer_is_dialled_before_a_crowd_of_unproven_ones() -> None:
     assert "<< dial dan:1" in conversation.page()
 
 
-def test_snapshot_has_no_document_of_an_unproven_peer() -> None:
+def test_snapshot_has_no_document_of_an_unproven_peer():
     conversation = among_ghosts()
     conversation.meet(1, "bob", features=wire.FEATURES)
     documents = tuple(write_document(signer, 1, 1, b"pods") for signer in (GHOSTS[0], SIGNERS["bob"]))

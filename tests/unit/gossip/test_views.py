@@ -3,7 +3,7 @@ from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX, RecordBody, seal
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 
 
-def test_path_reports_of_other_peers_are_visible() -> None:
+def test_path_reports_of_other_peers_are_visible():
     reports = (PathReport(NAMES["cat"], NAMES["ann"], "no answer for 12 s"), PathReport(NAMES["eve"], None, "no route"))
     conversation = Conversation()
     conversation.meet(1, "bob", seal(SIGNERS["bob"], 1, 1, RecordBody(b"", (NAMES["me"],), reports)))
@@ -12,7 +12,7 @@ def test_path_reports_of_other_peers_are_visible() -> None:
     assert bob.reports == reports
 
 
-def test_path_reports_are_limited_and_published_once() -> None:
+def test_path_reports_are_limited_and_published_once():
     reports = (PathReport(NAMES["cat"], None, "x" * REPORT_CHARACTERS_MAX),) * (REPORTS_MAX + 5)
     conversation = Conversation()
     conversation.pass_time(1.0)
@@ -27,7 +27,7 @@ def test_path_reports_are_limited_and_published_once() -> None:
     assert conversation.mesh.peers()[0].reports == ()
 
 
-def test_dial_failure_is_shown_until_the_next_record() -> None:
+def test_dial_failure_is_shown_until_the_next_record():
     conversation = Conversation()
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1, summary=b"dan:1"))
     conversation.pass_time(0.1)
@@ -41,7 +41,7 @@ def test_dial_failure_is_shown_until_the_next_record() -> None:
     assert dan.dial_failure is None
 
 
-def test_linked_peer_without_a_record_is_shown() -> None:
+def test_linked_peer_without_a_record_is_shown():
     conversation = Conversation()
     conversation.meet(1, "bob")
     view = conversation.mesh.peer(NAMES["bob"])

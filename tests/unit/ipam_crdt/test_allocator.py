@@ -13,13 +13,13 @@ from tests.unit.ipam_crdt import peers
 from tests.unit.ipam_crdt.peers import ALONE, ANNE, BERT, FAR, UNIVERSE, allocator, answers, tell
 
 
-def snapshot_of_a_founder() -> bytes:
+def snapshot_of_a_founder():
     kept = tell(allocator(ANNE, ALONE), Allocate("pod", FAR))[0]
     assert isinstance(kept, Persist)
     return kept.snapshot
 
 
-def test_new_ring_is_persisted_before_it_is_published() -> None:
+def test_new_ring_is_persisted_before_it_is_published():
     anne = allocator(ANNE, ALONE)
     assert [type(output) for output in anne.outputs()] == [
         Persist,
@@ -30,7 +30,7 @@ def test_new_ring_is_persisted_before_it_is_published() -> None:
     assert anne.ready and anne.owned(ANNE) == (UNIVERSE,)
 
 
-def test_joining_peer_creates_no_ring() -> None:
+def test_joining_peer_creates_no_ring():
     bert = allocator(BERT)
     assert (bert.outputs(), bert.ready, bert.ring_id) == ([], False, None)
     assert tell(bert, Allocate("pod", 5.0)) == [] and bert.deadline() == 5.0
@@ -39,7 +39,7 @@ def test_joining_peer_creates_no_ring() -> None:
     assert bert.deadline() is None
 
 
-def test_address_is_persisted_before_the_answer_and_survives_restart() -> None:
+def test_address_is_persisted_before_the_answer_and_survives_restart():
     anne = allocator(ANNE, ALONE)
     anne.outputs()
     kept, answer = tell(anne, Allocate("pod", FAR))
@@ -49,7 +49,7 @@ def test_address_is_persisted_before_the_answer_and_survives_restart() -> None:
     assert [type(output) for output in again.outputs()] == [Publish]
 
 
-def test_repeated_request_gets_the_same_address_until_release() -> None:
+def test_repeated_request_gets_the_same_address_until_release():
     anne = allocator(ANNE, ALONE)
     first, second = answers(tell(anne, Allocate("pod", FAR), Allocate("pod", FAR)))
     assert first == second
@@ -57,7 +57,7 @@ def test_repeated_request_gets_the_same_address_until_release() -> None:
     assert anne.allocations() == {} and answers(tell(anne, Allocate("pod", FAR))) != [first]
 
 
-def test_unusable_owner_universe_or_subnet_is_rejected() -> None:
+def test_unusable_owner_universe_or_subnet_is_rejected():
     for owner, universe in (
         (ipam_crdt.Owner(""), UNIVERSE),
         (ipam_crdt.Owner("\n"), UNIVERSE),
@@ -70,7 +70,7 @@ def test_unusable_owner_universe_or_subnet_is_rejected() -> None:
             allocator(ANNE, subnet=subnet)
 
 
-def test_unusable_snapshot_is_rejected() -> None:
+def test_unusable_snapshot_is_rejected():
     snapshot = snapshot_of_a_founder()
     with pytest.raises(ipam_crdt.SnapshotForeign):
         allocator(BERT, snapshot=snapshot)
@@ -80,13 +80,13 @@ def test_unusable_snapshot_is_rejected() -> None:
         allocator(ANNE, snapshot=snapshot[:-1])
 
 
-def test_changed_subnet_keeps_addresses_in_use() -> None:
+def test_changed_subnet_keeps_addresses_in_use():
     again = allocator(ANNE, snapshot=snapshot_of_a_founder(), subnet=IPv4Network("10.0.0.64/26"))
     assert again.check() == [] and again.allocations() == {"pod": IPv4Address("10.0.0.1")}
     assert answers(tell(again, Allocate("next", FAR))) == [ipam_crdt.Allocated("next", IPv4Address("10.0.0.66"))]
 
 
-def test_invalid_message_is_ignored_and_reported() -> None:
+def test_invalid_message_is_ignored_and_reported():
     mesh = peers.Mesh(ANNE, BERT)
     before = mesh[ANNE].state()
     for event in (
@@ -100,7 +100,7 @@ def test_invalid_message_is_ignored_and_reported() -> None:
     assert (finding.kind, finding.peers) == (Kind.INVALID_MESSAGE, (BERT,))
 
 
-def test_peer_of_another_mesh_is_reported() -> None:
+def test_peer_of_another_mesh_is_reported():
     anne, other = allocator(ANNE, ALONE), allocator(BERT, ALONE)
     (payload,) = [output.payload for output in other.outputs() if isinstance(output, Publish)]
     tell(anne, ipam_crdt.PeersReachable((BERT,)), StatementReceived(BERT, payload))

@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from ipam_crdt import Allocate, Allocator, Announce, InitialPeers, Owner, PeersReachable, Persist, RingReceived
+from ipam_crdt import Allocate, Announce, InitialPeers, PeersReachable, Persist, RingReceived
 from ipam_crdt.votes import VOTES_FORMAT, Electorate
 from tests.unit.ipam_crdt.peers import ALONE, ANNE, BERT, CARL, FAR, allocator, tell
 
@@ -12,7 +12,7 @@ THREE = Electorate.counted(3)
 NAMES = (ANNE, BERT, CARL)
 
 
-def founders(*names: Owner, electorate: Electorate = THREE) -> dict[Owner, Allocator]:
+def founders(*names, electorate=THREE):
     peers = {name: allocator(name, electorate) for name in names}
     for peer in peers.values():
         peer.outputs()
@@ -20,7 +20,7 @@ def founders(*names: Owner, electorate: Electorate = THREE) -> dict[Owner, Alloc
     return peers
 
 
-def create_ring(peers: dict[Owner, Allocator]) -> None:
+def create_ring(peers):
     """Exchange all states, and let time pass until each peer has a ring."""
     for now in count():
         for peer in peers.values():
@@ -34,7 +34,7 @@ def create_ring(peers: dict[Owner, Allocator]) -> None:
                 tell(peer, RingReceived(source, peers[source].state()), now=float(now))
 
 
-def test_votes_are_persisted_before_they_are_sent() -> None:
+def test_votes_are_persisted_before_they_are_sent():
     anne = allocator(ANNE, THREE)
     kept, told = anne.outputs()
     assert isinstance(kept, Persist) and isinstance(told, Announce)
@@ -44,7 +44,7 @@ def test_votes_are_persisted_before_they_are_sent() -> None:
 
 
 @pytest.mark.parametrize("electorate", [THREE, Electorate.addressed(2)])
-def test_initial_peers_create_one_ring_with_a_share_for_each(electorate: Electorate) -> None:
+def test_initial_peers_create_one_ring_with_a_share_for_each(electorate):
     peers = founders(*NAMES, electorate=electorate)
     for peer in peers.values():
         tell(peer, Allocate("pod", FAR))
@@ -53,27 +53,27 @@ def test_initial_peers_create_one_ring_with_a_share_for_each(electorate: Elector
     assert len({peer.allocations()["pod"] for peer in peers.values()}) == len(NAMES)
 
 
-def test_majority_creates_the_ring_without_the_rest() -> None:
+def test_majority_creates_the_ring_without_the_rest():
     peers = founders(ANNE, BERT)
     create_ring(peers)
     assert peers[ANNE].owners() == (ANNE, BERT) == peers[BERT].owners()
 
 
-def test_votes_after_the_ring_is_created_are_ignored() -> None:
+def test_votes_after_the_ring_is_created_are_ignored():
     anne, votes = allocator(ANNE, ALONE), founders(*NAMES)[BERT].state()
     anne.outputs()
     assert tell(anne, RingReceived(BERT, votes), RingReceived(BERT, VOTES_FORMAT + b"garbage")) == []
     assert anne.status().findings == () and anne.owners() == (ANNE,)
 
 
-def test_initial_peer_copies_an_existing_ring() -> None:
+def test_initial_peer_copies_an_existing_ring():
     anne, bert = founders(*NAMES)[ANNE], allocator(BERT, ALONE)
     tell(anne, RingReceived(BERT, bert.state()))
     anne.tick(2.0)
     assert anne.ring_id == bert.ring_id and anne.owned(ANNE) == ()
 
 
-def test_invalid_votes_are_reported() -> None:
+def test_invalid_votes_are_reported():
     anne = founders(*NAMES)[ANNE]
     before = anne.state()
     assert tell(anne, RingReceived(BERT, VOTES_FORMAT + b"garbage")) == [] and anne.state() == before

@@ -1,12 +1,11 @@
 """One statement causes a limited amount of work, whatever invented peers have stated before."""
 
-from collections.abc import Iterable
 from ipaddress import IPv4Network
 from unittest.mock import create_autospec
 
 import pytest
 
-from ipam_crdt import Allocator, Owner, PeersReachable, StatementReceived, Yield
+from ipam_crdt import Owner, PeersReachable, StatementReceived, Yield
 from ipam_crdt import allocator as module
 from ipam_crdt.block import Block
 from ipam_crdt.postponed import BURST_BYTES
@@ -23,22 +22,20 @@ LIAR, GHOSTS = Owner("liar"), [Owner(f"ghost{number}") for number in range(200)]
 
 
 @pytest.fixture
-def anne() -> Allocator:
+def anne():
     peer = allocator(ANNE, ALONE, universe=UNIVERSE)
     peer.receive(PeersReachable((LIAR,)), 0.0)
     peer.receive(Yield(UPPER.network(), LIAR), 0.0)
     return peer
 
 
-def state(
-    peer: Allocator, source: Owner, entries: Iterable[tuple[Block, Owner]], *, step: int = 1, has_left: bool = False
-) -> None:
+def state(peer, source, entries, *, step=1, has_left=False):
     blocks = OwnershipMap((block, Ownership(UNIX + step, owner)) for block, owner in entries)
     statement = Statement(peer.ring_id or b"", blocks, UNIX, LEASE_S, (ANNE,), (source,) * has_left)
     peer.receive(StatementReceived(source, encode_statement(statement)), 0.0)
 
 
-def test_many_blocks_pass_through_many_peers_in_steps(anne: Allocator) -> None:
+def test_many_blocks_pass_through_many_peers_in_steps(anne):
     for step, ghost in enumerate(GHOSTS[:9]):
         state(anne, ghost, [(UPPER, GHOSTS[step + 1])], step=step + 2)
     state(anne, LIAR, ((block, GHOSTS[0]) for block in SINGLES))
@@ -48,12 +45,12 @@ def test_many_blocks_pass_through_many_peers_in_steps(anne: Allocator) -> None:
     assert len(anne.owned(GHOSTS[9])) == len(SINGLES)
 
 
-def test_long_statements_are_read_again_at_a_limited_rate(anne: Allocator, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_statements_are_read_again_at_a_limited_rate(anne, monkeypatch):
     for ghost in GHOSTS:
         state(anne, ghost, ((block, ghost) for block in SINGLES[:200]), step=-9)
-    read: list[int] = []
+    read = []
 
-    def decode(payload: bytes, universe: Block) -> Statement:
+    def decode(payload, universe):
         read.append(len(payload))
         return decode_statement(payload, universe)
 
@@ -67,13 +64,13 @@ def test_long_statements_are_read_again_at_a_limited_rate(anne: Allocator, monke
     assert len(read) == 1 + len(GHOSTS)
 
 
-def test_all_statements_together_keep_a_limited_number_of_blocks(anne: Allocator) -> None:
+def test_all_statements_together_keep_a_limited_number_of_blocks(anne):
     for ghost in GHOSTS:
         state(anne, ghost, ((block, ghost) for block in SINGLES[:40]))
     assert sum(len(statement.blocks) for _, statement in anne._statements) <= ALL_DISPUTED_MAX + len(GHOSTS)
 
 
-def test_peers_that_leave_cause_one_early_review(anne: Allocator, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peers_that_leave_cause_one_early_review(anne, monkeypatch):
     state(anne, LIAR, zip(SINGLES, GHOSTS, strict=False))
     review = create_autospec(Reclaim.review, side_effect=Reclaim.review)
     monkeypatch.setattr(Reclaim, "review", review)
@@ -82,7 +79,7 @@ def test_peers_that_leave_cause_one_early_review(anne: Allocator, monkeypatch: p
     assert review.call_count == 1
 
 
-def test_flood_of_blocks_from_a_peer_that_we_have_asked_displaces_none_of_ours(anne: Allocator) -> None:
+def test_flood_of_blocks_from_a_peer_that_we_have_asked_displaces_none_of_ours(anne):
     before = anne.usable()
     anne._state.note_request(LIAR, UNIX)
     state(anne, LIAR, ((Block(UPPER.start + 2 * number, 32), ANNE) for number in range(512)))

@@ -1,11 +1,9 @@
 """A wrong wall clock writes nothing that lasts, and what release 0.1.0 wrote under one is repaired."""
 
-from ipaddress import IPv4Network
-
 import pytest
 from msgspec.structs import replace
 
-from ipam_crdt import Allocate, ClockChanged, Gone, Leave, Owner, StatementReceived
+from ipam_crdt import Allocate, ClockChanged, Gone, Leave, StatementReceived
 from ipam_crdt.block import Block
 from ipam_crdt.reclaim import HOLD_S_MAX, REDATE_AFTER_S, REVIEW_S
 from ipam_crdt.ring import Ownership
@@ -17,12 +15,12 @@ DAY_S, YEAR_S = 86_400, 365 * 86_400
 ERRORS_S = [5 * 3_600, 3 * DAY_S, YEAR_S, -5 * 3_600, -YEAR_S]
 
 
-def set_clock(mesh: Mesh, name: Owner, error_s: int) -> None:
+def set_clock(mesh, name, error_s):
     mesh.clock_errors_s[name] = error_s
     mesh.tell(name, ClockChanged(UNIX + error_s))
 
 
-def latest_date(mesh: Mesh) -> int:
+def latest_date(mesh):
     statements = [decode_statement(payload, ALL) for payload in mesh.statements.values()]
     return max(max([it.written_at, *(ownership.version for _, ownership in it.blocks)]) for it in statements)
 
@@ -30,7 +28,7 @@ def latest_date(mesh: Mesh) -> int:
 @pytest.mark.parametrize("error_s", ERRORS_S)
 @pytest.mark.parametrize("wrong", [ANNE, BERT, CARL])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_blocks_move_whichever_clock_is_wrong(wrong: Owner, error_s: int, *, restarts: bool) -> None:
+def test_blocks_move_whichever_clock_is_wrong(wrong, error_s, *, restarts):
     mesh = Mesh(ANNE, BERT, CARL)
     set_clock(mesh, wrong, error_s)
     if restarts:
@@ -46,7 +44,7 @@ def test_blocks_move_whichever_clock_is_wrong(wrong: Owner, error_s: int, *, res
 
 @pytest.mark.parametrize("error_s", [3 * DAY_S, -3 * DAY_S])
 @pytest.mark.parametrize("others", [(BERT,), (BERT, CARL)])
-def test_all_peers_name_the_wrong_clock_until_it_is_corrected(error_s: int, others: tuple[Owner, ...]) -> None:
+def test_all_peers_name_the_wrong_clock_until_it_is_corrected(error_s, others):
     mesh, differs = Mesh(ANNE, *others), f"about 3 days {'ahead of' if error_s > 0 else 'behind'}"
     mesh.wait(REVIEW_S)
     set_clock(mesh, ANNE, error_s)
@@ -60,7 +58,7 @@ def test_all_peers_name_the_wrong_clock_until_it_is_corrected(error_s: int, othe
     assert not any(peer.status().findings for peer in mesh.peers.values())
 
 
-def test_fast_clock_takes_no_peer_for_silent() -> None:
+def test_fast_clock_takes_no_peer_for_silent():
     mesh = Mesh(ANNE, BERT, CARL)
     network = mesh.give_space(BERT)
     mesh.wait(2 * LEASE_S)
@@ -72,7 +70,7 @@ def test_fast_clock_takes_no_peer_for_silent() -> None:
     assert mesh.owners(network) == {BERT} and DORA not in mesh.owners(UNIVERSE)
 
 
-def test_peer_whose_clock_was_always_fast_reclaims_nothing_early() -> None:
+def test_peer_whose_clock_was_always_fast_reclaims_nothing_early():
     mesh = Mesh(ANNE, clock_errors_s={ANNE: 5 * 3_600})
     for name in (BERT, CARL):
         mesh.start(name)
@@ -85,7 +83,7 @@ def test_peer_whose_clock_was_always_fast_reclaims_nothing_early() -> None:
     assert "the clock of anne is about 5 hours ahead" in mesh[CARL].status().findings[0].sentence
 
 
-def test_suspended_peer_listens_before_it_uses_its_blocks_again() -> None:
+def test_suspended_peer_listens_before_it_uses_its_blocks_again():
     mesh = Mesh(ANNE, BERT)
     mesh.give_space(BERT)
     for name in (ANNE, BERT):
@@ -95,7 +93,7 @@ def test_suspended_peer_listens_before_it_uses_its_blocks_again() -> None:
     assert mesh[BERT].usable() and latest_date(mesh) >= UNIX + 3 * LEASE_S
 
 
-def test_blocks_are_used_after_all_clocks_were_fast_together() -> None:
+def test_blocks_are_used_after_all_clocks_were_fast_together():
     mesh = Mesh(ANNE, BERT, CARL)
     for error_s in (YEAR_S, 0):
         for name in mesh.peers:
@@ -108,7 +106,7 @@ def test_blocks_are_used_after_all_clocks_were_fast_together() -> None:
     assert mesh.owners(UNIVERSE) == {ANNE}
 
 
-def give_under_a_fast_clock(mesh: Mesh, donor: Owner, to: Owner) -> IPv4Network:
+def give_under_a_fast_clock(mesh, donor, to):
     """As release 0.1.0 did."""
     state, block = mesh[donor]._state, Block.of(mesh[donor].usable()[-1]).halves()[1]
     state.apply(state.transfer(block, to, UNIX + YEAR_S), UNIX)
@@ -116,7 +114,7 @@ def give_under_a_fast_clock(mesh: Mesh, donor: Owner, to: Owner) -> IPv4Network:
     return block.network()
 
 
-def test_transfer_from_the_future_is_reported_and_then_repeated() -> None:
+def test_transfer_from_the_future_is_reported_and_then_repeated():
     mesh = Mesh(ANNE, BERT, CARL)
     mesh.wait(REVIEW_S + 1)
     network = give_under_a_fast_clock(mesh, ANNE, BERT)
@@ -133,7 +131,7 @@ def test_transfer_from_the_future_is_reported_and_then_repeated() -> None:
     assert mesh.owners(UNIVERSE) == {ANNE}
 
 
-def test_repeated_transfer_is_used_as_soon_as_the_receiver_asks_that_donor() -> None:
+def test_repeated_transfer_is_used_as_soon_as_the_receiver_asks_that_donor():
     mesh = Mesh(ANNE, BERT, CARL)
     mesh.give_space(CARL)
     network = give_under_a_fast_clock(mesh, CARL, BERT)
@@ -144,7 +142,7 @@ def test_repeated_transfer_is_used_as_soon_as_the_receiver_asks_that_donor() -> 
     assert any(network.subnet_of(usable) for usable in mesh[BERT].usable())
 
 
-def test_own_statement_from_the_future_does_not_stop_renewals() -> None:
+def test_own_statement_from_the_future_does_not_stop_renewals():
     mesh = Mesh(ANNE, BERT)
     old = replace(decode_statement(mesh.statements[ANNE], ALL), written_at=UNIX + YEAR_S, clock=None)
     mesh[ANNE]._state.written_at = old.written_at
@@ -153,7 +151,7 @@ def test_own_statement_from_the_future_does_not_stop_renewals() -> None:
     assert decode_statement(mesh.statements[ANNE], ALL).written_at in range(UNIX + LEASE_S // 2, UNIX + 2 * LEASE_S)
 
 
-def test_block_that_was_reclaimed_under_a_fast_clock_is_not_held_for_a_year() -> None:
+def test_block_that_was_reclaimed_under_a_fast_clock_is_not_held_for_a_year():
     mesh = Mesh(ANNE, BERT)
     mesh[ANNE]._state.set_reclaimed({ALL.halves()[1]: (CARL, UNIX + YEAR_S)})
     mesh.wait(HOLD_S_MAX)

@@ -19,7 +19,7 @@ SMALL = [Block(UNIVERSE.start + 256 * number, 24) for number in range(4_096)]
 LIAR = Owner("liar")
 
 
-def ring_with(*ways: tuple[Owner, ...]) -> Ring:
+def ring_with(*ways):
     """Anne has created it. For each way, one block has passed through these peers."""
     ring = Ring.create(bytes(16), UNIVERSE, (ANNE,))
     for block, way in zip(SMALL, ways, strict=False):
@@ -28,23 +28,23 @@ def ring_with(*ways: tuple[Owner, ...]) -> Ring:
     return ring
 
 
-def test_donors_are_the_former_owners_until_a_block_returns() -> None:
+def test_donors_are_the_former_owners_until_a_block_returns():
     donors = ring_with((BERT,), (BERT, CARL), (BERT, LIAR, CARL, BERT, DORA)).donors_by_owner()
     assert donors == {ANNE: (), BERT: (ANNE,), CARL: (ANNE, BERT), DORA: (ANNE, BERT)}
 
 
-def test_unwanted_block_does_not_put_a_peer_into_the_group_of_a_liar() -> None:
+def test_unwanted_block_does_not_put_a_peer_into_the_group_of_a_liar():
     ring = ring_with((LIAR, CARL), (BERT, CARL), (LIAR, Owner("ghost1")), (LIAR, Owner("ghost2")))
     assert ring.donors_by_owner()[CARL] == (ANNE, BERT)
 
 
-def test_liar_that_owns_nothing_cannot_hide_behind_a_chain() -> None:
+def test_liar_that_owns_nothing_cannot_hide_behind_a_chain():
     chain = [Owner(f"ghost{number}") for number in range(3 * DONORS_MAX)]
     donors = ring_with((LIAR, *chain)).donors_by_owner()[chain[-1]]
     assert donors[:2] == (ANNE, LIAR) and len(donors) == DONORS_MAX
 
 
-def test_donors_reach_a_new_peer_and_survive_a_restart() -> None:
+def test_donors_reach_a_new_peer_and_survive_a_restart():
     mesh = Mesh(ANNE, BERT)
     mesh.give_space(BERT)
     mesh.statements.clear()
@@ -54,7 +54,7 @@ def test_donors_reach_a_new_peer_and_survive_a_restart() -> None:
     assert mesh[CARL].donors() == mesh[BERT].donors() == {ANNE: (), BERT: (ANNE,)}
 
 
-def test_ring_of_the_first_release_has_the_same_fields_without_donors() -> None:
+def test_ring_of_the_first_release_has_the_same_fields_without_donors():
     ring = ring_with((BERT, CARL))
     *released, _ = msgspec.msgpack.decode(encode_ring(ring, UNIVERSE)[1:])
     old, _ = decode_ring(RING_FORMAT + msgspec.msgpack.encode(released))
@@ -65,14 +65,14 @@ def test_ring_of_the_first_release_has_the_same_fields_without_donors() -> None:
     "donors",
     [[["no name"], [SMALL[0]]], [["bert"], [[UNIVERSE.start, 32]]], [["bert"], [[0, 24]]], [["bert"], SMALL * 2]],
 )
-def test_invalid_donors_are_rejected(donors: list[object]) -> None:
+def test_invalid_donors_are_rejected(donors):
     *fields, _ = msgspec.msgpack.decode(encode_ring(ring_with(), UNIVERSE)[1:])
     with pytest.raises(RemoteViolation):
         decode_ring(RING_FORMAT + msgspec.msgpack.encode([*fields, [donors]]))
 
 
-def test_ring_with_the_most_and_longest_names_can_be_read_again() -> None:
-    def name(*numbers: int) -> Owner:
+def test_ring_with_the_most_and_longest_names_can_be_read_again():
+    def name(*numbers):
         return Owner("x".join(map(str, numbers)).ljust(OWNER_LENGTH_MAX, "y"))
 
     ownerships = [(block, Ownership(2**39, name(number))) for number, block in enumerate(SMALL)]
@@ -82,7 +82,7 @@ def test_ring_with_the_most_and_longest_names_can_be_read_again() -> None:
     assert len(payload) < PAYLOAD_BYTES_MAX / 2 and ring is not None and {*ring.donors_by_owner().values()} == {(LIAR,)}
 
 
-def test_invented_peers_divide_the_share_of_their_group() -> None:
+def test_invented_peers_divide_the_share_of_their_group():
     ghosts = [Owner(f"ghost{number}") for number in range(100)]
     state = AllocatorState(ANNE, UNIVERSE, UNIVERSE, lease_s=1_000)
     state.set_ring(ring_with((BERT,), *((LIAR, ghost) for ghost in ghosts)))

@@ -8,61 +8,61 @@ from ipam_crdt.types import Owner
 from ipam_crdt.votes import JOINING, Electorate, Vote
 
 
-def counted(name: str, number: int = 3) -> Vote:
+def counted(name, number=3):
     return Vote(Owner(name), 1, Electorate.counted(number), (Owner(name),))
 
 
-def addressed(name: str, known: str, targets: int = 2) -> Vote:
+def addressed(name, known, targets=2):
     """A peer that was given this number of addresses, and has found peers with these one-letter names there."""
     names = {Owner(name), *(Owner(letter) for letter in known)}
     return Vote(Owner(name), 1, Electorate.addressed(targets), tuple(sorted(names)))
 
 
-def counting(*votes: Vote) -> str:
+def counting(*votes):
     """The names of the peers whose votes count for the first one."""
     return "".join(sorted(vote.name for vote in voters(votes[0], votes)))
 
 
-def sentence(*votes: Vote, reachable: str = "") -> str:
+def sentence(*votes, reachable=""):
     """The explanation of the first peer."""
     reason = explain(votes[0], votes, [Owner(letter) for letter in reachable], str)
     return f"{reason.sentence}; {reason.remedy}"
 
 
-def test_by_count_peers_with_the_same_number_count() -> None:
+def test_by_count_peers_with_the_same_number_count():
     assert counting(counted("a"), counted("b"), counted("c", 4), addressed("d", "a")) == "ab"
 
 
-def test_by_count_no_vote_counts_if_there_is_one_peer_too_many() -> None:
+def test_by_count_no_vote_counts_if_there_is_one_peer_too_many():
     assert counting(*(counted(name) for name in "abcd")) == ""
 
 
-def test_by_addresses_peers_that_name_each_other_count() -> None:
+def test_by_addresses_peers_that_name_each_other_count():
     assert counting(addressed("a", "bc"), addressed("b", "a"), addressed("c", "b")) == "ab"
     assert counting(addressed("a", "b"), addressed("b", "a"), addressed("c", "ab")) == "ab"
 
 
-def test_by_addresses_peers_with_another_number_do_not_count() -> None:
+def test_by_addresses_peers_with_another_number_do_not_count():
     assert counting(addressed("a", "bc"), addressed("b", "a", 1), addressed("c", "a")) == "ac"
 
 
-def test_by_addresses_peers_by_count_do_not_count() -> None:
+def test_by_addresses_peers_by_count_do_not_count():
     assert counting(addressed("a", "bc"), counted("b"), addressed("c", "a")) == "ac"
 
 
-def test_by_addresses_no_vote_counts_if_there_is_one_peer_too_many() -> None:
+def test_by_addresses_no_vote_counts_if_there_is_one_peer_too_many():
     assert counting(addressed("a", "bcd"), addressed("b", "a")) == ""
 
 
-def test_no_vote_counts_if_a_named_peer_names_one_too_many() -> None:
+def test_no_vote_counts_if_a_named_peer_names_one_too_many():
     assert counting(addressed("a", "bc"), addressed("b", "a"), addressed("c", "ad")) == ""
 
 
-def test_unnamed_peer_cannot_invalidate_votes() -> None:
+def test_unnamed_peer_cannot_invalidate_votes():
     assert counting(addressed("a", "bc"), addressed("b", "a"), addressed("e", "ab")) == "ab"
 
 
-def test_vote_of_a_joining_peer_does_not_count() -> None:
+def test_vote_of_a_joining_peer_does_not_count():
     joiner = replace(counted("a"), electorate=JOINING)
     assert counting(joiner, counted("b")) == ""
     assert counting(counted("b"), joiner) == "b"
@@ -103,14 +103,14 @@ def test_vote_of_a_joining_peer_does_not_count() -> None:
         ([counted("a"), counted("b")], "b", "the initial peers are creating the mesh"),
     ],
 )
-def test_explanation_names_cause_and_remedy(votes: list[Vote], reachable: str, told: str) -> None:
+def test_explanation_names_cause_and_remedy(votes, reachable, told):
     assert sentence(*votes, reachable=reachable).startswith(told)
 
 
-def test_by_count_a_peer_with_addresses_is_no_mismatch() -> None:
+def test_by_count_a_peer_with_addresses_is_no_mismatch():
     assert sentence(counted("a"), addressed("b", "a")).startswith("waiting for 1 more")
 
 
-def test_long_list_of_names_is_cut() -> None:
+def test_long_list_of_names_is_cut():
     votes = [counted(f"peer{index}", 30) for index in range(NAMES_SHOWN_MAX + 2)]
     assert "peer7 and 2 more" in sentence(*votes)

@@ -6,9 +6,9 @@ from ipam_crdt.interval_set import IntervalSet
 CHANGES = st.lists(st.tuples(st.booleans(), st.integers(0, 30), st.integers(1, 8)), max_size=20)
 
 
-def applied(changes: list[tuple[bool, int, int]]) -> tuple[IntervalSet, set[int]]:
+def applied(changes):
     intervals = IntervalSet()
-    model: set[int] = set()
+    model = set()
     for is_added, start, size in changes:
         if is_added:
             intervals.add(start, start + size)
@@ -21,7 +21,7 @@ def applied(changes: list[tuple[bool, int, int]]) -> tuple[IntervalSet, set[int]
 
 
 @given(CHANGES)
-def test_interval_set_equals_a_set(changes: list[tuple[bool, int, int]]) -> None:
+def test_interval_set_equals_a_set(changes):
     intervals, model = applied(changes)
     assert {number for start, end in intervals for number in range(start, end)} == model
     assert [number for number in range(40) if number in intervals] == sorted(model)
@@ -29,9 +29,7 @@ def test_interval_set_equals_a_set(changes: list[tuple[bool, int, int]]) -> None
 
 
 @given(CHANGES, CHANGES)
-def test_minus_equals_the_difference_of_sets(
-    ours: list[tuple[bool, int, int]], theirs: list[tuple[bool, int, int]]
-) -> None:
+def test_minus_equals_the_difference_of_sets(ours, theirs):
     one, one_model = applied(ours)
     other, other_model = applied(theirs)
     rest = {number for start, end in one.minus(other) for number in range(start, end)}
@@ -39,13 +37,13 @@ def test_minus_equals_the_difference_of_sets(
 
 
 @given(CHANGES)
-def test_lowest_from_returns_the_lowest_number_not_below(changes: list[tuple[bool, int, int]]) -> None:
+def test_lowest_from_returns_the_lowest_number_not_below(changes):
     intervals, model = applied(changes)
     for number in range(40):
         assert intervals.lowest_from(number) == min((one for one in model if one >= number), default=None)
 
 
-def test_check_reports_a_wrong_total() -> None:
+def test_check_reports_a_wrong_total():
     intervals = IntervalSet([(1, 3)])
     intervals.total = 5
     assert intervals.check() == ["the total is not the sum of the intervals"]

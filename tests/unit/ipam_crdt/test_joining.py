@@ -15,12 +15,12 @@ FALSE = Ring(bytes(16), ALL, [(ALL, Ownership(9, LIAR))])
 FOREIGN = Ring(bytes(range(16)), ALL, [(ALL, Ownership(1, LIAR))])
 
 
-def chosen(joining: Joining, now: float = 0.0) -> list[tuple[Block, Ownership]] | None:
+def chosen(joining, now=0.0):
     ring = joining.choose(now)
     return None if ring is None else [*ring]
 
 
-def test_most_frequent_ownership_wins_for_each_address() -> None:
+def test_most_frequent_ownership_wins_for_each_address():
     joining = Joining(4, None)
     for source, ring in ((LIAR, FALSE), (ANNE, HONEST), (BERT, HONEST), (CARL, OLDER)):
         assert joining.choose(0.0) is None
@@ -28,7 +28,7 @@ def test_most_frequent_ownership_wins_for_each_address() -> None:
     assert chosen(joining) == [*HONEST]
 
 
-def test_silent_peers_are_not_waited_for() -> None:
+def test_silent_peers_are_not_waited_for():
     joining = Joining(3, None)
     assert joining.deadline() is None
     joining.receive(ANNE, HONEST, 5.0)
@@ -36,7 +36,7 @@ def test_silent_peers_are_not_waited_for() -> None:
     assert chosen(joining, 5.0 + CHOICE_S) == [*HONEST]
 
 
-def test_rings_of_two_meshes_are_not_mixed() -> None:
+def test_rings_of_two_meshes_are_not_mixed():
     joining = Joining(3, None)
     for source, ring in ((LIAR, FOREIGN), (ANNE, HONEST), (BERT, HONEST)):
         joining.receive(source, ring, 0.0)
@@ -46,7 +46,7 @@ def test_rings_of_two_meshes_are_not_mixed() -> None:
     assert joining.choose(9.0) is None
 
 
-def test_ring_of_any_other_peer_is_ignored() -> None:
+def test_ring_of_any_other_peer_is_ignored():
     anne, bert = allocator(ANNE, ALONE), allocator(BERT)
     tell(bert, InitialPeers((Owner("another"),)), RingReceived(ANNE, anne.state()))
     bert.tick(9.0)

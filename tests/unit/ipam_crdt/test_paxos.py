@@ -18,24 +18,22 @@ DECREE = votes.Decree(bytes(range(16)), (B, C))
 OTHER = votes.Decree(bytes(16), (C,))
 
 
-def an_election(
-    owner: Owner = A, electorate: Electorate | None = THREE, snapshot: bytes | None = None, now: float = 0.0
-) -> Election:
+def an_election(owner=A, electorate=THREE, snapshot=None, now=0.0):
     return Election(owner, electorate=electorate, snapshot=snapshot, rng=Random(owner), now=now)
 
 
-def says(name: Owner, serial: int = 1, promised: Ballot = NO_BALLOT, accepted: Accepted | None = None) -> bytes:
+def says(name, serial=1, promised=NO_BALLOT, accepted=None):
     """The vote of another initial peer, by count."""
     return encode_votes([Vote(name, serial, THREE, (name,), promised, accepted)])
 
 
-def own(election: Election) -> Vote:
+def own(election):
     vote = election.vote()
     assert vote is not None and election.check() == []
     return vote
 
 
-def attempting() -> Election:
+def attempting():
     """One of three peers, which knows another one and has started ballot 1."""
     election = an_election()
     election.receive(says(B), 0.0)
@@ -45,7 +43,7 @@ def attempting() -> Election:
     return election
 
 
-def exchange(*elections: Election, now: float) -> None:
+def exchange(*elections, now):
     """Exchange votes until no peer has new ones."""
     told = True
     while told:
@@ -58,7 +56,7 @@ def exchange(*elections: Election, now: float) -> None:
                     other.receive(news, now)
 
 
-def test_single_initial_peer_decides_at_once() -> None:
+def test_single_initial_peer_decides_at_once():
     for electorate in (Electorate.counted(1), Electorate.addressed(0)):
         election = an_election(electorate=electorate)
         assert election.decision is not None and election.decision.owners == (A,)
@@ -67,7 +65,7 @@ def test_single_initial_peer_decides_at_once() -> None:
         assert again.decision == election.decision and again.take_news() is None
 
 
-def test_three_peers_agree_and_all_get_a_share() -> None:
+def test_three_peers_agree_and_all_get_a_share():
     elections = [an_election(name) for name in (A, B, C)]
     exchange(*elections, now=0.0)
     for election in elections:
@@ -81,7 +79,7 @@ def test_three_peers_agree_and_all_get_a_share() -> None:
     assert all(election.deadline() is None for election in elections)
 
 
-def test_by_addresses_names_must_be_known_both_ways() -> None:
+def test_by_addresses_names_must_be_known_both_ways():
     one, other = an_election(A, Electorate.addressed(1)), an_election(B, Electorate.addressed(1))
     for election in (one, other):
         election.set_reachable([A, B], 0.0)
@@ -93,7 +91,7 @@ def test_by_addresses_names_must_be_known_both_ways() -> None:
     assert one.deadline() is not None and other.deadline() is not None
 
 
-def test_known_names_survive_restart_but_not_another_electorate() -> None:
+def test_known_names_survive_restart_but_not_another_electorate():
     election = an_election(electorate=Electorate.addressed(2))
     election.set_known([B], 0.0)
     election.set_known([C], 0.0)
@@ -103,7 +101,7 @@ def test_known_names_survive_restart_but_not_another_electorate() -> None:
     assert own(an_election(electorate=Electorate.addressed(1), snapshot=election.state())).known == (A,)
 
 
-def test_known_names_matter_only_by_addresses() -> None:
+def test_known_names_matter_only_by_addresses():
     for electorate in (THREE, None):
         election = an_election(electorate=electorate)
         before = election.state()
@@ -111,7 +109,7 @@ def test_known_names_matter_only_by_addresses() -> None:
         assert election.state() == before
 
 
-def test_no_ballot_without_a_reachable_majority() -> None:
+def test_no_ballot_without_a_reachable_majority():
     election = an_election()
     election.set_reachable([B, C], 0.0)
     assert election.deadline() is None
@@ -124,7 +122,7 @@ def test_no_ballot_without_a_reachable_majority() -> None:
     assert own(election).promised == NO_BALLOT
 
 
-def test_new_ballot_is_greater_than_all_others() -> None:
+def test_new_ballot_is_greater_than_all_others():
     election = an_election()
     election.receive(says(B, promised=Ballot(7, C)), 0.0)
     election.set_reachable([B], 0.0)
@@ -137,7 +135,7 @@ def test_new_ballot_is_greater_than_all_others() -> None:
     assert election.take_news() == election.state()
 
 
-def test_pauses_grow_between_ballots() -> None:
+def test_pauses_grow_between_ballots():
     election = attempting()
     now, pauses = LATEST_S, []
     for number in range(1, 9):
@@ -152,7 +150,7 @@ def test_pauses_grow_between_ballots() -> None:
     assert pauses[-1] >= 16 * PAUSE_S[0]
 
 
-def test_majority_of_promises_allows_a_decree_for_reachable_peers() -> None:
+def test_majority_of_promises_allows_a_decree_for_reachable_peers():
     election = attempting()
     election.receive(says(C), 1.0)
     election.receive(says(B, 2, Ballot(1, A)), 1.0)
@@ -163,7 +161,7 @@ def test_majority_of_promises_allows_a_decree_for_reachable_peers() -> None:
     assert election.decision == accepted.decree
 
 
-def test_latest_accepted_decree_is_proposed_again() -> None:
+def test_latest_accepted_decree_is_proposed_again():
     five = Electorate.counted(5)
     election = an_election(electorate=five)
     names = [Owner(name) for name in "bcd"]
@@ -179,7 +177,7 @@ def test_latest_accepted_decree_is_proposed_again() -> None:
     assert own(election).accepted == Accepted(ballot, DECREE)
 
 
-def test_promises_of_another_ballot_do_not_count() -> None:
+def test_promises_of_another_ballot_do_not_count():
     election = attempting()
     election.receive(says(B, 2, Ballot(2, B)), 1.0)
     assert own(election).promised == Ballot(2, B), "the greater ballot is promised"
@@ -190,7 +188,7 @@ def test_promises_of_another_ballot_do_not_count() -> None:
     assert own(late).accepted is None
 
 
-def test_only_greater_ballots_of_their_own_proposers_are_promised() -> None:
+def test_only_greater_ballots_of_their_own_proposers_are_promised():
     election = an_election()
     election.receive(says(B, promised=Ballot(3, B)), 0.0)
     election.receive(says(C, promised=Ballot(2, C)), 0.0)
@@ -199,7 +197,7 @@ def test_only_greater_ballots_of_their_own_proposers_are_promised() -> None:
     assert own(election).promised == Ballot(3, C)
 
 
-def test_proposal_below_the_promise_is_not_accepted() -> None:
+def test_proposal_below_the_promise_is_not_accepted():
     election = an_election()
     election.receive(says(B, promised=Ballot(3, B)), 0.0)
     election.receive(says(C, promised=Ballot(2, C), accepted=Accepted(Ballot(2, C), OTHER)), 0.0)
@@ -211,7 +209,7 @@ def test_proposal_below_the_promise_is_not_accepted() -> None:
     assert own(election).accepted == Accepted(Ballot(3, B), DECREE), "never two decrees in one ballot"
 
 
-def test_proposal_of_a_peer_that_does_not_count_is_not_accepted() -> None:
+def test_proposal_of_a_peer_that_does_not_count_is_not_accepted():
     election = an_election()
     foreign = Vote(B, 1, Electorate.counted(4), (B,), Ballot(3, B), Accepted(Ballot(3, B), DECREE))
     election.receive(encode_votes([foreign]), 0.0)
@@ -220,7 +218,7 @@ def test_proposal_of_a_peer_that_does_not_count_is_not_accepted() -> None:
     assert "--initial-peers 4" in election.explain().sentence
 
 
-def test_decision_never_changes() -> None:
+def test_decision_never_changes():
     election = an_election()
     election.receive(says(B, promised=Ballot(3, B), accepted=Accepted(Ballot(3, B), DECREE)), 0.0)
     assert election.decision == DECREE
@@ -229,7 +227,7 @@ def test_decision_never_changes() -> None:
     assert election.deadline() is None
 
 
-def test_restart_continues_from_the_promises() -> None:
+def test_restart_continues_from_the_promises():
     election = attempting()
     again = an_election(snapshot=election.state())
     assert own(again) == own(election)
@@ -238,7 +236,7 @@ def test_restart_continues_from_the_promises() -> None:
     assert own(again).accepted_ballot == Ballot(1, A)
 
 
-def test_changed_electorate_keeps_the_promises() -> None:
+def test_changed_electorate_keeps_the_promises():
     election = attempting()
     for electorate in (Electorate.counted(5), None):
         again = an_election(electorate=electorate, snapshot=election.state())
@@ -247,7 +245,7 @@ def test_changed_electorate_keeps_the_promises() -> None:
         assert own(again).serial > own(election).serial and again.take_news() is not None
 
 
-def test_newer_vote_of_ours_is_restored() -> None:
+def test_newer_vote_of_ours_is_restored():
     old = an_election().state()
     for snapshot in (None, old):
         election = an_election(snapshot=snapshot)
@@ -259,7 +257,7 @@ def test_newer_vote_of_ours_is_restored() -> None:
         assert own(election) == newer
 
 
-def test_two_own_votes_with_one_serial_merge_to_the_greater_promises() -> None:
+def test_two_own_votes_with_one_serial_merge_to_the_greater_promises():
     election = attempting()
     twin = replace(own(election), promised=Ballot(1, Owner("9")), accepted=Accepted(Ballot(1, Owner("9")), DECREE))
     assert twin.promised < own(election).promised
@@ -271,19 +269,19 @@ def test_two_own_votes_with_one_serial_merge_to_the_greater_promises() -> None:
     assert own(election) == greater
 
 
-def test_joining_peer_withdraws_its_old_vote() -> None:
+def test_joining_peer_withdraws_its_old_vote():
     election = an_election(electorate=None)
     election.receive(says(A, 5, Ballot(4, B)), 0.0)
     assert own(election) == Vote(A, 6, votes.JOINING, (A,), Ballot(4, B))
 
 
-def test_greatest_possible_serial_is_ignored() -> None:
+def test_greatest_possible_serial_is_ignored():
     election = an_election()
     election.receive(says(A, votes.COUNTER_MAX), 0.0)
     assert own(election).serial == 1
 
 
-def test_known_votes_are_not_sent_again() -> None:
+def test_known_votes_are_not_sent_again():
     election = an_election()
     assert election.take_news() is not None
     assert election.take_news() is None
@@ -295,7 +293,7 @@ def test_known_votes_are_not_sent_again() -> None:
     assert election.take_news() is None
 
 
-def test_joining_peer_forwards_votes_but_does_not_vote() -> None:
+def test_joining_peer_forwards_votes_but_does_not_vote():
     election = an_election(electorate=None)
     assert election.vote() is None and election.take_news() is None
     election.set_reachable([B, C], 0.0)
@@ -306,7 +304,7 @@ def test_joining_peer_forwards_votes_but_does_not_vote() -> None:
     assert "creates none" in election.explain().sentence
 
 
-def test_votes_of_known_initial_peers_are_kept_beyond_the_limit() -> None:
+def test_votes_of_known_initial_peers_are_kept_beyond_the_limit():
     election = an_election(Owner("zoe"), Electorate.addressed(1))
     friend = Owner("yves")
     election.set_known([friend], 0.0)
@@ -321,7 +319,7 @@ def test_votes_of_known_initial_peers_are_kept_beyond_the_limit() -> None:
     assert election.take_news() is None
 
 
-def test_invalid_votes_change_nothing() -> None:
+def test_invalid_votes_change_nothing():
     election = an_election()
     before = election.state()
     for payload in (b"", b"\x01", before[:-1], before + b"x"):
@@ -330,12 +328,12 @@ def test_invalid_votes_change_nothing() -> None:
     assert election.state() == before
 
 
-def test_unreadable_snapshot_is_corrupt() -> None:
+def test_unreadable_snapshot_is_corrupt():
     with pytest.raises(SnapshotCorrupt):
         an_election(snapshot=b"\x02\xff")
 
 
 @pytest.mark.parametrize("name", ["", "a\x1b", "a" * 33])
-def test_invalid_owner_name_is_rejected(name: str) -> None:
+def test_invalid_owner_name_is_rejected(name):
     with pytest.raises(LocalMisuse):
         an_election(Owner(name))

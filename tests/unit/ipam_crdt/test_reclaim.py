@@ -17,7 +17,7 @@ LIAR = DORA
 LATE = Owner("aaron")
 
 
-def mesh_of_three() -> tuple[Mesh, IPv4Network]:
+def mesh_of_three():
     """Bert and carl were told to join anne, so she is their only successor. The range is bert's."""
     mesh = Mesh(ANNE, BERT, CARL)
     network = mesh.give_space(BERT)
@@ -25,11 +25,11 @@ def mesh_of_three() -> tuple[Mesh, IPv4Network]:
     return mesh, network
 
 
-def later(mesh: Mesh, leases: float) -> None:
+def later(mesh, leases):
     mesh.wait(leases * LEASE_S)
 
 
-def test_successor_reclaims_blocks_and_uses_them_later() -> None:
+def test_successor_reclaims_blocks_and_uses_them_later():
     mesh, network = mesh_of_three()
     mesh.stop(BERT)
     mesh.tell(CARL, Gone(BERT))
@@ -43,21 +43,21 @@ def test_successor_reclaims_blocks_and_uses_them_later() -> None:
     )
 
 
-def test_silent_peer_that_is_not_declared_gone_keeps_its_blocks() -> None:
+def test_silent_peer_that_is_not_declared_gone_keeps_its_blocks():
     mesh, network = mesh_of_three()
     mesh.stop(BERT)
     later(mesh, 3 * ORPHANED_LEASES)
     assert mesh.owners(network) == {BERT}
 
 
-def test_running_peer_that_is_declared_gone_keeps_its_blocks() -> None:
+def test_running_peer_that_is_declared_gone_keeps_its_blocks():
     mesh, network = mesh_of_three()
     mesh.tell(CARL, Gone(BERT))
     later(mesh, 3 * ORPHANED_LEASES)
     assert mesh.owners(network) == {BERT} and mesh[ANNE].status().gone == {}
 
 
-def test_peer_that_comes_back_in_time_keeps_its_blocks() -> None:
+def test_peer_that_comes_back_in_time_keeps_its_blocks():
     mesh, network = mesh_of_three()
     mesh.stop(BERT)
     mesh.tell(CARL, Gone(BERT))
@@ -67,7 +67,7 @@ def test_peer_that_comes_back_in_time_keeps_its_blocks() -> None:
     assert mesh.owners(network) == {BERT} and mesh[BERT].usable() == (network,)
 
 
-def test_peer_that_comes_back_late_listens_before_it_gives_addresses() -> None:
+def test_peer_that_comes_back_late_listens_before_it_gives_addresses():
     mesh, _ = mesh_of_three()
     mesh.stop(BERT)
     mesh.tell(CARL, Gone(BERT))
@@ -80,7 +80,7 @@ def test_peer_that_comes_back_late_listens_before_it_gives_addresses() -> None:
     assert (finding.kind, finding.peers) == (Kind.LOSS, (ANNE,))
 
 
-def test_peer_that_comes_back_late_with_a_longer_lease_has_lost_its_blocks() -> None:
+def test_peer_that_comes_back_late_with_a_longer_lease_has_lost_its_blocks():
     mesh, network = mesh_of_three()
     mesh.stop(BERT)
     mesh.tell(CARL, Gone(BERT))
@@ -92,14 +92,14 @@ def test_peer_that_comes_back_late_with_a_longer_lease_has_lost_its_blocks() -> 
     assert decode_statement(mesh.statements[BERT], ALL).lease_s == 10 * LEASE_S
 
 
-def test_changed_lease_is_published_at_once() -> None:
+def test_changed_lease_is_published_at_once():
     mesh, _ = mesh_of_three()
     mesh.stop(BERT)
     mesh.start(BERT, lease_s=60)
     assert decode_statement(mesh.statements[BERT], ALL).lease_s == 60
 
 
-def test_peer_that_comes_back_alone_waits_at_most_a_minute() -> None:
+def test_peer_that_comes_back_alone_waits_at_most_a_minute():
     mesh, _ = mesh_of_three()
     for name in (ANNE, BERT, CARL):
         mesh.stop(name)
@@ -109,7 +109,7 @@ def test_peer_that_comes_back_alone_waits_at_most_a_minute() -> None:
     assert len(peers.answers(mesh.wait(ALONE_S))) == 1
 
 
-def test_any_peer_reclaims_blocks_if_the_successors_are_gone() -> None:
+def test_any_peer_reclaims_blocks_if_the_successors_are_gone():
     mesh, network = mesh_of_three()
     mesh.start(DORA)
     for name in (ANNE, BERT):
@@ -122,7 +122,7 @@ def test_any_peer_reclaims_blocks_if_the_successors_are_gone() -> None:
     assert owner in (CARL, DORA)
 
 
-def test_leaving_peer_gives_up_its_blocks_at_once() -> None:
+def test_leaving_peer_gives_up_its_blocks_at_once():
     mesh, network = mesh_of_three()
     mesh.tell(BERT, Leave())
     mesh.wait(1.0)
@@ -130,13 +130,13 @@ def test_leaving_peer_gives_up_its_blocks_at_once() -> None:
     assert "has left the mesh" in peers.refusal(mesh.tell(BERT, Allocate("pod", FAR)))
 
 
-def test_peer_without_a_ring_can_leave() -> None:
+def test_peer_without_a_ring_can_leave():
     copy = peers.allocator(BERT)
     peers.tell(copy, Leave())
     assert copy.has_left
 
 
-def test_successor_that_was_away_does_not_take_reclaimed_blocks() -> None:
+def test_successor_that_was_away_does_not_take_reclaimed_blocks():
     mesh, network = mesh_of_three()
     mesh.start(DORA)
     mesh.stop(ANNE)
@@ -151,7 +151,7 @@ def test_successor_that_was_away_does_not_take_reclaimed_blocks() -> None:
     assert mesh.owners(network) == heirs
 
 
-def test_block_that_a_running_peer_claims_is_not_reclaimed() -> None:
+def test_block_that_a_running_peer_claims_is_not_reclaimed():
     """The peer that reclaims may have missed a transfer. A liar gets the block only when it is orphaned."""
     mesh, network = mesh_of_three()
     mesh.stop(BERT)
@@ -164,7 +164,7 @@ def test_block_that_a_running_peer_claims_is_not_reclaimed() -> None:
     assert mesh.owners(network) == {LIAR}
 
 
-def test_successors_of_the_creator_are_the_first_peers_that_got_addresses_from_it() -> None:
+def test_successors_of_the_creator_are_the_first_peers_that_got_addresses_from_it():
     """It was told to join no peer. Later peers may be invented."""
     mesh = Mesh(ANNE)
     (network,) = mesh[ANNE].owned(ANNE)
@@ -179,7 +179,7 @@ def test_successors_of_the_creator_are_the_first_peers_that_got_addresses_from_i
     assert mesh.owners(network) == {DORA}
 
 
-def test_peer_that_missed_a_new_secret_learns_what_others_have_reclaimed() -> None:
+def test_peer_that_missed_a_new_secret_learns_what_others_have_reclaimed():
     mesh, network = mesh_of_three()
     mesh.start(DORA)
     mesh.stop(BERT)
@@ -196,7 +196,7 @@ def test_peer_that_missed_a_new_secret_learns_what_others_have_reclaimed() -> No
     assert mesh.owners(network) == heirs and mesh[BERT].usable() == ()
 
 
-def test_liar_takes_nothing_from_running_peers() -> None:
+def test_liar_takes_nothing_from_running_peers():
     mesh, network = mesh_of_three()
     for _ in range(2 * ORPHANED_LEASES):
         mesh.state(LIAR, (ALL, Ownership(int(UNIX + mesh.now), LIAR)))
@@ -204,7 +204,7 @@ def test_liar_takes_nothing_from_running_peers() -> None:
     assert mesh.owners(UNIVERSE) == {ANNE, BERT, CARL} and mesh[BERT].usable() == (network,)
 
 
-def test_liar_takes_nothing_from_a_peer_that_was_away_for_some_leases() -> None:
+def test_liar_takes_nothing_from_a_peer_that_was_away_for_some_leases():
     mesh, network = mesh_of_three()
     mesh.stop(BERT)
     for _ in range(ORPHANED_LEASES - 1):
@@ -214,7 +214,7 @@ def test_liar_takes_nothing_from_a_peer_that_was_away_for_some_leases() -> None:
     assert any(finding.kind is Kind.DISPUTE and finding.peers[0] == LIAR for finding in mesh[ANNE].status().findings)
 
 
-def test_blocks_of_a_non_member_are_free_after_one_lease() -> None:
+def test_blocks_of_a_non_member_are_free_after_one_lease():
     mesh, network = mesh_of_three()
     mesh.start(DORA)
     mesh.stop(BERT)
@@ -227,7 +227,7 @@ def test_blocks_of_a_non_member_are_free_after_one_lease() -> None:
     assert BERT not in mesh.owners(network)
 
 
-def test_blocks_of_all_non_members_can_be_reclaimed_together() -> None:
+def test_blocks_of_all_non_members_can_be_reclaimed_together():
     mesh = Mesh(ANNE, BERT, CARL, universe=IPv4Network("10.0.0.0/21"))
     network = mesh.give_space(BERT)
     mesh.give_space(CARL)
@@ -248,7 +248,7 @@ def test_blocks_of_all_non_members_can_be_reclaimed_together() -> None:
     assert not mesh[CARL].status().gone
 
 
-def test_block_that_was_not_requested_is_used_only_after_yield() -> None:
+def test_block_that_was_not_requested_is_used_only_after_yield():
     mesh, network = mesh_of_three()
     mesh.tell(BERT, Yield(network, ANNE))
     assert mesh.owners(network) == {ANNE} and network not in mesh[ANNE].usable()

@@ -13,38 +13,38 @@ ANNE, BERT, CARL, LIAR = (Owner(name) for name in ("anne", "bert", "carl", "liar
 Statements = dict[Owner, list[tuple[Block, Ownership]]]
 
 
-def follow(ring: Ring, statements: Statements, *, latest: int = 1_000) -> list[Change]:
+def follow(ring, statements, *, latest=1_000):
     return ring.follow(
         [ring.universe], lambda owner: [owner], lambda source: OwnershipMap(statements.get(source, ())), latest
     )
 
 
-def owned_by_anne() -> Ring:
+def owned_by_anne():
     return Ring.create(bytes(16), UNIVERSE, (ANNE,))
 
 
-def test_owner_can_transfer_a_block() -> None:
+def test_owner_can_transfer_a_block():
     ring = owned_by_anne()
     (change,) = follow(ring, {ANNE: [(UPPER, Ownership(5, BERT))]})
     assert change == Change(UPPER, Ownership(1, ANNE), Ownership(5, BERT), ANNE)
     assert (ring.blocks_of(ANNE), ring.blocks_of(BERT)) == ((LOWER,), (UPPER,))
 
 
-def test_statements_of_other_peers_are_ignored() -> None:
+def test_statements_of_other_peers_are_ignored():
     ring = owned_by_anne()
     assert follow(ring, {LIAR: [(UNIVERSE, Ownership(900, LIAR))], BERT: [(LOWER, Ownership(900, LIAR))]}) == []
 
 
-def test_transferred_block_cannot_be_taken_back() -> None:
+def test_transferred_block_cannot_be_taken_back():
     ring = owned_by_anne()
     follow(ring, {ANNE: [(UPPER, Ownership(5, BERT))]})
     assert follow(ring, {ANNE: [(UPPER, Ownership(900, ANNE))]}) == []
 
 
-def test_missed_transfers_are_followed_to_the_present_owner() -> None:
+def test_missed_transfers_are_followed_to_the_present_owner():
     ring = owned_by_anne()
     part = UPPER.halves()[0]
-    statements: Statements = {
+    statements = {
         ANNE: [(UPPER, Ownership(5, BERT)), (LOWER, Ownership(9, ANNE))],
         BERT: [(part, Ownership(6, CARL))],
         CARL: [(part, Ownership(7, ANNE))],
@@ -54,11 +54,11 @@ def test_missed_transfers_are_followed_to_the_present_owner() -> None:
     assert ring.blocks_of(BERT) == (UPPER.halves()[1],) and ring.blocks_of(ANNE) == (LOWER, part)
 
 
-def test_version_from_the_future_is_ignored() -> None:
+def test_version_from_the_future_is_ignored():
     assert follow(owned_by_anne(), {ANNE: [(UPPER, Ownership(1_001, BERT))]}) == []
 
 
-def test_shares_of_a_new_ring_differ_at_most_by_a_factor_of_two() -> None:
+def test_shares_of_a_new_ring_differ_at_most_by_a_factor_of_two():
     for count in range(1, 2 * UNIVERSE.size):
         founders = tuple(Owner(f"p{number:02}") for number in range(count))
         ring = Ring.create(bytes(16), UNIVERSE, founders)
@@ -74,7 +74,7 @@ ownerships = st.builds(Ownership, st.integers(2, 5), st.sampled_from([ANNE, BERT
 
 
 @given(st.lists(st.tuples(blocks, ownerships), max_size=12))
-def test_ring_equals_a_table_of_all_addresses(entries: list[tuple[Block, Ownership]]) -> None:
+def test_ring_equals_a_table_of_all_addresses(entries):
     ring = owned_by_anne()
     table = {address: Ownership(1, ANNE) for address in range(UNIVERSE.start, UNIVERSE.end)}
     for block, ownership in entries:

@@ -18,7 +18,7 @@ RING = Ring(
 STATEMENT = Statement(bytes(16), OwnershipMap(RING), 1_800_000_000, 900, (BERT,), (BERT,))
 
 
-def written(ring: bytes | None = None, allocations: dict[str, int] | None = None) -> bytes:
+def written(ring=None, allocations=None):
     ring = encode_ring(RING, UNIVERSE) if ring is None else ring
     allocations = {"one": UNIVERSE.start + 1} if allocations is None else allocations
     return write_snapshot(
@@ -26,7 +26,7 @@ def written(ring: bytes | None = None, allocations: dict[str, int] | None = None
     )
 
 
-def test_snapshot_round_trip() -> None:
+def test_snapshot_round_trip():
     past = read_snapshot(written())
     assert (past.owner, [*past.ring], past.ring.ring_id) == (ANNE, [*RING], RING.ring_id)
     assert past.reclaimed == {UNIVERSE: (BERT, 7)}
@@ -34,7 +34,7 @@ def test_snapshot_round_trip() -> None:
     assert [*past.statement.blocks] == [*RING] and past.statement.successors == (BERT,)
 
 
-def test_damaged_snapshot_is_corrupt() -> None:
+def test_damaged_snapshot_is_corrupt():
     for whole, read in ((written(), read_snapshot), (write_votes(b"votes"), read_votes)):
         begin = whole.index(b"\n") + 1
         for length in range(begin, len(whole)):
@@ -47,12 +47,12 @@ def test_damaged_snapshot_is_corrupt() -> None:
             read(whole + b"\0")
 
 
-def test_unknown_format_is_corrupt() -> None:
+def test_unknown_format_is_corrupt():
     with pytest.raises(SnapshotCorrupt, match="this release"):
         read_snapshot(written().replace(b"ring 3", b"ring 4"))
 
 
-def test_invalid_content_with_a_valid_checksum_is_corrupt() -> None:
+def test_invalid_content_with_a_valid_checksum_is_corrupt():
     for snapshot in (
         written(ring=b"garbage"),
         written(ring=encode_ring(None, UNIVERSE)),
@@ -63,6 +63,6 @@ def test_invalid_content_with_a_valid_checksum_is_corrupt() -> None:
             read_snapshot(snapshot)
 
 
-def test_votes_round_trip() -> None:
+def test_votes_round_trip():
     assert read_votes(write_votes(b"votes")) == b"votes"
     assert read_votes(written()) is None

@@ -11,7 +11,7 @@ from tests.unit.ipam_crdt.peers import ANNE, BERT, CARL, FAR, UNIVERSE, Mesh, an
 TINY = IPv4Network("10.0.0.0/30")
 
 
-def test_peer_without_addresses_gets_a_small_part_of_the_range() -> None:
+def test_peer_without_addresses_gets_a_small_part_of_the_range():
     mesh = Mesh(ANNE, BERT, universe=IPv4Network("10.32.0.0/12"))
     mesh.tell(BERT, Allocate("pod", FAR))
     assert mesh[BERT].allocations() == {"pod": IPv4Address("10.47.240.0")}
@@ -19,7 +19,7 @@ def test_peer_without_addresses_gets_a_small_part_of_the_range() -> None:
     assert mesh[ANNE].owned(ANNE) == mesh[ANNE].usable()
 
 
-def test_peer_that_asks_again_doubles_its_addresses() -> None:
+def test_peer_that_asks_again_doubles_its_addresses():
     mesh, sizes = Mesh(ANNE, BERT), set()
     for number in range(100):
         mesh.tell(BERT, Allocate(f"pod{number}", FAR))
@@ -27,7 +27,7 @@ def test_peer_that_asks_again_doubles_its_addresses() -> None:
     assert sizes == {16, 32, 64, 128}
 
 
-def test_peers_can_join_while_the_first_one_is_away() -> None:
+def test_peers_can_join_while_the_first_one_is_away():
     mesh = Mesh(ANNE, BERT, universe=IPv4Network("10.32.0.0/12"))
     mesh.give_space(BERT)
     names = [Owner(f"new{number}") for number in range(15)]
@@ -37,7 +37,7 @@ def test_peers_can_join_while_the_first_one_is_away() -> None:
     assert all(mesh.give_space(name).num_addresses >= 256 for name in names)
 
 
-def test_new_peer_gets_one_block_although_the_answer_is_late() -> None:
+def test_new_peer_gets_one_block_although_the_answer_is_late():
     mesh = Mesh(ANNE, BERT, CARL)
     first = mesh.give_space(CARL)
     outputs = tell(mesh[BERT], Allocate("pod", FAR), now=mesh.now)
@@ -51,7 +51,7 @@ def test_new_peer_gets_one_block_although_the_answer_is_late() -> None:
     assert [network.prefixlen for network in mesh[BERT].usable()] == [first.prefixlen]
 
 
-def test_transfer_is_persisted_before_it_is_published() -> None:
+def test_transfer_is_persisted_before_it_is_published():
     mesh = Mesh(ANNE, BERT)
     ring_id = mesh[ANNE].ring_id
     assert ring_id is not None
@@ -60,7 +60,7 @@ def test_transfer_is_persisted_before_it_is_published() -> None:
     assert [type(output) for output in outputs][:2] == [Persist, Publish]
 
 
-def test_new_peer_with_short_attempts_backs_off_and_then_asks_another_peer() -> None:
+def test_new_peer_with_short_attempts_backs_off_and_then_asks_another_peer():
     mesh = Mesh(ANNE, BERT, CARL)
     mesh.give_space(CARL)
     outputs = []
@@ -71,7 +71,7 @@ def test_new_peer_with_short_attempts_backs_off_and_then_asks_another_peer() -> 
     assert [output.destination for output in outputs if isinstance(output, Send)] == [ANNE, ANNE, ANNE, CARL]
 
 
-def test_lost_request_is_repeated() -> None:
+def test_lost_request_is_repeated():
     mesh = Mesh(ANNE, BERT)
     (request,) = [output for output in tell(mesh[BERT], Allocate("pod", FAR), now=mesh.now) if isinstance(output, Send)]
     assert request.destination == ANNE  # and it is lost
@@ -79,28 +79,28 @@ def test_lost_request_is_repeated() -> None:
     assert "pod" in mesh[BERT].allocations()
 
 
-def test_claim_of_a_free_address_elsewhere_transfers_only_this_address() -> None:
+def test_claim_of_a_free_address_elsewhere_transfers_only_this_address():
     mesh = Mesh(ANNE, BERT)
     mesh.tell(BERT, Claim("pod", IPv4Address("10.0.0.77"), FAR))
     assert mesh[BERT].allocations() == {"pod": IPv4Address("10.0.0.77")}
     assert mesh[ANNE].owned(BERT) == (IPv4Network("10.0.0.77/32"),)
 
 
-def test_claim_of_an_address_in_use_elsewhere_is_refused() -> None:
+def test_claim_of_an_address_in_use_elsewhere_is_refused():
     mesh = Mesh(ANNE, BERT)
     mesh.tell(ANNE, Claim("pod", IPv4Address("10.0.0.77"), FAR))
     mesh.tell(BERT, Claim("other", IPv4Address("10.0.0.77"), mesh.now + 5.0))
     assert mesh[BERT].allocations() == {} and mesh[BERT].status().pending == ()
 
 
-def test_request_is_refused_if_no_peer_has_a_free_address() -> None:
+def test_request_is_refused_if_no_peer_has_a_free_address():
     mesh = Mesh(ANNE, BERT, universe=TINY)
     mesh.tell(ANNE, Allocate("a", FAR), Allocate("b", FAR))
     mesh.tell(BERT, Allocate("pod", mesh.now + 20.0))
     assert "anne (has no free address)" in refusal(mesh.wait(21.0))
 
 
-def test_address_released_elsewhere_reaches_a_waiting_pod() -> None:
+def test_address_released_elsewhere_reaches_a_waiting_pod():
     mesh = Mesh(ANNE, BERT, universe=TINY)
     mesh.tell(ANNE, Allocate("a", FAR), Allocate("b", FAR))
     mesh.tell(BERT, Allocate("pod", FAR))
@@ -109,7 +109,7 @@ def test_address_released_elsewhere_reaches_a_waiting_pod() -> None:
     assert mesh[BERT].allocations() == {"pod": IPv4Address("10.0.0.1")}
 
 
-def test_release_refuses_the_pending_request() -> None:
+def test_release_refuses_the_pending_request():
     mesh = Mesh(ANNE, BERT)
     mesh.stop(ANNE)
     mesh.tell(BERT, Allocate("pod", FAR))
@@ -118,7 +118,7 @@ def test_release_refuses_the_pending_request() -> None:
     assert mesh.tell(BERT, Release("pod"), Release("unknown")) == []
 
 
-def test_every_address_can_be_given_once() -> None:
+def test_every_address_can_be_given_once():
     universe = IPv4Network("10.0.0.0/26")
     names = ANNE, BERT, CARL, Owner("eve")
     mesh = Mesh(*names, universe=universe)
@@ -129,7 +129,7 @@ def test_every_address_can_be_given_once() -> None:
     assert sorted(given) == list(universe.hosts())
 
 
-def test_transferred_block_is_within_the_requested_subnet() -> None:
+def test_transferred_block_is_within_the_requested_subnet():
     mesh = Mesh(ANNE, BERT)
     ring_id, subnet = mesh[ANNE].ring_id, IPv4Network("10.0.0.64/26")
     assert ring_id is not None

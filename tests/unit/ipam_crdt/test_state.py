@@ -7,7 +7,7 @@ import pytest
 from ipam_crdt import Owner
 from ipam_crdt.block import Block
 from ipam_crdt.errors import SnapshotForeign, UniverseMismatch
-from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring
+from ipam_crdt.ring import Change, Ownership, Ring
 from ipam_crdt.state import BLOCKS_MAX, TRANSFERS_MAX, AllocatorState
 from ipam_crdt.wire import LEASE_S_MAX, STATEMENT_BLOCKS_MAX, DenyReason, decode_statement
 
@@ -17,7 +17,7 @@ LOWER, UPPER = UNIVERSE.halves()
 NOW = 1_800_000_000
 
 
-def state_of(owner: Owner) -> AllocatorState:
+def state_of(owner):
     """The state of anne, in a ring in which this peer owns everything."""
     state = AllocatorState(ANNE, UNIVERSE, UNIVERSE, lease_s=1_000)
     state.set_ring(Ring.create(bytes(16), UNIVERSE, (owner,)))
@@ -25,7 +25,7 @@ def state_of(owner: Owner) -> AllocatorState:
     return state
 
 
-def hear(state: AllocatorState, source: Owner, *ownerships: tuple[Block, Ownership]) -> None:
+def hear(state, source, *ownerships):
     """Apply what a peer states about its own blocks."""
     assert state.ring is not None
     changes = [Change(block, state.ring.within(block)[0][1], ownership, source) for block, ownership in ownerships]
@@ -35,14 +35,14 @@ def hear(state: AllocatorState, source: Owner, *ownerships: tuple[Block, Ownersh
     assert state.check() == []
 
 
-def stated(state: AllocatorState) -> OwnershipMap:
+def stated(state):
     state.renew(())
     payload = state.take_statement(NOW, is_heard=True)
     assert payload is not None
     return decode_statement(payload, UNIVERSE).blocks
 
 
-def test_snapshot_is_due_only_after_changes_of_our_own() -> None:
+def test_snapshot_is_due_only_after_changes_of_our_own():
     state = state_of(ANNE)
     assert state.take_snapshot() is None
     state.release("unknown")
@@ -56,14 +56,14 @@ def test_snapshot_is_due_only_after_changes_of_our_own() -> None:
     assert state.take_snapshot() is None
 
 
-def test_transferred_block_is_in_the_statement_and_not_in_the_space() -> None:
+def test_transferred_block_is_in_the_statement_and_not_in_the_space():
     state = state_of(ANNE)
     state.apply(state.transfer(UPPER, BERT, NOW), NOW)
     assert state.space.blocks == (LOWER,)
     assert [*stated(state)] == [(LOWER, Ownership(1, ANNE)), (UPPER, Ownership(NOW, BERT))]
 
 
-def test_only_requested_blocks_are_used() -> None:
+def test_only_requested_blocks_are_used():
     state = state_of(BERT)
     hear(state, BERT, (UPPER, Ownership(NOW, ANNE)))
     assert state.space.free_count == 0 and state.own_within(UNIVERSE) == [UPPER]
@@ -72,14 +72,14 @@ def test_only_requested_blocks_are_used() -> None:
     assert state.space.blocks == (LOWER,)
 
 
-def test_block_from_a_peer_that_we_were_told_to_join_is_used() -> None:
+def test_block_from_a_peer_that_we_were_told_to_join_is_used():
     state = state_of(BERT)
     state.targets = frozenset({BERT})
     hear(state, BERT, (UPPER, Ownership(NOW, ANNE)))
     assert state.space.blocks == (UPPER,)
 
 
-def test_statement_length_is_limited() -> None:
+def test_statement_length_is_limited():
     """A liar transfers every second block to a peer, and the peer transfers others itself."""
     state = state_of(BERT)
     state.note_request(BERT, NOW)
@@ -95,7 +95,7 @@ def test_statement_length_is_limited() -> None:
     assert {block for block, ownership in ownerships if ownership.owner == ANNE} == {*state.space.blocks}
 
 
-def test_requests_for_single_addresses_cannot_fill_the_statement() -> None:
+def test_requests_for_single_addresses_cannot_fill_the_statement():
     state = state_of(ANNE)
     while (block := state.donation(state.space.blocks[-1].start, UNIVERSE, BERT)[0]) is not None:
         state.apply(state.transfer(block, Owner(f"liar{block.start}"), NOW), NOW)
@@ -103,7 +103,7 @@ def test_requests_for_single_addresses_cannot_fill_the_statement() -> None:
     assert state.donation(None, UNIVERSE, BERT)[0] is not None
 
 
-def test_restored_backup_merges_the_last_statement() -> None:
+def test_restored_backup_merges_the_last_statement():
     state = state_of(ANNE)
     backup = AllocatorState(ANNE, UNIVERSE, UNIVERSE, lease_s=1_000)
     state.allocate("pod")
@@ -119,7 +119,7 @@ def test_restored_backup_merges_the_last_statement() -> None:
     assert [*stated(backup)] == [*stated(state)]
 
 
-def test_unusable_snapshot_is_rejected() -> None:
+def test_unusable_snapshot_is_rejected():
     state = state_of(ANNE)
     state.allocate("pod")
     snapshot = state.take_snapshot()
@@ -130,7 +130,7 @@ def test_unusable_snapshot_is_rejected() -> None:
         AllocatorState(ANNE, LOWER, LOWER, lease_s=1_000).restore(snapshot)
 
 
-def test_donation_is_a_free_block_of_ours_or_a_reason() -> None:
+def test_donation_is_a_free_block_of_ours_or_a_reason():
     state = state_of(ANNE)
     assert state.donation(None, UNIVERSE, BERT) == (Block(UNIVERSE.end - 256, 24), DenyReason.FULL)
     assert state.donation(UPPER.start, UNIVERSE, BERT)[0] == Block(UPPER.start, 32)
@@ -140,7 +140,7 @@ def test_donation_is_a_free_block_of_ours_or_a_reason() -> None:
     assert state.donation(LOWER.start + 7, UNIVERSE, BERT) == (None, DenyReason.NOT_MINE)
 
 
-def test_full_statement_drops_only_old_transfers_to_former_peers() -> None:
+def test_full_statement_drops_only_old_transfers_to_former_peers():
     state = state_of(ANNE)
     for number in range(TRANSFERS_MAX):
         block, former = Block(UNIVERSE.start + number, 32), Owner(f"former{number}")

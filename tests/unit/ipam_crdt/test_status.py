@@ -3,7 +3,7 @@ from ipam_crdt.reason import Kind
 from tests.unit.ipam_crdt.peers import ALONE, ANNE, BERT, UNIVERSE, allocator, tell
 
 
-def test_status_of_a_new_ring_has_one_owner() -> None:
+def test_status_of_a_new_ring_has_one_owner():
     founder = allocator(ANNE, ALONE)
     tell(founder, Allocate("pod", 1.0))
     assert founder.status() == IpamStatus(
@@ -18,7 +18,7 @@ def test_status_of_a_new_ring_has_one_owner() -> None:
     )
 
 
-def test_status_without_a_ring_explains_pending_requests() -> None:
+def test_status_without_a_ring_explains_pending_requests():
     joiner = allocator(BERT)
     tell(joiner, Allocate("pod", 5.0))
     status = joiner.status()

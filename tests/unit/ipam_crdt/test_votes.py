@@ -1,7 +1,5 @@
 """Votes: their order, their encoding, and their limits."""
 
-from typing import Any
-
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -19,32 +17,32 @@ PLAIN = Vote(ANNE, 1, THREE, (ANNE,))
 FULL = Vote(BERT, 7, Electorate.addressed(1), (ANNE, BERT), Ballot(4, ANNE), Accepted(Ballot(3, BERT), DECREE))
 
 
-def test_votes_round_trip_sorted_by_name() -> None:
+def test_votes_round_trip_sorted_by_name():
     assert decode_votes(encode_votes([FULL, PLAIN])) == (PLAIN, FULL)
     assert encode_votes([FULL, PLAIN]) == encode_votes([PLAIN, FULL])
     assert decode_votes(encode_votes([])) == ()
 
 
 @pytest.mark.parametrize("number", [0, -1, PARTICIPANTS_MAX + 1])
-def test_invalid_number_of_initial_peers_is_rejected(number: int) -> None:
+def test_invalid_number_of_initial_peers_is_rejected(number):
     with pytest.raises(LocalMisuse):
         Electorate.counted(number)
     with pytest.raises(LocalMisuse):
         Electorate.addressed(number - 1)
 
 
-def test_electorate_by_addresses_includes_the_peer_itself() -> None:
+def test_electorate_by_addresses_includes_the_peer_itself():
     assert Electorate.addressed(2) == Electorate(ipam_crdt.votes.ElectorateKind.ADDRESSES, 3)
     assert ipam_crdt.votes.JOINING.expected == 0
 
 
 @pytest.mark.parametrize("expected", range(1, 9))
-def test_two_quorums_overlap(expected: int) -> None:
+def test_two_quorums_overlap(expected):
     quorum = Electorate.counted(expected).quorum
     assert 2 * quorum > expected >= quorum
 
 
-def test_versions_of_a_vote_are_ordered_by_serial() -> None:
+def test_versions_of_a_vote_are_ordered_by_serial():
     versions = [
         PLAIN,
         replace(PLAIN, electorate=Electorate.addressed(2)),
@@ -59,7 +57,7 @@ def test_versions_of_a_vote_are_ordered_by_serial() -> None:
     assert len(sorted(version.rank for version in versions)) == len(versions)
 
 
-def test_only_the_proposer_asks_for_its_ballot_and_proposal() -> None:
+def test_only_the_proposer_asks_for_its_ballot_and_proposal():
     mine = Vote(ANNE, 1, THREE, (ANNE,), Ballot(4, ANNE), Accepted(Ballot(4, ANNE), DECREE))
     assert (mine.own_ballot, mine.proposal) == (Ballot(4, ANNE), mine.accepted)
     following = replace(mine, name=BERT)
@@ -71,18 +69,18 @@ def test_only_the_proposer_asks_for_its_ballot_and_proposal() -> None:
     )
 
 
-def test_names_returns_all_names_of_a_vote() -> None:
+def test_names_returns_all_names_of_a_vote():
     other = ipam_crdt.votes.Decree(bytes(16), (Owner("carl"),))
     vote = Vote(ANNE, 1, THREE, (ANNE, BERT), Ballot(2, Owner("dora")), Accepted(Ballot(1, Owner("emil")), other))
     assert vote.names() == {"anne", "bert", "carl", "dora", "emil"}
     assert PLAIN.names() == {"anne"}
 
 
-def packed(value: object) -> bytes:
+def packed(value):
     return bytes([FORMAT]) + msgspec.msgpack.encode(value)
 
 
-def wire(**changes: Any) -> list[Any]:
+def wire(**changes):
     """A payload with one valid vote, apart from the changes."""
     parts = {
         "name": 0,
@@ -101,7 +99,7 @@ def wire(**changes: Any) -> list[Any]:
     return [parts["names"], [[parts["ring_id"], parts["owners"]]], [vote]]
 
 
-def test_additional_elements_are_ignored() -> None:
+def test_additional_elements_are_ignored():
     (vote,) = decode_votes(packed(wire()))
     assert vote == Vote(ANNE, 1, THREE, (ANNE,), Ballot(1, BERT), Accepted(Ballot(1, BERT), DECREE))
     assert decode_votes(packed([*wire(), "later"])) == (vote,)
@@ -143,12 +141,12 @@ def test_additional_elements_are_ignored() -> None:
         {"owners": [0, 2]},
     ],
 )
-def test_invalid_vote_is_a_violation(changes: dict[str, object]) -> None:
+def test_invalid_vote_is_a_violation(changes):
     with pytest.raises(RemoteViolation):
         decode_votes(packed(wire(**changes)))
 
 
-def test_two_votes_of_one_peer_are_a_violation() -> None:
+def test_two_votes_of_one_peer_are_a_violation():
     names, decrees, (vote,) = wire()
     with pytest.raises(RemoteViolation):
         decode_votes(packed([names, decrees, [vote, vote]]))
@@ -158,17 +156,17 @@ def test_two_votes_of_one_peer_are_a_violation() -> None:
     "payload",
     [b"", b"\x01\x93\x90\x90\x90", bytes([FORMAT]), bytes([FORMAT]) + b"\x93\x91\xa1\xff\x90\x90", packed(None)],
 )
-def test_unreadable_payload_is_a_violation(payload: bytes) -> None:
+def test_unreadable_payload_is_a_violation(payload):
     with pytest.raises(RemoteViolation):
         decode_votes(payload)
 
 
-def test_too_long_payload_is_a_violation() -> None:
+def test_too_long_payload_is_a_violation():
     with pytest.raises(RemoteViolation):
         decode_votes(bytes([FORMAT]) * (PAYLOAD_BYTES_MAX + 1))
 
 
-def test_largest_votes_fit_half_a_payload() -> None:
+def test_largest_votes_fit_half_a_payload():
     names = tuple(Owner(f"{index:0{OWNER_LENGTH_MAX}}") for index in range(ipam_crdt.votes.NAMES_MAX))
     first, last = names[:PARTICIPANTS_MAX], names[-PARTICIPANTS_MAX:]
     votes = tuple(

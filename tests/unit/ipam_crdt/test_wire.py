@@ -22,11 +22,11 @@ RIGHT: dict[str, object] = {
 }
 
 
-def statement(**changed: object) -> bytes:
+def statement(**changed):
     return wire.STATEMENT_FORMAT + msgspec.msgpack.encode([*(RIGHT | changed).values()])
 
 
-def test_additional_elements_of_a_statement_are_ignored() -> None:
+def test_additional_elements_of_a_statement_are_ignored():
     assert decode_statement(statement(), UNIVERSE).successors == ("bert",)
     later = statement(are_non_members_gone=True, clock=[1_800_000_000, 0], more="of a later release")
     assert decode_statement(later, UNIVERSE).gone == ("carl",)
@@ -53,12 +53,12 @@ def test_additional_elements_of_a_statement_are_ignored() -> None:
         {"blocks": [[START + number * 4, 30, 1, 0] for number in range(wire.STATEMENT_BLOCKS_MAX + 1)]},
     ],
 )
-def test_invalid_statement_is_rejected(changed: dict[str, object]) -> None:
+def test_invalid_statement_is_rejected(changed):
     with pytest.raises(RemoteViolation):
         decode_statement(statement(**changed), UNIVERSE)
 
 
-def test_ring_with_gaps_or_too_large_a_payload_is_rejected() -> None:
+def test_ring_with_gaps_or_too_large_a_payload_is_rejected():
     with pytest.raises(RemoteViolation, match="gaps"):
         wire.decode_ring(
             wire.RING_FORMAT + msgspec.msgpack.encode([bytes(16), *UNIVERSE, ["anne"], [[START, 17, 1, 0]]])

@@ -16,12 +16,12 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 
 
-def test_ready_agent_is_reported(tmp_path: Path) -> None:
+def test_ready_agent_is_reported(tmp_path):
     with program.starting("ready", tmp_path) as agent:
         assert agent.wait(timeout_s=15.0, on_progress=None) == Ready("ready: n1 has 10.32.0.1")
 
 
-def test_agent_is_detached_from_its_starter(tmp_path: Path) -> None:
+def test_agent_is_detached_from_its_starter(tmp_path):
     with program.running(tmp_path) as agent:
         assert os.getsid(agent.pid) == os.getpgid(agent.pid) == agent.pid
         assert os.readlink(f"/proc/{agent.pid}/fd/0") == os.devnull
@@ -32,9 +32,9 @@ def test_agent_is_detached_from_its_starter(tmp_path: Path) -> None:
         assert stat.S_IMODE(log.stat().st_mode) == 0o600
 
 
-def test_waiting_agent_continues_alone(tmp_path: Path) -> None:
+def test_waiting_agent_continues_alone(tmp_path):
     with program.starting("waits", tmp_path) as agent:
-        steps: list[str] = []
+        steps = []
         while not steps:  # until the program listens
             outcome = agent.wait(timeout_s=0.5, on_progress=steps.append)
         assert outcome == NotYet("waiting for the first peer")
@@ -44,7 +44,7 @@ def test_waiting_agent_continues_alone(tmp_path: Path) -> None:
         assert found.pid == agent.pid
 
 
-def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path: Path) -> None:
+def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path):
     with program.starting("removed", tmp_path) as agent:
         outcome = agent.wait(timeout_s=15.0, on_progress=None)
         assert (outcome.sentence, outcome.remedy) == ("this peer was removed", "begin as a new peer")
@@ -53,14 +53,14 @@ def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path: 
         assert found.pid == agent.pid
 
 
-def test_failed_start_is_reported_with_the_agents_error(tmp_path: Path) -> None:
+def test_failed_start_is_reported_with_the_agents_error(tmp_path):
     with program.starting("fails", tmp_path) as agent, pytest.raises(UserError) as caught:
         agent.wait(timeout_s=15.0, on_progress=None)
     assert str(caught.value) == "port 6783 is taken; choose another with --port"
     assert not (tmp_path / "state").exists()
 
 
-def test_crash_of_a_task_is_reported_with_its_exception(tmp_path: Path) -> None:
+def test_crash_of_a_task_is_reported_with_its_exception(tmp_path):
     command = [sys.executable, "-c", "raise ExceptionGroup('', [ExceptionGroup('', [KeyError('cause')])])"]
     agent = StartingAgent.start(command, run_dir=tmp_path, environment={})
     with pytest.raises(UserError) as caught:
@@ -69,7 +69,7 @@ def test_crash_of_a_task_is_reported_with_its_exception(tmp_path: Path) -> None:
     assert caught.value.sentence == "the agent ended unexpectedly (exit status 1): KeyError: 'cause'"
 
 
-def test_crash_is_reported_with_the_last_line_of_the_log(tmp_path: Path) -> None:
+def test_crash_is_reported_with_the_last_line_of_the_log(tmp_path):
     with program.starting("dies", tmp_path) as agent, pytest.raises(UserError) as caught:
         agent.wait(timeout_s=15.0, on_progress=None)
     assert caught.value.sentence == "the agent ended unexpectedly (exit status 7): last words"
@@ -83,9 +83,9 @@ def test_crash_is_reported_with_the_last_line_of_the_log(tmp_path: Path) -> None
         (signal.SIGKILL, "the agent ended unexpectedly (Killed): its log is empty"),
     ],
 )
-def test_agent_ended_by_a_signal_is_reported(tmp_path: Path, number: signal.Signals, sentence: str) -> None:
+def test_agent_ended_by_a_signal_is_reported(tmp_path, number, sentence):
     with program.starting("waits", tmp_path) as agent:
-        steps: list[str] = []
+        steps = []
         while not steps:
             agent.wait(timeout_s=0.5, on_progress=steps.append)
         os.kill(agent.pid, number)
@@ -94,13 +94,13 @@ def test_agent_ended_by_a_signal_is_reported(tmp_path: Path, number: signal.Sign
     assert caught.value.sentence == sentence
 
 
-def test_giving_up_ends_the_agent(tmp_path: Path) -> None:
+def test_giving_up_ends_the_agent(tmp_path):
     with program.starting("waits", tmp_path) as agent:
         agent.give_up()
         assert RunningAgent.find(tmp_path / "run") is None
 
 
-def test_second_agent_is_refused_and_the_first_keeps_running(tmp_path: Path) -> None:
+def test_second_agent_is_refused_and_the_first_keeps_running(tmp_path):
     with program.running(tmp_path) as first, program.starting("ready", tmp_path) as second:
         with pytest.raises(UserError, match=f"runs already .* \\(process {first.pid}\\)"):
             second.wait(timeout_s=15.0, on_progress=None)
@@ -109,12 +109,12 @@ def test_second_agent_is_refused_and_the_first_keeps_running(tmp_path: Path) -> 
         assert found.pid == first.pid
 
 
-def test_missing_program_is_reported(tmp_path: Path) -> None:
+def test_missing_program_is_reported(tmp_path):
     with pytest.raises(UserError, match="cannot start"):
         StartingAgent.start([str(tmp_path / "missing")], run_dir=tmp_path / "run", environment={})
 
 
-def test_long_log_is_renamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_log_is_renamed(tmp_path, monkeypatch):
     monkeypatch.setattr(background, "LOG_BYTES_MAX", 10)
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / LOG_NAME).write_text("x" * 11)
@@ -123,13 +123,13 @@ def test_long_log_is_renamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         assert "x" not in (tmp_path / "run" / LOG_NAME).read_text()
 
 
-def test_command_line_is_readable(tmp_path: Path) -> None:
+def test_command_line_is_readable(tmp_path):
     words = agent_command(["--run-dir", str(tmp_path), "host1"])
     assert words[0] == sys.executable
     assert " ".join(words).endswith(f"weavemesh up --foreground --run-dir {tmp_path} host1")
 
 
-def test_agent_finds_this_package_in_any_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_agent_finds_this_package_in_any_folder(monkeypatch):
     home = str(program.PROJECT)
     monkeypatch.setattr(site, "getsitepackages", lambda: ["/elsewhere"])
     assert agent_environment({"PYTHONPATH": "/x"})["PYTHONPATH"] == f"{home}{os.pathsep}/x"

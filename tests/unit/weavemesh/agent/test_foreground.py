@@ -2,18 +2,16 @@
 
 import os
 import socket
-from collections.abc import Callable, MutableMapping
 from contextlib import suppress
-from pathlib import Path
 
 import msgspec
 import pytest
 
-from weavemesh.agent.foreground import NOTIFY_ENV, REPORT_ENV, RunAgent, StartReport, run_in_foreground
+from weavemesh.agent.foreground import NOTIFY_ENV, REPORT_ENV, StartReport, run_in_foreground
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import StateFolder
-from weavemesh.config.agent_config import AgentConfig, check
+from weavemesh.config.agent_config import check
 from weavemesh.config.kept import kept_options
 from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
 from weavemesh.credentials.identity import Identity
@@ -22,59 +20,59 @@ OPTIONS = Options(targets=("host1",))
 
 
 @pytest.fixture(autouse=True)
-def mask() -> object:
+def mask():
     """An agent changes the umask of its process. Restore it after each test."""
     before = os.umask(0o077)
     yield None
     os.umask(before)
 
 
-async def gets_ready(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+async def gets_ready(config, *, on_ready):
     assert saved_options(config.state_dir) == OPTIONS
     with pytest.raises(UserError, match="runs already"):
         run(config.run_dir.parent, gets_ready)
     on_ready("ready: all")
 
 
-async def fails(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+async def fails(config, *, on_ready):
     del config, on_ready
     raise ExceptionGroup("tasks", [ExceptionGroup("more", [UserError("no", remedy="yes")])])
 
 
-async def breaks(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+async def breaks(config, *, on_ready):
     del config, on_ready
     raise ExceptionGroup("tasks", [UserError("no", remedy="yes"), KeyError("bug")])
 
 
-async def fails_later(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+async def fails_later(config, *, on_ready):
     del config
     on_ready("ready")
     raise UserError("no", remedy="yes")
 
 
-def run(folder: Path, agent: RunAgent, environment: MutableMapping[str, str] | None = None) -> list[str]:
+def run(folder, agent, environment=None):
     """Run the agent in this process. Returns what it has printed."""
-    said: list[str] = []
+    said = []
     config = check(OPTIONS, state_dir=folder / "state", run_dir=folder / "run", environment={})
     run_in_foreground(config, OPTIONS, agent, environment={} if environment is None else environment, say=said.append)
     return said
 
 
-def test_agent_holds_the_lock_and_saves_its_options(tmp_path: Path) -> None:
+def test_agent_holds_the_lock_and_saves_its_options(tmp_path):
     assert run(tmp_path, gets_ready) == ["ready: all"]
     assert saved_options(tmp_path / "state") == OPTIONS
     assert RunningAgent.find(tmp_path / "run") is None
 
 
-def test_failed_first_start_leaves_no_state(tmp_path: Path) -> None:
+def test_failed_first_start_leaves_no_state(tmp_path):
     with pytest.raises(UserError, match="no; yes"):
         run(tmp_path, fails)
     assert not (tmp_path / "state").exists()
     assert RunningAgent.find(tmp_path / "run") is None
 
 
-def test_no_options_are_kept_if_the_mesh_refused_the_first_start(tmp_path: Path) -> None:
-    async def is_refused(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+def test_no_options_are_kept_if_the_mesh_refused_the_first_start(tmp_path):
+    async def is_refused(config, *, on_ready):
         Identity.load_or_create(config.state_dir, nickname="host")
         await fails(config, on_ready=on_ready)
 
@@ -84,7 +82,7 @@ def test_no_options_are_kept_if_the_mesh_refused_the_first_start(tmp_path: Path)
 
 
 @pytest.mark.parametrize(("agent", "error"), [(fails, UserError), (breaks, ExceptionGroup)])
-def test_failed_start_restores_the_old_options(tmp_path: Path, agent: RunAgent, error: type[Exception]) -> None:
+def test_failed_start_restores_the_old_options(tmp_path, agent, error):
     before = Options(targets=("host0",))
     (tmp_path / "state").mkdir(mode=0o700)
     save_options(tmp_path / "state", before)
@@ -93,13 +91,13 @@ def test_failed_start_restores_the_old_options(tmp_path: Path, agent: RunAgent, 
     assert saved_options(tmp_path / "state") == before
 
 
-def test_old_options_count_until_the_agent_is_ready(tmp_path: Path) -> None:
+def test_old_options_count_until_the_agent_is_ready(tmp_path):
     """So it does not matter when it is killed."""
     before = Options(targets=("host0",))
     (tmp_path / "state").mkdir(mode=0o700)
     save_options(tmp_path / "state", before)
 
-    async def starts(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+    async def starts(config, *, on_ready):
         assert kept_options(Options(), state_dir=config.state_dir, environment={}) == before
         on_ready("ready")
         assert kept_options(Options(), state_dir=config.state_dir, environment={}) == OPTIONS
@@ -107,20 +105,20 @@ def test_old_options_count_until_the_agent_is_ready(tmp_path: Path) -> None:
     run(tmp_path, starts)
 
 
-def test_failure_after_the_start_keeps_the_options(tmp_path: Path) -> None:
+def test_failure_after_the_start_keeps_the_options(tmp_path):
     with pytest.raises(UserError):
         run(tmp_path, fails_later)
     assert saved_options(tmp_path / "state") == OPTIONS
 
 
-def test_unreadable_options_are_replaced(tmp_path: Path) -> None:
+def test_unreadable_options_are_replaced(tmp_path):
     (tmp_path / "state").mkdir(mode=0o700)
     (tmp_path / "state" / OPTIONS_FILE).write_text("{")
     run(tmp_path, gets_ready)
     assert saved_options(tmp_path / "state") == OPTIONS
 
 
-def test_options_of_another_agent_are_not_changed(tmp_path: Path) -> None:
+def test_options_of_another_agent_are_not_changed(tmp_path):
     before = Options(targets=("host0",))
     with StateFolder.open(tmp_path / "state"):
         save_options(tmp_path / "state", before)
@@ -129,7 +127,7 @@ def test_options_of_another_agent_are_not_changed(tmp_path: Path) -> None:
         assert saved_options(tmp_path / "state") == before
 
 
-def test_bug_is_shown_completely_even_with_a_user_error(tmp_path: Path) -> None:
+def test_bug_is_shown_completely_even_with_a_user_error(tmp_path):
     with pytest.raises(ExceptionGroup, match="tasks") as caught:
         run(tmp_path, breaks)
     assert len(caught.value.exceptions) == 2
@@ -143,7 +141,7 @@ def test_bug_is_shown_completely_even_with_a_user_error(tmp_path: Path) -> None:
         (fails_later, StartReport(sentence="ready")),
     ],
 )
-def test_only_one_report_is_written(tmp_path: Path, agent: RunAgent, report: StartReport) -> None:
+def test_only_one_report_is_written(tmp_path, agent, report):
     ours, theirs = os.pipe()
     environment = {REPORT_ENV: str(theirs)}
     with suppress(UserError):
@@ -153,14 +151,14 @@ def test_only_one_report_is_written(tmp_path: Path, agent: RunAgent, report: Sta
     assert environment == {}
 
 
-def test_agent_runs_if_its_starter_has_ended(tmp_path: Path) -> None:
+def test_agent_runs_if_its_starter_has_ended(tmp_path):
     ours, theirs = os.pipe()
     os.close(ours)
     assert run(tmp_path, gets_ready, {REPORT_ENV: str(theirs)}) == ["ready: all"]
 
 
 @pytest.mark.parametrize("abstract", [True, False])
-def test_systemd_is_notified(tmp_path: Path, *, abstract: bool) -> None:
+def test_systemd_is_notified(tmp_path, *, abstract):
     name = f"@weavemesh-test-{os.getpid()}" if abstract else str(tmp_path / "notify")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(f"\0{name[1:]}" if abstract else name)
@@ -170,5 +168,5 @@ def test_systemd_is_notified(tmp_path: Path, *, abstract: bool) -> None:
     assert heard == ["STATUS=starting", "READY=1\nSTATUS=ready: all", "STOPPING=1"]
 
 
-def test_agent_runs_if_systemd_does_not_listen(tmp_path: Path) -> None:
+def test_agent_runs_if_systemd_does_not_listen(tmp_path):
     assert run(tmp_path, gets_ready, {NOTIFY_ENV: str(tmp_path / "nobody")}) == ["ready: all"]

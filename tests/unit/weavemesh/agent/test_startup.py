@@ -1,7 +1,6 @@
 """A state that the agent cannot use ends the start with one sentence and a remedy."""
 
 import asyncio
-from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from random import Random
@@ -21,7 +20,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.state_folder import FILE_BYTES_MAX, StateFolder, seal
 from weavemesh.base.types import Endpoint
-from weavemesh.config.agent_config import AgentConfig, check
+from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.connectivity.relay import AllocationRequested, End
 from weavemesh.control.transport.failure import Failure, LinkFailed
@@ -36,11 +35,11 @@ ALONE = Electorate.addressed(0)
 IDENTITY = Identity.generate(nickname="one")
 
 
-def config(options: Options | None = None) -> AgentConfig:
+def config(options=None):
     return check(options or Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={})
 
 
-def snapshot(name: str = IDENTITY.name, universe: str = "10.32.0.0/12") -> bytes:
+def snapshot(name=IDENTITY.name, universe="10.32.0.0/12"):
     """What a peer stores that has created a ring alone."""
     allocator = Allocator(
         owner=Owner(name),
@@ -55,8 +54,8 @@ def snapshot(name: str = IDENTITY.name, universe: str = "10.32.0.0/12") -> bytes
 
 
 @pytest.mark.parametrize(("device", "shown"), [(1420, (1420, 1232, 1420)), (8921, (8921, 1232, 1408))])
-def test_path_mtus_are_restored_from_the_routes(device: int, shown: tuple[int, int, int]) -> None:
-    async def scenario() -> None:
+def test_path_mtus_are_restored_from_the_routes(device, shown):
+    async def scenario():
         fake = FakeKernel(interface="wm0", clock=lambda: 0.0)
         none = await startup.open_mtus(fake, device_mtu=device)
         assert none.mtu(ProbeName(peer(2).name), known_ranges(2)) == unproven_mtu(device)
@@ -68,17 +67,17 @@ def test_path_mtus_are_restored_from_the_routes(device: int, shown: tuple[int, i
     asyncio.run(scenario())
 
 
-def known_ranges(number: int) -> tuple[IPv4Network, ...]:
+def known_ranges(number):
     return (IPv4Network(f"10.{31 + number}.0.0/24"),)
 
 
-def test_stored_ring_is_used_with_any_electorate() -> None:
+def test_stored_ring_is_used_with_any_electorate():
     ring_id = open_allocator(config(), IDENTITY, None, snapshot(), 0.0).ring_id
     for electorate in (None, ALONE, Electorate.counted(3)):
         assert open_allocator(config(), IDENTITY, electorate, snapshot(), 0.0).ring_id == ring_id is not None
 
 
-def test_addresses_come_from_the_default_subnet() -> None:
+def test_addresses_come_from_the_default_subnet():
     allocator = open_allocator(config(Options(ipalloc_default_subnet="10.40.16.0/20")), IDENTITY, ALONE, None, 0.0)
     allocator.receive(ipam_crdt.Allocate("pod", 5.0), 0.0)
     (address,) = allocator.allocations().values()
@@ -97,9 +96,7 @@ def test_addresses_come_from_the_default_subnet() -> None:
     ],
     ids=["cut", "changed", "longer", "empty", "of another peer", "of another universe"],
 )
-def test_unusable_ring_file_is_reported_with_a_remedy(
-    damage: Callable[[bytes], bytes], sentence: str, remedy: str
-) -> None:
+def test_unusable_ring_file_is_reported_with_a_remedy(damage, sentence, remedy):
     with pytest.raises(UserError) as caught:
         open_allocator(config(), IDENTITY, ALONE, damage(snapshot()), 0.0)
     assert sentence in caught.value.sentence
@@ -107,7 +104,7 @@ def test_unusable_ring_file_is_reported_with_a_remedy(
 
 
 @pytest.mark.parametrize("content", [None, b"", b"not sealed", seal(b"garbage"), bytes(FILE_BYTES_MAX + 1)])
-def test_unusable_mesh_file_is_ignored(tmp_path: Path, content: bytes | None) -> None:
+def test_unusable_mesh_file_is_ignored(tmp_path, content):
     with StateFolder.open(tmp_path) as folder:
         if content is not None:
             write_private(tmp_path / MESH_FILE, content, overwrite=True)
@@ -119,8 +116,8 @@ def test_unusable_mesh_file_is_ignored(tmp_path: Path, content: bytes | None) ->
         assert folder.read(MESH_FILE) == mesh.snapshot(), "it is replaced"
 
 
-def test_relay_state_is_restored_unless_it_is_damaged(tmp_path: Path) -> None:
-    async def lives(folder: StateFolder) -> None:
+def test_relay_state_is_restored_unless_it_is_damaged(tmp_path):
+    async def lives(folder):
         relay, autosave = open_relay(config(), folder)
         assert relay.last_nonces() == {}
         end = End(Endpoint(IPv4Address("192.0.2.1"), 1), Endpoint(IPv4Address("192.0.2.2"), 2))
@@ -137,19 +134,19 @@ def test_relay_state_is_restored_unless_it_is_damaged(tmp_path: Path) -> None:
         asyncio.run(lives(folder))
 
 
-def test_range_that_overlaps_a_route_is_refused() -> None:
+def test_range_that_overlaps_a_route_is_refused():
     startup.refuse_overlap((), IPv4Network("10.32.0.0/12"))
     with pytest.raises(UserError, match=r"overlaps this host's route 10.36.0.0/16 dev eth0"):
         startup.refuse_overlap(("10.36.0.0/16 dev eth0",), IPv4Network("10.32.0.0/12"))
 
 
-def target(text: str) -> TargetView:
+def target(text):
     return TargetView(
         target=Target(text), phase=TargetPhase.WAITING, peer=None, attempts=1, reason=None, next_dial_at=1.0
     )
 
 
-def test_start_is_refused_only_if_all_targets_have_another_secret() -> None:
+def test_start_is_refused_only_if_all_targets_have_another_secret():
     one, two = target("h1:1"), target("h2:1")
     wrong = LinkFailed("another secret", Failure.WRONG_SECRET)
     silent = LinkFailed("no answer", Failure.TIMEOUT)
@@ -160,7 +157,7 @@ def test_start_is_refused_only_if_all_targets_have_another_secret() -> None:
         refuse_wrong_secret((one, two), {one.target: wrong, two.target: wrong}, "abc")
 
 
-def test_ipv6_range_of_other_peers_only_matters_at_the_first_start(tmp_path: Path) -> None:
+def test_ipv6_range_of_other_peers_only_matters_at_the_first_start(tmp_path):
     """Otherwise a single malicious peer could prevent the others from starting again."""
     chosen, other = config(Options(ipalloc_range6="fd00:1::/64")), config()
     publishing = {

@@ -4,7 +4,6 @@ import os
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
@@ -50,7 +49,7 @@ def test_content_of_a_request_arrives(tmp_path, request_, content):
     assert problem == codes.INTERNAL_ERROR(repr(content), remedy="none", subject="this")
 
 
-def test_all_policies_of_a_large_cluster_fit_into_a_request(tmp_path: Path) -> None:
+def test_all_policies_of_a_large_cluster_fit_into_a_request(tmp_path):
     policies = tuple(msgspec.Raw(b'"%s"' % (b"x" * 8192)) for _ in range(1000))
     request = ClusterPoliciesRequest(objects=policies, namespaces={"shop": {"team": "a"}})
     assert asked(tmp_path, lambda agent: agent.ask(SET_CLUSTER_POLICIES, request)) == Changed(
@@ -58,7 +57,7 @@ def test_all_policies_of_a_large_cluster_fit_into_a_request(tmp_path: Path) -> N
     )
 
 
-def test_client_waits_for_a_starting_agent(tmp_path: Path) -> None:
+def test_client_waits_for_a_starting_agent(tmp_path):
     lock = AgentLock.take(tmp_path)
     try:
         with pytest.raises(AgentStarting, match="is starting"):
@@ -70,7 +69,7 @@ def test_client_waits_for_a_starting_agent(tmp_path: Path) -> None:
         lock.release()
 
 
-def test_missing_agent_has_its_own_exit_status(tmp_path: Path) -> None:
+def test_missing_agent_has_its_own_exit_status(tmp_path):
     path = tmp_path / SOCKET_NAME
     for _ in range(2):
         with pytest.raises(AgentNotRunning) as caught:
@@ -80,13 +79,13 @@ def test_missing_agent_has_its_own_exit_status(tmp_path: Path) -> None:
             dead.bind(os.fspath(path)) if not path.exists() else None
 
 
-def answering(path: Path, answer: bytes | None) -> threading.Thread:
+def answering(path, answer):
     """A server that sends these bytes to one client, or nothing if they are None."""
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(os.fspath(path))
     listener.listen()
 
-    def serve() -> None:
+    def serve():
         with listener, listener.accept()[0] as caller:
             caller.recv(65536)
             if answer is None:
@@ -109,7 +108,7 @@ def answering(path: Path, answer: bytes | None) -> threading.Thread:
         (b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n{}", "closed the connection"),
     ],
 )
-def test_invalid_answer_is_reported(tmp_path: Path, answer: bytes, sentence: str) -> None:
+def test_invalid_answer_is_reported(tmp_path, answer, sentence):
     path = tmp_path / SOCKET_NAME
     thread = answering(path, answer)
     with pytest.raises(UserError, match=sentence):
@@ -117,7 +116,7 @@ def test_invalid_answer_is_reported(tmp_path: Path, answer: bytes, sentence: str
     thread.join()
 
 
-def test_hanging_agent_is_reported_with_a_remedy(tmp_path: Path) -> None:
+def test_hanging_agent_is_reported_with_a_remedy(tmp_path):
     path = tmp_path / SOCKET_NAME
     thread = answering(path, None)
     with pytest.raises(UserError, match="does not answer") as caught:
@@ -126,8 +125,8 @@ def test_hanging_agent_is_reported_with_a_remedy(tmp_path: Path) -> None:
     thread.join()
 
 
-def test_a_path_that_the_agent_lacks_asks_for_a_restart(tmp_path: Path) -> None:
-    def question(agent: ApiClient) -> None:
+def test_a_path_that_the_agent_lacks_asks_for_a_restart(tmp_path):
+    def question(agent):
         with pytest.raises(UserError, match="agent is older than this command, and cannot do this; restart it"):
             agent.ask(Request("GET", "/v1/of-a-newer-release", Nothing, Changed))
 

@@ -7,8 +7,8 @@ from weavemesh.api.requests import Readiness
 from weavemesh.base.problem import Problem
 
 
-def test_all_steps_are_returned_at_once() -> None:
-    async def scenario() -> Readiness:
+def test_all_steps_are_returned_at_once():
+    async def scenario():
         log = ReadinessLog()
         log.step("one")
         log.step("one")
@@ -18,8 +18,8 @@ def test_all_steps_are_returned_at_once() -> None:
     assert asyncio.run(scenario()) == Readiness(ready=False, steps=("one", "two"), known=2)
 
 
-def test_client_that_knows_all_steps_waits_for_the_next() -> None:
-    async def scenario() -> tuple[Readiness, Readiness]:
+def test_client_that_knows_all_steps_waits_for_the_next():
+    async def scenario():
         log = ReadinessLog()
         log.step("one")
         async with asyncio.TaskGroup() as group:
@@ -33,15 +33,15 @@ def test_client_that_knows_all_steps_waits_for_the_next() -> None:
     assert asyncio.run(scenario()) == (news, news)
 
 
-def test_waiting_ends_after_the_given_time() -> None:
-    async def scenario() -> Readiness:
+def test_waiting_ends_after_the_given_time():
+    async def scenario():
         return await ReadinessLog().wait(known=0, wait_s=0.0)
 
     assert asyncio.run(scenario()) == Readiness(ready=False, steps=(), known=0)
 
 
-def test_ready_agent_answers_at_once() -> None:
-    async def scenario() -> Readiness:
+def test_ready_agent_answers_at_once():
+    async def scenario():
         log = ReadinessLog()
         log.step("ready")
         log.finish("ready")
@@ -50,8 +50,8 @@ def test_ready_agent_answers_at_once() -> None:
     assert asyncio.run(scenario()) == Readiness(ready=True, steps=(), known=1)
 
 
-def test_old_steps_are_dropped() -> None:
-    async def scenario() -> Readiness:
+def test_old_steps_are_dropped():
+    async def scenario():
         log = ReadinessLog()
         for number in range(3 * STEPS_MAX):
             log.step(f"try {number}")
@@ -63,8 +63,8 @@ def test_old_steps_are_dropped() -> None:
     assert readiness.known == 3 * STEPS_MAX
 
 
-def test_refusal_ends_waiting_at_once() -> None:
-    async def scenario() -> tuple[Readiness, Readiness]:
+def test_refusal_ends_waiting_at_once():
+    async def scenario():
         log = ReadinessLog()
         log.finish("ready")
         async with asyncio.TaskGroup() as group:
@@ -77,8 +77,8 @@ def test_refusal_ends_waiting_at_once() -> None:
     assert told.steps[-1] == "this peer was removed; begin anew"
 
 
-def test_client_from_before_a_restart_is_answered() -> None:
-    async def scenario() -> Readiness:
+def test_client_from_before_a_restart_is_answered():
+    async def scenario():
         log = ReadinessLog()
         log.finish("ready")
         return await log.wait(known=99, wait_s=10.0)

@@ -5,8 +5,6 @@ import json
 import os
 import socket
 import stat
-from collections.abc import Awaitable, Callable
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -17,15 +15,13 @@ from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api import http_server, server
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.base.errors import UserError
-from weavemesh.base.supervision import InternalErrors
 from weavemesh.base.unix_socket import LocalSocket
-from weavemesh.status.report import StatusReport
 
 
-def served(path: Path, scenario: Callable[[SampleAgent], Awaitable[None]], agent: SampleAgent | None = None) -> None:
+def served(path, scenario, agent=None):
     """Run the scenario while the server runs at this path."""
 
-    async def run() -> None:
+    async def run():
         asked = agent or SampleAgent()
         async with serving(path.parent, asked):
             await scenario(asked)
@@ -33,7 +29,7 @@ def served(path: Path, scenario: Callable[[SampleAgent], Awaitable[None]], agent
     asyncio.run(run())
 
 
-async def ask(path: Path, raw: bytes) -> tuple[int, object]:
+async def ask(path, raw):
     """Send these bytes. Returns the status and the JSON body of the answer, or (0, None) if there is none."""
     reader, writer = await asyncio.open_unix_connection(path)
     try:
@@ -46,12 +42,12 @@ async def ask(path: Path, raw: bytes) -> tuple[int, object]:
     return (int(head.split()[1]), json.loads(body)) if head else (0, None)
 
 
-def request(method: str, target: str, body: bytes = b"") -> bytes:
+def request(method, target, body=b""):
     head = f"{method} {target} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n"
     return head.encode() + body
 
 
-def error_of(answer: object) -> dict[str, str]:
+def error_of(answer):
     assert isinstance(answer, dict)
     error = answer["error"]
     assert isinstance(error, dict)
@@ -60,7 +56,7 @@ def error_of(answer: object) -> dict[str, str]:
     return error
 
 
-def test_only_the_owner_can_use_the_api_socket(tmp_path: Path) -> None:
+def test_only_the_owner_can_use_the_api_socket(tmp_path):
     path = tmp_path / SOCKET_NAME
     listening = LocalSocket.open(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -70,7 +66,7 @@ def test_only_the_owner_can_use_the_api_socket(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_only_the_api_socket_of_an_ended_agent_is_replaced(tmp_path: Path) -> None:
+def test_only_the_api_socket_of_an_ended_agent_is_replaced(tmp_path):
     path = tmp_path / SOCKET_NAME
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(os.fspath(path))
@@ -80,7 +76,7 @@ def test_only_the_api_socket_of_an_ended_agent_is_replaced(tmp_path: Path) -> No
     listening.close()
 
 
-def test_closing_keeps_the_api_socket_of_another_agent(tmp_path: Path) -> None:
+def test_closing_keeps_the_api_socket_of_another_agent(tmp_path):
     path = tmp_path / SOCKET_NAME
     first = LocalSocket.open(path)
     path.rename(tmp_path / "old")
@@ -90,7 +86,7 @@ def test_closing_keeps_the_api_socket_of_another_agent(tmp_path: Path) -> None:
     second.close()
 
 
-def test_unusable_api_socket_path_is_refused(tmp_path: Path) -> None:
+def test_unusable_api_socket_path_is_refused(tmp_path):
     with pytest.raises(UserError, match="too long") as caught:
         LocalSocket.open(tmp_path / ("x" * 108) / SOCKET_NAME)
     assert "--run-dir" in caught.value.remedy
@@ -123,8 +119,8 @@ def test_unusable_api_socket_path_is_refused(tmp_path: Path) -> None:
         (b"GET /v1/sta", 400),
     ],
 )
-def test_every_request_is_answered(tmp_path: Path, raw: bytes, status: int) -> None:
-    async def scenario(_: SampleAgent) -> None:
+def test_every_request_is_answered(tmp_path, raw, status):
+    async def scenario(_):
         answered, body = await ask(tmp_path / SOCKET_NAME, raw)
         assert answered == status
         if status not in (0, 200):
@@ -133,10 +129,10 @@ def test_every_request_is_answered(tmp_path: Path, raw: bytes, status: int) -> N
     served(tmp_path / SOCKET_NAME, scenario)
 
 
-def test_too_large_request_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_large_request_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(server, "BODY_BYTES_MAX", 100)
 
-    async def scenario(_: SampleAgent) -> None:
+    async def scenario(_):
         assert (await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/connect", b" " * 101)))[0] == 413
 
     served(tmp_path / SOCKET_NAME, scenario)
@@ -146,8 +142,8 @@ def test_too_large_request_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
 @given(
     garbage=st.binary(max_size=200) | st.binary(max_size=50).map(lambda some: b"POST /v1/connect HTTP/1.1\r\n" + some)
 )
-def test_garbage_is_refused_and_the_server_continues(tmp_path: Path, garbage: bytes) -> None:
-    async def scenario(_: SampleAgent) -> None:
+def test_garbage_is_refused_and_the_server_continues(tmp_path, garbage):
+    async def scenario(_):
         answered, _body = await ask(tmp_path / SOCKET_NAME, garbage)
         assert answered in (0, 400, 404, 405, 417, 431, 501)
         assert (await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/status")))[0] == 200
@@ -155,8 +151,8 @@ def test_garbage_is_refused_and_the_server_continues(tmp_path: Path, garbage: by
     served(tmp_path / SOCKET_NAME, scenario)
 
 
-def test_stop_request_is_answered_before_the_agent_stops(tmp_path: Path) -> None:
-    async def scenario(agent: SampleAgent) -> None:
+def test_stop_request_is_answered_before_the_agent_stops(tmp_path):
+    async def scenario(agent):
         status, body = await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/stop", b'{"reason": "update"}'))
         assert status == 200
         assert body == {"sentences": []}
@@ -165,12 +161,12 @@ def test_stop_request_is_answered_before_the_agent_stops(tmp_path: Path) -> None
     served(tmp_path / SOCKET_NAME, scenario)
 
 
-def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
+def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path, internal_errors):
     class Broken(SampleAgent):
-        async def status(self, _) -> StatusReport:
+        async def status(self, _):
             raise KeyError("bug")
 
-    async def scenario(_: SampleAgent) -> None:
+    async def scenario(_):
         status, body = await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/status"))
         assert status == 500
         assert "bug" not in error_of(body)["sentence"]
@@ -180,10 +176,10 @@ def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path: Path, internal_erro
     assert internal_errors.count == 1
 
 
-def test_too_many_clients_are_refused(tmp_path: Path) -> None:
+def test_too_many_clients_are_refused(tmp_path):
     path = tmp_path / SOCKET_NAME
 
-    async def scenario(agent: SampleAgent) -> None:
+    async def scenario(agent):
         waiting = [await asyncio.open_unix_connection(path) for _ in range(http_server.CONNECTIONS_MAX)]
         for _, writer in waiting:
             writer.write(request("GET", "/v1/ready?wait_s=30"))
@@ -200,10 +196,10 @@ def test_too_many_clients_are_refused(tmp_path: Path) -> None:
     served(path, scenario)
 
 
-def test_silent_client_is_disconnected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_client_is_disconnected(tmp_path, monkeypatch):
     monkeypatch.setattr(http_server, "RECEIVE_S", 0.05)
 
-    async def scenario(_: SampleAgent) -> None:
+    async def scenario(_):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET_NAME)
         assert b"504" in await reader.readline()
         writer.close()

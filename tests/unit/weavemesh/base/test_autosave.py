@@ -2,21 +2,19 @@
 
 import asyncio
 
-import pytest
-
 from weavemesh.base import autosave as autosave_module
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 
 
-def test_burst_of_changes_writes_only_the_newest_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_burst_of_changes_writes_only_the_newest_state(monkeypatch):
     monkeypatch.setattr(autosave_module, "DELAY_S", 0.01)
 
-    async def scenario() -> list[bytes]:
+    async def scenario():
         states, written, done = list[bytes](), list[bytes](), asyncio.Event()
         loop = asyncio.get_running_loop()
 
-        def write(snapshot: bytes) -> None:
+        def write(snapshot):
             written.append(snapshot)
             loop.call_soon_threadsafe(done.set)
 
@@ -34,21 +32,21 @@ def test_burst_of_changes_writes_only_the_newest_state(monkeypatch: pytest.Monke
     assert asyncio.run(scenario()) == [b"three"]
 
 
-def test_nothing_is_written_without_a_change() -> None:
-    written: list[bytes] = []
+def test_nothing_is_written_without_a_change():
+    written = []
     asyncio.run(Autosave(lambda: b"", written.append).save_now())
     assert written == []
 
 
-def test_failed_write_is_reported_and_tried_again() -> None:
-    attempts: list[bytes] = []
+def test_failed_write_is_reported_and_tried_again():
+    attempts = []
 
-    def write(snapshot: bytes) -> None:
+    def write(snapshot):
         attempts.append(snapshot)
         if len(attempts) == 1:
             raise UserError("the disk is full", remedy="make room")
 
-    async def scenario() -> None:
+    async def scenario():
         autosave = Autosave(lambda: b"state", write)
         autosave.changed()
         await autosave.save_now()

@@ -1,14 +1,10 @@
 """The runner performs a core's outputs, keeps its timer set, and survives exceptions."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import dataclass, field
-
-import pytest
 
 from tests.toolkit.waiting import until
 from weavemesh.base.core_runner import CoreRunner
-from weavemesh.base.supervision import InternalErrors
 
 
 @dataclass
@@ -19,31 +15,31 @@ class Echo:
     said: list[str] = field(default_factory=list)
     word: str = ""
 
-    def receive(self, event: str, now: float) -> None:
+    def receive(self, event, now):
         self.word, self.due = event, now + 0.01
         self.said.append(event)
 
-    def tick(self, now: float) -> None:
+    def tick(self, now):
         if self.due is not None and now >= self.due:
             self.due = None
             if self.word == "fail":
                 raise ValueError("under the timer")
             self.said.append(f"{self.word} again")
 
-    def deadline(self) -> float | None:
+    def deadline(self):
         return self.due
 
-    def outputs(self) -> list[str]:
+    def outputs(self):
         said, self.said = self.said, []
         return said
 
 
-def test_outputs_are_performed_in_order() -> None:
-    async def scenario() -> list[str]:
-        performed: list[str] = []
+def test_outputs_are_performed_in_order():
+    async def scenario():
+        performed = []
         repeated = asyncio.Event()
 
-        def perform(word: str) -> None:
+        def perform(word):
             performed.append(word)
             if word.endswith("again"):
                 repeated.set()
@@ -59,8 +55,8 @@ def test_outputs_are_performed_in_order() -> None:
     assert asyncio.run(scenario()) == ["one", "one again"]
 
 
-def test_cancelled_runner_can_run_again() -> None:
-    async def scenario() -> None:
+def test_cancelled_runner_can_run_again():
+    async def scenario():
         repeated = asyncio.Event()
         runner = CoreRunner(Echo(), lambda word: repeated.set() if word.endswith("again") else None)
         async with asyncio.TaskGroup() as group:
@@ -76,13 +72,13 @@ def test_cancelled_runner_can_run_again() -> None:
     asyncio.run(scenario())
 
 
-def test_unchanged_deadline_sets_no_new_timer(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> int:
-        armed: list[float] = []
+def test_unchanged_deadline_sets_no_new_timer(monkeypatch):
+    async def scenario():
+        armed = []
         loop = asyncio.get_running_loop()
         arm = loop.call_at
 
-        def call_at(when: float, act: Callable[[], None]) -> asyncio.TimerHandle:
+        def call_at(when, act):
             armed.append(when)
             return arm(when, act)
 
@@ -98,9 +94,9 @@ def test_unchanged_deadline_sets_no_new_timer(monkeypatch: pytest.MonkeyPatch) -
     assert asyncio.run(scenario()) == 1
 
 
-def test_timer_works_again_after_an_error(internal_errors: InternalErrors) -> None:
-    async def scenario() -> None:
-        performed: list[str] = []
+def test_timer_works_again_after_an_error(internal_errors):
+    async def scenario():
+        performed = []
         runner = CoreRunner(Echo(), performed.append)
         runner.feed("fail")
         await until(lambda: internal_errors.count == 1)
@@ -110,9 +106,9 @@ def test_timer_works_again_after_an_error(internal_errors: InternalErrors) -> No
     asyncio.run(scenario())
 
 
-def test_error_in_one_output_loses_no_other(internal_errors: InternalErrors) -> None:
-    async def scenario() -> list[int]:
-        performed: list[int] = []
+def test_error_in_one_output_loses_no_other(internal_errors):
+    async def scenario():
+        performed = []
         CoreRunner(Echo(said=["1", "no number", "2"]), lambda word: performed.append(int(word))).feed("3")
         return performed
 
@@ -120,17 +116,17 @@ def test_error_in_one_output_loses_no_other(internal_errors: InternalErrors) -> 
     assert internal_errors.count == 1
 
 
-def test_input_from_an_output_waits_for_the_other_outputs() -> None:
-    async def scenario() -> list[str]:
-        performed: list[str] = []
+def test_input_from_an_output_waits_for_the_other_outputs():
+    async def scenario():
+        performed = []
 
-        def perform(word: str) -> None:
+        def perform(word):
             performed.append(word)
             if word == "one":
                 runner.feed("two")
                 performed.append("fed")
 
-        runner: CoreRunner[str, str] = CoreRunner(Echo(), perform)
+        runner = CoreRunner(Echo(), perform)
         runner.feed("one")
         return performed
 

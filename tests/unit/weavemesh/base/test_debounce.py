@@ -1,7 +1,6 @@
 """A change is acted on at once after a quiet time, and once per interval in a burst."""
 
 import asyncio
-from collections.abc import Callable
 
 import pytest
 
@@ -9,10 +8,10 @@ from tests.toolkit.simloop import SimLoop
 from weavemesh.base.debounce import Debounce, interval_after
 
 
-def test_burst_is_acted_on_at_its_start_and_once_at_its_end() -> None:
-    acted: list[float] = []
+def test_burst_is_acted_on_at_its_start_and_once_at_its_end():
+    acted = []
 
-    async def scenario() -> None:
+    async def scenario():
         loop = asyncio.get_running_loop()
         debounce = Debounce(lambda: acted.append(loop.time() - begin), interval_s=1.0)
         begin = loop.time()
@@ -30,21 +29,21 @@ def test_burst_is_acted_on_at_its_start_and_once_at_its_end() -> None:
     assert [round(when, 2) for when in acted] == [0.0, 1.0, 5.5]
 
 
-def test_slow_action_runs_less_often() -> None:
-    acted: list[float] = []
+def test_slow_action_runs_less_often():
+    acted = []
     clock = [0.0]
 
     class Loop:
         """Takes a fifth of a second for each `act`."""
 
-        def time(self) -> float:
+        def time(self):
             return clock[0]
 
-        def call_at(self, when: float, act: Callable[[], None]) -> None:
+        def call_at(self, when, act):
             clock[0] = when
             act()
 
-    def act() -> None:
+    def act():
         acted.append(clock[0])
         clock[0] += 0.2
 
@@ -55,5 +54,5 @@ def test_slow_action_runs_less_often() -> None:
 
 
 @pytest.mark.parametrize(("took_s", "interval_s"), [(0.01, 0.2), (0.1, 0.4), (1.0, 4.0), (60.0, 10.0)])
-def test_interval_grows_with_duration(took_s: float, interval_s: float) -> None:
+def test_interval_grows_with_duration(took_s, interval_s):
     assert interval_after(took_s, at_least_s=0.2) == pytest.approx(interval_s)

@@ -3,7 +3,7 @@
 from weavemesh.base.errors import UserError
 
 
-def test_error_prints_cause_and_remedy() -> None:
+def test_error_prints_cause_and_remedy():
     error = UserError("TCP port 6783 is taken", remedy="choose another")
     assert str(error) == "TCP port 6783 is taken; choose another"
     assert (error.sentence, error.remedy, error.exit_status) == ("TCP port 6783 is taken", "choose another", 1)

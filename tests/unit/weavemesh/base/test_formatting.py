@@ -7,7 +7,7 @@ import pytest
 from weavemesh.base import formatting
 
 
-def test_the_examples_in_the_docstrings_hold() -> None:
+def test_the_examples_in_the_docstrings_hold():
     assert doctest.testmod(formatting).failed == 0
 
 
@@ -23,7 +23,7 @@ def test_the_examples_in_the_docstrings_hold() -> None:
         (1e7, "115 d 17 h"),
     ],
 )
-def test_duration_has_at_most_two_units(seconds: float, text: str) -> None:
+def test_duration_has_at_most_two_units(seconds, text):
     assert formatting.duration(seconds) == text
 
 
@@ -38,15 +38,15 @@ def test_duration_has_at_most_two_units(seconds: float, text: str) -> None:
         (2**50, "1024 TiB"),
     ],
 )
-def test_size_has_a_fitting_unit(packet_bytes: int, text: str) -> None:
+def test_size_has_a_fitting_unit(packet_bytes, text):
     assert formatting.size(packet_bytes) == text
 
 
 @pytest.mark.parametrize("text", ["\x07", "\x9b31m", "\u202edlrow", "\u2028", "\ud800"])
-def test_terminal_control_characters_are_escaped(text: str) -> None:
+def test_terminal_control_characters_are_escaped(text):
     assert formatting.printable(text).isascii()
     assert formatting.printable(text).isprintable()
 
 
-def test_letters_of_all_languages_are_printable() -> None:
+def test_letters_of_all_languages_are_printable():
     assert formatting.printable("Köln-東京") == "Köln-東京"

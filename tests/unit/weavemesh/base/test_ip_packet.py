@@ -17,20 +17,20 @@ TRANSPORTS = (
 
 
 @pytest.mark.parametrize(("name", "number", "data"), TRANSPORTS)
-def test_ports_are_read(name: str, number: int, data: dpkt.Packet) -> None:
+def test_ports_are_read(name, number, data):
     ipv4 = dpkt.ip.IP(src=ONE4.packed, dst=OTHER4.packed, p=number, data=data, opts=bytes(8), hl=7)
     ipv6 = dpkt.ip6.IP6(src=ONE6.packed, dst=OTHER6.packed, nxt=number, data=data)
     assert IpPacket.parse(bytes(ipv4)) == IpPacket(ONE4, OTHER4, name, 40000, 5432)
     assert IpPacket.parse(bytes(ipv6)) == IpPacket(ONE6, OTHER6, name, 40000, 5432)
 
 
-def test_other_protocols_have_no_ports() -> None:
+def test_other_protocols_have_no_ports():
     echo = dpkt.icmp.ICMP(type=8, data=dpkt.icmp.ICMP.Echo(id=7))
     assert IpPacket.parse(bytes(_ipv4(1, echo))) == IpPacket(ONE4, OTHER4, "icmp")
     assert IpPacket.parse(bytes(_ipv4(47, b"any bytes"))) == IpPacket(ONE4, OTHER4, "47")
 
 
-def test_a_packet_may_end_anywhere() -> None:
+def test_a_packet_may_end_anywhere():
     packet = bytes(_ipv4(6, dpkt.tcp.TCP(sport=1, dport=2)))
     read = [IpPacket.parse(packet[:length]) for length in range(len(packet))]
     assert read[:20] == [None] * 20
@@ -39,5 +39,5 @@ def test_a_packet_may_end_anywhere() -> None:
     assert IpPacket.parse(bytes(100)) is None
 
 
-def _ipv4(protocol: int, data: object) -> dpkt.ip.IP:
+def _ipv4(protocol, data):
     return dpkt.ip.IP(src=ONE4.packed, dst=OTHER4.packed, p=protocol, data=data)

@@ -3,12 +3,12 @@ import asyncio
 from weavemesh.base.keyed_lock import KeyedLock
 
 
-def test_same_name_waits_in_order_and_other_names_do_not_wait() -> None:
-    async def main() -> None:
+def test_same_name_waits_in_order_and_other_names_do_not_wait():
+    async def main():
         locks, order = KeyedLock(), list[str]()
         gate = asyncio.Event()
 
-        async def hold(name: str, mark: str, wait: bool = False) -> None:  # noqa: FBT001  # a test's own helper
+        async def hold(name, mark, wait=False):  # a test's own helper
             async with locks.take(name):
                 order.append(mark)
                 if wait:
@@ -27,12 +27,12 @@ def test_same_name_waits_in_order_and_other_names_do_not_wait() -> None:
     asyncio.run(main())
 
 
-def test_cancelled_waiter_does_not_block_the_name() -> None:
-    async def main() -> None:
+def test_cancelled_waiter_does_not_block_the_name():
+    async def main():
         locks = KeyedLock()
         async with locks.take("a"), asyncio.TaskGroup() as group:
 
-            async def late() -> None:
+            async def late():
                 async with locks.take("a"):
                     raise AssertionError("never")
 

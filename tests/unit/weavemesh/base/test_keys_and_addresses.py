@@ -13,7 +13,7 @@ RAW = bytes(range(32))
 
 
 @given(st.binary(min_size=KEY_BYTES, max_size=KEY_BYTES))
-def test_a_key_can_be_read_from_its_text(raw: bytes) -> None:
+def test_a_key_can_be_read_from_its_text(raw):
     for kind in (PublicKey, PresharedKey, PrivateKey):
         key = kind(raw)
         assert kind.from_text(key.text()) == key
@@ -21,42 +21,42 @@ def test_a_key_can_be_read_from_its_text(raw: bytes) -> None:
 
 
 @given(st.one_of(st.text(), st.binary().map(repr)))
-def test_garbage_is_refused_as_a_key(text: str) -> None:
+def test_garbage_is_refused_as_a_key(text):
     with pytest.raises(ValueError):  # the message may be that of base64
         PublicKey.from_text(text[:43])
 
 
-def test_keys_of_other_lengths_are_refused() -> None:
+def test_keys_of_other_lengths_are_refused():
     for length in (0, 31, 33):
         for kind in (PublicKey, PresharedKey, PrivateKey):
             with pytest.raises(ValueError, match=f"32 bytes, not {length}"):
                 kind(bytes(length))
 
 
-def test_secret_keys_are_not_shown() -> None:
+def test_secret_keys_are_not_shown():
     assert repr(PrivateKey(RAW)) == "PrivateKey(redacted)"
     assert repr(PresharedKey(RAW)) == "PresharedKey(redacted)"
     assert PublicKey(RAW).text() in repr(PublicKey(RAW))
 
 
-def test_keys_of_different_kinds_are_different() -> None:
+def test_keys_of_different_kinds_are_different():
     assert PublicKey(RAW) != PresharedKey(RAW)
     assert len({PublicKey(RAW), PresharedKey(RAW), PublicKey(RAW)}) == 2
     assert sorted([PublicKey(bytes([2] * 32)), PublicKey(RAW)]) == [PublicKey(RAW), PublicKey(bytes([2] * 32))]
 
 
-def test_a_private_key_is_clamped() -> None:
+def test_a_private_key_is_clamped():
     key = PrivateKey(bytes([0xFF] * 32))
     assert (bytes(key)[0], bytes(key)[31]) == (0xF8, 0x7F)
     assert PrivateKey(bytes(key)) == key
 
 
-def test_endpoints_have_the_same_text_as_in_wg() -> None:
+def test_endpoints_have_the_same_text_as_in_wg():
     assert Endpoint(IPv4Address("192.0.2.1"), 6783).text() == "192.0.2.1:6783"
     assert Endpoint(IPv6Address("2001:db8::1"), 6783).text() == "[2001:db8::1]:6783"
 
 
-def test_networks_of_different_families_never_overlap() -> None:
+def test_networks_of_different_families_never_overlap():
     assert not overlap(IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
     assert overlap(IPv6Network("fd00::/8"), IPv6Network("fd00:77::/96"))
     assert not overlap(IPv4Network("10.0.0.0/9"), IPv4Network("10.128.0.0/9"))
@@ -75,7 +75,7 @@ def test_networks_of_different_families_never_overlap() -> None:
         ("[fe80::1%eth0]:7000", "fe80::1%eth0", 7000),
     ],
 )
-def test_host_and_port_are_split(text: str, host: str, port: int | None) -> None:
+def test_host_and_port_are_split(text, host, port):
     assert split_address(text) == (host, port)
 
 
@@ -86,17 +86,17 @@ def test_host_and_port_are_split(text: str, host: str, port: int | None) -> None
         "http://host",
     ],
 )
-def test_wrong_brackets_and_ports_are_refused(text: str) -> None:
+def test_wrong_brackets_and_ports_are_refused(text):
     with pytest.raises(ValueError, match=r"^has "):
         split_address(text)
 
 
 @pytest.mark.parametrize("text", ["192.0.2.1:6783", "[2001:db8::1]:1"])
-def test_an_endpoint_can_be_read_from_its_text(text: str) -> None:
+def test_an_endpoint_can_be_read_from_its_text(text):
     assert Endpoint.parse(text).text() == text
 
 
 @pytest.mark.parametrize("text", ["", "192.0.2.1", "host:1", "2001:db8::1", "[::1]", "192.0.2.1:0"])
-def test_an_invalid_endpoint_is_refused(text: str) -> None:
+def test_an_invalid_endpoint_is_refused(text):
     with pytest.raises(ValueError, match=r".+"):
         Endpoint.parse(text)

@@ -1,8 +1,6 @@
 """A log entry is one line of key=value fields, whatever the values are, and never contains raw bytes."""
 
 import logging
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
@@ -11,7 +9,7 @@ from weavemesh.base.logs import Event, configure, log
 
 
 @pytest.fixture(autouse=True)
-def restore() -> Iterator[None]:
+def restore():
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     for handler in handlers:
@@ -25,13 +23,13 @@ def restore() -> Iterator[None]:
     root.setLevel(level)
 
 
-def logged(path: Path, **fields: object) -> str:
+def logged(path, **fields):
     configure(file=path)
     log(logging.INFO, Event.LINK_OPENED, **fields)
     return path.read_text()
 
 
-def test_event_is_one_line_of_fields(tmp_path: Path) -> None:
+def test_event_is_one_line_of_fields(tmp_path):
     line = logged(tmp_path / "log", peer="abcd", link=3, rtt_s=0.0123, reason="no route", none=None, empty="")
     moment, _, rest = line.partition(" ")
     assert moment.startswith("time=2")
@@ -39,18 +37,18 @@ def test_event_is_one_line_of_fields(tmp_path: Path) -> None:
     assert rest == 'level=info event=link-opened peer=abcd link=3 rtt_s=0.012 reason="no route" empty=""\n'
 
 
-def test_value_cannot_add_a_line_or_an_escape_sequence(tmp_path: Path) -> None:
+def test_value_cannot_add_a_line_or_an_escape_sequence(tmp_path):
     text = logged(tmp_path / "log", reason='a "b"\nevent=forged \x1b[31m\\', traceback="x" * 10_000)
     assert text.count("\n") == 1
     assert r'reason="a \"b\"\nevent=forged \x1b[31m\\"' in text
     assert len(text) < 3000
 
 
-def test_raw_bytes_are_not_logged(tmp_path: Path) -> None:
+def test_raw_bytes_are_not_logged(tmp_path):
     assert "hunter2" not in logged(tmp_path / "log", key=b"hunter2")
 
 
-def test_exception_of_a_library_is_one_line(tmp_path: Path) -> None:
+def test_exception_of_a_library_is_one_line(tmp_path):
     configure(file=tmp_path / "log")
     logging.getLogger("asyncio").info("not worth a line")
     try:
@@ -62,7 +60,7 @@ def test_exception_of_a_library_is_one_line(tmp_path: Path) -> None:
     assert 'level=warning logger=asyncio message="it broke" traceback="Traceback' in text
 
 
-def test_log_level_is_applied_and_unknown_level_is_refused(tmp_path: Path) -> None:
+def test_log_level_is_applied_and_unknown_level_is_refused(tmp_path):
     configure(level="warning", file=tmp_path / "log")
     log(logging.INFO, Event.LINK_OPENED)
     assert (tmp_path / "log").read_text() == ""

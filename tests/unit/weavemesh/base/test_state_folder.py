@@ -3,8 +3,6 @@
 import multiprocessing
 import os
 import signal
-from multiprocessing.connection import Connection
-from pathlib import Path
 
 import pytest
 
@@ -13,12 +11,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import EPOCH_FILE, SealBroken, SealTooNew, StateFolder, is_state_name, seal, unseal
 
 
-def test_sealed_content_can_be_unsealed() -> None:
+def test_sealed_content_can_be_unsealed():
     for content in (b"", b"\n", b"x" * 100_000, bytes(range(256))):
         assert unseal(seal(content)) == content
 
 
-def test_any_damage_to_a_sealed_file_is_detected() -> None:
+def test_any_damage_to_a_sealed_file_is_detected():
     sealed = seal(b"the ring")
     for at in range(len(sealed)):
         with pytest.raises(SealBroken):
@@ -31,7 +29,7 @@ def test_any_damage_to_a_sealed_file_is_detected() -> None:
         unseal(sealed.replace(b" 1 ", b" 2 ", 1))
 
 
-def test_next_agent_reads_what_was_written(tmp_path: Path) -> None:
+def test_next_agent_reads_what_was_written(tmp_path):
     with StateFolder.open(tmp_path / "state") as folder:
         assert folder.read("ring") is None
         folder.write("ring", b"one")
@@ -45,7 +43,7 @@ def test_next_agent_reads_what_was_written(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["ring", "policies"])
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_the_copy_replaces_a_damaged_file(tmp_path: Path, name: str, damage: str) -> None:
+def test_the_copy_replaces_a_damaged_file(tmp_path, name, damage):
     with StateFolder.open(tmp_path) as folder:
         folder.write(name, b"an earlier and longer content")
         folder.write(name, b"one")
@@ -60,7 +58,7 @@ def test_the_copy_replaces_a_damaged_file(tmp_path: Path, name: str, damage: str
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_a_damaged_copy_is_written_again(tmp_path: Path, damage: str) -> None:
+def test_a_damaged_copy_is_written_again(tmp_path, damage):
     with StateFolder.open(tmp_path) as folder:
         folder.write("ring", b"one")
         DAMAGES[damage](tmp_path / "ring.copy")
@@ -69,7 +67,7 @@ def test_a_damaged_copy_is_written_again(tmp_path: Path, damage: str) -> None:
         assert folder.read("ring") == b"one"
 
 
-def test_a_copy_is_not_used_after_a_release_without_copies_has_run(tmp_path: Path) -> None:
+def test_a_copy_is_not_used_after_a_release_without_copies_has_run(tmp_path):
     with StateFolder.open(tmp_path) as folder:
         folder.next_epoch(1)
         folder.write("policies", b"open")
@@ -81,7 +79,7 @@ def test_a_copy_is_not_used_after_a_release_without_copies_has_run(tmp_path: Pat
         assert [path.read_bytes() for path in folder.lost("policies")] == [seal(b"closed")[:-1]]
 
 
-def test_a_file_of_a_newer_release_is_not_replaced_by_its_copy(tmp_path: Path) -> None:
+def test_a_file_of_a_newer_release_is_not_replaced_by_its_copy(tmp_path):
     with StateFolder.open(tmp_path) as folder:
         folder.write("ring", b"one")
         (tmp_path / "ring").write_bytes(seal(b"one").replace(b" 1 ", b" 9 ", 1))
@@ -89,7 +87,7 @@ def test_a_file_of_a_newer_release_is_not_replaced_by_its_copy(tmp_path: Path) -
             folder.read("ring")
 
 
-def test_state_folder_is_private(tmp_path: Path) -> None:
+def test_state_folder_is_private(tmp_path):
     new, old = tmp_path / "new" / "state", tmp_path / "old"
     old.mkdir(0o755)
     for path in (new, old):
@@ -98,19 +96,19 @@ def test_state_folder_is_private(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give folders away")
-def test_state_folder_of_another_user_is_refused(tmp_path: Path) -> None:
+def test_state_folder_of_another_user_is_refused(tmp_path):
     os.chown(tmp_path, 12345, 12345)
     with pytest.raises(UserError, match="belongs to user 12345"):
         StateFolder.open(tmp_path)
 
 
-def hold(path: Path, tell: Connection) -> None:
+def hold(path, tell):
     with StateFolder.open(path):
         tell.send(os.getpid())
         signal.pause()
 
 
-def test_second_agent_is_refused_until_the_first_is_killed(tmp_path: Path) -> None:
+def test_second_agent_is_refused_until_the_first_is_killed(tmp_path):
     ours, theirs = multiprocessing.get_context("spawn").Pipe()
     holder = multiprocessing.get_context("spawn").Process(target=hold, args=(tmp_path, theirs))
     holder.start()
@@ -126,7 +124,7 @@ def test_second_agent_is_refused_until_the_first_is_killed(tmp_path: Path) -> No
     StateFolder.open(tmp_path).close()
 
 
-def test_folder_cannot_be_opened_twice_in_one_process(tmp_path: Path) -> None:
+def test_folder_cannot_be_opened_twice_in_one_process(tmp_path):
     folder = StateFolder.open(tmp_path)
     with pytest.raises(UserError, match="another weavemesh agent"):
         StateFolder.open(tmp_path)
@@ -135,13 +133,13 @@ def test_folder_cannot_be_opened_twice_in_one_process(tmp_path: Path) -> None:
     StateFolder.open(tmp_path).close()
 
 
-def test_epoch_is_the_time_and_always_grows(tmp_path: Path) -> None:
+def test_epoch_is_the_time_and_always_grows(tmp_path):
     for unix_now, epoch in ((1000.7, 1000), (1000.9, 1001), (500.0, 1002), (2000.0, 2000)):
         with StateFolder.open(tmp_path) as folder:
             assert folder.next_epoch(unix_now) == epoch
 
 
-def test_epoch_grows_after_a_restored_backup(tmp_path: Path) -> None:
+def test_epoch_grows_after_a_restored_backup(tmp_path):
     with StateFolder.open(tmp_path) as folder:
         folder.next_epoch(1000.0)
         backup = (tmp_path / EPOCH_FILE).read_bytes()
@@ -151,14 +149,14 @@ def test_epoch_grows_after_a_restored_backup(tmp_path: Path) -> None:
         assert folder.next_epoch(5000.0) > last
 
 
-def test_epoch_file_without_a_number_is_refused(tmp_path: Path) -> None:
+def test_epoch_file_without_a_number_is_refused(tmp_path):
     with StateFolder.open(tmp_path) as folder:
         folder.write(EPOCH_FILE, b"many")
         with pytest.raises(UserError, match="does not contain a number"):
             folder.next_epoch(0.0)
 
 
-def test_unfinished_files_are_removed_at_the_start(tmp_path: Path) -> None:
+def test_unfinished_files_are_removed_at_the_start(tmp_path):
     (tmp_path / ".ring.abc.wm-tmp").write_bytes(b"half")
     with StateFolder.open(tmp_path):
         assert not list(tmp_path.glob("*.wm-tmp"))

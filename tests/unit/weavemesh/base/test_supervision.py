@@ -7,20 +7,20 @@ import pytest
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import LineFormatter
-from weavemesh.base.supervision import InternalErrors, contained, supervise
+from weavemesh.base.supervision import contained, supervise
 
 
-def test_failed_loop_starts_again_and_the_others_continue(internal_errors: InternalErrors) -> None:
-    starts: list[str] = []
+def test_failed_loop_starts_again_and_the_others_continue(internal_errors):
+    starts = []
     done = asyncio.Event()
 
-    async def failing() -> None:
+    async def failing():
         starts.append("failing")
         if internal_errors.count < 2:
             raise ExceptionGroup("of a TaskGroup", [UserError("the port is taken", remedy="free it")])
         done.set()
 
-    async def steady() -> None:
+    async def steady():
         starts.append("steady")
         await done.wait()
 
@@ -29,8 +29,8 @@ def test_failed_loop_starts_again_and_the_others_continue(internal_errors: Inter
     assert internal_errors.problems() == (UserError("the port is taken", remedy="free it").problem,)
 
 
-def test_only_a_user_error_ends_a_start(internal_errors: InternalErrors) -> None:
-    async def failing() -> None:
+def test_only_a_user_error_ends_a_start(internal_errors):
+    async def failing():
         raise UserError("wrong secret", remedy="copy it") if internal_errors.count else KeyError
 
     with pytest.raises(ExceptionGroup) as raised:
@@ -39,17 +39,17 @@ def test_only_a_user_error_ends_a_start(internal_errors: InternalErrors) -> None
     assert internal_errors.count == 1
 
 
-def test_error_during_a_stop_does_not_start_the_loop_again(internal_errors: InternalErrors) -> None:
+def test_error_during_a_stop_does_not_start_the_loop_again(internal_errors):
     runs = asyncio.Event()
 
-    async def fails_at_its_end() -> None:
+    async def fails_at_its_end():
         runs.set()
         try:
             await asyncio.Event().wait()
         finally:
             raise KeyError
 
-    async def scenario() -> None:
+    async def scenario():
         async with asyncio.TaskGroup() as group:
             task = group.create_task(supervise(fails_at_its_end))
             await runs.wait()
@@ -60,9 +60,7 @@ def test_error_during_a_stop_does_not_start_the_loop_again(internal_errors: Inte
     assert internal_errors.count == 1
 
 
-def test_repeated_error_is_counted_but_does_not_fill_the_log(
-    internal_errors: InternalErrors, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_repeated_error_is_counted_but_does_not_fill_the_log(internal_errors, caplog, monkeypatch):
     monkeypatch.setattr(supervision, "LOG_INTERVAL_S", 3600)
     for _ in range(100):
         with contained("a packet"):

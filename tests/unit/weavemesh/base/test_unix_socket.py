@@ -3,7 +3,6 @@
 import asyncio
 import socket
 import stat
-from pathlib import Path
 
 import pytest
 
@@ -11,7 +10,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.unix_socket import SOCKET_PATH_BYTES_MAX, LocalSocket
 
 
-def test_only_the_owner_can_use_the_socket(tmp_path: Path) -> None:
+def test_only_the_owner_can_use_the_socket(tmp_path):
     path = tmp_path / "a.sock"
     listening = LocalSocket.open(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -20,8 +19,8 @@ def test_only_the_owner_can_use_the_socket(tmp_path: Path) -> None:
     assert not path.exists()
 
 
-def test_connection_is_accepted(tmp_path: Path) -> None:
-    async def scenario() -> None:
+def test_connection_is_accepted(tmp_path):
+    async def scenario():
         listening = LocalSocket.open(tmp_path / "a.sock")
         reader, writer = await asyncio.open_unix_connection(str(tmp_path / "a.sock"))
         connection = await listening.accept()
@@ -35,7 +34,7 @@ def test_connection_is_accepted(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_only_the_socket_of_an_ended_agent_is_replaced(tmp_path: Path) -> None:
+def test_only_the_socket_of_an_ended_agent_is_replaced(tmp_path):
     path = tmp_path / "a.sock"
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
@@ -45,7 +44,7 @@ def test_only_the_socket_of_an_ended_agent_is_replaced(tmp_path: Path) -> None:
     live.close()
 
 
-def test_closing_keeps_the_socket_of_the_next_agent(tmp_path: Path) -> None:
+def test_closing_keeps_the_socket_of_the_next_agent(tmp_path):
     path = tmp_path / "a.sock"
     first = LocalSocket.open(path)
     path.unlink()
@@ -55,7 +54,7 @@ def test_closing_keeps_the_socket_of_the_next_agent(tmp_path: Path) -> None:
     second.close()
 
 
-def test_unusable_socket_path_is_refused(tmp_path: Path) -> None:
+def test_unusable_socket_path_is_refused(tmp_path):
     with pytest.raises(UserError, match="too long"):
         LocalSocket.open(tmp_path / ("x" * SOCKET_PATH_BYTES_MAX))
     with pytest.raises(UserError, match="cannot listen"):

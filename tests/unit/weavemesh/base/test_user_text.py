@@ -12,12 +12,12 @@ TEXT = "# Zürich, 5 €\n\nname: value\n"
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_the_text_is_the_same_however_it_was_saved(way: str) -> None:
+def test_the_text_is_the_same_however_it_was_saved(way):
     assert decode(WAYS[way](TEXT), what="the file") == TEXT
 
 
 @pytest.mark.parametrize("way", ["notepad", "powershell", "ctrl-z"])
-def test_joined_files_are_the_joined_texts(way: str) -> None:
+def test_joined_files_are_the_joined_texts(way):
     assert decode(WAYS[way](TEXT) * 2, what="the file") == TEXT * 2
 
 
@@ -30,6 +30,6 @@ def test_joined_files_are_the_joined_texts(way: str) -> None:
         "a: 1\n".encode("utf-16")[:-1],
     ],
 )
-def test_what_is_no_text_is_refused(content: bytes) -> None:
+def test_what_is_no_text_is_refused(content):
     with pytest.raises(UserError, match=r"the file is not text: .*UTF-8"):
         decode(content, what="the file")

@@ -6,10 +6,8 @@ import pytest
 
 from tests.unit.weavemesh import sample
 from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPAddress
 from weavemesh.check.diagnose import SMALL_BYTES, OutsideResult, PeerResult, ProbeResult, diagnose
 from weavemesh.check.messages import MESSAGE_BYTES_MAX, PodRequest, decode, encode, reply_to
-from weavemesh.check.requests import CheckReport
 
 OURS, OTHER, *_ = sample.peers()
 LARGE = 1420
@@ -19,9 +17,7 @@ Answered = Callable[[int, int], bool]
 """Whether packets of this IP version and size are answered."""
 
 
-def checked(
-    *, pods: Answered, local: Answered = lambda *_: True, host: Answered = lambda *_: True, tunnel: bool = True
-) -> CheckReport:
+def checked(*, pods, local=lambda *_: True, host=lambda *_: True, tunnel=True):
     """A report in which these packets are answered.
 
     `pods`: from a pod here to one there; `local`: between pods here; `host`: from this host to a pod there.
@@ -49,11 +45,11 @@ def checked(
     return diagnose(ours, [theirs], [OutsideResult("192.0.2.7", 53, connected=True)], sample.sound_report())
 
 
-def never(*_: int) -> bool:
+def never(*_):
     return False
 
 
-def test_all_answered_is_ok() -> None:
+def test_all_answered_is_ok():
     report = checked(pods=lambda *_: True)
     assert report.ok and report.problems == ()
     assert [line.ok for line in report.lines] == [True, True, True]
@@ -76,22 +72,22 @@ def test_all_answered_is_ok() -> None:
         ),
     ],
 )
-def test_report_says_where_packets_stop_and_has_a_remedy(report: CheckReport, said: str) -> None:
+def test_report_says_where_packets_stop_and_has_a_remedy(report, said):
     assert not report.ok
     assert said in report.lines[1].sentence
     assert report.problems and all(problem.remedy for problem in report.problems)
 
 
-def test_problems_of_the_other_host_are_reported_only_if_packets_stop_there() -> None:
+def test_problems_of_the_other_host_are_reported_only_if_packets_stop_there():
     there, here = checked(pods=never, host=never), checked(pods=never, local=never)
     assert ["its forwarding is off" in problem.sentence for problem in there.problems] == [True]
     assert not any("its forwarding is off" in problem.sentence for problem in here.problems)
 
 
-def test_messages_are_decoded_and_limited() -> None:
+def test_messages_are_decoded_and_limited():
     request = PodRequest(nonce=7)
     assert decode(encode(request)) == request
-    addresses: tuple[IPAddress, ...] = ()
+    addresses = ()
     answer = reply_to(request, addresses, [Problem(sentence="ä" * 5000, remedy="ö" * 5000)] * 9)
     content = encode(answer)
     assert len(content) <= MESSAGE_BYTES_MAX and decode(content) == answer

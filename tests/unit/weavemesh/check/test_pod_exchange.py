@@ -1,31 +1,29 @@
 """Requests for test pods: invented hosts get a limited number of answers, and do not displace other hosts."""
 
 import asyncio
-from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any, cast
 
 from gossip import PeerName
-from weavemesh.base.problem import Problem
 from weavemesh.check.messages import PodRequest, encode
 from weavemesh.check.pod_exchange import REQUESTS_BURST, PodExchange
-from weavemesh.cni.frame import Answer, Call
+from weavemesh.cni.frame import Answer
 
 
-def test_invented_hosts_do_not_use_up_the_answers() -> None:
-    listeners: list[Any] = []
-    answered: list[PeerName] = []
+def test_invented_hosts_do_not_use_up_the_answers():
+    listeners = []
+    answered = []
 
-    async def refuse(_: Call) -> Answer:
+    async def refuse(_):
         return Answer(1, b'{"msg":"no address"}')
 
-    async def no_problems() -> Sequence[Problem]:
+    async def no_problems():
         return ()
 
-    async def scenario() -> None:
+    async def scenario():
         enough = asyncio.Event()
 
-        def send(_channel: str, peer: PeerName, _content: bytes) -> None:
+        def send(_channel, peer, _content):
             answered.append(peer)
             enough.set()
 

@@ -1,7 +1,6 @@
 """How `weavemesh attach` finds a network namespace. tests/e2e tests the rest."""
 
 import os
-from pathlib import Path
 
 import pytest
 
@@ -9,13 +8,13 @@ from weavemesh.cli.main import main
 from weavemesh.cli.shared import attaching
 
 
-def engine(folder: Path, name: str, script: str) -> None:
+def engine(folder, name, script):
     (folder / name).write_text(f"#!/bin/sh\n{script}\n")
     (folder / name).chmod(0o755)
 
 
 @pytest.fixture
-def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def programs(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{tmp_path}:/bin:/usr/bin")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(
@@ -24,32 +23,30 @@ def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def attach(tmp_path: Path, word: str) -> int:
+def attach(tmp_path, word):
     return main(["attach", word, "--run-dir", str(tmp_path)])
 
 
-def test_a_container_is_found_through_any_engine(programs: Path) -> None:
+def test_a_container_is_found_through_any_engine(programs):
     engine(programs, "docker", "echo no such container >&2; exit 1")
     engine(programs, "nerdctl", f'[ "$4" = web ] && echo {os.getpid()}')
     assert attach(programs, "web") == 3, "the container is found, but no agent runs"
 
 
 @pytest.mark.parametrize("script", ["exit 1", "echo 0", "echo '<nil>'", "echo 1; echo 2"])
-def test_an_unknown_container_is_an_error(programs: Path, script: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_container_is_an_error(programs, script, capsys):
     engine(programs, "docker", script)
     assert attach(programs, "web") == 1
     assert "docker" in capsys.readouterr().err
 
 
-def test_the_failure_of_an_engine_is_reported(programs: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_failure_of_an_engine_is_reported(programs, capsys):
     engine(programs, "docker", "echo Cannot connect to the Docker daemon >&2; exit 1")
     assert attach(programs, "web") == 1
     assert "(docker: Cannot connect to the Docker daemon)" in capsys.readouterr().err
 
 
-def test_without_root_the_error_says_so(
-    programs: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_without_root_the_error_says_so(programs, monkeypatch, capsys):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     engine(programs, "docker", "echo permission denied >&2; exit 1")
     assert attach(programs, "web") == 1
@@ -57,13 +54,11 @@ def test_without_root_the_error_says_so(
 
 
 @pytest.mark.parametrize("word", ["4194304", "/proc/self/nothing", "no-such-thing"])
-def test_a_missing_namespace_is_an_error_in_one_line(
-    programs: Path, word: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_missing_namespace_is_an_error_in_one_line(programs, word, capsys):
     assert attach(programs, word) == 1
     assert len(capsys.readouterr().err.splitlines()) == 1
 
 
-def test_without_an_agent_it_fails(programs: Path) -> None:
+def test_without_an_agent_it_fails(programs):
     for word in (str(os.getpid()), "/proc/self/ns/net"):
         assert attach(programs, word) == 3

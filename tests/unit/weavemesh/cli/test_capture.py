@@ -8,7 +8,6 @@ from tests.unit.weavemesh.sample import peers, sound_report
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.find_pod import pod_of_this_host
 from weavemesh.directory.requests import NameStatus
-from weavemesh.status.report import StatusReport
 
 THERE = peers()[1]
 
@@ -16,15 +15,15 @@ THERE = peers()[1]
 class Client(DirectClient):
     """Knows some pods of this host, and `shop/db` on another one."""
 
-    def __init__(self, *, node: str | None = None) -> None:
+    def __init__(self, *, node=None):
         self._node = node
 
-    def status(self, _) -> StatusReport:
+    def status(self, _):
         report = sound_report()
         other = replace(THERE, node=self._node)
         return replace(report, peers=tuple(other if one.name == other.name else one for one in report.peers))
 
-    def names(self, *_: str) -> tuple[NameStatus, ...]:
+    def names(self, *_):
         db = NameStatus(
             name="db",
             kind="pod",
@@ -38,19 +37,19 @@ class Client(DirectClient):
         return db, replace(db, name="host2", kind="host", namespace="")
 
 
-def remedy(client: Client, text: str) -> str:
+def remedy(client, text):
     with pytest.raises(UserError) as caught:
         pod_of_this_host(client, text, ("capture", text, "tcp", "port 80"))
     return str(caught.value)
 
 
-def test_a_pod_is_found_by_name_and_address() -> None:
+def test_a_pod_is_found_by_name_and_address():
     pod = next(one for one in sound_report().pods if one.pod)
     for text in (pod.pod or "", (pod.pod or "").rpartition("/")[2], pod.addresses[0], pod.ident):
         assert pod_of_this_host(Client(), text, ()) == pod
 
 
-def test_the_error_says_where_else_a_pod_runs_and_how_to_run_the_command_there() -> None:
+def test_the_error_says_where_else_a_pod_runs_and_how_to_run_the_command_there():
     again = "weavemesh capture {} tcp 'port 80'"
     for text in ("db", "shop/db", "10.40.0.9"):
         assert remedy(Client(), text) == f"{text!r} runs on host2; run this there: {again.format(text)}"
@@ -59,15 +58,15 @@ def test_the_error_says_where_else_a_pod_runs_and_how_to_run_the_command_there()
     assert "--field-selector spec.nodeName='n 2' -o name) -c agent -- " + again.format("db") in line
 
 
-def test_pods_of_the_same_name_are_told_apart() -> None:
+def test_pods_of_the_same_name_are_told_apart():
     class Two(Client):
-        def names(self, *_: str) -> tuple[NameStatus, ...]:
+        def names(self, *_):
             db = super().names()[0]
             return db, replace(db, addresses=("10.44.0.9",), nickname="host3")
 
     assert "2 pods are called 'db': 10.40.0.9 on host2 and 10.44.0.9 on host3; use the address" in remedy(Two(), "db")
 
 
-def test_hosts_and_unknown_names_are_refused() -> None:
+def test_hosts_and_unknown_names_are_refused():
     assert remedy(Client(), "host2").startswith("'host2' is not a pod or container; ")
     assert remedy(Client(), "nobody").startswith("'nobody' is unknown in the mesh; ")

@@ -1,15 +1,12 @@
 """`weavemesh check` with a simulated agent: text, JSON, exit status. tests/e2e/test_check.py uses real agents."""
 
 import json
-from pathlib import Path
-
-import pytest
 
 from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent
 
 
-def test_lost_packets_are_shown_with_the_remedy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_lost_packets_are_shown_with_the_remedy(tmp_path, capsys):
     assert run(tmp_path, SampleAgent(), "check", "n2") == 0
     assert "ok" in capsys.readouterr().out
     assert run(tmp_path, SampleAgent(), "check", "n2", "n3") == 1

@@ -14,14 +14,14 @@ FIRST, SECOND = b"#!/bin/sh\n# WMC1\nexec sleep 60\n", b"#!/bin/sh\n# WMC1, anot
 
 
 @pytest.fixture(autouse=True)
-def _no_files_of_this_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_files_of_this_machine(tmp_path, monkeypatch):
     monkeypatch.setattr(installation, "FOLDERS_FILE", tmp_path / "folders")
     monkeypatch.setattr(installation, "USUAL_FOLDERS", ())
     monkeypatch.setattr(installation, "RESULTS", tmp_path / "results")
 
 
 @pytest.fixture
-def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def package(tmp_path, monkeypatch):
     (tmp_path / "plugin").write_bytes(FIRST)
     (tmp_path / "10-weavemesh.conflist").write_text("{}")
     monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "nowhere", tmp_path / "plugin"))
@@ -29,15 +29,15 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def run(action: str, folder: Path, *more: str) -> int:
+def run(action, folder, *more):
     return main(["cni", action, "--bin-dir", str(folder / "bin"), "--conf-dir", str(folder / "conf"), *more])
 
 
-def listing(folder: Path) -> list[str]:
+def listing(folder):
     return sorted(os.listdir(folder))
 
 
-def test_install_writes_executables_and_configuration(package: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_install_writes_executables_and_configuration(package, capsys):
     before = os.umask(0o077)
     try:
         assert run("install", package) == 0
@@ -56,7 +56,7 @@ def test_install_writes_executables_and_configuration(package: Path, capsys: pyt
     ]
 
 
-def test_installing_twice_changes_nothing(package: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_installing_twice_changes_nothing(package, capsys):
     run("install", package)
     before = [(path.stat().st_ino, path.stat().st_mtime_ns) for path in sorted(package.rglob("*"))]
     capsys.readouterr()
@@ -65,7 +65,7 @@ def test_installing_twice_changes_nothing(package: Path, capsys: pytest.CaptureF
     assert [(path.stat().st_ino, path.stat().st_mtime_ns) for path in sorted(package.rglob("*"))] == before
 
 
-def test_install_replaces_a_running_executable_and_keeps_a_changed_configuration(package: Path) -> None:
+def test_install_replaces_a_running_executable_and_keeps_a_changed_configuration(package):
     run("install", package)
     running = subprocess.Popen([package / "bin" / "weavemesh"])
     try:
@@ -81,7 +81,7 @@ def test_install_replaces_a_running_executable_and_keeps_a_changed_configuration
     assert (package / "conf" / "10-weavemesh.conflist").read_text() == "{}"
 
 
-def test_install_names_configurations_that_runtimes_prefer(package: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_install_names_configurations_that_runtimes_prefer(package, capsys):
     (package / "conf").mkdir()
     for name in ("05-other.conflist", "87-podman.conflist", "README"):
         (package / "conf" / name).touch()
@@ -89,7 +89,7 @@ def test_install_names_configurations_that_runtimes_prefer(package: Path, capsys
     assert "05-other.conflist, which runtimes use instead" in capsys.readouterr().out
 
 
-def test_uninstall_removes_only_files_of_weavemesh(package: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_uninstall_removes_only_files_of_weavemesh(package, capsys):
     run("install", package)
     (package / "bin" / "bridge").write_bytes(b"theirs")
     (package / "bin" / "weavemesh-ipam").write_bytes(b"somebody else's")
@@ -103,7 +103,7 @@ def test_uninstall_removes_only_files_of_weavemesh(package: Path, capsys: pytest
     assert run("uninstall", package) == 0
 
 
-def test_uninstall_refuses_a_changed_configuration(package: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_uninstall_refuses_a_changed_configuration(package, capsys):
     run("install", package)
     (package / "conf" / "10-weavemesh.conflist").write_text("mine")
     assert run("uninstall", package) == 1
@@ -112,7 +112,7 @@ def test_uninstall_refuses_a_changed_configuration(package: Path, capsys: pytest
     assert run("uninstall", package, "--force") == 0
 
 
-def test_install_removes_old_temporary_files(package: Path) -> None:
+def test_install_removes_old_temporary_files(package):
     (package / "conf").mkdir()
     old, new = package / "conf" / ".weavemesh-new-00", package / "conf" / ".weavemesh-new-11"
     old.touch()
@@ -122,9 +122,7 @@ def test_install_removes_old_temporary_files(package: Path) -> None:
     assert listing(package / "conf") == [".weavemesh-new-11", "10-weavemesh.conflist"]
 
 
-def test_a_missing_executable_is_built_once_there_is_a_compiler(
-    package: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_missing_executable_is_built_once_there_is_a_compiler(package, capsys, monkeypatch):
     (package / "plugin").unlink()
     with monkeypatch.context() as patch:
         (package / "path").mkdir()
@@ -142,7 +140,7 @@ def test_a_missing_executable_is_built_once_there_is_a_compiler(
     assert "0.4.0" in json.loads(answer)["supportedVersions"]
 
 
-def test_the_plugin_is_removed_from_all_folders_and_users_lose_no_file(package: Path) -> None:
+def test_the_plugin_is_removed_from_all_folders_and_users_lose_no_file(package):
     first, second = package / "first", package / "second"
     for folder in (first, second):
         assert run("install", folder) == 0
@@ -158,12 +156,12 @@ def test_the_plugin_is_removed_from_all_folders_and_users_lose_no_file(package: 
     assert installation.remove_everywhere() == []
 
 
-def test_the_magic_bytes_are_those_of_the_source() -> None:
+def test_the_magic_bytes_are_those_of_the_source():
     source = Path(installation.__file__).parents[1] / "cni" / "shim.c"
     assert installation.MAGIC.decode() in source.read_text()
 
 
-def test_only_cached_results_of_our_network_are_removed(tmp_path: Path) -> None:
+def test_only_cached_results_of_our_network_are_removed(tmp_path):
     results = {
         "weavemesh-1-eth0": '{"kind": "cniCacheV1", "networkName": "weavemesh"}',
         "weavemesh-2-eth0": '{"kind": "cniCacheV1", "networkName": "weavemesh"}',
@@ -187,7 +185,7 @@ RELEASED = {**PLAIN, "cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1
 
 
 @pytest.fixture
-def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def installed(tmp_path, monkeypatch):
     """The real configuration after `cni install`."""
     (tmp_path / "plugin").write_bytes(FIRST)
     monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "plugin",))
@@ -195,9 +193,7 @@ def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "conf" / "10-weavemesh.conflist"
 
 
-def test_the_list_has_one_old_version_and_follows_the_plugins_of_the_host(
-    installed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_list_has_one_old_version_and_follows_the_plugins_of_the_host(installed, tmp_path, capsys):
     assert json.loads(installed.read_text()) == PLAIN
     for name in ("portmap", "bandwidth"):
         (tmp_path / "bin" / name).touch()
@@ -211,7 +207,7 @@ def test_the_list_has_one_old_version_and_follows_the_plugins_of_the_host(
     assert run("uninstall", tmp_path) == 0
 
 
-def test_the_list_of_an_earlier_release_is_replaced_and_removed_without_force(installed: Path, tmp_path: Path) -> None:
+def test_the_list_of_an_earlier_release_is_replaced_and_removed_without_force(installed, tmp_path):
     installed.write_text(json.dumps(RELEASED))
     run("install", tmp_path)
     assert json.loads(installed.read_text()) == PLAIN
@@ -220,9 +216,7 @@ def test_the_list_of_an_earlier_release_is_replaced_and_removed_without_force(in
     assert not installed.exists()
 
 
-def test_a_changed_list_of_an_earlier_release_is_kept_with_advice(
-    installed: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_changed_list_of_an_earlier_release_is_kept_with_advice(installed, tmp_path, capsys):
     changed = json.dumps({**RELEASED, "plugins": [OURS, PORTMAP]})
     installed.write_text(changed)
     run("install", tmp_path)

@@ -1,14 +1,10 @@
 """`weavemesh connect` and `weavemesh forget` with a simulated agent."""
 
-from pathlib import Path
-
-import pytest
-
 from tests.unit.weavemesh import program
 from weavemesh.cli.main import main
 
 
-def test_hosts_are_added_and_removed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_hosts_are_added_and_removed(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run")]
     with program.running(tmp_path):
         assert main(["connect", "Host3", "host4:7", *where]) == 0
@@ -25,7 +21,7 @@ def test_hosts_are_added_and_removed(tmp_path: Path, capsys: pytest.CaptureFixtu
         assert capsys.readouterr().err == "weavemesh: refused:6783 is refused; name another\n"
 
 
-def test_a_wrong_host_is_reported_even_if_no_agent_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_wrong_host_is_reported_even_if_no_agent_runs(tmp_path, capsys):
     assert main(["connect", "host3:x", "--run-dir", str(tmp_path)]) == 2
     assert main(["forget", "host3", "--run-dir", str(tmp_path)]) == 3
     assert len(capsys.readouterr().err.splitlines()) == 2

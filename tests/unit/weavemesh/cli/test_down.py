@@ -2,7 +2,6 @@
 
 import os
 import signal
-from pathlib import Path
 
 import pytest
 
@@ -15,7 +14,7 @@ from weavemesh.config.options import Options, save_options
 from weavemesh.credentials.identity import IDENTITY_FILE, Identity
 
 
-def test_stop_ends_the_agent_and_can_be_repeated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_stop_ends_the_agent_and_can_be_repeated(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run")]
     with program.running(tmp_path) as agent:
         assert main(["stop", *where]) == 0
@@ -25,7 +24,7 @@ def test_stop_ends_the_agent_and_can_be_repeated(tmp_path: Path, capsys: pytest.
     assert capsys.readouterr().out == "no agent was running\n"
 
 
-def test_stop_after_a_kill_is_no_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_stop_after_a_kill_is_no_error(tmp_path, capsys):
     with program.running(tmp_path) as agent:
         os.kill(agent.pid, signal.SIGKILL)
         os.waitpid(agent.pid, 0)
@@ -34,9 +33,7 @@ def test_stop_after_a_kill_is_no_error(tmp_path: Path, capsys: pytest.CaptureFix
 
 
 @pytest.mark.parametrize("foreign", ["holiday.jpg", "folder/", "link"])
-def test_reset_removes_nothing_if_there_are_foreign_files(
-    tmp_path: Path, foreign: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_reset_removes_nothing_if_there_are_foreign_files(tmp_path, foreign, capsys):
     state = tmp_path / "state"
     with StateFolder.open(state) as folder:
         folder.write("ring", b"content")
@@ -56,7 +53,7 @@ def test_reset_removes_nothing_if_there_are_foreign_files(
     assert sorted(entry.name for entry in state.iterdir()) == before
 
 
-def test_a_peer_that_cannot_leave_keeps_everything(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_peer_that_cannot_leave_keeps_everything(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run"), "--state-dir", str(tmp_path / "state")]
     assert main(["down", "--leave", *where]) == 3
     with program.starting("removed", tmp_path) as agent:
@@ -71,7 +68,7 @@ def test_a_peer_that_cannot_leave_keeps_everything(tmp_path: Path, capsys: pytes
         assert found.pid == agent.pid
 
 
-def test_our_files_are_recognised_by_their_first_bytes(tmp_path: Path) -> None:
+def test_our_files_are_recognised_by_their_first_bytes(tmp_path):
     assert seal(b"").startswith(SEALED_HEAD)
     Identity.load_or_create(tmp_path)
     assert (tmp_path / IDENTITY_FILE).read_bytes().startswith(KEY_HEAD)

@@ -1,15 +1,12 @@
 """A list without entries says so. Programs that read its standard output still find nothing there."""
 
-from pathlib import Path
-
 import pytest
 
 from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent
-from weavemesh.policy.requests import PolicySummary
 
 
-async def no_policies(_) -> tuple[PolicySummary, ...]:
+async def no_policies(_):
     return ()
 
 
@@ -22,9 +19,7 @@ async def no_policies(_) -> tuple[PolicySummary, ...]:
         ("ps --all", "no host, pod or container is in the mesh"),
     ],
 )
-def test_empty_list_says_so(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str, note: str
-) -> None:
+def test_empty_list_says_so(tmp_path, capsys, monkeypatch, command, note):
     agent = SampleAgent()
     monkeypatch.setattr(agent.policy_api, "policies", no_policies)
 

@@ -1,7 +1,6 @@
 """What `weavemesh flows` prints."""
 
 import json
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -11,7 +10,7 @@ from tests.unit.weavemesh.sample import SampleAgent
 from tests.unit.weavemesh.sample_flow_api import FLOW
 from weavemesh.cli.flows import row
 from weavemesh.directory.requests import NameStatus
-from weavemesh.flows.requests import Flow, Flows
+from weavemesh.flows.requests import Flows
 
 DENIED = replace(
     FLOW, state=None, source="10.32.0.9", source_name="shop/tool", connections=None, packets=3, bytes_=None,
@@ -32,7 +31,7 @@ WEB = NameStatus(
 UNANSWERED = replace(FLOW, state="unanswered", source="10.32.0.7", source_name="shop/job")
 
 
-def run(folder: Path, *words: str, held: Flows | None = None, news: tuple[Flows, ...] = ()) -> int:
+def run(folder, *words, held=None, news=()):
     """The exit status of `weavemesh flows` when the agent answers this."""
 
     agent = SampleAgent(named=(WEB,))
@@ -41,7 +40,7 @@ def run(folder: Path, *words: str, held: Flows | None = None, news: tuple[Flows,
     return commands.run(folder, agent, "flows", *words)
 
 
-def test_a_table_shows_who_talks_with_whom(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_table_shows_who_talks_with_whom(tmp_path, capsys):
     assert run(tmp_path) == 0
     printed = capsys.readouterr()
     header, open_flow, denied, unanswered = printed.out.splitlines()
@@ -66,14 +65,12 @@ def test_a_table_shows_who_talks_with_whom(tmp_path: Path, capsys: pytest.Captur
         (["--pod", "other/web"], []),
     ],
 )
-def test_flows_are_chosen(
-    tmp_path: Path, words: list[str], sources: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_flows_are_chosen(tmp_path, words, sources, capsys):
     assert run(tmp_path, "--json", *words) == 0
     assert [flow["source"] for flow in json.loads(capsys.readouterr().out)] == sources
 
 
-def test_what_is_not_shown_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_is_not_shown_is_said(tmp_path, capsys):
     assert run(tmp_path, held=Flows(flows=(), missed=7, notes=("bytes are not counted",))) == 0
     printed = capsys.readouterr()
     assert printed.out == ""
@@ -84,7 +81,7 @@ def test_what_is_not_shown_is_said(tmp_path: Path, capsys: pytest.CaptureFixture
     ]
 
 
-def test_a_name_that_nothing_has_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_name_that_nothing_has_is_said(tmp_path, capsys):
     note = "nothing in the mesh is called 'wep'; `weavemesh ps --all` lists all names and addresses"
     for words in (["--pod", "wep"], ["--to", "wep"], ["--follow", "--pod", "wep"]):
         run(tmp_path, *words, news=(Flows(flows=(), known=1),))
@@ -96,7 +93,7 @@ def test_a_name_that_nothing_has_is_said(tmp_path: Path, capsys: pytest.CaptureF
         assert "nothing in the mesh" not in capsys.readouterr().err
 
 
-def test_news_are_printed_until_the_agent_ends(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_news_are_printed_until_the_agent_ends(tmp_path, capsys):
     note = "bytes are not counted"
     new = replace(FLOW, state="new", packets=None, bytes_=None)
     news = (
@@ -126,5 +123,5 @@ def test_news_are_printed_until_the_agent_ends(tmp_path: Path, capsys: pytest.Ca
         (replace(FLOW, source_name="a\x1b[2Jb"), 2, "a\\x1b[2Jb (10.32.0.2)"),
     ],
 )
-def test_cells(flow: Flow, cell: int, text: str) -> None:
+def test_cells(flow, cell, text):
     assert row(flow)[cell] == text

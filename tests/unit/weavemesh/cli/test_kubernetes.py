@@ -1,7 +1,6 @@
 """`weavemesh kubernetes`: the exit status of the probes, and the order in which everything is removed from a node."""
 
 import time
-from pathlib import Path
 
 import pytest
 
@@ -16,7 +15,7 @@ FOLDERS = ("--run-dir", "--state-dir", "--bin-dir", "--conf-dir")
 
 
 @pytest.mark.parametrize(("behaviour", "alive", "ready"), [("ready", 0, 0), ("waits", 0, 1), ("removed", 0, 1)])
-def test_probes_answer_with_their_exit_status(tmp_path: Path, behaviour: str, alive: int, ready: int) -> None:
+def test_probes_answer_with_their_exit_status(tmp_path, behaviour, alive, ready):
     with starting(behaviour, tmp_path):
         run = ["--run-dir", str(tmp_path / "run")]
         while main(["kubernetes", "alive", *run]) == 3:
@@ -25,9 +24,7 @@ def test_probes_answer_with_their_exit_status(tmp_path: Path, behaviour: str, al
         assert main(["kubernetes", "ready", *run]) == ready
 
 
-def test_the_executables_stay_while_there_are_pods(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_executables_stay_while_there_are_pods(tmp_path, monkeypatch, capsys):
     (tmp_path / "plugin").write_bytes(b"WMC1")
     (tmp_path / "10-weavemesh.conflist").write_text('{"plugins": [{"type": "weavemesh"}]}')
     monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "plugin",))
@@ -39,12 +36,12 @@ def test_the_executables_stay_while_there_are_pods(
     installation.install_configuration(config.parent, force=True, chain=chain)
     pods = [2, 1, 0]
 
-    async def pods_left() -> int:
+    async def pods_left():
         # Runtimes now prefer another network, but can still delete the existing pods.
         assert not config.exists() and retired.read_text() and binary.exists()
         return pods.pop(0)
 
-    def remove_from_host(_: object) -> list[str]:
+    def remove_from_host(_):
         assert not pods and binary.exists() and not retired.exists()
         return ["removed the tunnel device wm0"]
 

@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -25,13 +24,13 @@ SLOW = (
 """Modules that `weavemesh status` does not need. Each import takes milliseconds."""
 
 
-def weavemesh(*words: str, check: bool = False) -> "subprocess.CompletedProcess[str]":
+def weavemesh(*words, check=False):
     environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
     command = [sys.executable, "-P", "-m", "weavemesh", *words]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=check)
 
 
-def test_an_error_is_one_line_with_the_remedy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_error_is_one_line_with_the_remedy(tmp_path, capsys):
     assert main(["status", "--run-dir", str(tmp_path)]) == 3
     out, err = capsys.readouterr()
     assert out == ""
@@ -59,13 +58,13 @@ def test_an_error_with_a_code_of_its_own_names_its_help(monkeypatch, capsys):
     assert capsys.readouterr().err.splitlines()[1:] == ["see also `weavemesh help missing-package`"]
 
 
-def test_the_module_can_be_run_as_the_command(tmp_path: Path) -> None:
+def test_the_module_can_be_run_as_the_command(tmp_path):
     done = weavemesh("status", "--run-dir", str(tmp_path))
     assert done.returncode == 3
     assert done.stderr.startswith("weavemesh: no weavemesh agent runs here")
 
 
-def test_status_does_not_import_slow_modules(tmp_path: Path) -> None:
+def test_status_does_not_import_slow_modules(tmp_path):
     program = (
         "import sys\n"
         "from weavemesh.cli.main import main\n"
@@ -78,7 +77,7 @@ def test_status_does_not_import_slow_modules(tmp_path: Path) -> None:
     assert done.stdout == "[]\n"
 
 
-def test_a_closed_output_is_not_reported() -> None:
+def test_a_closed_output_is_not_reported():
     environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
     ours, theirs = os.pipe()
     os.close(ours)
@@ -89,7 +88,7 @@ def test_a_closed_output_is_not_reported() -> None:
     assert done.returncode == 1
 
 
-def test_a_full_disk_is_one_line() -> None:
+def test_a_full_disk_is_one_line():
     with open("/dev/full", "w") as full:
         command = [sys.executable, "-P", "-m", "weavemesh", "version"]
         environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
@@ -97,13 +96,13 @@ def test_a_full_disk_is_one_line() -> None:
     assert (done.returncode, done.stderr) == (1, "weavemesh: no space left for the output\n")
 
 
-def test_a_closed_output_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_output_is_no_error(monkeypatch):
     monkeypatch.setattr(sys, "stdout", None)  # as Python does for `weavemesh version >&-`
     assert main(["version"]) == 0
     sys.stdout.close()
 
 
-def test_a_short_path_is_completed_and_all_characters_can_be_printed() -> None:
+def test_a_short_path_is_completed_and_all_characters_can_be_printed():
     """`su` and cron leave out the folders of iptables, and may set an encoding without umlauts."""
     program = "import os; from weavemesh.cli.main import main; main(['version']); print(os.environ['PATH'], 'köln')"
     environment = {"PATH": "/usr/bin:/bin", "PYTHONPATH": str(PROJECT), "PYTHONIOENCODING": "ascii"}

@@ -1,9 +1,7 @@
 """`weavemesh manifest`."""
 
 import io
-from pathlib import Path
 
-import pytest
 import yaml
 
 from weavemesh.cli.main import main
@@ -11,14 +9,14 @@ from weavemesh.cli.manifest import FOLDERS
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 
-def printed(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+def printed(capsys, *words):
     assert main(["manifest", *words]) == 0
     out, err = capsys.readouterr()
     assert err == ""
     return out
 
 
-def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:
+def refused(capsys, *words):
     assert main(["manifest", *words]) in (1, 2)
     out, err = capsys.readouterr()
     assert out == ""
@@ -26,11 +24,11 @@ def refused(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     return err
 
 
-def test_without_options_the_manifest_is_that_of_the_source(capsys: pytest.CaptureFixture[str]) -> None:
+def test_without_options_the_manifest_is_that_of_the_source(capsys):
     assert printed(capsys) == (FOLDERS[-1] / "weavemesh.yaml").read_text()
 
 
-def test_options_are_checked(capsys: pytest.CaptureFixture[str]) -> None:
+def test_options_are_checked(capsys):
     assert "'10.32.0.1/12' is not an IPv4 range" in refused(capsys, "--ipalloc-range", "10.32.0.1/12")
     assert "'9' is not a number from 1280 to" in refused(capsys, "--mtu", "9")
     assert "is not inside the range" in refused(capsys, "--ipalloc-default-subnet", "10.0.0.0/24")
@@ -39,13 +37,13 @@ def test_options_are_checked(capsys: pytest.CaptureFixture[str]) -> None:
     assert "is not a valid name of an image" in refused(capsys, "--image", "a b")
 
 
-def test_options_become_environment_variables(capsys: pytest.CaptureFixture[str]) -> None:
+def test_options_become_environment_variables(capsys):
     text = printed(capsys, "--mtu", "1400", "--no-masquerade", "--rotate-key-every", "30d")
     for name, value in (("MTU", "1400"), ("NO_MASQUERADE", "yes"), ("ROTATE_KEY_EVERY", "30d")):
         assert f'- name: WEAVEMESH_{name}\n              value: "{value}"\n' in text
 
 
-def test_the_policy_is_for_the_service_account_of_the_agents(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_policy_is_for_the_service_account_of_the_agents(capsys):
     objects = list(yaml.safe_load_all(printed(capsys, "--own-node-policy", "--namespace", "net")))
     (policy,) = [one for one in objects if one["kind"] == "ValidatingAdmissionPolicy"]
     (account,) = [one["metadata"] for one in objects if one["kind"] == "ServiceAccount"]
@@ -53,7 +51,7 @@ def test_the_policy_is_for_the_service_account_of_the_agents(capsys: pytest.Capt
     assert policy["spec"]["matchConditions"][0]["expression"] == f"request.userInfo.username == {named}"
 
 
-def test_the_secret_is_read_from_a_private_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_secret_is_read_from_a_private_file(tmp_path, capsys):
     path, secret = tmp_path / "secret", ClusterSecret.generate()
     secret.write(path)
     text = printed(capsys, "--encryption-secret", str(path))
@@ -64,17 +62,13 @@ def test_the_secret_is_read_from_a_private_file(tmp_path: Path, capsys: pytest.C
     assert secret.text() not in message
 
 
-def test_the_secret_is_read_from_standard_input(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_secret_is_read_from_standard_input(capsys, monkeypatch):
     secret = ClusterSecret.generate().text()
     monkeypatch.setattr("sys.stdin", io.StringIO(secret + "\n"))
     assert secret in printed(capsys, "--encryption-secret", "-")
 
 
-def test_a_weak_secret_is_refused_unless_forced_and_never_shown(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_weak_secret_is_refused_unless_forced_and_never_shown(capsys, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("hunter2"))
     message = refused(capsys, "--encryption-secret", "-")
     assert "weak" in message
@@ -84,10 +78,10 @@ def test_a_weak_secret_is_refused_unless_forced_and_never_shown(
     assert '- name: WEAVEMESH_FORCE_WEAK_SECRET\n              value: "yes"\n' in text
 
 
-def test_without_a_secret_there_is_no_secret_object(capsys: pytest.CaptureFixture[str]) -> None:
+def test_without_a_secret_there_is_no_secret_object(capsys):
     assert "kind: Secret" not in printed(capsys)
 
 
-def test_an_empty_secret_is_refused(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_empty_secret_is_refused(capsys, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO(""))
     assert "empty" in refused(capsys, "--encryption-secret", "-")

@@ -1,7 +1,5 @@
 """What `weavemesh mirror` asks for. tests/e2e/test_captures.py copies packets."""
 
-from pathlib import Path
-
 import pytest
 from msgspec.structs import replace
 
@@ -16,16 +14,12 @@ DB = NameStatus(
 
 
 @pytest.mark.parametrize("words", [["--stop"], ["--to", "db"], ["--port", "tcp/80"]])
-def test_without_a_pod_nothing_can_be_changed(
-    tmp_path: Path, words: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_without_a_pod_nothing_can_be_changed(tmp_path, words, capsys):
     assert run(tmp_path, SampleAgent(), "mirror", *words) == 2
     assert "the pod is missing" in capsys.readouterr().err
 
 
-def test_the_command_for_the_other_host_copies_the_same_packets(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_command_for_the_other_host_copies_the_same_packets(tmp_path, capsys):
     agent = SampleAgent(named=(replace(DB, peer=THERE.name),))
     assert run(tmp_path, agent, "mirror", "db", "--to", "suricata", "--port", "tcp/80") == 1
     assert "run this there: weavemesh mirror db --to suricata --port tcp/80" in capsys.readouterr().err

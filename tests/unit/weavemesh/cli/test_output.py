@@ -3,13 +3,11 @@
 import argparse
 from pathlib import Path
 
-import pytest
-
 from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.cli.shared import output
 
 
-def test_folders_come_from_the_flag_then_the_variable_then_the_default(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_folders_come_from_the_flag_then_the_variable_then_the_default(monkeypatch):
     given = argparse.Namespace(run_dir="run", state_dir=None)
     monkeypatch.setenv("WEAVEMESH_RUN_DIR", "/elsewhere")
     monkeypatch.setenv("WEAVEMESH_STATE_DIR", "/state")

@@ -54,13 +54,13 @@ def test_almost_every_command_can_print_json():
     assert without == {"report", "manifest", "ui", "capture", "kubernetes"}
 
 
-def test_every_option_of_the_agent_has_a_flag() -> None:
+def test_every_option_of_the_agent_has_a_flag():
     text = COMMANDS["up"].format_help()
     for name in Options.__struct_fields__:
         assert name == "targets" or f"--{name.replace('_', '-')} " in text
 
 
-def test_the_help_shows_the_right_defaults() -> None:
+def test_the_help_shows_the_right_defaults():
     text = "".join(COMMANDS["up"].format_help().split())
     for default in (
         DEFAULT_IPALLOC_RANGE,
@@ -73,7 +73,7 @@ def test_the_help_shows_the_right_defaults() -> None:
         assert f"(default:{default})" in text
 
 
-def test_manifest_has_only_options_that_are_the_same_on_all_nodes() -> None:
+def test_manifest_has_only_options_that_are_the_same_on_all_nodes():
     manifest = parser().parse_args(["manifest", "--mtu", "1400", "--no-relay"])
     assert parsed_options(manifest) == Options(mtu="1400", no_relay=True)
     assert not hasattr(manifest, "nickname")
@@ -83,6 +83,6 @@ def test_manifest_has_only_options_that_are_the_same_on_all_nodes() -> None:
     "arguments",
     ["cni", "cni remove", "attach", "expose a b", "hide x", "kubernetes", "kubernetes nothing", "kubernetes ready x"],
 )
-def test_wrong_arguments_are_usage_errors(arguments: str) -> None:
+def test_wrong_arguments_are_usage_errors(arguments):
     with pytest.raises(UsageError):
         parser().parse_args(arguments.split())

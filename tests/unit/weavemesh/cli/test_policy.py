@@ -29,9 +29,7 @@ spec: {tier: Admin, priority: 1, subject: {namespaces: {}}}
 """
 
 
-def test_all_documents_of_all_files_are_applied_together(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_all_documents_of_all_files_are_applied_together(tmp_path, monkeypatch, capsys):
     agent, file = SampleAgent(), tmp_path / "two.yaml"
     file.write_text(TWO)
     monkeypatch.setattr(sys, "stdin", io.StringIO(CLUSTER))
@@ -49,9 +47,7 @@ def test_all_documents_of_all_files_are_applied_together(
         (None, "cannot be read: "),
     ],
 )
-def test_an_unusable_file_is_an_error_in_one_line(
-    tmp_path: Path, content: str | None, message: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_an_unusable_file_is_an_error_in_one_line(tmp_path, content, message, capsys):
     agent, good, bad = SampleAgent(), tmp_path / "good.yaml", tmp_path / "bad.yaml"
     good.write_text(TWO)
     if content is not None:
@@ -63,9 +59,7 @@ def test_an_unusable_file_is_an_error_in_one_line(
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_file_and_standard_input_are_read_however_they_were_saved(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
-) -> None:
+def test_a_file_and_standard_input_are_read_however_they_were_saved(tmp_path, monkeypatch, way):
     agent, file = SampleAgent(), tmp_path / "two.yaml"
     file.write_bytes(WAYS[way](f"# Zürich\n{TWO}"))
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(WAYS[way](CLUSTER))))
@@ -82,9 +76,7 @@ def test_a_file_and_standard_input_are_read_however_they_were_saved(
         ("--filename=*.json a.yaml ./a.yaml", "ab"),
     ],
 )
-def test_files_are_named_as_for_kubectl(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str, names: str
-) -> None:
+def test_files_are_named_as_for_kubectl(tmp_path, monkeypatch, words, names):
     monkeypatch.chdir(tmp_path)
     Path("inner").mkdir()
     for file in map(Path, ("a.yaml", "b.json", "inner/c.yml", "d.txt")):
@@ -94,27 +86,27 @@ def test_files_are_named_as_for_kubectl(
     assert "".join(name for one in agent.policy_api.documents for name in one["policies"]) == names
 
 
-def test_a_chart_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_chart_is_refused(tmp_path, capsys):
     (tmp_path / "Chart.yaml").write_text("name: shop")
     assert run(tmp_path, SampleAgent(), "policy", "apply", str(tmp_path)) == 1
     assert f"helm template {tmp_path} |" in capsys.readouterr().err
 
 
-def test_names_that_yaml_reads_as_something_else_are_text(tmp_path: Path) -> None:
+def test_names_that_yaml_reads_as_something_else_are_text(tmp_path):
     agent, file = SampleAgent(), tmp_path / "policies.yaml"
     file.write_text("policies: {no: {for: any, in: none}, 1: {for: any, in: none}}")
     assert run(tmp_path, agent, "policy", "apply", str(file)) == 0
     assert list(agent.policy_api.documents[0]["policies"]) == ["no", "1"]
 
 
-def test_a_file_without_policies_is_an_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_file_without_policies_is_an_error(tmp_path, capsys):
     file = tmp_path / "policies.yaml"
     file.write_text("")
     assert run(tmp_path, SampleAgent(), "policy", "apply", str(file)) == 1
     assert capsys.readouterr().err.startswith("weavemesh: no network policy is in ")
 
 
-def test_policies_are_listed_and_deleted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_policies_are_listed_and_deleted(tmp_path, capsys):
     assert run(tmp_path, SampleAgent(), "policy", "list") == 0
     assert capsys.readouterr().out.splitlines()[1].split() == ["database", "app=db", "2", "this", "host"]
     assert run(tmp_path, SampleAgent(), "policy", "list", "--json") == 0
@@ -123,7 +115,7 @@ def test_policies_are_listed_and_deleted(tmp_path: Path, capsys: pytest.CaptureF
     assert capsys.readouterr().out == "policy/database deleted\n"
 
 
-def test_why_explains_policies_and_then_the_path(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_why_explains_policies_and_then_the_path(tmp_path, capsys):
     agent = SampleAgent()
     assert run(tmp_path, agent, "why", "n1", "n2", "tcp/80") == 0
     egress, ingress, *path = capsys.readouterr().out.splitlines()
@@ -135,12 +127,12 @@ def test_why_explains_policies_and_then_the_path(tmp_path: Path, capsys: pytest.
     ]
 
 
-def test_why_explains_no_path_to_the_outside(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_why_explains_no_path_to_the_outside(tmp_path, capsys):
     assert run(tmp_path, SampleAgent(), "why", "n1", "198.51.100.7", "icmp") == 0
     assert len(capsys.readouterr().out.splitlines()) == 2
 
 
-def test_the_example_in_the_help_is_a_valid_policy(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_example_in_the_help_is_a_valid_policy(capsys):
     with pytest.raises(SystemExit):
         main(["policy", "apply", "--help"])
     example = capsys.readouterr().out.partition("database.yaml\n")[2].partition("exit status")[0]
@@ -148,7 +140,7 @@ def test_the_example_in_the_help_is_a_valid_policy(capsys: pytest.CaptureFixture
     assert (policy.name, policy.ingress is None, policy.egress) == ("database", False, None)
 
 
-def test_an_invalid_policy_is_named_with_its_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_policy_is_named_with_its_file(tmp_path, capsys):
     file = tmp_path / "policies.yaml"
     file.write_text("policies: {database: {for: any, inn: none}}")
     agent = SampleAgent()

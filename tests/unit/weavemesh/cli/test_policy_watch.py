@@ -20,19 +20,19 @@ DENIAL = Denial(
 )
 
 
-def text(denial: Denial) -> str:
+def text(denial):
     """The line without the time, which depends on the time zone."""
     return denial_line(denial).split("  ", 1)[1]
 
 
-def test_a_line_has_both_ends_and_the_policies() -> None:
+def test_a_line_has_both_ends_and_the_policies():
     assert text(DENIAL) == (
         "shop/web (10.32.0.2) → shop/db-0 (10.40.0.3)  tcp/5432  "
         "denied: ingress rules of shop/default-deny, shop/database"
     )
 
 
-def test_a_line_says_how_often_and_whether_the_host_only_observes() -> None:
+def test_a_line_says_how_often_and_whether_the_host_only_observes():
     outside = DeniedEnd(address="198.51.100.7", name=None)
     denial = replace(DENIAL, client=outside, protocol="icmp", port=None, policies=("one",), dropped=False, count=12)
     assert text(denial) == (
@@ -40,10 +40,10 @@ def test_a_line_says_how_often_and_whether_the_host_only_observes() -> None:
     )
 
 
-def test_without_a_policy_there_is_a_reason() -> None:
+def test_without_a_policy_there_is_a_reason():
     assert text(replace(DENIAL, policies=())).endswith("  denied: the reason")
 
 
-def test_a_name_cannot_control_the_terminal() -> None:
+def test_a_name_cannot_control_the_terminal():
     hostile = DeniedEnd(address="10.32.0.2", name="web\x1b[2J\n")
     assert "web\\x1b[2J\\n (10.32.0.2)" in text(replace(DENIAL, client=hostile))

@@ -1,9 +1,6 @@
 """`weavemesh report`: its content, without secrets."""
 
 import json
-from pathlib import Path
-
-import pytest
 
 from tests.unit.weavemesh import program
 from weavemesh.agent.background import LOG_NAME
@@ -14,11 +11,11 @@ from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity
 
 
-def words(folder: Path) -> list[str]:
+def words(folder):
     return ["report", "--run-dir", str(folder / "run"), "--state-dir", str(folder / "state")]
 
 
-def test_the_report_works_without_an_agent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_report_works_without_an_agent(tmp_path, capsys):
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / LOG_NAME).write_text("".join(f"line {number}\n" for number in range(1000)))
     assert main(words(tmp_path)) == 3
@@ -30,7 +27,7 @@ def test_the_report_works_without_an_agent(tmp_path: Path, capsys: pytest.Captur
     assert report["system"]["kernel"].startswith("Linux ")
 
 
-def test_the_report_contains_status_and_options(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_report_contains_status_and_options(tmp_path, capsys):
     with program.running(tmp_path):
         assert main(words(tmp_path)) == 0
     report = json.loads(capsys.readouterr().out)
@@ -38,9 +35,7 @@ def test_the_report_contains_status_and_options(tmp_path: Path, capsys: pytest.C
     assert report["options"] == {"targets": ["host1"], "nickname": "n1"}
 
 
-def test_secrets_are_removed_even_from_the_log(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_secrets_are_removed_even_from_the_log(tmp_path, capsys, monkeypatch):
     state, run = tmp_path / "state", tmp_path / "run"
     state.mkdir(mode=0o700)
     run.mkdir()
@@ -62,5 +57,5 @@ def test_secrets_are_removed_even_from_the_log(
     assert identity.name not in private
 
 
-def test_short_secrets_are_not_replaced() -> None:
+def test_short_secrets_are_not_replaced():
     assert redact("a b c", iter(["", "b"])) == "a b c"

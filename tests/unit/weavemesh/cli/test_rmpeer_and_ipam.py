@@ -1,7 +1,6 @@
 """`weavemesh rmpeer` and `weavemesh ipam` with a simulated agent."""
 
 import json
-from pathlib import Path
 
 import pytest
 
@@ -9,7 +8,7 @@ from tests.unit.weavemesh import program
 from weavemesh.cli.main import main
 
 
-def test_rmpeer_prints_the_answer_of_the_agent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_rmpeer_prints_the_answer_of_the_agent(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run")]
     with program.running(tmp_path):
         assert main(["rmpeer", "n3", *where]) == 0
@@ -23,10 +22,10 @@ def test_rmpeer_prints_the_answer_of_the_agent(tmp_path: Path, capsys: pytest.Ca
     assert main(["rmpeer", "n3", *where]) == 3
 
 
-def test_ipam_prints_addresses_alone_on_a_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_ipam_prints_addresses_alone_on_a_line(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run")]
 
-    def output(*words: str, status: int = 0) -> str:
+    def output(*words, status=0):
         assert main(["ipam", *words, *where]) == status
         return "".join(capsys.readouterr())
 
@@ -51,8 +50,6 @@ def test_ipam_prints_addresses_alone_on_a_line(tmp_path: Path, capsys: pytest.Ca
         ("yield", "everything"),
     ],
 )
-def test_wrong_arguments_are_usage_errors(
-    tmp_path: Path, words: tuple[str, ...], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_wrong_arguments_are_usage_errors(tmp_path, words, capsys):
     assert main(["ipam", *words, "--run-dir", str(tmp_path)]) == 2
     assert len(capsys.readouterr().err.splitlines()) == 1

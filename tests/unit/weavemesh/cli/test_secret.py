@@ -2,7 +2,6 @@
 
 import json
 import stat
-from pathlib import Path
 
 import pytest
 
@@ -10,7 +9,7 @@ from weavemesh.cli.main import main
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 
-def test_every_new_secret_is_different_and_strong(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_new_secret_is_different_and_strong(capsys):
     assert main(["secret"]) == 0
     first = capsys.readouterr().out
     assert main(["secret", "--json"]) == 0
@@ -18,7 +17,7 @@ def test_every_new_secret_is_different_and_strong(capsys: pytest.CaptureFixture[
     assert ClusterSecret.parse(first) != ClusterSecret.parse(second)
 
 
-def test_a_secret_file_is_private_and_not_replaced(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_secret_file_is_private_and_not_replaced(tmp_path, capsys):
     path = tmp_path / "etc" / "secret"
     assert main(["secret", "--write", str(path)]) == 0
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -31,9 +30,7 @@ def test_a_secret_file_is_private_and_not_replaced(tmp_path: Path, capsys: pytes
     assert path.read_text().strip() != text
 
 
-def test_the_fingerprint_identifies_the_secret(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_fingerprint_identifies_the_secret(tmp_path, capsys, monkeypatch):
     path = tmp_path / "secret"
     assert main(["secret", "--write", str(path)]) == 0
     written = capsys.readouterr().out
@@ -46,11 +43,11 @@ def test_the_fingerprint_identifies_the_secret(
 
 
 @pytest.mark.parametrize("words", [["fingerprint", "--write"], ["--secret-file", "/x"]])
-def test_arguments_of_other_actions_are_usage_errors(words: list[str]) -> None:
+def test_arguments_of_other_actions_are_usage_errors(words):
     assert main(["secret", *words]) == 2
 
 
-def test_a_secret_file_that_others_can_read_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_secret_file_that_others_can_read_is_refused(tmp_path, capsys):
     path = tmp_path / "secret"
     ClusterSecret.generate().write(path)
     path.chmod(0o644)
@@ -58,17 +55,13 @@ def test_a_secret_file_that_others_can_read_is_refused(tmp_path: Path, capsys: p
     assert "readable by others" in capsys.readouterr().err
 
 
-def test_on_kubernetes_rotate_refers_to_the_guide(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_on_kubernetes_rotate_refers_to_the_guide(monkeypatch, capsys):
     monkeypatch.setenv("WEAVEMESH_POD_NAMESPACE", "weavemesh")
     assert main(["secret", "rotate"]) == 1
     assert "docs/guides/cluster-secret.md" in capsys.readouterr().err
 
 
-def test_a_rotation_takes_two_steps_and_never_shows_a_secret(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_rotation_takes_two_steps_and_never_shows_a_secret(tmp_path, capsys):
     path, run = tmp_path / "secret", ["--run-dir", str(tmp_path)]
     assert main(["secret", "--write", str(path)]) == 0
     old = path.read_text().strip()

@@ -1,7 +1,6 @@
 """`weavemesh status` with a simulated agent: text, JSON, exit status."""
 
 import json
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -13,9 +12,7 @@ from weavemesh.status.report import StatusReport
 
 
 @pytest.mark.parametrize(("report", "status"), [(sound_report(), 0), (ailing_report(), 1)])
-def test_the_exit_status_says_whether_all_is_well(
-    tmp_path: Path, report: StatusReport, status: int, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_exit_status_says_whether_all_is_well(tmp_path, report, status, capsys):
     assert run(tmp_path, SampleAgent(state=report), "status") == status
     assert capsys.readouterr().out == text.overview(report)
     assert run(tmp_path, SampleAgent(state=report), "status", "--json") == status
@@ -23,7 +20,7 @@ def test_the_exit_status_says_whether_all_is_well(
 
 
 @pytest.mark.parametrize("part", ["peers", "connections", "targets", "ipam", "pods"])
-def test_every_part_is_printed_as_text_and_json(tmp_path: Path, part: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_part_is_printed_as_text_and_json(tmp_path, part, capsys):
     report = sound_report()
     assert run(tmp_path, SampleAgent(state=report), "status", part) == 0
     assert capsys.readouterr().out == getattr(text, part)(report)

@@ -1,7 +1,6 @@
 """`weavemesh up`: the checks before the start, and a running agent. tests/e2e starts real agents."""
 
 import os
-from pathlib import Path
 
 import pytest
 
@@ -17,7 +16,7 @@ pytestmark = [
 
 
 @pytest.fixture
-def where(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def where(tmp_path, monkeypatch):
     """Options that keep everything in the folder of the test. There is a valid secret."""
     for name in [name for name in os.environ if name.startswith("WEAVEMESH_")]:
         monkeypatch.delenv(name)
@@ -34,9 +33,7 @@ def where(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         (["--secret-file", "/nonexistent/secret"], 1, "there is no cluster secret"),
     ],
 )
-def test_wrong_options_are_refused_before_anything_starts(
-    where: list[str], tmp_path: Path, words: list[str], status: int, sentence: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_wrong_options_are_refused_before_anything_starts(where, tmp_path, words, status, sentence, capsys):
     for mode in ([], ["--foreground"]):
         assert main(["up", *words, *mode, *where]) == status
         out, err = capsys.readouterr()
@@ -47,18 +44,14 @@ def test_wrong_options_are_refused_before_anything_starts(
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["secret"]
 
 
-def test_a_secret_that_others_can_read_is_refused(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_secret_that_others_can_read_is_refused(where, tmp_path, capsys):
     (tmp_path / "secret").chmod(0o644)
     assert main(["up", *where]) == 1
     assert "readable by others" in capsys.readouterr().err
     assert not (tmp_path / "state").exists()
 
 
-def test_a_weak_secret_is_refused(
-    where: list[str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_weak_secret_is_refused(where, capsys, monkeypatch):
     monkeypatch.delenv("WEAVEMESH_SECRET_FILE")
     monkeypatch.setenv("WEAVEMESH_SECRET", "password")
     assert main(["up", *where]) == 1
@@ -66,9 +59,7 @@ def test_a_weak_secret_is_refused(
     assert os.environ["WEAVEMESH_SECRET"] == "password", "the agent needs it"
 
 
-def test_up_says_which_options_of_an_older_release_are_kept_and_which_are_not(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_up_says_which_options_of_an_older_release_are_kept_and_which_are_not(where, tmp_path, capsys):
     (tmp_path / "state").mkdir(mode=0o700)
     saved = tmp_path / "state" / "last-options.json"
     saved.touch(mode=0o600)
@@ -81,16 +72,14 @@ def test_up_says_which_options_of_an_older_release_are_kept_and_which_are_not(
         )
 
 
-def test_no_resume_keeps_nothing(where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_resume_keeps_nothing(where, tmp_path, capsys):
     (tmp_path / "state").mkdir(mode=0o700)
     save_options(tmp_path / "state", Options(port="0"))
     assert main(["up", "--no-resume", "--mtu", "1", *where]) == 2
     assert capsys.readouterr().err.startswith("weavemesh: --mtu")
 
 
-def test_up_with_a_running_agent_says_which_options_need_a_restart(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_up_with_a_running_agent_says_which_options_need_a_restart(where, tmp_path, capsys, monkeypatch):
     with program.running(tmp_path):
         assert main(["up", "--policy=enforce", "--port=6783", *where]) == 0, "these are the defaults"
         assert "still runs with --nickname=n1" in capsys.readouterr().err
@@ -99,9 +88,7 @@ def test_up_with_a_running_agent_says_which_options_need_a_restart(
         assert "with another --policy" in capsys.readouterr().err
 
 
-def test_up_with_a_running_agent_connects_it_to_more_hosts(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_up_with_a_running_agent_connects_it_to_more_hosts(where, tmp_path, capsys):
     with program.running(tmp_path) as agent:
         assert main(["up", *where]) == 0
         assert capsys.readouterr().out == (f"the agent already runs (process {agent.pid})\nready: n1 has 10.32.0.1\n")
@@ -113,11 +100,9 @@ def test_up_with_a_running_agent_connects_it_to_more_hosts(
         assert "with another --port; stop it first" in capsys.readouterr().err
 
 
-def test_up_says_what_a_running_agent_waits_for(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_up_says_what_a_running_agent_waits_for(where, tmp_path, capsys):
     with program.starting("waits", tmp_path) as agent:
-        steps: list[str] = []
+        steps = []
         while not steps:
             agent.wait(timeout_s=0.5, on_progress=steps.append)
         assert main(["up", "--wait", "0.1", *where]) == 1
@@ -126,18 +111,14 @@ def test_up_says_what_a_running_agent_waits_for(
         assert f"the agent starts (process {agent.pid})" in capsys.readouterr().out
 
 
-def test_up_says_at_once_that_the_peer_was_removed(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_up_says_at_once_that_the_peer_was_removed(where, tmp_path, capsys):
     with program.starting("removed", tmp_path) as agent:
         agent.wait(timeout_s=15.0, on_progress=None)
         assert main(["up", "--nickname=n1", *where]) == 1
         assert capsys.readouterr().err == "weavemesh: this peer was removed; begin as a new peer\n"
 
 
-def test_a_second_agent_in_the_foreground_is_refused(
-    where: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_second_agent_in_the_foreground_is_refused(where, tmp_path, capsys, monkeypatch):
     monkeypatch.chdir(tmp_path)
     before = os.umask(0o077)
     try:

@@ -15,7 +15,7 @@ from weavemesh.cli.shared import weavenet
     ("typed", "shown"),
     [("", "weavemesh [-h]"), ("help", "weavemesh [-h]"), ("help cni install", "weavemesh cni install")],
 )
-def test_help_is_printed(typed: str, shown: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_is_printed(typed, shown, capsys):
     with pytest.raises(SystemExit) as ended:
         main(typed.split())
     out, err = capsys.readouterr()
@@ -34,9 +34,7 @@ def test_help_is_printed(typed: str, shown: str, capsys: pytest.CaptureFixture[s
         ("cni install --jsn", "weavemesh cni install"),
     ],
 )
-def test_a_usage_error_shows_the_usage_of_its_command(
-    typed: str, command: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_usage_error_shows_the_usage_of_its_command(typed, command, capsys):
     assert main(typed.split()) == 2
     out, err = capsys.readouterr()
     assert out == ""
@@ -71,9 +69,7 @@ def test_a_usage_error_shows_the_usage_of_its_command(
         ("detach 10.32.1.4/24 c1", "detach c1"),
     ],
 )
-def test_a_command_of_weave_net_is_answered_with_the_one_to_use(
-    typed: str, ours: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_command_of_weave_net_is_answered_with_the_one_to_use(typed, ours, capsys):
     assert main(shlex.split(typed)) == 2
     out, err = capsys.readouterr()
     assert out == "" and len(err.splitlines()) == 1
@@ -84,15 +80,15 @@ def test_a_command_of_weave_net_is_answered_with_the_one_to_use(
 
 
 @pytest.mark.parametrize("typed", ["run -ti ubuntu", "env --restore", "docker-bridge-ip"])
-def test_docker_commands_of_weave_net_refer_to_docker(typed: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_docker_commands_of_weave_net_refer_to_docker(typed, capsys):
     assert main(typed.split()) == 2
     assert capsys.readouterr().err.endswith("; type `docker run --network weavemesh IMAGE`\n")
 
 
-def test_an_address_may_have_a_prefix_length() -> None:
+def test_an_address_may_have_a_prefix_length():
     assert parser().parse_args(["expose", "10.32.1.9/24"]).address == "10.32.1.9"
     assert parser().parse_args(["attach", "c1", "--address", "10.32.1.4/12"]).address == "10.32.1.4"
 
 
-def test_the_doctests_pass() -> None:
+def test_the_doctests_pass():
     assert doctest.testmod(weavenet).failed == 0

@@ -1,8 +1,6 @@
 import asyncio
 import os
 from functools import partial
-from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,22 +13,22 @@ from weavemesh.pods.model import WiringFailed
 IDENT = "net/c1/eth0"
 
 
-def perform(host: FakeHost, *calls: Call) -> list[Answer]:
+def perform(host, *calls):
     """The answers to consecutive calls."""
 
-    async def main() -> list[Answer]:
+    async def main():
         plugin = host.plugin()
         return [await plugin.perform(one) for one in calls]
 
     return asyncio.run(main())
 
 
-def code_of(answer: Answer) -> object:
+def code_of(answer):
     assert answer.status == 1
     return body_of(answer)["code"]
 
 
-def test_add_allocates_an_address_and_del_releases_it() -> None:
+def test_add_allocates_an_address_and_del_releases_it():
     host = FakeHost()
     with netns() as fd:
         (answer,) = perform(host, call("ADD", netns_fd=fd, CNI_ARGS="K8S_POD_NAMESPACE=a;K8S_POD_NAME=b"))
@@ -44,7 +42,7 @@ def test_add_allocates_an_address_and_del_releases_it() -> None:
     assert host.is_empty() and not host.addresses.published
 
 
-def test_del_succeeds_for_unknown_attachments() -> None:
+def test_del_succeeds_for_unknown_attachments():
     host = FakeHost()
     with netns() as fd:
         perform(host, call("ADD", netns_fd=fd))
@@ -60,7 +58,7 @@ def test_del_succeeds_for_unknown_attachments() -> None:
     assert host.is_empty()
 
 
-def test_add_releases_the_address_if_the_interface_fails() -> None:
+def test_add_releases_the_address_if_the_interface_fails():
     host = FakeHost()
     host.wiring.failure = WiringFailed("cannot make veth: no memory")
     with netns() as fd:
@@ -70,7 +68,7 @@ def test_add_releases_the_address_if_the_interface_fails() -> None:
     assert host.is_empty()
 
 
-def test_failed_add_keeps_the_address_of_an_earlier_add() -> None:
+def test_failed_add_keeps_the_address_of_an_earlier_add():
     host = FakeHost()
     host.addresses.held[IDENT] = FIRST
     host.wiring.failure = WiringFailed("no")
@@ -82,7 +80,7 @@ def test_failed_add_keeps_the_address_of_an_earlier_add() -> None:
     assert host.wiring.wired[IDENT].address == FIRST
 
 
-def test_second_add_fails_and_keeps_the_attachment() -> None:
+def test_second_add_fails_and_keeps_the_attachment():
     host = FakeHost()
     labels = config(args={"cni": {"labels": [{"key": "app", "value": "web"}]}})
     with netns() as fd:
@@ -92,7 +90,7 @@ def test_second_add_fails_and_keeps_the_attachment() -> None:
     assert list(host.addresses.held) == list(host.wiring.wired) == [IDENT]
 
 
-def test_add_without_free_address_can_be_tried_again() -> None:
+def test_add_without_free_address_can_be_tried_again():
     host = FakeHost(addresses=fakes.FakeAddresses(capacity=0))
     with netns() as fd:
         (answer,) = perform(host, call("ADD", netns_fd=fd))
@@ -100,7 +98,7 @@ def test_add_without_free_address_can_be_tried_again() -> None:
     assert "no peer owns a free address" in str(body_of(answer)["msg"])
 
 
-def test_del_keeps_the_address_if_the_interface_stays() -> None:
+def test_del_keeps_the_address_if_the_interface_stays():
     host = FakeHost()
     with netns() as fd:
         perform(host, call("ADD", netns_fd=fd))
@@ -109,7 +107,7 @@ def test_del_keeps_the_address_if_the_interface_stays() -> None:
     assert host.addresses.held == {IDENT: FIRST}
 
 
-def test_full_disk_fails_del_and_does_not_hide_the_reason_of_a_failed_add() -> None:
+def test_full_disk_fails_del_and_does_not_hide_the_reason_of_a_failed_add():
     host = FakeHost()
     with netns() as fd:
         perform(host, call("ADD", netns_fd=fd))
@@ -127,7 +125,7 @@ def test_full_disk_fails_del_and_does_not_hide_the_reason_of_a_failed_add() -> N
     assert host.is_empty()
 
 
-def test_host_namespace_and_missing_namespace_are_refused() -> None:
+def test_host_namespace_and_missing_namespace_are_refused():
     host = FakeHost()
     own = os.open("/proc/self/ns/net", os.O_RDONLY)
     try:
@@ -144,8 +142,8 @@ def test_host_namespace_and_missing_namespace_are_refused() -> None:
     assert host.is_empty()
 
 
-def test_add_cancelled_while_waiting_for_an_address_leaves_nothing() -> None:
-    async def main() -> None:
+def test_add_cancelled_while_waiting_for_an_address_leaves_nothing():
+    async def main():
         host = FakeHost(addresses=fakes.FakeAddresses(gate=asyncio.Event()))
         plugin = host.plugin()
         with netns() as fd:
@@ -160,8 +158,8 @@ def test_add_cancelled_while_waiting_for_an_address_leaves_nothing() -> None:
     asyncio.run(main())
 
 
-def test_calls_for_one_attachment_run_one_after_the_other() -> None:
-    async def main() -> None:
+def test_calls_for_one_attachment_run_one_after_the_other():
+    async def main():
         host = FakeHost(addresses=fakes.FakeAddresses(gate=asyncio.Event()))
         plugin = host.plugin()
         with netns() as fd:
@@ -180,8 +178,8 @@ def test_calls_for_one_attachment_run_one_after_the_other() -> None:
     asyncio.run(main())
 
 
-def test_undelivered_add_is_undone() -> None:
-    async def main() -> None:
+def test_undelivered_add_is_undone():
+    async def main():
         host = FakeHost()
         plugin = host.plugin()
         with netns() as fd:
@@ -194,12 +192,12 @@ def test_undelivered_add_is_undone() -> None:
     asyncio.run(main())
 
 
-def previous(*addresses: str) -> bytes:
+def previous(*addresses):
     interfaces = [{"name": "eth0", "sandbox": "/run/netns/c1"}]
     return config(prevResult={"interfaces": interfaces, "ips": [{"interface": 0, "address": a} for a in addresses]})
 
 
-def test_check_of_an_intact_attachment_succeeds() -> None:
+def test_check_of_an_intact_attachment_succeeds():
     host = FakeHost()
     with netns() as fd:
         _, both, one = perform(
@@ -216,7 +214,7 @@ def test_check_of_an_intact_attachment_succeeds() -> None:
     ("addresses", "sentence"),
     [(["10.32.0.9/32"], "10.32.0.9 is not its address"), ([], "10.32.0.1 is not in prevResult")],
 )
-def test_check_compares_prev_result_with_the_allocated_address(addresses: list[str], sentence: str) -> None:
+def test_check_compares_prev_result_with_the_allocated_address(addresses, sentence):
     host = FakeHost()
     with netns() as fd:
         _, answer = perform(host, call("ADD", netns_fd=fd), call("CHECK", previous(*addresses), netns_fd=fd))
@@ -224,7 +222,7 @@ def test_check_compares_prev_result_with_the_allocated_address(addresses: list[s
     assert sentence in str(body_of(answer)["details"])
 
 
-def test_check_reports_what_is_missing_in_the_namespace() -> None:
+def test_check_reports_what_is_missing_in_the_namespace():
     host = FakeHost()
     host.wiring.findings = ("eth0 has no address 10.32.0.1",)
     with netns() as fd:
@@ -232,7 +230,7 @@ def test_check_reports_what_is_missing_in_the_namespace() -> None:
     assert "eth0 has no address" in str(body_of(answer)["msg"])
 
 
-def test_check_without_add_fails() -> None:
+def test_check_without_add_fails():
     with netns() as fd:
         unknown, without = perform(
             FakeHost(), call("CHECK", previous("10.32.0.1/32"), netns_fd=fd), call("CHECK", netns_fd=fd)
@@ -243,7 +241,7 @@ def test_check_without_add_fails() -> None:
 NEWEST = config(cniVersion="1.1.0")
 
 
-def test_version_and_status() -> None:
+def test_version_and_status():
     host = FakeHost()
     version, status = perform(host, call("VERSION", NEWEST), call("STATUS", NEWEST))
     assert "supportedVersions" in body_of(version)
@@ -253,7 +251,7 @@ def test_version_and_status() -> None:
     assert (code_of(refused), body_of(refused)["details"]) == (50, "no peer has a free address")
 
 
-def test_gc_releases_only_unlisted_attachments_of_its_network_and_plugin() -> None:
+def test_gc_releases_only_unlisted_attachments_of_its_network_and_plugin():
     host = FakeHost()
     other = config(name="other")
     listed = config(cniVersion="1.1.0", **{"cni.dev/valid-attachments": [{"containerID": "c1", "ifname": "eth0"}]})
@@ -274,7 +272,7 @@ def test_gc_releases_only_unlisted_attachments_of_its_network_and_plugin() -> No
     assert set(host.addresses.held) == {IDENT, "other/c1/eth0"}
 
 
-def test_gc_reports_what_it_could_not_release() -> None:
+def test_gc_reports_what_it_could_not_release():
     host = FakeHost()
     with netns() as fd:
         perform(host, call("ADD", netns_fd=fd))
@@ -285,7 +283,7 @@ def test_gc_reports_what_it_could_not_release() -> None:
     assert IDENT in str(body_of(answer)["details"])
 
 
-def test_options_of_the_runtime_are_used() -> None:
+def test_options_of_the_runtime_are_used():
     host = FakeHost()
     stdin = config(
         runtimeConfig={"ips": ["10.32.0.8/12"], "MAC": "02:AA:00:00:00:07", "DNS": {"Servers": ["10.0.0.10"]}},
@@ -299,7 +297,7 @@ def test_options_of_the_runtime_are_used() -> None:
     assert body["dns"] == {"nameservers": ["10.0.0.10"]}
 
 
-def test_impossible_address_is_code_7() -> None:
+def test_impossible_address_is_code_7():
     host = FakeHost()
     with netns() as fd:
         (answer,) = perform(host, call("ADD", netns_fd=fd, CNI_ARGS="IP=192.0.2.1"))
@@ -307,7 +305,7 @@ def test_impossible_address_is_code_7() -> None:
     assert host.is_empty()
 
 
-def test_address_that_cannot_be_saved_is_not_given() -> None:
+def test_address_that_cannot_be_saved_is_not_given():
     host = FakeHost()
     host.addresses.is_disk_full = True
     with netns() as fd:
@@ -316,7 +314,7 @@ def test_address_that_cannot_be_saved_is_not_given() -> None:
     assert host.is_empty()
 
 
-def test_pod_without_its_network_policies_is_not_attached() -> None:
+def test_pod_without_its_network_policies_is_not_attached():
     host = FakeHost()
     host.addresses.not_enforced = "no nftables"
     with netns() as fd:
@@ -325,7 +323,7 @@ def test_pod_without_its_network_policies_is_not_attached() -> None:
     assert host.is_empty()
 
 
-def test_chained_add_extends_the_previous_result() -> None:
+def test_chained_add_extends_the_previous_result():
     host = FakeHost()
     before = {
         "cniVersion": "1.0.0",
@@ -336,7 +334,7 @@ def test_chained_add_extends_the_previous_result() -> None:
     }
     with netns() as fd:
         (answer,) = perform(host, call("ADD", config(prevResult=before), netns_fd=fd))
-        body: Any = body_of(answer)
+        body = body_of(answer)
         assert [one["name"] for one in body["interfaces"]] == [
             "br",
             "eth0",
@@ -351,7 +349,7 @@ def test_chained_add_extends_the_previous_result() -> None:
     assert host.wiring.checked_ifnames == ["mesh0"]
 
 
-def test_ipam_add_gives_an_address_with_this_host_as_gateway() -> None:
+def test_ipam_add_gives_an_address_with_this_host_as_gateway():
     host = FakeHost()
     (answer,) = perform(host, call("ADD", is_ipam=True))
     assert body_of(answer) == {
@@ -373,7 +371,7 @@ def test_ipam_add_gives_an_address_with_this_host_as_gateway() -> None:
     assert host.is_empty()
 
 
-def test_ipam_add_has_each_route_once() -> None:
+def test_ipam_add_has_each_route_once():
     routes = [{"dst": "10.32.0.0/12"}, {"dst": "0.0.0.0/0"}, {"dst": "192.0.2.0/24", "gw": "10.32.0.9"}]
     (answer,) = perform(FakeHost(), call("ADD", config(ipam={"routes": routes}), is_ipam=True))
     assert body_of(answer)["routes"] == [
@@ -384,7 +382,7 @@ def test_ipam_add_has_each_route_once() -> None:
     ]
 
 
-def test_container_on_a_bridge_reaches_pods_in_its_subnet_through_this_host() -> None:
+def test_container_on_a_bridge_reaches_pods_in_its_subnet_through_this_host():
     """The pods of this host are in that subnet, but not on the bridge. The half with the gateway comes last."""
     (answer,) = perform(FakeHost(), call("ADD", config(type="bridge", ipam={}), is_ipam=True))
     expected = [
@@ -396,7 +394,7 @@ def test_container_on_a_bridge_reaches_pods_in_its_subnet_through_this_host() ->
     assert body_of(answer)["routes"] == routes
 
 
-def test_requested_address_of_an_ended_container_is_free_at_once() -> None:
+def test_requested_address_of_an_ended_container_is_free_at_once():
     host = FakeHost()
     wanted = config(runtimeConfig={"ips": [str(FIRST.ipv4)]})
     with netns() as fd:
@@ -407,25 +405,25 @@ def test_requested_address_of_an_ended_container_is_free_at_once() -> None:
     assert host.addresses.held == {"net/c2/eth0": FIRST}
 
 
-def test_ipam_add_fails_while_the_host_has_no_address() -> None:
+def test_ipam_add_fails_while_the_host_has_no_address():
     host = FakeHost(addresses=fakes.FakeAddresses(own=None))
     assert code_of(perform(host, call("ADD", is_ipam=True))[0]) == 11
     assert host.is_empty()
 
 
-def test_error_has_the_version_of_the_call() -> None:
+def test_error_has_the_version_of_the_call():
     (answer,) = perform(FakeHost(), call("ADD", config(cniVersion="0.3.1"), CNI_IFNAME=""))
     assert body_of(answer)["cniVersion"] == "0.3.1"
 
 
-def test_deferred_deletes_run_once_and_damaged_files_are_removed(tmp_path: Path) -> None:
+def test_deferred_deletes_run_once_and_damaged_files_are_removed(tmp_path):
     (tmp_path / f"a{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("DEL", CNI_NETNS=""), config()))
     (tmp_path / f"b{SUFFIX}").write_bytes(b"garbage")
     (tmp_path / f"c{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("DEL"), b"no JSON"))
     (tmp_path / f"d{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("ADD", CNI_CONTAINERID="c9"), config()))
     host = FakeHost()
 
-    async def main() -> None:
+    async def main():
         plugin = host.plugin()
         with netns() as fd:
             await plugin.perform(call("ADD", netns_fd=fd))
@@ -436,7 +434,7 @@ def test_deferred_deletes_run_once_and_damaged_files_are_removed(tmp_path: Path)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_failed_deferred_delete_is_tried_again(tmp_path: Path) -> None:
+def test_failed_deferred_delete_is_tried_again(tmp_path):
     (tmp_path / f"a{SUFFIX}").write_bytes(fakes.encode_call(fakes.environment("DEL"), config()))
     host = FakeHost()
     host.wiring.failure = WiringFailed("device busy")

@@ -10,13 +10,13 @@ from weavemesh.cni.result import CniError, Dns, ErrorCode
 MAC = "02:00:00:00:00:07"
 
 
-def test_defaults_are_empty_and_unknown_keys_are_ignored() -> None:
+def test_defaults_are_empty_and_unknown_keys_are_ignored():
     assert decode_pod_options(None, None, "") == PodOptions()
     unknown = {"portmappings": [{"hostport": 1}], "bandwidth": {}, "ipranges": [[]], "deviceid": "x", "aliases": {}}
     assert decode_pod_options(unknown, {"cni": {"labels": []}, "other": 1}, "IgnoreUnknown=1;FOO=bar") == PodOptions()
 
 
-def test_capabilities_win_over_args_and_args_over_cni_args() -> None:
+def test_capabilities_win_over_args_and_args_over_cni_args():
     variable = "IP=10.32.0.1;MAC=02:00:00:00:00:01;K8S_POD_NAME=web"
     assert decode_pod_options(None, None, variable).addresses == (IPv4Address("10.32.0.1"),)
     args = {"cni": {"ips": ["10.32.0.2"], "mac": "02:00:00:00:00:02"}}
@@ -29,7 +29,7 @@ def test_capabilities_win_over_args_and_args_over_cni_args() -> None:
     )
 
 
-def test_dns_keys_are_renamed_for_the_result() -> None:
+def test_dns_keys_are_renamed_for_the_result():
     dns = {"servers": ["10.0.0.10"], "searches": ["shop.svc"], "options": None}
     assert decode_pod_options({"dns": dns}, None, "").dns == Dns(nameservers=["10.0.0.10"], search=["shop.svc"])
 
@@ -46,7 +46,7 @@ def test_dns_keys_are_renamed_for_the_result() -> None:
         {"mac": 7},
     ],
 )
-def test_invalid_options_are_code_7(capabilities: dict[str, object]) -> None:
+def test_invalid_options_are_code_7(capabilities):
     with pytest.raises(CniError) as caught:
         decode_pod_options(capabilities, None, "")
     assert caught.value.code is ErrorCode.INVALID_CONFIG
@@ -59,14 +59,14 @@ json_values = st.recursive(
 
 
 @given(json_values, json_values, st.text())
-def test_random_options_raise_only_code_7(capabilities: object, args: object, variable: str) -> None:
+def test_random_options_raise_only_code_7(capabilities, args, variable):
     try:
         decode_pod_options(capabilities, args, variable)
     except CniError as error:
         assert error.code is ErrorCode.INVALID_CONFIG
 
 
-def test_labels_come_from_args() -> None:
+def test_labels_come_from_args():
     labels = [{"key": "App", "value": "web"}, {"key": "tier", "value": ""}]
     assert decode_pod_options(None, {"cni": {"labels": labels}}, "").labels == {"App": "web", "tier": ""}
     for invalid in ("app=web", [{"key": "", "value": "x"}], [{"key": "app"}], [{"key": "app", "value": "x" * 254}]):

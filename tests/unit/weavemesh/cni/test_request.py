@@ -12,13 +12,13 @@ from weavemesh.cni.request import CONFIG_DEPTH_MAX, Command, PreviousAddress, Re
 from weavemesh.cni.result import VERSIONS, CniError, Dns, ErrorCode
 
 
-def refusal(command: str, stdin: bytes | None = None, *, is_ipam: bool = False, **changes: str) -> CniError:
+def refusal(command, stdin=None, *, is_ipam=False, **changes):
     with pytest.raises(CniError) as caught:
         decode(call(command, stdin, netns_fd=None, is_ipam=is_ipam, **changes))
     return caught.value
 
 
-def test_add_is_decoded() -> None:
+def test_add_is_decoded():
     arguments = "K8S_POD_NAME=web-1;IgnoreUnknown=1;K8S_POD_UID=u;K8S_POD_NAMESPACE=shop;K8S_POD_INFRA_CONTAINER_ID=x"
     assert decode(call("ADD", CNI_ARGS=arguments)) == Request(
         command=Command.ADD,
@@ -33,11 +33,11 @@ def test_add_is_decoded() -> None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_configuration_is_read_however_it_was_saved(way: str) -> None:
+def test_a_configuration_is_read_however_it_was_saved(way):
     assert decode(call("ADD", WAYS[way](call("ADD").stdin.decode() + "\n"))) == decode(call("ADD"))
 
 
-def test_ident_does_not_contain_the_namespace_path() -> None:
+def test_ident_does_not_contain_the_namespace_path():
     assert decode(call("DEL", CNI_NETNS="")).ident == "net/c1/eth0"
 
 
@@ -49,12 +49,12 @@ def test_ident_does_not_contain_the_namespace_path() -> None:
         ("no pair;;=;a=b=c;K8S_POD_NAME=", ""),
     ],
 )
-def test_unknown_cni_args_are_ignored(arguments: str, label: str) -> None:
+def test_unknown_cni_args_are_ignored(arguments, label):
     assert decode(call("ADD", CNI_ARGS=arguments)).pod_options.label == label
 
 
 @pytest.mark.parametrize("command", ["", "add", "FOO", "ADD "])
-def test_unknown_command_is_code_4(command: str) -> None:
+def test_unknown_command_is_code_4(command):
     error = refusal(command)
     assert error.code is ErrorCode.INVALID_ENVIRONMENT
     assert "CNI_COMMAND" in error.msg
@@ -76,14 +76,14 @@ def test_unknown_command_is_code_4(command: str) -> None:
         ("DEL", {"CNI_IFNAME": ".."}, "CNI_IFNAME"),
     ],
 )
-def test_invalid_variables_are_code_4_and_all_are_named(command: str, changes: dict[str, str], names: str) -> None:
+def test_invalid_variables_are_code_4_and_all_are_named(command, changes, names):
     error = refusal(command, None, is_ipam=False, **changes)
     assert error.code is ErrorCode.INVALID_ENVIRONMENT
     assert error.msg.endswith(": " + names)
 
 
 @pytest.mark.parametrize("command", ["DEL", "VERSION", "GC", "STATUS"])
-def test_commands_check_only_the_variables_they_need(command: str) -> None:
+def test_commands_check_only_the_variables_they_need(command):
     changes = {"CNI_NETNS": "", "CNI_PATH": ""}
     if command != "DEL":
         changes |= {"CNI_CONTAINERID": "", "CNI_IFNAME": ""}
@@ -105,22 +105,22 @@ def test_commands_check_only_the_variables_they_need(command: str) -> None:
         b'{"a":' * (CONFIG_DEPTH_MAX + 2) + b"1" + b"}" * (CONFIG_DEPTH_MAX + 2),
     ],
 )
-def test_invalid_configuration_is_code_6(stdin: bytes) -> None:
+def test_invalid_configuration_is_code_6(stdin):
     assert refusal("ADD", stdin).code is ErrorCode.DECODING_FAILURE
 
 
 @pytest.mark.parametrize("name", [None, "", "a/b", "-a", "a b", "x" * 256])
-def test_invalid_network_name_is_code_7(name: str | None) -> None:
+def test_invalid_network_name_is_code_7(name):
     assert refusal("ADD", config(name=name)).code is ErrorCode.INVALID_CONFIG
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_each_version_is_accepted(version: str) -> None:
+def test_each_version_is_accepted(version):
     assert decode(call("ADD", config(cniVersion=version))).version == version
 
 
 @pytest.mark.parametrize("missing", [{}, {"cniVersion": ""}, {"cniVersion": None}])
-def test_missing_version_means_the_oldest(missing: dict[str, object]) -> None:
+def test_missing_version_means_the_oldest(missing):
     body = json.dumps({"name": "net", **missing}).encode()
     assert decode(call("ADD", body)).version == "0.1.0"
 
@@ -129,18 +129,18 @@ def test_missing_version_means_the_oldest(missing: dict[str, object]) -> None:
     ("command", "version"),
     [("ADD", "2.0.0"), ("ADD", "0.2"), ("DEL", "x"), ("CHECK", "0.3.1"), ("GC", "1.0.0"), ("STATUS", "1.0.0")],
 )
-def test_version_without_the_command_is_code_1(command: str, version: str) -> None:
+def test_version_without_the_command_is_code_1(command, version):
     error = refusal(command, config(cniVersion=version))
     assert error.code is ErrorCode.INCOMPATIBLE_VERSION
     assert "1.1.0" in error.details
 
 
-def test_version_command_never_fails() -> None:
+def test_version_command_never_fails():
     request = decode(call("VERSION", b"garbage", CNI_IFNAME="dummy", CNI_CONTAINERID="", CNI_NETNS="dummy"))
     assert request.version == "1.1.0"
 
 
-def test_keys_match_in_any_case_and_unknown_keys_are_ignored() -> None:
+def test_keys_match_in_any_case_and_unknown_keys_are_ignored():
     body = {
         "CNIVersion": "0.4.0",
         "NAME": "net",
@@ -155,7 +155,7 @@ def test_keys_match_in_any_case_and_unknown_keys_are_ignored() -> None:
     assert request.dns == Dns(nameservers=["10.0.0.10"])
 
 
-def test_check_reads_the_addresses_of_prev_result() -> None:
+def test_check_reads_the_addresses_of_prev_result():
     previous = {
         "interfaces": [
             {"name": "eth0", "mac": "aa"},
@@ -187,12 +187,12 @@ def test_check_reads_the_addresses_of_prev_result() -> None:
 
 
 @pytest.mark.parametrize("previous", ["text", {"ips": 5}, {"ips": [{}]}])
-def test_invalid_prev_result_fails_check_but_not_del(previous: object) -> None:
+def test_invalid_prev_result_fails_check_but_not_del(previous):
     assert refusal("CHECK", config(prevResult=previous)).code is ErrorCode.DECODING_FAILURE
     assert decode(call("DEL", config(prevResult=previous, dns=5))).ident == "net/c1/eth0"
 
 
-def test_invalid_address_in_prev_result_is_code_7() -> None:
+def test_invalid_address_in_prev_result_is_code_7():
     previous = {"interfaces": [{"name": "eth0", "sandbox": "/s"}], "ips": [{"interface": 0, "address": "10.0.0/8/8"}]}
     assert refusal("CHECK", config(prevResult=previous)).code is ErrorCode.INVALID_CONFIG
 
@@ -201,7 +201,7 @@ def test_invalid_address_in_prev_result_is_code_7() -> None:
     ("stdin", "version"),
     [(config(cniVersion="0.3.1"), "0.3.1"), (config(cniVersion="9.9.9"), "1.1.0"), (b"{", "1.1.0"), (b"{}", "0.1.0")],
 )
-def test_errors_use_a_version_that_the_runtime_knows(stdin: bytes, version: str) -> None:
+def test_errors_use_a_version_that_the_runtime_knows(stdin, version):
     assert version_of(call("ADD", stdin)) == version
 
 
@@ -211,7 +211,7 @@ CHAINED = {
 }
 
 
-def test_chained_interface_has_another_name_and_no_default_route() -> None:
+def test_chained_interface_has_another_name_and_no_default_route():
     first = decode(call("ADD", config(prevResult={"interfaces": [{"name": "eth0"}]})))
     assert (first.pod_ifname, first.is_default) == ("eth0", True), "this eth0 is not in the container"
     later = decode(call("ADD", config(prevResult=CHAINED)))
@@ -223,11 +223,11 @@ def test_chained_interface_has_another_name_and_no_default_route() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "eth0", "a/b", "sixteen-letters-"])
-def test_invalid_interface_name_is_code_7(name: str) -> None:
+def test_invalid_interface_name_is_code_7(name):
     assert refusal("ADD", config(prevResult=CHAINED, interfaceName=name)).code is ErrorCode.INVALID_CONFIG
 
 
-def test_gc_reads_the_list_of_valid_attachments() -> None:
+def test_gc_reads_the_list_of_valid_attachments():
     listed = [{"containerID": "c1", "ifname": "eth0"}, {"containerID": "c2", "ifname": "net1"}]
     listing = config(cniVersion="1.1.0", **{"cni.dev/valid-attachments": listed})
     assert decode(call("GC", listing)).valid == frozenset(("net/c1/eth0", "net/c2/net1"))
@@ -238,11 +238,11 @@ def test_gc_reads_the_list_of_valid_attachments() -> None:
 
 
 @pytest.mark.parametrize("key", ["cni.dev/valid-attachments", "cni.dev/attachments"])
-def test_gc_with_null_means_that_nothing_is_valid(key: str) -> None:
+def test_gc_with_null_means_that_nothing_is_valid(key):
     assert decode(call("GC", config(cniVersion="1.1.0", **{key: None}))).valid == frozenset()
 
 
-def test_ipam_add_reads_the_ipam_section() -> None:
+def test_ipam_add_reads_the_ipam_section():
     ipam = {"type": "weavemesh-ipam", "gateway": "10.32.0.9", "routes": [{"dst": "192.0.2.0/24"}]}
     request = decode(call("ADD", config(ipam=ipam), is_ipam=True))
     assert request.ident == "ipam:net/c1/eth0"
@@ -250,7 +250,7 @@ def test_ipam_add_reads_the_ipam_section() -> None:
     assert refusal("ADD", config(ipam={"gateway": "no"}), is_ipam=True).code is ErrorCode.INVALID_CONFIG
 
 
-def test_only_idents_of_interfaces_are_attachments() -> None:
+def test_only_idents_of_interfaces_are_attachments():
     idents = ["net/c1/eth0", "ipam:net/c1/eth0", "weavemesh:host", "a/b", "a/b/c/d", "by-hand"]
     assert [is_attachment(ident) for ident in idents] == [True, False, False, False, False, False]
 
@@ -262,7 +262,7 @@ json_values = st.recursive(
 
 
 @given(stdin=st.binary() | json_values.map(lambda value: json.dumps(value).encode()), command=st.sampled_from(Command))
-def test_random_input_raises_only_cni_errors(stdin: bytes, command: Command) -> None:
+def test_random_input_raises_only_cni_errors(stdin, command):
     try:
         decode(call(command, stdin))
     except CniError as error:
@@ -286,7 +286,7 @@ def test_random_input_raises_only_cni_errors(stdin: bytes, command: Command) -> 
     ),
     value=json_values,
 )
-def test_random_values_of_known_keys_raise_only_cni_errors(known: str, value: object) -> None:
+def test_random_values_of_known_keys_raise_only_cni_errors(known, value):
     for command in ("ADD", "CHECK", "DEL", "GC"):
         try:
             decode(call(command, config(**{known: value})))

@@ -46,12 +46,12 @@ SHAPES: dict[str, dict[str, object]] = {
 
 
 @pytest.mark.parametrize("version", result.VERSIONS)
-def test_result_matches_each_version(version: str) -> None:
+def test_result_matches_each_version(version):
     assert json.loads(result.encode_interface_result(ATTACHED, version)) == {"cniVersion": version, **SHAPES[version]}
 
 
 @pytest.mark.parametrize("version", result.VERSIONS)
-def test_pod_without_ipv6_has_no_ipv6_in_the_result(version: str) -> None:
+def test_pod_without_ipv6_has_no_ipv6_in_the_result(version):
     alone = replace(ATTACHED, pod=replace(POD, address=PodAddress(POD.address.ipv4, None), routes=DEFAULT_ROUTES[:1]))
     text = result.encode_interface_result(alone, version).decode()
     assert "fe80" not in text
@@ -60,7 +60,7 @@ def test_pod_without_ipv6_has_no_ipv6_in_the_result(version: str) -> None:
 
 
 @pytest.mark.parametrize("version", result.VERSIONS)
-def test_dns_settings_are_passed_on(version: str) -> None:
+def test_dns_settings_are_passed_on(version):
     with_dns = replace(ATTACHED, dns=result.Dns(nameservers=["10.0.0.10"], search=["shop.svc"]))
     assert json.loads(result.encode_interface_result(with_dns, version))["dns"] == {
         "nameservers": ["10.0.0.10"],
@@ -81,7 +81,7 @@ RESULT_IPS: list[dict[str, object]] = [
 
 
 @pytest.mark.parametrize("version", result.VERSIONS)
-def test_ipam_result_has_no_interfaces(version: str) -> None:
+def test_ipam_result_has_no_interfaces(version):
     decoded = json.loads(result.encode_ipam_result(RESULT, version))
     assert decoded.pop("cniVersion") == version
     if version in ("0.1.0", "0.2.0"):
@@ -99,7 +99,7 @@ def test_ipam_result_has_no_interfaces(version: str) -> None:
     }
 
 
-def test_error_has_code_message_and_details() -> None:
+def test_error_has_code_message_and_details():
     error = result.CniError(result.ErrorCode.TRY_AGAIN_LATER, "no address", "no peer has one")
     assert json.loads(result.encode_error(error, "0.4.0")) == {
         "cniVersion": "0.4.0",
@@ -110,7 +110,7 @@ def test_error_has_code_message_and_details() -> None:
     assert "details" not in json.loads(result.encode_error(result.CniError(result.ErrorCode.IO_FAILURE, "no"), "0.4.0"))
 
 
-def test_version_lists_all_versions() -> None:
+def test_version_lists_all_versions():
     assert json.loads(result.encode_versions("0.4.0")) == {
         "cniVersion": "0.4.0",
         "supportedVersions": list(result.VERSIONS),

@@ -3,22 +3,19 @@ import json
 import os
 import socket
 import stat
-from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from pathlib import Path
 
 import pytest
 
 from tests.unit.weavemesh.cni.fakes import FakeAddresses, FakeHost, config, encode_call, environment, netns
 from weavemesh.base.errors import UserError
-from weavemesh.base.supervision import InternalErrors
 from weavemesh.cni.deferred_deletes import SUFFIX
 from weavemesh.cni.frame import ANSWER_HEADER
 from weavemesh.cni.server import CALLS_MAX, CniServer
 
 
 @asynccontextmanager
-async def serving(folder: Path, host: FakeHost) -> AsyncIterator[Path]:
+async def serving(folder, host):
     """A running server."""
     path = folder / "cni.sock"
     plugin = host.plugin()
@@ -32,28 +29,28 @@ async def serving(folder: Path, host: FakeHost) -> AsyncIterator[Path]:
         server.close()
 
 
-async def connect(path: Path) -> socket.socket:
+async def connect(path):
     connection = socket.socket(socket.AF_UNIX)
     connection.setblocking(False)
     await asyncio.get_running_loop().sock_connect(connection, str(path))
     return connection
 
 
-async def ask(path: Path, command: str, *, stdin: bytes | None = None, **changes: str) -> tuple[int, bytes]:
+async def ask(path, command, *, stdin=None, **changes):
     """One call with a network namespace, as the executable makes it."""
     with await connect(path) as connection:
         await send_request(connection, command, stdin=stdin, **changes)
         return await receive_answer(connection)
 
 
-async def send_request(connection: socket.socket, command: str, *, stdin: bytes | None = None, **changes: str) -> None:
+async def send_request(connection, command, *, stdin=None, **changes):
     frame = encode_call(environment(command, **changes), config() if stdin is None else stdin, flags=2)
     with netns() as fd:
         sent = socket.send_fds(connection, [frame], [fd])
     await asyncio.get_running_loop().sock_sendall(connection, frame[sent:])
 
 
-async def receive_answer(connection: socket.socket) -> tuple[int, bytes]:
+async def receive_answer(connection):
     answer = b""
     while chunk := await asyncio.get_running_loop().sock_recv(connection, 65536):
         answer += chunk
@@ -62,17 +59,17 @@ async def receive_answer(connection: socket.socket) -> tuple[int, bytes]:
     return status, answer[ANSWER_HEADER.size :]
 
 
-async def until(condition: asyncio.Event) -> None:
+async def until(condition):
     async with asyncio.timeout(5):
         await condition.wait()
 
 
-def open_descriptors() -> int:
+def open_descriptors():
     return len(os.listdir("/proc/self/fd"))
 
 
-def test_calls_are_answered_and_descriptors_are_closed(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_calls_are_answered_and_descriptors_are_closed(tmp_path):
+    async def main():
         host = FakeHost()
         async with serving(tmp_path, host) as path:
             await ask(path, "DEL")
@@ -88,8 +85,8 @@ def test_calls_are_answered_and_descriptors_are_closed(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_long_configuration_is_received(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_long_configuration_is_received(tmp_path):
+    async def main():
         async with serving(tmp_path, FakeHost()) as path:
             status, _ = await ask(path, "ADD", stdin=config(padding="x" * 900_000))
             assert status == 0
@@ -101,8 +98,8 @@ def test_long_configuration_is_received(tmp_path: Path) -> None:
     "garbage",
     [b"", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"WMC1" + b"\xff" * 12, encode_call({}, b"", flags=2), b"WMC1\0\0"],
 )
-def test_invalid_request_ends_only_its_own_connection(tmp_path: Path, garbage: bytes) -> None:
-    async def main() -> None:
+def test_invalid_request_ends_only_its_own_connection(tmp_path, garbage):
+    async def main():
         async with serving(tmp_path, FakeHost()) as path:
             with await connect(path) as connection:
                 await asyncio.get_running_loop().sock_sendall(connection, garbage)
@@ -114,8 +111,8 @@ def test_invalid_request_ends_only_its_own_connection(tmp_path: Path, garbage: b
     asyncio.run(main())
 
 
-def test_too_many_descriptors_are_refused_and_closed(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_too_many_descriptors_are_refused_and_closed(tmp_path):
+    async def main():
         async with serving(tmp_path, FakeHost()) as path:
             await ask(path, "DEL")
             before = open_descriptors()
@@ -130,8 +127,8 @@ def test_too_many_descriptors_are_refused_and_closed(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_add_is_undone_if_the_caller_disconnects(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_add_is_undone_if_the_caller_disconnects(tmp_path):
+    async def main():
         host = FakeHost(addresses=FakeAddresses(gate=asyncio.Event()))
         async with serving(tmp_path, host) as path:
             with await connect(path) as connection:
@@ -147,8 +144,8 @@ def test_add_is_undone_if_the_caller_disconnects(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_add_is_undone_if_the_caller_disconnects_while_the_interface_is_made(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_add_is_undone_if_the_caller_disconnects_while_the_interface_is_made(tmp_path):
+    async def main():
         host = FakeHost()
         async with serving(tmp_path, host) as path:
             connection = await connect(path)
@@ -161,8 +158,8 @@ def test_add_is_undone_if_the_caller_disconnects_while_the_interface_is_made(tmp
     asyncio.run(main())
 
 
-def test_more_calls_than_the_limit_wait(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_more_calls_than_the_limit_wait(tmp_path):
+    async def main():
         host = FakeHost(addresses=FakeAddresses(gate=asyncio.Event(), capacity=1000))
         async with serving(tmp_path, host) as path:
             async with asyncio.TaskGroup() as group:
@@ -178,11 +175,11 @@ def test_more_calls_than_the_limit_wait(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
-    def bug() -> None:
+def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path, internal_errors):
+    def bug():
         raise ZeroDivisionError
 
-    async def main() -> None:
+    async def main():
         host = FakeHost()
         async with serving(tmp_path, host) as path:
             host.wiring.before_attach = bug
@@ -196,8 +193,8 @@ def test_a_bug_in_one_call_does_not_end_the_agent(tmp_path: Path, internal_error
     asyncio.run(main())
 
 
-def test_deferred_deletes_run_before_each_add(tmp_path: Path) -> None:
-    async def main() -> None:
+def test_deferred_deletes_run_before_each_add(tmp_path):
+    async def main():
         host = FakeHost()
         left = tmp_path / "deferred" / f"a{SUFFIX}"
         left.parent.mkdir()
@@ -211,7 +208,7 @@ def test_deferred_deletes_run_before_each_add(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_socket_of_a_running_agent_is_not_replaced(tmp_path: Path) -> None:
+def test_socket_of_a_running_agent_is_not_replaced(tmp_path):
     path = tmp_path / "cni.sock"
     first = CniServer(path, FakeHost().plugin, deferred_deletes=tmp_path)
     with pytest.raises(UserError, match="another weavemesh agent"):
@@ -228,7 +225,7 @@ def test_socket_of_a_running_agent_is_not_replaced(tmp_path: Path) -> None:
     second.close()
 
 
-def test_unusable_socket_paths_are_reported(tmp_path: Path) -> None:
+def test_unusable_socket_paths_are_reported(tmp_path):
     with pytest.raises(UserError, match="too long"):
         CniServer(tmp_path / ("x" * 200), FakeHost().plugin, deferred_deletes=tmp_path)
     with pytest.raises(UserError, match="cannot listen"):

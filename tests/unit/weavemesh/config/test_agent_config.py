@@ -11,21 +11,21 @@ from hypothesis import strategies as st
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import Endpoint
 from weavemesh.config import agent_config
-from weavemesh.config.agent_config import AgentConfig, check, parse_target
+from weavemesh.config.agent_config import check, parse_target
 from weavemesh.config.options import Options
 
 STATE, RUN = Path("/var/lib/weavemesh"), Path("/run/weavemesh")
 
 
-def checked(options: Options, **environment: str) -> AgentConfig:
+def checked(options, **environment):
     return check(options, state_dir=STATE, run_dir=RUN, environment=environment)
 
 
-def test_the_doctests_pass() -> None:
+def test_the_doctests_pass():
     assert doctest.testmod(agent_config).failed == 0
 
 
-def test_the_defaults() -> None:
+def test_the_defaults():
     plain = checked(Options())
     assert (plain.interface, plain.port, plain.targets, plain.datapath) == ("wm0", 6783, (), "auto")
     assert plain.ipalloc_range == IPv4Network("10.32.0.0/12")
@@ -38,7 +38,7 @@ def test_the_defaults() -> None:
     assert plain.metrics_addr is None
 
 
-def test_all_given_options_are_in_the_configuration() -> None:
+def test_all_given_options_are_in_the_configuration():
     full = checked(
         Options(
             targets=("Host1", "10.0.0.2:7", "[fd00::1]:8", "fd00::2", "host1:7000"),
@@ -128,20 +128,20 @@ def test_all_given_options_are_in_the_configuration() -> None:
         Options(targets=tuple(f"h{number}" for number in range(1001))),
     ],
 )
-def test_an_invalid_option_is_a_usage_error_with_a_remedy(options: Options) -> None:
+def test_an_invalid_option_is_a_usage_error_with_a_remedy(options):
     with pytest.raises(UserError) as caught:
         checked(options)
     assert caught.value.exit_status == 2
     assert caught.value.remedy
 
 
-def test_a_subnet_outside_the_range_is_refused() -> None:
+def test_a_subnet_outside_the_range_is_refused():
     with pytest.raises(UserError, match=r"10.128.0.0/16 is not inside the range 10.32.0.0/12") as caught:
         checked(Options(ipalloc_default_subnet="10.128.0.0/16"))
     assert "--ipalloc-range" in caught.value.remedy
 
 
-def test_times_are_numbers_with_a_unit() -> None:
+def test_times_are_numbers_with_a_unit():
     assert checked(Options()).rotate_key_every_s is None
     assert checked(Options(rotate_key_every="never")).rotate_key_every_s is None
     assert checked(Options(rotate_key_every="90m")).rotate_key_every_s == 5400.0
@@ -149,7 +149,7 @@ def test_times_are_numbers_with_a_unit() -> None:
     assert (checked(Options()).lease_s, checked(Options(lease="15m")).lease_s) == (86_400, 900)
 
 
-def test_a_secret_that_is_given_twice_is_refused() -> None:
+def test_a_secret_that_is_given_twice_is_refused():
     assert checked(Options(), WEAVEMESH_SECRET="x").secret_file == Path("/etc/weavemesh/secret")
     with pytest.raises(UserError, match="given twice"):
         checked(Options(secret_file="/a"), WEAVEMESH_SECRET="x")
@@ -167,7 +167,7 @@ def test_a_secret_that_is_given_twice_is_refused() -> None:
         ("fe80::1%eth0", "[fe80::1%eth0]:6783"),
     ],
 )
-def test_targets_are_normalized(text: str, target: str) -> None:
+def test_targets_are_normalized(text, target):
     assert parse_target(text, default_port=6783) == target
     assert parse_target(target, default_port=1) == target
 
@@ -177,14 +177,14 @@ def test_targets_are_normalized(text: str, target: str) -> None:
     ["", ":1", "h:", "h:0", "h:65536", "h:1:2x", "[::1", "[h]:1", "[::1]x", "h h", "-h", "h-", "10.0.0", "10.0.0.256",
      "0.0.0.0", "224.0.0.1", "h/1", "a..b", "x" * 64, "host:٣", "http://host1"],
 )  # fmt: skip
-def test_an_invalid_host_is_refused(text: str) -> None:
+def test_an_invalid_host_is_refused(text):
     with pytest.raises(UserError) as caught:
         parse_target(text, default_port=6783)
     assert caught.value.exit_status == 2
 
 
 @given(st.text())
-def test_any_text_is_a_target_or_a_usage_error(text: str) -> None:
+def test_any_text_is_a_target_or_a_usage_error(text):
     try:
         target = parse_target(text, default_port=6783)
     except UserError:
@@ -196,9 +196,9 @@ def test_any_text_is_a_target_or_a_usage_error(text: str) -> None:
     ("text", "address", "port"),
     [("0.0.0.0:6782", "0.0.0.0", 6782), ("[::]:9100", "::", 9100), ("10.0.0.1:1", "10.0.0.1", 1)],
 )
-def test_metrics_have_an_address_and_a_port(text: str, address: str, port: int) -> None:
+def test_metrics_have_an_address_and_a_port(text, address, port):
     assert checked(Options(metrics_addr=text)).metrics_addr == Endpoint(ip_address(address), port)
 
 
-def test_metrics_can_be_switched_off() -> None:
+def test_metrics_can_be_switched_off():
     assert checked(Options(metrics_addr="none")).metrics_addr is None

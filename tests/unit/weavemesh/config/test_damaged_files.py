@@ -11,7 +11,7 @@ from weavemesh.config.folders import STATE_DIR_FILE, forget_state_dir, keep_stat
 from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
 
 
-def test_no_flipped_bit_changes_the_kept_options(tmp_path: Path) -> None:
+def test_no_flipped_bit_changes_the_kept_options(tmp_path):
     options = Options(targets=("192.0.2.1",), ipalloc_range="10.48.0.0/16")
     save_options(tmp_path, options)
     with StateFolder.open(tmp_path) as folder:
@@ -23,13 +23,13 @@ def test_no_flipped_bit_changes_the_kept_options(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_the_kept_state_folder_is_found_after_damage(tmp_path: Path, damage: str) -> None:
+def test_the_kept_state_folder_is_found_after_damage(tmp_path, damage):
     keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
     DAMAGES[damage](tmp_path / STATE_DIR_FILE)
     assert kept_state_dir(tmp_path) == Path("/srv/state")
 
 
-def test_a_lost_state_folder_is_not_taken_for_the_default(tmp_path: Path) -> None:
+def test_a_lost_state_folder_is_not_taken_for_the_default(tmp_path):
     keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
     for path in tmp_path.iterdir():
         path.write_bytes(b"")

@@ -1,7 +1,5 @@
 """The options file of the service is read as systemd reads it."""
 
-from pathlib import Path
-
 import pytest
 
 from tests.toolkit.saved_text import WAYS
@@ -23,12 +21,12 @@ from weavemesh.config.options import Options
         ("#A=a\n;A=b\nexport A=c", None),
     ],
 )
-def test_syntax(tmp_path: Path, text: str, value: str | None) -> None:
+def test_syntax(tmp_path, text, value):
     (tmp_path / "options").write_text(text)
     assert options_file.variables(tmp_path / "options").get("A") == value
 
 
-def test_only_a_change_of_options_is_a_problem(tmp_path: Path) -> None:
+def test_only_a_change_of_options_is_a_problem(tmp_path):
     path, at_start = tmp_path / "options", Options(no_dns=True)
     assert options_file.problems(None, path=path) == []
     assert "WEAVEMESH_NO_DNS" in options_file.problems(at_start, path=path)[0].sentence
@@ -39,7 +37,7 @@ def test_only_a_change_of_options_is_a_problem(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_the_options_are_the_same_however_they_were_saved(tmp_path: Path, way: str) -> None:
+def test_the_options_are_the_same_however_they_were_saved(tmp_path, way):
     path = tmp_path / "options"
     path.write_bytes(WAYS[way]('WEAVEMESH_TARGETS="a \\\nb"\n# Zürich\n\xa0export WEAVEMESH_NO_DNS=yes\n'))
     assert options_file.variables(path) == {"WEAVEMESH_TARGETS": "a b", "WEAVEMESH_NO_DNS": "yes"}
@@ -47,13 +45,13 @@ def test_the_options_are_the_same_however_they_were_saved(tmp_path: Path, way: s
 
 
 @pytest.mark.parametrize("line", ["WEAVEMESH_SECRET: hidden", '$env:WEAVEMESH_SECRET="hidden"', "--policy observe"])
-def test_a_line_without_effect_is_a_problem(tmp_path: Path, line: str) -> None:
+def test_a_line_without_effect_is_a_problem(tmp_path, line):
     path = tmp_path / "options"
     path.write_text(f'A="a\nb"\n# WEAVEMESH_PORT\n{line}\n')
     (problem,) = options_file.problems(Options(), path=path)
     assert problem.sentence == f"line 4 of {path} has no effect, because it is not NAME=VALUE"
 
 
-def test_a_secret_has_no_comment(tmp_path: Path) -> None:
+def test_a_secret_has_no_comment(tmp_path):
     (tmp_path / "options").write_text("WEAVEMESH_SECRET=a # b")
     assert options_file.variables(tmp_path / "options") == {"WEAVEMESH_SECRET": "a # b"}

@@ -30,22 +30,22 @@ ALL = [
 ]
 
 
-def test_the_doctests_pass() -> None:
+def test_the_doctests_pass():
     assert doctest.testmod(weavenet).failed == 0
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_there_is_one_sentence_for_each_variable(name: str) -> None:
+def test_there_is_one_sentence_for_each_variable(name):
     _, sentences = translate({name: "7"})
     assert len(sentences) == 1
     assert sentences[0].startswith(f"{name} (of Weave Net): ")
 
 
-def test_without_variables_of_weave_net_there_are_no_sentences() -> None:
+def test_without_variables_of_weave_net_there_are_no_sentences():
     assert translate({"PATH": "/bin", "IPALLOC_RANGE": " ", "WEAVEMESH_MTU": "1400"}) == ({}, ())
 
 
-def test_variables_with_the_same_meaning_become_options() -> None:
+def test_variables_with_the_same_meaning_become_options():
     variables, _ = translate(
         {
             "IPALLOC_RANGE": "10.64.0.0/12",
@@ -65,19 +65,19 @@ def test_variables_with_the_same_meaning_become_options() -> None:
     }
 
 
-def test_our_own_variable_takes_precedence() -> None:
+def test_our_own_variable_takes_precedence():
     variables, sentences = translate({"WEAVE_MTU": "1376", "WEAVEMESH_MTU": "1400"})
     assert variables == {}
     assert sentences == ("WEAVE_MTU (of Weave Net): ignored, because WEAVEMESH_MTU has another value",)
     assert translate({"WEAVE_MTU": "1400", "WEAVEMESH_MTU": "1400"}) == ({}, ())
 
 
-def test_the_password_is_never_shown() -> None:
+def test_the_password_is_never_shown():
     variables, sentences = translate({"WEAVE_PASSWORD": "hunter2"})
     assert "hunter2" not in f"{variables}{sentences}"
     assert "Secret `weavemesh`" in sentences[0]
 
 
 @pytest.mark.parametrize("name", IGNORED)
-def test_ignored_variables_change_no_option(name: str) -> None:
+def test_ignored_variables_change_no_option(name):
     assert translate({name: "7"})[0] == {}

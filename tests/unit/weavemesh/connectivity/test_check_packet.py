@@ -32,7 +32,7 @@ CHECK = CheckMessage(sender=PeerName("a" * 16), receiver=PeerName("b" * 16), non
 
 
 @given(MESSAGES)
-def test_decoding_returns_the_encoded_message(message: CheckMessage) -> None:
+def test_decoding_returns_the_encoded_message(message):
     content = message.encode(KEY)
     assert len(content) == CHECK_BYTES and content.startswith(MAGIC)
     assert sender_of(content) == message.sender
@@ -40,23 +40,23 @@ def test_decoding_returns_the_encoded_message(message: CheckMessage) -> None:
 
 
 @given(st.binary(max_size=200) | st.binary(min_size=CHECK_BYTES - 4, max_size=CHECK_BYTES - 4).map(MAGIC.__add__))
-def test_garbage_is_rejected(content: bytes) -> None:
+def test_garbage_is_rejected(content):
     sender_of(content)
     assert decode(content, KEY) is None
 
 
 @given(st.integers(0, CHECK_BYTES - 1), st.integers(1, 255))
-def test_a_changed_byte_is_detected(index: int, bits: int) -> None:
+def test_a_changed_byte_is_detected(index, bits):
     content = bytearray(CHECK.encode(KEY))
     content[index] ^= bits
     assert decode(bytes(content), KEY) is None
 
 
-def test_a_message_with_another_key_is_rejected() -> None:
+def test_a_message_with_another_key_is_rejected():
     assert decode(CHECK.encode(OTHER_KEY), KEY) is None
 
 
-def test_answers_hold_ipv4_and_ipv6_addresses() -> None:
+def test_answers_hold_ipv4_and_ipv6_addresses():
     for address in (IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1")):
         answer = CheckMessage(
             sender=CHECK.sender, receiver=CHECK.receiver, nonce=7, observed_endpoint=Endpoint(address, 1)
@@ -64,9 +64,9 @@ def test_answers_hold_ipv4_and_ipv6_addresses() -> None:
         assert decode(answer.encode(KEY), KEY) == answer
 
 
-def test_a_check_is_no_wireguard_message() -> None:
+def test_a_check_is_no_wireguard_message():
     assert int.from_bytes(CHECK.encode(KEY)[:4], "little") not in (1, 2, 3, 4)
 
 
-def test_repr_hides_the_key() -> None:
+def test_repr_hides_the_key():
     assert KEY.raw.hex() not in repr(KEY) and "redacted" in repr(KEY)

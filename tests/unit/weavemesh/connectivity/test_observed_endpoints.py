@@ -9,11 +9,11 @@ from weavemesh.connectivity.observed_endpoints import ANNOUNCED_MAX, ObservedEnd
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 
 
-def at(port: int) -> Endpoint:
+def at(port):
     return Endpoint(IPv4Address("198.51.100.1"), port)
 
 
-def test_the_most_frequent_endpoint_comes_first() -> None:
+def test_the_most_frequent_endpoint_comes_first():
     seen = ObservedEndpoints()
     assert seen.observe(A, at(1), at_relay=False)
     assert seen.observe(B, at(2), at_relay=False)
@@ -22,20 +22,20 @@ def test_the_most_frequent_endpoint_comes_first() -> None:
     assert seen.by_peer() == {A: at(1), B: at(2), C: at(2)}
 
 
-def test_observations_of_relay_ports_are_ignored() -> None:
+def test_observations_of_relay_ports_are_ignored():
     seen = ObservedEndpoints()
     assert not seen.observe(A, at(1), at_relay=True)
     assert seen.endpoints() == ()
 
 
-def test_only_the_most_frequent_endpoints_are_announced() -> None:
+def test_only_the_most_frequent_endpoints_are_announced():
     seen = ObservedEndpoints()
     for number in range(1, 20):
         seen.observe(PeerName(f"p{number}"), at(number), at_relay=False)
     assert len(seen.endpoints()) == ANNOUNCED_MAX
 
 
-def test_clear_forgets_all_observations() -> None:
+def test_clear_forgets_all_observations():
     seen = ObservedEndpoints()
     seen.observe(A, at(1), at_relay=False)
     seen.clear()
@@ -43,7 +43,7 @@ def test_clear_forgets_all_observations() -> None:
     assert seen.observe(A, at(1), at_relay=False)
 
 
-def test_peers_that_have_left_do_not_outvote_the_others() -> None:
+def test_peers_that_have_left_do_not_outvote_the_others():
     seen = ObservedEndpoints()
     for peer in (A, B):
         seen.observe(peer, at(1), at_relay=False)

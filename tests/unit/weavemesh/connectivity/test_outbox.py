@@ -15,7 +15,7 @@ A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 AT = Endpoint(IPv4Address("198.51.100.1"), 6783)
 
 
-def test_a_check_has_one_answer_and_from_its_receiver() -> None:
+def test_a_check_has_one_answer_and_from_its_receiver():
     outbox = Outbox(lambda: (), AdaptiveTimeout(), nonce=41)
     outbox.send_check(A, AT, 0.0)
     outbox.send_check(A, None, 0.0)
@@ -26,14 +26,14 @@ def test_a_check_has_one_answer_and_from_its_receiver() -> None:
     assert outbox.match_answer(A, 42, 0.5) is None
 
 
-def test_a_late_answer_is_ignored() -> None:
+def test_a_late_answer_is_ignored():
     outbox = Outbox(lambda: (), AdaptiveTimeout(), nonce=0)
     outbox.send_check(A, AT, 0.0, allocate_for=B)
     assert outbox.match_answer(A, 1, ANSWER_TIMEOUT_S + 0.1) is None
     assert outbox.match_answer(A, 1, 0.0) is None
 
 
-def test_answers_may_come_later_when_processor_time_is_short() -> None:
+def test_answers_may_come_later_when_processor_time_is_short():
     timeouts = AdaptiveTimeout()
     outbox = Outbox(lambda: (), timeouts, nonce=0)
     outbox.send_check(A, AT, 0.0)
@@ -41,7 +41,7 @@ def test_answers_may_come_later_when_processor_time_is_short() -> None:
     assert outbox.match_answer(A, 1, ANSWER_TIMEOUT_S + 1.0) == (AT, None, ANSWER_TIMEOUT_S + 1.0)
 
 
-def test_signals_are_limited_and_need_a_reachable_peer() -> None:
+def test_signals_are_limited_and_need_a_reachable_peer():
     outbox = Outbox(lambda: (AT,), AdaptiveTimeout(), nonce=0)
     paths = {A: PeerPath(PathPeer((), range(0), reachable=True)), B: PeerPath(PathPeer((), range(0), reachable=False))}
     outbox.send_signal(paths, A, 0.0, wants_reply=True)
@@ -52,7 +52,7 @@ def test_signals_are_limited_and_need_a_reachable_peer() -> None:
     assert outbox.outputs() == [SendSignal(A, SignalMessage((AT,), (), (), has_no_path=True, wants_reply=False))]
 
 
-def test_each_signal_names_our_relay_allocations() -> None:
+def test_each_signal_names_our_relay_allocations():
     outbox = Outbox(lambda: (), AdaptiveTimeout(), nonce=0)
     path = PeerPath(PathPeer((), range(0), reachable=True))
     path.use(Trigger.RELAY_PROVEN, B, AT, 0.0)
@@ -61,7 +61,7 @@ def test_each_signal_names_our_relay_allocations() -> None:
     assert outbox.outputs() == [SendSignal(A, SignalMessage((), (), (B, C), has_no_path=False, wants_reply=True))]
 
 
-def test_nonces_for_relays_follow_the_clock() -> None:
+def test_nonces_for_relays_follow_the_clock():
     """A copy of this machine has the same identity. The original must not stay behind the nonces of the copy."""
     ours, copy = (Outbox(lambda: (), AdaptiveTimeout(), nonce=0) for _ in range(2))
     numbers = []

@@ -2,9 +2,6 @@
 
 from ipaddress import IPv4Address
 from random import Random
-from typing import TypeGuard
-
-import pytest
 
 from gossip import UNPROVEN, PeerName
 from weavemesh.base.types import Endpoint
@@ -19,17 +16,17 @@ FIRST, SECOND, ELSEWHERE = (Endpoint(IPv4Address(f"198.51.100.{number}"), 6783) 
 OURS = Endpoint(IPv4Address("203.0.113.1"), 20000)
 
 
-def path_finder(*endpoints: Endpoint) -> PathFinder:
+def path_finder(*endpoints):
     paths = PathFinder(name=US, nonce=100)
     paths.receive(events.PathPeers({PEER: PathPeer(endpoints, range(0), reachable=True)}), 0.0)
     return paths
 
 
-def checks_at(output: events.PathOutput, endpoint: Endpoint) -> TypeGuard[events.ConnectivityCheck]:
+def checks_at(output, endpoint):
     return isinstance(output, events.ConnectivityCheck) and output.endpoint == endpoint
 
 
-def run(paths: PathFinder, *, until: float) -> list[events.PathOutput]:
+def run(paths, *, until):
     outputs = []
     while (now := paths.deadline()) is not None and now <= until:
         paths.tick(now)
@@ -37,7 +34,7 @@ def run(paths: PathFinder, *, until: float) -> list[events.PathOutput]:
     return outputs
 
 
-def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled() -> None:
+def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled():
     paths = path_finder(FIRST, SECOND)
     assert run(paths, until=timing.SIGNAL_AFTER_S / 2) == [
         events.ConnectivityCheck(PEER, FIRST, 101),
@@ -48,14 +45,14 @@ def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled() -> 
     )
 
 
-def test_a_peer_that_answers_at_once_is_not_signalled() -> None:
+def test_a_peer_that_answers_at_once_is_not_signalled():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 101, OURS), timing.SIGNAL_AFTER_S / 2)
     assert not [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
 
 
-def test_signals_are_delayed_when_processor_time_is_short() -> None:
+def test_signals_are_delayed_when_processor_time_is_short():
     paths = path_finder(FIRST)
     paths.tick(1.0)  # was due at 0
     paths.outputs()
@@ -66,7 +63,7 @@ def test_signals_are_delayed_when_processor_time_is_short() -> None:
     assert [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
 
 
-def test_the_first_endpoint_that_answers_is_set_on_the_device() -> None:
+def test_the_first_endpoint_that_answers_is_set_on_the_device():
     paths = path_finder(FIRST, SECOND)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 102, OURS), 0.02)
@@ -83,7 +80,7 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device() -> None:
     assert paths.observed.endpoints() == (OURS,)
 
 
-def test_the_endpoint_of_a_first_path_is_set_again_once() -> None:
+def test_the_endpoint_of_a_first_path_is_set_again_once():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
@@ -95,7 +92,7 @@ def test_the_endpoint_of_a_first_path_is_set_again_once() -> None:
     ]
 
 
-def test_the_endpoint_of_a_new_path_is_set_again_several_times() -> None:
+def test_the_endpoint_of_a_new_path_is_set_again_several_times():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
@@ -109,7 +106,7 @@ def test_the_endpoint_of_a_new_path_is_set_again_several_times() -> None:
     assert again == [events.SetEndpoint(PEER, ELSEWHERE, send_keepalive=False)] * len(timing.REAPPLY_AFTER_S)
 
 
-def test_a_path_without_nat_is_rarely_refreshed() -> None:
+def test_a_path_without_nat_is_rarely_refreshed():
     paths = PathFinder(name=US, nonce=100)
     paths.receive(events.AddressesChanged((OURS.address,)), 0.0)
     paths.receive(events.PathPeers({PEER: PathPeer((FIRST,), range(0), reachable=True, own=(FIRST,))}), 0.0)
@@ -125,14 +122,14 @@ def test_a_path_without_nat_is_rarely_refreshed() -> None:
     assert events.ConnectivityCheck(PEER, FIRST, 102) in run(paths, until=timing.REFRESH_WITHOUT_NAT_S + 1)
 
 
-def test_a_check_from_an_unknown_endpoint_triggers_a_check_to_it() -> None:
+def test_a_check_from_an_unknown_endpoint_triggers_a_check_to_it():
     paths = path_finder(FIRST)
     paths.outputs()
     paths.receive(events.CheckReceived(PEER, ELSEWHERE), 0.01)
     assert paths.outputs() == [events.ConnectivityCheck(PEER, ELSEWHERE, 101)]
 
 
-def test_triggered_checks_are_limited() -> None:
+def test_triggered_checks_are_limited():
     paths = path_finder(FIRST)
     paths.outputs()
     for moment_s in (0.01, 0.02, 0.03, 0.07):
@@ -147,7 +144,7 @@ def test_triggered_checks_are_limited() -> None:
     ]
 
 
-def test_an_unexpected_answer_is_ignored() -> None:
+def test_an_unexpected_answer_is_ignored():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 999, OURS), 0.01)
@@ -155,7 +152,7 @@ def test_an_unexpected_answer_is_ignored() -> None:
     assert paths.outputs() == [] and paths.via(PEER) is None
 
 
-def test_an_endpoint_found_by_the_device_is_adopted() -> None:
+def test_an_endpoint_found_by_the_device_is_adopted():
     paths = path_finder(FIRST)
     paths.outputs()
     paths.receive(events.TunnelAnswered(PEER, 0.01), 0.1)
@@ -164,7 +161,7 @@ def test_an_endpoint_found_by_the_device_is_adopted() -> None:
     assert not [output for output in paths.outputs() if isinstance(output, events.SetEndpoint)]
 
 
-def test_a_new_endpoint_of_the_device_is_checked_before_use() -> None:
+def test_a_new_endpoint_of_the_device_is_checked_before_use():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
@@ -176,7 +173,7 @@ def test_a_new_endpoint_of_the_device_is_checked_before_use() -> None:
     assert events.SetEndpoint(PEER, ELSEWHERE, send_keepalive=True) in paths.outputs()
 
 
-def test_endpoints_from_a_signal_are_checked() -> None:
+def test_endpoints_from_a_signal_are_checked():
     paths = path_finder()
     run(paths, until=0.0)
     paths.receive(
@@ -186,7 +183,7 @@ def test_endpoints_from_a_signal_are_checked() -> None:
     assert events.ConnectivityCheck(PEER, ELSEWHERE, 101) in run(paths, until=3.0)
 
 
-def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path() -> None:
+def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path():
     """Answers through the tunnel may come over the relay."""
     for is_answered in (True, False):
         paths = path_finder(FIRST)
@@ -206,7 +203,7 @@ def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path() -> No
         assert paths.via(PEER) == (DIRECT if is_answered else None)
 
 
-def test_a_silent_direct_path_is_used_again_after_a_direct_answer() -> None:
+def test_a_silent_direct_path_is_used_again_after_a_direct_answer():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
@@ -218,27 +215,27 @@ def test_a_silent_direct_path_is_used_again_after_a_direct_answer() -> None:
     assert paths.via(PEER) == DIRECT
 
 
-def test_a_removed_peer_is_forgotten() -> None:
+def test_a_removed_peer_is_forgotten():
     paths = path_finder(FIRST)
     paths.receive(events.PathPeers({}), 1.0)
     assert paths.view(PEER) is None and paths.via(PEER) is None
     assert paths.deadline() is None
 
 
-def with_ghosts(*, reachable: bool) -> tuple[PathFinder, events.PathPeers]:
+def with_ghosts(*, reachable):
     paths = PathFinder(name=US, nonce=100, lineage_of=lambda peer: (UNPROVEN, "mallory", peer))
     ghosts = {PeerName(f"ghost{number}"): PathPeer((FIRST,), range(0), reachable) for number in range(1000)}
     return paths, events.PathPeers(ghosts)
 
 
-def test_silent_peers_cause_no_pass_over_all_peers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_peers_cause_no_pass_over_all_peers(monkeypatch):
     paths, ghosts = with_ghosts(reachable=True)
     paths.receive(ghosts, 0.0)
     run(paths, until=1.0)
-    looked: list[None] = []
+    looked = []
     deadline = PeerPath.deadline
 
-    def counted(path: PeerPath) -> float:
+    def counted(path):
         looked.append(None)
         return deadline(path)
 
@@ -247,7 +244,7 @@ def test_silent_peers_cause_no_pass_over_all_peers(monkeypatch: pytest.MonkeyPat
     assert len(outputs) < 1500 and len(looked) < 5000
 
 
-def test_a_peer_that_has_never_answered_is_searched_only_while_the_mesh_reaches_it() -> None:
+def test_a_peer_that_has_never_answered_is_searched_only_while_the_mesh_reaches_it():
     paths, reachable = with_ghosts(reachable=True)
     paths.receive(reachable, 0.0)
     run(paths, until=10.0)
@@ -258,7 +255,7 @@ def test_a_peer_that_has_never_answered_is_searched_only_while_the_mesh_reaches_
     assert run(paths, until=31.0)
 
 
-def test_a_peer_cannot_answer_a_check_to_the_endpoint_of_another_host() -> None:
+def test_a_peer_cannot_answer_a_check_to_the_endpoint_of_another_host():
     paths = PathFinder(name=US, nonce=100, rng=Random(1))
     paths.receive(events.PathPeers({PEER: PathPeer((FIRST, SECOND), range(0), reachable=True)}), 0.0)
     received = next(output for output in run(paths, until=0.0) if checks_at(output, FIRST))

@@ -10,7 +10,7 @@ from weavemesh.peers.peer import ProbeName
 PEER, THERE, NETWORK = ProbeName("peer"), IPv4Address("10.33.0.1"), IPv4Network("10.33.0.0/24")
 
 
-def path_mtus(*, device_mtu: int = 1420, adopted: int | None = None, used: bool = True) -> path_mtu.PathMtus:
+def path_mtus(*, device_mtu=1420, adopted=None, used=True):
     found = {} if adopted is None else {NETWORK: adopted}
     mtus = path_mtu.PathMtus(
         device_mtu=device_mtu,
@@ -23,18 +23,18 @@ def path_mtus(*, device_mtu: int = 1420, adopted: int | None = None, used: bool 
     return mtus
 
 
-def probe(mtus: path_mtu.PathMtus, nonce: int, now: float, *, short: bool = False) -> int:
+def probe(mtus, nonce, now, *, short=False):
     """Let the prober send a probe; return its size."""
     packet_bytes = 0 if short else mtus.probe_bytes(PEER)
     mtus.receive(path_mtu.ProbeSent(PEER, nonce, packet_bytes), now)
     return packet_bytes
 
 
-def answer(mtus: path_mtu.PathMtus, nonce: int, now: float, *, source: IPv4Address = THERE) -> None:
+def answer(mtus, nonce, now, *, source=THERE):
     mtus.receive(ProbeAnswered(nonce, source), now)
 
 
-def run_rounds(mtus: path_mtu.PathMtus, now: float, *, passes: int) -> tuple[list[list[int]], list[int]]:
+def run_rounds(mtus, now, *, passes):
     """Answer all probes that fit until no more are sent. Return the sizes of each round, and the MTUs in their
     order.
     """
@@ -54,13 +54,13 @@ def run_rounds(mtus: path_mtu.PathMtus, now: float, *, passes: int) -> tuple[lis
     return rounds, changes
 
 
-def lose_a_probe(mtus: path_mtu.PathMtus, now: float) -> None:
+def lose_a_probe(mtus, now):
     """A long probe has no answer, and the prober repeats it as a short one."""
     assert probe(mtus, 1, now) > 0
     probe(mtus, 2, now + 0.3, short=True)
 
 
-def test_an_answered_probe_proves_its_size() -> None:
+def test_an_answered_probe_proves_its_size():
     mtus = path_mtus()
     assert (mtus.mtu(PEER), mtus.proven(PEER)) == (1420, None)
     assert probe(mtus, 1, 1.0) == 1420
@@ -68,7 +68,7 @@ def test_an_answered_probe_proves_its_size() -> None:
     assert (mtus.proven(PEER), mtus.deadline(), mtus.outputs()) == (1420, None, [])
 
 
-def test_after_a_lost_probe_all_common_sizes_are_probed() -> None:
+def test_after_a_lost_probe_all_common_sizes_are_probed():
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     rounds, changes = run_rounds(mtus, 1.3, passes=1239)
@@ -79,7 +79,7 @@ def test_after_a_lost_probe_all_common_sizes_are_probed() -> None:
     assert changes == [1216] and mtus.proven(PEER) == 1216
 
 
-def test_larger_sizes_are_probed_again_after_the_raise_interval() -> None:
+def test_larger_sizes_are_probed_again_after_the_raise_interval():
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     run_rounds(mtus, 1.3, passes=1239)
@@ -92,14 +92,14 @@ def test_larger_sizes_are_probed_again_after_the_raise_interval() -> None:
     assert run_rounds(mtus, 1.2 * path_mtu.RAISE_INTERVAL_S, passes=1420)[1] == [1420]
 
 
-def test_a_probe_lost_by_chance_changes_nothing() -> None:
+def test_a_probe_lost_by_chance_changes_nothing():
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     assert run_rounds(mtus, 1.3, passes=1420) == ([list(path_mtu.common_sizes(1420))], [])
     assert mtus.proven(PEER) == 1420
 
 
-def test_a_failed_path_keeps_its_mtu() -> None:
+def test_a_failed_path_keeps_its_mtu():
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     assert len(run_rounds(mtus, 1.3, passes=0)[0]) == 1
@@ -110,21 +110,21 @@ def test_a_failed_path_keeps_its_mtu() -> None:
     assert run_rounds(mtus, 20.3, passes=1239)[1] == [1216]
 
 
-def test_a_path_of_700_bytes_works() -> None:
+def test_a_path_of_700_bytes_works():
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     run_rounds(mtus, 1.3, passes=700 - 60)
     assert mtus.mtu(PEER) == 512
 
 
-def test_jumbo_frames_are_found_after_the_first_confirmation() -> None:
+def test_jumbo_frames_are_found_after_the_first_confirmation():
     mtus = path_mtus(device_mtu=8921)
     assert probe(mtus, 1, 1.0) == 1408
     answer(mtus, 1, 1.01)
     assert run_rounds(mtus, 1.01, passes=8921) == ([[8921, 8880, 1440, 1424, 1408]], [8921])
 
 
-def test_larger_sizes_are_probed_on_a_new_path() -> None:
+def test_larger_sizes_are_probed_on_a_new_path():
     mtus = path_mtus(adopted=1216)
     mtus.receive(path_mtu.PathChanged(PEER), 20.0)
     assert mtus.proven(PEER) is None
@@ -133,7 +133,7 @@ def test_larger_sizes_are_probed_on_a_new_path() -> None:
     assert run_rounds(mtus, 20.01, passes=1420)[1] == [1420]
 
 
-def test_mtus_from_before_a_restart_are_adopted() -> None:
+def test_mtus_from_before_a_restart_are_adopted():
     mtus = path_mtus(adopted=1216)
     assert mtus.mtu(PEER) == 1216
     assert mtus.mtu(ProbeName("unknown"), (NETWORK,)) == 1216
@@ -141,7 +141,7 @@ def test_mtus_from_before_a_restart_are_adopted() -> None:
     assert path_mtus(device_mtu=1200, adopted=1216).mtu(PEER) == 1200, "the MTU of the device is the limit"
 
 
-def test_unexpected_answers_are_ignored() -> None:
+def test_unexpected_answers_are_ignored():
     mtus = path_mtus()
     probe(mtus, 1, 1.0)
     answer(mtus, 1, 1.01, source=IPv4Address("10.34.0.1"))
@@ -154,12 +154,12 @@ def test_unexpected_answers_are_ignored() -> None:
     assert mtus.mtu(unknown) == 1420
 
 
-def test_probes_through_idle_tunnels_are_limited() -> None:
+def test_probes_through_idle_tunnels_are_limited():
     peers = {ProbeName(f"p{number:03}"): IPv4Address(f"10.33.{number}.1") for number in range(200)}
     mtus = path_mtu.PathMtus(device_mtu=8921, unproven=1408, adopted={}, rng=Random(1))
     mtus.receive(ProbeTargets(peers), 0.0)
 
-    def confirm_all(now: float) -> set[IPv4Address]:
+    def confirm_all(now):
         for number, (name, address) in enumerate(peers.items()):
             mtus.receive(path_mtu.ProbeSent(name, number, 1408), now)
             mtus.receive(ProbeAnswered(number, address), now)
@@ -171,7 +171,7 @@ def test_probes_through_idle_tunnels_are_limited() -> None:
     assert confirm_all(2.0) == {peers[last]}
 
 
-def test_removed_and_moved_peers_are_forgotten() -> None:
+def test_removed_and_moved_peers_are_forgotten():
     mtus = path_mtus()
     lose_a_probe(mtus, 1.0)
     run_rounds(mtus, 1.3, passes=1239)
@@ -183,7 +183,7 @@ def test_removed_and_moved_peers_are_forgotten() -> None:
     assert mtus.probe_bytes(PEER) == 0
 
 
-def test_most_probes_through_an_idle_tunnel_are_short() -> None:
+def test_most_probes_through_an_idle_tunnel_are_short():
     mtus = path_mtus(used=False)
     lengths = []
     for nonce in range(2 * (path_mtu.SHORT_PROBES_BETWEEN + 1)):

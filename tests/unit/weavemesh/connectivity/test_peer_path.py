@@ -12,15 +12,15 @@ from weavemesh.peers.peer import PathPeer
 OWN = (IPv4Address("192.0.2.1"),)
 
 
-def at(number: int) -> Endpoint:
+def at(number):
     return Endpoint(IPv4Address(f"198.51.100.{number}"), 6783)
 
 
-def new_path(*numbers: int) -> PeerPath:
+def new_path(*numbers):
     return PeerPath(PathPeer(tuple(at(number) for number in numbers), range(0), reachable=True))
 
 
-def test_candidates_begin_with_the_endpoint_in_use_and_the_newest() -> None:
+def test_candidates_begin_with_the_endpoint_in_use_and_the_newest():
     path = new_path(1, 2)
     assert path.learn(at(3)) and path.learn(at(4))
     assert not path.learn(at(3)) and not path.learn(at(1))
@@ -29,7 +29,7 @@ def test_candidates_begin_with_the_endpoint_in_use_and_the_newest() -> None:
     assert path.candidates() == [at(4), at(1), at(3), at(2)]
 
 
-def test_learned_endpoints_are_limited() -> None:
+def test_learned_endpoints_are_limited():
     path = new_path(*range(100, 120))
     for number in range(1, 50):
         path.learn(at(number))
@@ -38,7 +38,7 @@ def test_learned_endpoints_are_limited() -> None:
     assert path.candidates()[0] == at(49)
 
 
-def test_the_relay_in_use_comes_first_then_the_newest() -> None:
+def test_the_relay_in_use_comes_first_then_the_newest():
     path = new_path()
     path.relays.allocations = {
         PeerName(name): RelayAllocation(at(1), started_at=0.0, next_at=0.0) for name in ("used", "older", "newer")
@@ -48,7 +48,7 @@ def test_the_relay_in_use_comes_first_then_the_newest() -> None:
     assert path.allocated_relays() == ("used", "newer", "older")
 
 
-def test_each_path_that_is_not_direct_has_a_reason() -> None:
+def test_each_path_that_is_not_direct_has_a_reason():
     path = new_path()
     assert "announces no endpoint" in path.view(OWN).reason
     path = new_path(1, 2, 3, 4, 5)
@@ -59,14 +59,14 @@ def test_each_path_that_is_not_direct_has_a_reason() -> None:
     assert "no longer answers" in path.view(OWN).reason
 
 
-def test_a_missing_ip_version_is_named() -> None:
+def test_a_missing_ip_version_is_named():
     path = PeerPath(PathPeer((Endpoint(IPv6Address("2001:db8::1"), 6783),), range(0), reachable=True))
     assert "only IPv6 endpoints, and this host has no IPv6" in path.view(OWN).reason
     assert "no answer from [2001:db8::1]:6783" in path.view((*OWN, IPv6Address("2001:db8::2"))).reason
     assert "no answer" in path.view(()).reason
 
 
-def test_a_relayed_path_that_recovers_keeps_its_allocation() -> None:
+def test_a_relayed_path_that_recovers_keeps_its_allocation():
     path = new_path(1)
     relay = PeerName("r")
     path.use(Trigger.RELAY_PROVEN, relay, at(9), 0.0)
@@ -78,7 +78,7 @@ def test_a_relayed_path_that_recovers_keeps_its_allocation() -> None:
     assert path.relays.allocations[relay].endpoint == at(9)
 
 
-def test_a_path_that_failed_is_urgent_for_a_limited_time() -> None:
+def test_a_path_that_failed_is_urgent_for_a_limited_time():
     path = new_path(1)
     assert not path.is_urgent(5.0), "no path was in use yet"
     path.use(Trigger.DIRECT_PROVEN, DIRECT, at(1), 0.0)

@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-from collections.abc import Callable
 from ipaddress import IPv4Address
 from random import Random
 
@@ -19,15 +18,15 @@ ONE, OTHER = IPv4Address("127.87.0.1"), IPv4Address("127.87.0.2")
 PEER = ProbeName("other")
 
 
-def probes(seed: int, *, hear: Callable[[object], None], device_mtu: int = 1420) -> TunnelProbes:
+def probes(seed, *, hear, device_mtu=1420):
     mtus = PathMtus(device_mtu=device_mtu, unproven=min(device_mtu, 1420), adopted={}, rng=Random(seed))
     probes = TunnelProbes(Prober(rng=Random(seed)), mtus)
     probes.news.watch(hear)
     return probes
 
 
-def test_a_peer_that_answers_has_a_round_trip_time() -> None:
-    async def scenario() -> None:
+def test_a_peer_that_answers_has_a_round_trip_time():
+    async def scenario():
         answered = asyncio.Event()
         one = probes(1, hear=lambda _: answered.set())
         other = probes(2, hear=lambda _: None)
@@ -48,12 +47,12 @@ def test_a_peer_that_answers_has_a_round_trip_time() -> None:
     asyncio.run(scenario())
 
 
-def test_the_path_mtu_is_measured() -> None:
-    async def scenario() -> None:
-        found: list[object] = []
+def test_the_path_mtu_is_measured():
+    async def scenario():
+        found = []
         enough = asyncio.Event()
 
-        def hear(event: object) -> None:
+        def hear(event):
             if isinstance(event, MtuChanged):
                 found.append(event)
                 enough.set()
@@ -79,8 +78,8 @@ def test_the_path_mtu_is_measured() -> None:
     asyncio.run(scenario())
 
 
-def test_garbage_gets_no_answer() -> None:
-    async def scenario() -> None:
+def test_garbage_gets_no_answer():
+    async def scenario():
         other = probes(2, hear=lambda _: None)
         loop = asyncio.get_running_loop()
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
@@ -101,8 +100,8 @@ def test_garbage_gets_no_answer() -> None:
     asyncio.run(scenario())
 
 
-def test_a_taken_port_is_an_error() -> None:
-    async def scenario() -> None:
+def test_a_taken_port_is_an_error():
+    async def scenario():
         await probes(1, hear=lambda _: None).run(ONE, interface="lo")
 
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
@@ -111,8 +110,8 @@ def test_a_taken_port_is_an_error() -> None:
             asyncio.run(scenario())
 
 
-def test_only_traffic_of_known_peers_is_counted() -> None:
-    async def scenario() -> None:
+def test_only_traffic_of_known_peers_is_counted():
+    async def scenario():
         other = probes(2, hear=lambda _: None)
         loop = asyncio.get_running_loop()
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one:
@@ -122,7 +121,7 @@ def test_only_traffic_of_known_peers_is_counted() -> None:
                 task = group.create_task(other.run(OTHER, interface="lo"))
                 await asyncio.sleep(0.05)  # by then its socket is bound
 
-                async def ask() -> None:
+                async def ask():
                     await loop.sock_sendto(one, encode_question(7), (str(OTHER), PROBE_PORT))
                     async with asyncio.timeout(5):
                         await loop.sock_recv(one, 2048)

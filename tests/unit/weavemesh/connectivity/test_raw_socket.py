@@ -15,7 +15,7 @@ MAGIC = b"WMK1"
 LOOPBACKS = ["127.0.0.1", "::1"]
 
 
-def udp(address: str) -> socket.socket:
+def udp(address):
     one = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
     one.bind((address, 0))
     one.settimeout(2)
@@ -23,17 +23,17 @@ def udp(address: str) -> socket.socket:
 
 
 @pytest.fixture(autouse=True)
-def root() -> None:
+def root():
     if os.geteuid() != 0:
         pytest.skip("needs root: raw sockets")
 
 
 @pytest.mark.parametrize("address", LOOPBACKS)
-def test_datagrams_leave_from_the_port_of_another_socket(address: str) -> None:
+def test_datagrams_leave_from_the_port_of_another_socket(address):
     with udp(address) as owner, udp(address) as listener:
         port = owner.getsockname()[1]
 
-        async def scenario() -> None:
+        async def scenario():
             raw = RawPort.open(port=port, others=range(0), magic=MAGIC)
             raw.send(MAGIC + b"hello", Endpoint(ip_address(address), listener.getsockname()[1]))
             raw.close()
@@ -44,11 +44,11 @@ def test_datagrams_leave_from_the_port_of_another_socket(address: str) -> None:
 
 
 @pytest.mark.parametrize("address", LOOPBACKS)
-def test_only_datagrams_with_the_magic_number_are_received(address: str) -> None:
+def test_only_datagrams_with_the_magic_number_are_received(address):
     with udp(address) as owner, udp(address) as speaker, udp(address) as stranger:
         port, others = owner.getsockname()[1], range(40000, 40010)
 
-        async def scenario() -> None:
+        async def scenario():
             raw = RawPort.open(port=port, others=others, magic=MAGIC)
             for content, to in (
                 (b"no magic", port),
@@ -73,10 +73,10 @@ def test_only_datagrams_with_the_magic_number_are_received(address: str) -> None
         asyncio.run(scenario())
 
 
-def test_the_source_address_and_port_can_be_set() -> None:
+def test_the_source_address_and_port_can_be_set():
     with udp("127.0.0.1") as owner, udp("127.0.0.1") as listener:
 
-        async def scenario() -> None:
+        async def scenario():
             raw = RawPort.open(port=owner.getsockname()[1], others=range(0), magic=MAGIC)
             to = Endpoint(ip_address("127.0.0.1"), listener.getsockname()[1])
             raw.send(MAGIC, to, local=Endpoint(ip_address("127.0.0.5"), 40001))
@@ -86,8 +86,8 @@ def test_the_source_address_and_port_can_be_set() -> None:
         assert listener.recvfrom(100)[1] == ("127.0.0.5", 40001)
 
 
-def test_a_refused_datagram_counts_as_lost() -> None:
-    async def scenario() -> None:
+def test_a_refused_datagram_counts_as_lost():
+    async def scenario():
         raw = RawPort.open(port=6783, others=range(0), magic=MAGIC)
         raw.send(MAGIC, Endpoint(ip_address("255.255.255.255"), 1))
         assert raw.lost == 1
@@ -97,9 +97,7 @@ def test_a_refused_datagram_counts_as_lost() -> None:
 
 
 @pytest.mark.parametrize("address", LOOPBACKS)
-def test_the_kernel_drops_a_flood_but_not_other_senders_at_its_address(
-    address: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_kernel_drops_a_flood_but_not_other_senders_at_its_address(address, monkeypatch):
     monkeypatch.setattr(flood_guard, "DATAGRAMS_BURST", 10)
     monkeypatch.setattr(flood_guard, "DATAGRAMS_PER_SECOND", 0.001)
     monkeypatch.setattr(flood_guard, "EXCESS_MAX", 50)
@@ -107,7 +105,7 @@ def test_the_kernel_drops_a_flood_but_not_other_senders_at_its_address(
     with udp(address) as owner, udp(address) as speaker:
         to = owner.getsockname()
 
-        async def scenario() -> None:
+        async def scenario():
             raw = RawPort.open(port=to[1], others=range(0), magic=MAGIC)
             arrived = aiter(raw)
             # The second flood is larger than the buffer of the socket.

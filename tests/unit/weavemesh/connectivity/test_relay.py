@@ -11,18 +11,16 @@ A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 LOCAL = Endpoint(IPv4Address("192.0.2.1"), 26783)
 
 
-def end(number: int, *, port: int = 6783) -> End:
+def end(number, *, port=6783):
     return End(Endpoint(IPv4Address(f"198.51.100.{number}"), port), LOCAL)
 
 
-def allocate(
-    relay: Relay, peer: PeerName, other: PeerName, where: End, *, nonce: int, now: float = 0.0, uses_relay: bool = False
-) -> list[relaying.RelayOutput]:
+def allocate(relay, peer, other, where, *, nonce, now=0.0, uses_relay=False):
     relay.receive(relaying.AllocationRequested(peer, other, where, nonce, uses_relay), now)
     return relay.outputs()
 
 
-def test_two_peers_that_name_each_other_are_forwarded() -> None:
+def test_two_peers_that_name_each_other_are_forwarded():
     relay = Relay(enabled=True, last_nonces={})
     assert allocate(relay, A, B, end(1), nonce=1) == [relaying.AllocationAnswer(A, B, end(1), 1, False, False, False)]
     assert relay.forwardings() == ()
@@ -33,14 +31,14 @@ def test_two_peers_that_name_each_other_are_forwarded() -> None:
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
-def test_a_peer_that_names_another_one_is_not_forwarded() -> None:
+def test_a_peer_that_names_another_one_is_not_forwarded():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, C, A, end(3), nonce=1)
     assert relay.forwardings() == ()
 
 
-def test_an_end_belongs_to_its_last_allocation() -> None:
+def test_an_end_belongs_to_its_last_allocation():
     """A peer may use the port of a relay for another peer before the relay has forgotten the first one."""
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
@@ -50,7 +48,7 @@ def test_an_end_belongs_to_its_last_allocation() -> None:
     assert relay.forwardings() == (relaying.Forwarding(A, C, end(1), end(3)),)
 
 
-def test_each_end_learns_whether_the_other_uses_the_relay() -> None:
+def test_each_end_learns_whether_the_other_uses_the_relay():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1, uses_relay=True)
     *_, answer = allocate(relay, B, A, end(2), nonce=1)
@@ -61,7 +59,7 @@ def test_each_end_learns_whether_the_other_uses_the_relay() -> None:
     )
 
 
-def test_a_moved_end_is_followed_and_a_replay_is_ignored() -> None:
+def test_a_moved_end_is_followed_and_a_replay_is_ignored():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, B, A, end(2), nonce=1)
@@ -71,7 +69,7 @@ def test_a_moved_end_is_followed_and_a_replay_is_ignored() -> None:
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1, port=7), end(2)),)
 
 
-def test_allocations_expire() -> None:
+def test_allocations_expire():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, B, A, end(2), nonce=1, now=10.0)
@@ -83,24 +81,24 @@ def test_allocations_expire() -> None:
     assert relay.deadline() is None
 
 
-def test_a_disabled_relay_refuses() -> None:
+def test_a_disabled_relay_refuses():
     relay = Relay(enabled=False, last_nonces={})
     assert allocate(relay, A, B, end(1), nonce=1) == [relaying.AllocationAnswer(A, B, end(1), 1, False, False, True)]
     assert relay.deadline() is None
 
 
-def is_refused(outputs: list[relaying.RelayOutput]) -> bool:
+def is_refused(outputs):
     assert isinstance(outputs[-1], relaying.AllocationAnswer)
     return outputs[-1].refused
 
 
-def with_ghosts() -> Relay:
+def with_ghosts():
     relay = Relay(enabled=True, last_nonces={})
     relay.lineage_of = lambda peer: ("mallory", peer) if peer.startswith("ghost") else (peer,)
     return relay
 
 
-def test_a_full_relay_ends_allocations_of_the_largest_group() -> None:
+def test_a_full_relay_ends_allocations_of_the_largest_group():
     relay = with_ghosts()
     for number in range(2 * relaying.PAIRS_MAX):
         assert not is_refused(allocate(relay, PeerName(f"ghost{number}"), A, end(9, port=1000 + number), nonce=1))
@@ -112,7 +110,7 @@ def test_a_full_relay_ends_allocations_of_the_largest_group() -> None:
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
-def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it() -> None:
+def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, B, A, end(2), nonce=1)
@@ -123,7 +121,7 @@ def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it() -> None:
     assert not is_refused(allocate(relay, C, B, end(1), nonce=3, now=relaying.END_HELD_S))
 
 
-def test_an_end_belongs_to_the_peer_that_receives_packets_there() -> None:
+def test_an_end_belongs_to_the_peer_that_receives_packets_there():
     for checked in (end(1).source, end(1, port=7).source):
         relay = Relay(enabled=True, last_nonces={})
         assert not is_refused(allocate(relay, C, B, end(1), nonce=1))
@@ -132,7 +130,7 @@ def test_an_end_belongs_to_the_peer_that_receives_packets_there() -> None:
         assert is_refused(allocate(relay, C, B, end(1), nonce=2, now=relaying.END_HELD_S))
 
 
-def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner() -> None:
+def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner():
     relay = Relay(enabled=False, last_nonces={A: 5})
     relay.lineage_of = lambda peer: (peer,) if peer == A else (NO_ADDRESSES,)
     for number in range(relaying.NONCES_MAX + 10):
@@ -140,7 +138,7 @@ def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner() -> None:
     assert relay.last_nonces()[A] == 5
 
 
-def test_pairs_of_ipv4_and_ipv6_are_recognised() -> None:
+def test_pairs_of_ipv4_and_ipv6_are_recognised():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     six = End(Endpoint(IPv6Address("2001:db8::2"), 6783), Endpoint(IPv6Address("2001:db8::1"), 26783))
@@ -150,12 +148,12 @@ def test_pairs_of_ipv4_and_ipv6_are_recognised() -> None:
     assert [(pair.second_name, pair.is_one_family) for pair in relay.forwardings()] == [(B, False), (C, True)]
 
 
-def test_an_allocation_for_oneself_is_refused() -> None:
+def test_an_allocation_for_oneself_is_refused():
     (answer,) = allocate(Relay(enabled=True, last_nonces={}), A, A, end(1), nonce=1)
     assert isinstance(answer, relaying.AllocationAnswer) and answer.refused
 
 
-def test_replays_are_ignored_after_an_allocation_has_expired() -> None:
+def test_replays_are_ignored_after_an_allocation_has_expired():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=5)
     allocate(relay, B, A, end(2), nonce=7)
@@ -168,7 +166,7 @@ def test_replays_are_ignored_after_an_allocation_has_expired() -> None:
     assert relay.deadline() == 2 * relaying.ALLOCATION_LIFETIME_S, "a new request counts"
 
 
-def test_replays_are_ignored_after_a_restart() -> None:
+def test_replays_are_ignored_after_a_restart():
     former = Relay(enabled=True, last_nonces={C: 3})
     allocate(former, A, B, end(1), nonce=5)
     allocate(former, A, C, end(1, port=7), nonce=6)
@@ -179,7 +177,7 @@ def test_replays_are_ignored_after_a_restart() -> None:
     assert len(allocate(relay, A, B, end(1), nonce=7)) == 1
 
 
-def test_a_replay_does_not_restore_a_replaced_allocation() -> None:
+def test_a_replay_does_not_restore_a_replaced_allocation():
     relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, C, end(1), nonce=1)
     allocate(relay, A, B, end(1), nonce=2)
@@ -188,13 +186,13 @@ def test_a_replay_does_not_restore_a_replaced_allocation() -> None:
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
-def test_a_replay_of_a_refused_request_is_ignored() -> None:
+def test_a_replay_of_a_refused_request_is_ignored():
     former = Relay(enabled=False, last_nonces={})
     allocate(former, A, B, end(1), nonce=5)
     assert allocate(Relay(enabled=True, last_nonces=former.last_nonces()), A, B, end(1), nonce=5) == []
 
 
-def test_remembered_nonces_are_limited() -> None:
+def test_remembered_nonces_are_limited():
     relay = Relay(enabled=False, last_nonces={})
     for number in range(relaying.NONCES_MAX + 10):
         allocate(relay, PeerName(f"p{number}"), B, end(1), nonce=1)

@@ -13,18 +13,18 @@ A, R, S, T = (PeerName(name) for name in "arst")
 PORTS = range(26783, 26785)
 
 
-def at(number: int, port: int = 6783) -> Endpoint:
+def at(number, port=6783):
     return Endpoint(IPv4Address(f"198.51.100.{number}"), port)
 
 
-def direct(number: int, rtt_s: float, *, ports: range = PORTS) -> PeerPath:
+def direct(number, rtt_s, *, ports=PORTS):
     path = PeerPath(PathPeer((at(number),), ports, reachable=True))
     path.use(Trigger.DIRECT_PROVEN, DIRECT, at(number), 0.0)
     path.rtt_s = rtt_s
     return path
 
 
-def paths() -> dict[PeerName, PeerPath]:
+def paths():
     return {
         A: PeerPath(PathPeer((), range(0), reachable=True)),
         R: direct(1, 0.03),
@@ -33,14 +33,14 @@ def paths() -> dict[PeerName, PeerPath]:
     }
 
 
-def test_the_relay_with_the_shortest_round_trip_time_comes_first() -> None:
+def test_the_relay_with_the_shortest_round_trip_time_comes_first():
     known = paths()
     assert list(relay_selection.common_relays(known, A, 0.0)) == [S, T, R]
     known[A].relays.announced = {R: 0.001, S: 0.5}
     assert list(relay_selection.common_relays(known, A, 0.0)) == [R, S]
 
 
-def test_unusable_relays_are_left_out() -> None:
+def test_unusable_relays_are_left_out():
     known = paths()
     known[R] = direct(1, 0.01, ports=range(0))
     known[S].suspect(1.0)
@@ -49,7 +49,7 @@ def test_unusable_relays_are_left_out() -> None:
     assert list(relay_selection.common_relays(known, A, 11.0)) == [T]
 
 
-def test_a_relay_is_replaced_only_by_a_much_faster_one() -> None:
+def test_a_relay_is_replaced_only_by_a_much_faster_one():
     known = paths()
     known[A].via = T
     assert relay_selection.is_better_relay(known, A, S, 0.0)
@@ -57,13 +57,13 @@ def test_a_relay_is_replaced_only_by_a_much_faster_one() -> None:
     assert not relay_selection.is_better_relay(known, A, S, 0.0)
 
 
-def test_announced_relays_are_limited_and_exclude_the_receiver() -> None:
+def test_announced_relays_are_limited_and_exclude_the_receiver():
     known = {PeerName(f"p{n:02}"): direct(n, n / 1000) for n in range(1, 30)}
     told = relay_selection.direct_relays(known, exclude=PeerName("p01"))
     assert told[0] == (PeerName("p02"), 0.002) and len(told) == 8
 
 
-def test_each_allocation_has_its_own_port() -> None:
+def test_each_allocation_has_its_own_port():
     known = paths()
     for port in PORTS:
         endpoint = relay_selection.free_relay_port(known, R, peer=S)
@@ -74,7 +74,7 @@ def test_each_allocation_has_its_own_port() -> None:
     assert relay_selection.free_relay_port(known, A, peer=S) is None
 
 
-def test_a_relay_behind_a_relay_is_not_direct() -> None:
+def test_a_relay_behind_a_relay_is_not_direct():
     known = paths()
     assert relay_selection.is_relay_direct(known, known[A])
     known[A].via = R
@@ -83,7 +83,7 @@ def test_a_relay_behind_a_relay_is_not_direct() -> None:
     assert not relay_selection.is_relay_direct(known, known[A])
 
 
-def test_the_port_of_a_silent_path_stays_reserved() -> None:
+def test_the_port_of_a_silent_path_stays_reserved():
     known = paths()
     known[A].use(Trigger.RELAY_PROVEN, R, at(1, PORTS[0]), 0.0)
     known[A].suspect(5.0)

@@ -2,11 +2,8 @@
 
 import asyncio
 import socket
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from ipaddress import ip_address
-
-import pytest
 
 from gossip import PeerName
 from tests.toolkit.waiting import until
@@ -22,7 +19,7 @@ ONE, OTHER = PeerName("a" * 16), PeerName("b" * 16)
 class Peer:
     """One end of a relayed path."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address):
         self.socket = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.bind((address, 0))
         self.socket.setblocking(False)
@@ -30,13 +27,13 @@ class Peer:
         self.local = Endpoint(ip_address(address), free_port(address))
 
     @property
-    def end(self) -> End:
+    def end(self):
         return End(self.endpoint, self.local)
 
-    def send(self, packet: bytes) -> None:
+    def send(self, packet):
         self.socket.sendto(packet, (str(self.local.address), self.local.port))
 
-    def received(self) -> list[bytes]:
+    def received(self):
         packets = []
         while True:
             try:
@@ -45,14 +42,14 @@ class Peer:
                 return packets
 
 
-def free_port(address: str) -> int:
+def free_port(address):
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as one:
         one.bind((address, 0))
         return int(one.getsockname()[1])
 
 
 @contextmanager
-def peers() -> Iterator[tuple[Peer, Peer]]:
+def peers():
     with ExitStack() as stack:
         four, six = Peer("127.0.0.1"), Peer("::1")
         stack.enter_context(four.socket)
@@ -60,17 +57,17 @@ def peers() -> Iterator[tuple[Peer, Peer]]:
         yield four, six
 
 
-def pair_of(four: Peer, six: Peer) -> Forwarding:
+def pair_of(four, six):
     return Forwarding(ONE, OTHER, four.end, six.end)
 
 
 NAMES: Pair = (ONE, OTHER)
 
 
-async def arrived(peer: Peer) -> list[bytes]:
-    found: list[bytes] = []
+async def arrived(peer):
+    found = []
 
-    def look() -> bool:
+    def look():
         found.extend(peer.received())
         return bool(found)
 
@@ -78,8 +75,8 @@ async def arrived(peer: Peer) -> list[bytes]:
     return found
 
 
-def test_packets_are_forwarded_both_ways_and_counted() -> None:
-    async def scenario() -> None:
+def test_packets_are_forwarded_both_ways_and_counted():
+    async def scenario():
         with peers() as (four, six):
             relay = UserspaceRelay()
             assert relay.forward([pair_of(four, six)]) == {NAMES}
@@ -93,8 +90,8 @@ def test_packets_are_forwarded_both_ways_and_counted() -> None:
     asyncio.run(scenario())
 
 
-def test_checks_and_packets_of_strangers_are_not_forwarded() -> None:
-    async def scenario() -> None:
+def test_checks_and_packets_of_strangers_are_not_forwarded():
+    async def scenario():
         with peers() as (four, six), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
             relay = UserspaceRelay()
             relay.forward([pair_of(four, six)])
@@ -107,8 +104,8 @@ def test_checks_and_packets_of_strangers_are_not_forwarded() -> None:
     asyncio.run(scenario())
 
 
-def test_a_moved_end_is_followed_and_a_removed_pair_ends() -> None:
-    async def scenario() -> None:
+def test_a_moved_end_is_followed_and_a_removed_pair_ends():
+    async def scenario():
         with peers() as (four, six), peers() as (moved, _):
             relay = UserspaceRelay()
             relay.forward([pair_of(four, six)])
@@ -126,8 +123,8 @@ def test_a_moved_end_is_followed_and_a_removed_pair_ends() -> None:
     asyncio.run(scenario())
 
 
-def test_a_pair_whose_port_is_taken_is_left_out() -> None:
-    async def scenario() -> None:
+def test_a_pair_whose_port_is_taken_is_left_out():
+    async def scenario():
         with peers() as (four, six), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as other:
             other.bind((str(six.local.address), six.local.port))
             relay = UserspaceRelay()
@@ -139,11 +136,11 @@ def test_a_pair_whose_port_is_taken_is_left_out() -> None:
     asyncio.run(scenario())
 
 
-def test_pairs_are_limited_and_existing_ones_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pairs_are_limited_and_existing_ones_stay(monkeypatch):
     monkeypatch.setattr(relay_userspace, "PAIRS_MAX", 1)
     late = PeerName("A" * 16)
 
-    async def scenario() -> None:
+    async def scenario():
         with peers() as (four, six), peers() as (third, fourth):
             relay = UserspaceRelay()
             assert relay.forward([pair_of(four, six)]) == {NAMES}
@@ -155,11 +152,11 @@ def test_pairs_are_limited_and_existing_ones_stay(monkeypatch: pytest.MonkeyPatc
     asyncio.run(scenario())
 
 
-def test_packets_beyond_the_rate_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_packets_beyond_the_rate_are_dropped(monkeypatch):
     monkeypatch.setattr(relay_userspace, "PACKETS_BURST", 3.0)
     monkeypatch.setattr(relay_userspace, "PACKETS_PER_SECOND", 0.001)
 
-    async def scenario() -> None:
+    async def scenario():
         with peers() as (four, six):
             relay = UserspaceRelay()
             relay.forward([pair_of(four, six)])
@@ -173,10 +170,10 @@ def test_packets_beyond_the_rate_are_dropped(monkeypatch: pytest.MonkeyPatch) ->
     asyncio.run(scenario())
 
 
-def test_a_pair_of_the_largest_group_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pair_of_the_largest_group_makes_room(monkeypatch):
     monkeypatch.setattr(relay_userspace, "PAIRS_MAX", 2)
 
-    async def scenario() -> None:
+    async def scenario():
         with peers() as (four, six), peers() as first, peers() as second:
             relay = UserspaceRelay(lambda peer: ("mallory", peer) if peer.startswith("ghost") else (peer,))
             invented = [

@@ -20,18 +20,18 @@ SIGNAL = SignalMessage(
 )
 
 
-def test_decoding_returns_the_encoded_signal() -> None:
+def test_decoding_returns_the_encoded_signal():
     content = encode_signal(SIGNAL)
     assert len(content) <= SIGNAL_BYTES_MAX
     assert decode_signal(content) == SIGNAL
 
 
 @given(st.binary(max_size=300))
-def test_garbage_is_rejected(content: bytes) -> None:
+def test_garbage_is_rejected(content):
     assert decode_signal(content) is None
 
 
-def test_values_beyond_their_limits_are_rejected() -> None:
+def test_values_beyond_their_limits_are_rejected():
     fields = msgspec.msgpack.decode(encode_signal(SIGNAL))
     for change in (
         {"endpoints": ["nonsense"]},
@@ -44,6 +44,6 @@ def test_values_beyond_their_limits_are_rejected() -> None:
     assert decode_signal(bytes(SIGNAL_BYTES_MAX + 1)) is None
 
 
-def test_unknown_fields_are_ignored() -> None:
+def test_unknown_fields_are_ignored():
     fields = msgspec.msgpack.decode(encode_signal(SIGNAL))
     assert decode_signal(msgspec.msgpack.encode({**fields, "future": 1})) == SIGNAL

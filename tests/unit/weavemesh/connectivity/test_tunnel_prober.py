@@ -14,13 +14,13 @@ A, B = ProbeName("a"), ProbeName("b")
 ADDRESS_A, ADDRESS_B = IPv4Address("10.32.0.1"), IPv4Address("10.40.0.1")
 
 
-def prober(**addresses: str) -> Prober:
+def prober(**addresses):
     machine = Prober(rng=Random(1))
     machine.receive(probing.ProbeTargets({ProbeName(name): IPv4Address(text) for name, text in addresses.items()}), 0.0)
     return machine
 
 
-def next_probe(machine: Prober) -> tuple[probing.SendProbe, float]:
+def next_probe(machine):
     """Advance to the next probe that is sent."""
     for _ in range(100):
         now = machine.deadline()
@@ -32,18 +32,18 @@ def next_probe(machine: Prober) -> tuple[probing.SendProbe, float]:
     raise AssertionError("no probe was sent")
 
 
-def test_without_peers_there_is_no_timer() -> None:
+def test_without_peers_there_is_no_timer():
     assert Prober(rng=Random(1)).deadline() is None
 
 
-def test_a_new_peer_is_first_probed_after_the_settle_time() -> None:
+def test_a_new_peer_is_first_probed_after_the_settle_time():
     machine = prober(a="10.32.0.1")
     assert machine.deadline() == probing.SETTLE_S
     probe, _ = next_probe(machine)
     assert probe.address == ADDRESS_A
 
 
-def test_the_next_timer_is_the_next_probe() -> None:
+def test_the_next_timer_is_the_next_probe():
     machine = prober(a="10.32.0.1", b="10.40.0.1")
     for _ in range(10):
         probe, now = next_probe(machine)
@@ -59,7 +59,7 @@ def test_the_next_timer_is_the_next_probe() -> None:
         machine.outputs()
 
 
-def test_an_answer_gives_the_round_trip_time() -> None:
+def test_an_answer_gives_the_round_trip_time():
     machine = prober(a="10.32.0.1")
     probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
@@ -77,7 +77,7 @@ def test_an_answer_gives_the_round_trip_time() -> None:
     assert isinstance(alive, probing.TunnelAlive) and not alive.is_first
 
 
-def test_an_answer_through_another_tunnel_is_ignored() -> None:
+def test_an_answer_through_another_tunnel_is_ignored():
     machine = prober(a="10.32.0.1", b="10.40.0.1")
     probe, now = next_probe(machine)
     other = ADDRESS_B if probe.address == ADDRESS_A else ADDRESS_A
@@ -85,7 +85,7 @@ def test_an_answer_through_another_tunnel_is_ignored() -> None:
     assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelAlive)]
 
 
-def test_forged_and_duplicated_answers_are_ignored() -> None:
+def test_forged_and_duplicated_answers_are_ignored():
     machine = prober(a="10.32.0.1")
     probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce ^ 1, ADDRESS_A), now)
@@ -96,7 +96,7 @@ def test_forged_and_duplicated_answers_are_ignored() -> None:
     assert machine.health(A) == first
 
 
-def test_a_silent_tunnel_is_dead_until_it_answers() -> None:
+def test_a_silent_tunnel_is_dead_until_it_answers():
     machine = prober(a="10.32.0.1")
     probe, answered = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
@@ -111,7 +111,7 @@ def test_a_silent_tunnel_is_dead_until_it_answers() -> None:
     assert machine.outputs() == [probing.TunnelAlive(A, 0.0, is_first=True)]
 
 
-def test_late_timers_of_this_host_do_not_make_a_tunnel_silent() -> None:
+def test_late_timers_of_this_host_do_not_make_a_tunnel_silent():
     machine = prober(a="10.32.0.1")
     probe, answered = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
@@ -126,11 +126,11 @@ def test_late_timers_of_this_host_do_not_make_a_tunnel_silent() -> None:
     assert health is not None and not health.silent
 
 
-def test_after_a_late_timer_answers_may_come_later() -> None:
+def test_after_a_late_timer_answers_may_come_later():
     machine = prober(a="10.32.0.1")
     probe, answered = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
-    sent_at: list[float] = []
+    sent_at = []
     due = machine.deadline()
     assert due is not None
     machine.tick(due + 1.0)
@@ -144,7 +144,7 @@ def test_after_a_late_timer_answers_may_come_later() -> None:
     assert isinstance(alive, probing.TunnelAlive)
 
 
-def test_loss_is_computed_over_a_limited_window() -> None:
+def test_loss_is_computed_over_a_limited_window():
     machine = prober(a="10.32.0.1")
     for _ in range(3 * probing.LOSS_WINDOW):
         next_probe(machine)
@@ -152,7 +152,7 @@ def test_loss_is_computed_over_a_limited_window() -> None:
     assert health is not None and health.loss == 1.0
 
 
-def test_removed_and_moved_peers_are_forgotten() -> None:
+def test_removed_and_moved_peers_are_forgotten():
     machine = prober(a="10.32.0.1")
     probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now)
@@ -167,7 +167,7 @@ def test_removed_and_moved_peers_are_forgotten() -> None:
     assert machine.deadline() is None
 
 
-def sent_until(machine: Prober, horizon_s: float) -> list[tuple[float, probing.SendProbe]]:
+def sent_until(machine, horizon_s):
     sent = []
     while (now := machine.deadline()) is not None and now < horizon_s:
         machine.tick(now)
@@ -175,7 +175,7 @@ def sent_until(machine: Prober, horizon_s: float) -> list[tuple[float, probing.S
     return sent
 
 
-def test_the_cost_of_probing_does_not_grow_with_the_mesh() -> None:
+def test_the_cost_of_probing_does_not_grow_with_the_mesh():
     peers = {f"p{i:04}": str(IPv4Address(0x0A200000 + i)) for i in range(1000)}
     sent = sent_until(prober(**peers), 1500.0)
     first_round_s = len(peers) / probing.PROBES_PER_SECOND_MAX
@@ -187,14 +187,14 @@ def test_the_cost_of_probing_does_not_grow_with_the_mesh() -> None:
     )
 
 
-def test_first_probes_are_limited() -> None:
+def test_first_probes_are_limited():
     sent = sent_until(prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 51)}), 3.0)
     assert max(when for when, _ in sent[: probing.BURST]) < probing.SETTLE_S + 0.001
     gaps = [later - earlier for (earlier, _), (later, _) in pairwise(sent[int(probing.BURST * (1 + RESERVE)) : 50])]
     assert min(gaps) > 0.99 / probing.PROBES_PER_SECOND_MAX
 
 
-def test_a_rarely_probed_tunnel_counts_as_alive_for_longer() -> None:
+def test_a_rarely_probed_tunnel_counts_as_alive_for_longer():
     machine = prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 101)})
     answer_all_probes(machine, until=10.0)
     health = machine.health(ProbeName("p01"))
@@ -203,7 +203,7 @@ def test_a_rarely_probed_tunnel_counts_as_alive_for_longer() -> None:
     assert health.is_alive(now + 2 * turn_s) and not health.is_alive(now + 3 * turn_s)
 
 
-def answer_all_probes(machine: Prober, *, until: float) -> int:
+def answer_all_probes(machine, *, until):
     """Answer each probe at once until this time; return their number."""
     probe_count = 0
     while (now := machine.deadline()) is not None and now < until:
@@ -216,7 +216,7 @@ def answer_all_probes(machine: Prober, *, until: float) -> int:
     return probe_count
 
 
-def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely() -> None:
+def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely():
     peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(200)}
     machine = Prober(rng=Random(1))
     machine.receive(probing.ProbeTargets(peers), 0.0)
@@ -227,7 +227,7 @@ def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely()
     assert 1050 <= probe_count <= 1150  # 100 s with 10 / 0.94 + 0.5 a second
 
 
-def test_probes_of_peers_that_joined_together_are_spread_over_time() -> None:
+def test_probes_of_peers_that_joined_together_are_spread_over_time():
     peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(100)}
     machine = Prober(rng=Random(1))
     machine.receive(probing.ProbeTargets(peers), 0.0)
@@ -236,7 +236,7 @@ def test_probes_of_peers_that_joined_together_are_spread_over_time() -> None:
     assert max(counts) <= 2 * 20 * probing.IDLE_PROBES_PER_SECOND and min(counts) >= 3
 
 
-def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval() -> None:
+def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval():
     machine = Prober(rng=Random(1))
     machine.receive(
         probing.ProbeTargets({ProbeName("a"): IPv4Address("10.32.0.1"), ProbeName("b"): IPv4Address("10.36.0.1")}), 0.0
@@ -246,18 +246,18 @@ def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval() -> None:
     assert 45 <= probe_count <= 55
 
 
-def test_silence_of_a_used_tunnel_is_reported_once_within_two_seconds() -> None:
+def test_silence_of_a_used_tunnel_is_reported_once_within_two_seconds():
     machine = prober(a="10.32.0.1")
     machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
-    dead_at: list[float] = []
+    dead_at = []
     while (now := machine.deadline()) is not None and now < 30.0:
         machine.tick(now)
         dead_at += [now for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
     assert len(dead_at) == 1 and dead_at[0] - 10.0 <= 2.3
 
 
-def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_watches() -> None:
+def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_watches():
     names = {f"peer{number}": f"10.32.0.{number}" for number in range(1, 31)}
     machine = prober(**names)
     now = 0.0
@@ -269,7 +269,7 @@ def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_wa
                 machine.receive(probing.ProbeAnswered(probe.nonce, probe.address), now)
     machine.receive(probing.Watched(), now)
     watched_at = now
-    dead: set[ProbeName] = set()
+    dead = set()
     while len(dead) < len(names):  # no answer comes any more
         now = (machine.deadline() or 0) + 0.001
         machine.tick(now)
@@ -277,7 +277,7 @@ def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_wa
     assert now - watched_at < 2.0
 
 
-def test_watching_does_not_make_a_rarely_probed_tunnel_dead() -> None:
+def test_watching_does_not_make_a_rarely_probed_tunnel_dead():
     machine = prober(**{f"peer{number}": f"10.32.0.{number}" for number in range(1, 101)})
     answer_all_probes(machine, until=10.0)
     later = 100.0
@@ -286,11 +286,11 @@ def test_watching_does_not_make_a_rarely_probed_tunnel_dead() -> None:
     assert health is not None and health.is_alive(later)
 
 
-def test_silence_on_a_new_path_is_reported_again() -> None:
+def test_silence_on_a_new_path_is_reported_again():
     machine = prober(a="10.32.0.1")
     machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
-    dead_at: list[float] = []
+    dead_at = []
     is_changed = False
     while (now := machine.deadline()) is not None and now < 40.0:
         if now > 20.0 and not is_changed:
@@ -301,7 +301,7 @@ def test_silence_on_a_new_path_is_reported_again() -> None:
     assert len(dead_at) == 2 and 20.0 < dead_at[1] < 26.0
 
 
-def test_one_lost_probe_does_not_make_a_tunnel_silent() -> None:
+def test_one_lost_probe_does_not_make_a_tunnel_silent():
     machine = prober(a="10.32.0.1")
     machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
@@ -315,14 +315,14 @@ def test_one_lost_probe_does_not_make_a_tunnel_silent() -> None:
     assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
 
 
-def test_a_peer_with_a_new_path_is_probed_at_once() -> None:
+def test_a_peer_with_a_new_path_is_probed_at_once():
     machine = prober(a="10.32.0.1")
     answer_all_probes(machine, until=10.0)
     machine.receive(probing.ProbeAtOnce(A), 10.1)
     assert machine.deadline() == 10.1
 
 
-def test_invented_hosts_are_hardly_probed_and_delay_no_other_probe() -> None:
+def test_invented_hosts_are_hardly_probed_and_delay_no_other_probe():
     machine = Prober(rng=Random(1))
     machine.lineage_of = lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer)
     ghosts = {ProbeName(f"ghost{number}"): IPv4Address(0x0A300000 + number) for number in range(1100)}

@@ -10,8 +10,8 @@ from weavemesh.connectivity.udp_socket import DatagramSocket, refuse_taken_port
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-def test_a_datagram_arrives_with_its_source(host: str) -> None:
-    async def scenario() -> None:
+def test_a_datagram_arrives_with_its_source(host):
+    async def scenario():
         one, other = await DatagramSocket.bind(host, 0), await DatagramSocket.bind(host, 0)
         await one.send(b"hello", (host, other.port))
         async for content, source in other:
@@ -24,8 +24,8 @@ def test_a_datagram_arrives_with_its_source(host: str) -> None:
     asyncio.run(scenario())
 
 
-def test_a_port_that_cannot_be_used_is_an_error() -> None:
-    async def scenario() -> None:
+def test_a_port_that_cannot_be_used_is_an_error():
+    async def scenario():
         one = await DatagramSocket.bind("127.0.0.1", 0)
         with pytest.raises(UserError, match=f"UDP port {one.port} of 127.0.0.1 is taken"):
             await DatagramSocket.bind("127.0.0.1", one.port)
@@ -38,8 +38,8 @@ def test_a_port_that_cannot_be_used_is_an_error() -> None:
     asyncio.run(scenario())
 
 
-def test_a_refused_datagram_counts_as_lost() -> None:
-    async def scenario() -> None:
+def test_a_refused_datagram_counts_as_lost():
+    async def scenario():
         one = await DatagramSocket.bind("127.0.0.1", 0)
         for _ in range(3):
             await one.send(b"x", ("255.255.255.255", 9))
@@ -54,11 +54,11 @@ def test_a_refused_datagram_counts_as_lost() -> None:
     asyncio.run(scenario())
 
 
-def test_closing_ends_the_reader() -> None:
-    async def scenario() -> None:
+def test_closing_ends_the_reader():
+    async def scenario():
         one = await DatagramSocket.bind("127.0.0.1", 0)
 
-        async def read() -> int:
+        async def read():
             return sum([1 async for _ in one])
 
         async with asyncio.TaskGroup() as group:
@@ -71,7 +71,7 @@ def test_closing_ends_the_reader() -> None:
 
 
 @pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
-def test_a_port_of_another_program_is_refused(family: socket.AddressFamily, address: str) -> None:
+def test_a_port_of_another_program_is_refused(family, address):
     with socket.socket(family, socket.SOCK_DGRAM) as taken:
         taken.bind((address, 0))
         port = taken.getsockname()[1]

@@ -10,18 +10,18 @@ from ipam_crdt import ClockChanged, Owner, PeersReachable, Release, StatementRec
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
 from weavemesh.base.errors import UserError
 from weavemesh.control import address_pool as pool_module
-from weavemesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
+from weavemesh.control.address_pool import AllocationRefused, NotDurable
 
 OTHER = Owner("other")
 
 
-def give_away(pool: AddressPool) -> None:
+def give_away(pool):
     """Give half of the addresses to another peer."""
     pool.feed(Yield(next(UNIVERSE.subnets()), OTHER))
 
 
-def test_address_is_on_disk_before_it_is_returned() -> None:
-    async def scenario() -> None:
+def test_address_is_on_disk_before_it_is_returned():
+    async def scenario():
         disk = Disk()
         async with running(open_pool(disk)) as pool:
             address = await pool.allocate("net/pod/eth0", deadline_s=5)
@@ -32,8 +32,8 @@ def test_address_is_on_disk_before_it_is_returned() -> None:
     asyncio.run(scenario())
 
 
-def test_same_ident_gets_the_same_address() -> None:
-    async def scenario() -> None:
+def test_same_ident_gets_the_same_address():
+    async def scenario():
         async with running(open_pool(Disk())) as pool:
             addresses = await asyncio.gather(*(pool.allocate("net/pod/eth0", deadline_s=5) for _ in range(5)))
             others = await asyncio.gather(*(pool.allocate(f"net/{i}/eth0", deadline_s=5) for i in range(20)))
@@ -43,8 +43,8 @@ def test_same_ident_gets_the_same_address() -> None:
     asyncio.run(scenario())
 
 
-def test_simultaneous_requests_share_a_write() -> None:
-    async def scenario() -> None:
+def test_simultaneous_requests_share_a_write():
+    async def scenario():
         disk = Disk()
         async with running(open_pool(disk)) as pool:
             await pool.allocate("first", deadline_s=5)
@@ -55,8 +55,8 @@ def test_simultaneous_requests_share_a_write() -> None:
     asyncio.run(scenario())
 
 
-def test_own_pods_do_not_use_up_the_time_for_news_of_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
+def test_own_pods_do_not_use_up_the_time_for_news_of_peers(monkeypatch):
+    async def scenario():
         async with running(open_pool(Disk())) as pool:
             await pool.durable()
             monkeypatch.setattr(time, "thread_time", count().__next__)  # each pass takes a second
@@ -69,8 +69,8 @@ def test_own_pods_do_not_use_up_the_time_for_news_of_peers(monkeypatch: pytest.M
     asyncio.run(scenario())
 
 
-def test_released_address_is_free() -> None:
-    async def scenario() -> None:
+def test_released_address_is_free():
+    async def scenario():
         async with running(open_pool(Disk())) as pool:
             await pool.allocate("net/pod/eth0", deadline_s=5)
             await pool.release("net/pod/eth0")
@@ -80,8 +80,8 @@ def test_released_address_is_free() -> None:
     asyncio.run(scenario())
 
 
-def test_request_without_a_ring_is_refused_by_the_deadline() -> None:
-    async def scenario() -> None:
+def test_request_without_a_ring_is_refused_by_the_deadline():
+    async def scenario():
         async with running(open_pool(Disk(), electorate=None)) as pool:
             async with asyncio.timeout(5):
                 with pytest.raises(AllocationRefused):
@@ -90,10 +90,10 @@ def test_request_without_a_ring_is_refused_by_the_deadline() -> None:
     asyncio.run(scenario())
 
 
-def test_no_address_is_given_away_while_the_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_address_is_given_away_while_the_disk_is_full(monkeypatch):
     monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
 
-    async def scenario() -> None:
+    async def scenario():
         disk, published = Disk(), list[bytes]()
         async with running(open_pool(disk, publish=published.append)) as pool:
             await pool.change(Release("nobody"))
@@ -115,8 +115,8 @@ def test_no_address_is_given_away_while_the_disk_is_full(monkeypatch: pytest.Mon
     asyncio.run(scenario())
 
 
-def test_start_on_a_full_disk_is_refused() -> None:
-    async def scenario() -> None:
+def test_start_on_a_full_disk_is_refused():
+    async def scenario():
         disk = Disk()
         disk.is_full = True
         with pytest.raises(UserError, match="the disk is full"):
@@ -125,11 +125,11 @@ def test_start_on_a_full_disk_is_refused() -> None:
     asyncio.run(scenario())
 
 
-def test_release_returns_when_it_is_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_release_returns_when_it_is_on_disk(monkeypatch):
     monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
     monkeypatch.setattr(pool_module, "CHANGE_DEADLINE_S", 0.1)
 
-    async def scenario() -> None:
+    async def scenario():
         disk = Disk()
         async with running(open_pool(disk)) as pool:
             await pool.allocate("net/pod/eth0", deadline_s=5)
@@ -146,8 +146,8 @@ def test_release_returns_when_it_is_on_disk(monkeypatch: pytest.MonkeyPatch) -> 
     asyncio.run(scenario())
 
 
-def test_callers_that_wait_for_the_disk_get_an_error_when_the_agent_stops() -> None:
-    async def scenario() -> None:
+def test_callers_that_wait_for_the_disk_get_an_error_when_the_agent_stops():
+    async def scenario():
         disk = Disk()
         pool = open_pool(disk)
         async with asyncio.TaskGroup() as group:
@@ -155,7 +155,7 @@ def test_callers_that_wait_for_the_disk_get_an_error_when_the_agent_stops() -> N
             await pool.allocate("net/pod/eth0", deadline_s=5)
             disk.answers.clear()
 
-            async def release() -> None:
+            async def release():
                 with pytest.raises(NotDurable, match="the agent stops"):
                     await pool.release("net/pod/eth0")
 
@@ -169,16 +169,16 @@ def test_callers_that_wait_for_the_disk_get_an_error_when_the_agent_stops() -> N
     asyncio.run(scenario())
 
 
-def test_wait_until_ends_at_its_deadline() -> None:
-    async def scenario() -> None:
+def test_wait_until_ends_at_its_deadline():
+    async def scenario():
         async with running(open_pool(Disk())) as pool:
             assert not await pool.wait_until(lambda: False, deadline_s=0.02)
 
     asyncio.run(scenario())
 
 
-def test_published_ring_is_the_one_on_disk() -> None:
-    async def scenario() -> None:
+def test_published_ring_is_the_one_on_disk():
+    async def scenario():
         disk = Disk()
         async with running(open_pool(disk)) as pool:
             await pool.allocate("first", deadline_s=5)
@@ -195,13 +195,11 @@ def test_published_ring_is_the_one_on_disk() -> None:
     asyncio.run(scenario())
 
 
-def test_burst_of_changes_is_one_write_and_one_statement(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_burst_of_changes_is_one_write_and_one_statement(monkeypatch):
     monkeypatch.setattr(pool_module, "WRITE_INTERVAL_S", 3600.0)
 
-    async def scenario() -> None:
-        published: list[bytes] = []
+    async def scenario():
+        published = []
         disk = Disk()
         async with running(open_pool(disk, publish=published.append)) as pool:
             await pool.durable()
@@ -216,18 +214,18 @@ def test_burst_of_changes_is_one_write_and_one_statement(
     asyncio.run(scenario())
 
 
-def test_write_interval_grows_on_a_slow_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_interval_grows_on_a_slow_disk(monkeypatch):
     monkeypatch.setattr(pool_module, "WRITE_INTERVAL_S", 0.01)
-    took: list[float] = []
+    took = []
 
-    def for_ever(took_s: float, *, at_least_s: float) -> float:
+    def for_ever(took_s, *, at_least_s):
         assert at_least_s == pool_module.WRITE_INTERVAL_S
         took.append(took_s)
         return 3600.0
 
     monkeypatch.setattr(pool_module, "interval_after", for_ever)
 
-    async def scenario() -> None:
+    async def scenario():
         disk = Disk()
         async with running(open_pool(disk)) as pool:
             await pool.durable()
@@ -244,16 +242,14 @@ def test_write_interval_grows_on_a_slow_disk(monkeypatch: pytest.MonkeyPatch) ->
     asyncio.run(scenario())
 
 
-def test_statements_are_handled_at_once_while_a_caller_waits(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_statements_are_handled_at_once_while_a_caller_waits(monkeypatch):
     monkeypatch.setattr(pool_module, "WRITE_INTERVAL_S", 3600.0)
 
-    async def scenario() -> None:
+    async def scenario():
         async with running(open_pool(Disk())) as pool, asyncio.TaskGroup() as group:
             give_away(pool)
             await pool.durable()
-            ticks: list[float] = []
+            ticks = []
             monkeypatch.setattr(pool.allocator, "tick", ticks.append)
             waiting = group.create_task(pool.allocate("a", next(UNIVERSE.subnets())[7], deadline_s=60))
             assert await pool.wait_until(lambda: len(ticks) == 1, deadline_s=5)
@@ -268,8 +264,8 @@ def test_statements_are_handled_at_once_while_a_caller_waits(
     asyncio.run(scenario())
 
 
-def test_own_ring_stays_on_disk_until_another_one_is_received() -> None:
-    async def scenario() -> None:
+def test_own_ring_stays_on_disk_until_another_one_is_received():
+    async def scenario():
         disk = Disk()
         async with running(open_pool(disk)) as pool:
             await pool.allocate("host", deadline_s=5)
@@ -282,10 +278,10 @@ def test_own_ring_stays_on_disk_until_another_one_is_received() -> None:
     asyncio.run(scenario())
 
 
-def test_allocator_is_told_when_the_clock_is_set(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
+def test_allocator_is_told_when_the_clock_is_set(monkeypatch):
+    async def scenario():
         async with running(open_pool(Disk())) as pool:
-            received: list[object] = []
+            received = []
             await pool.durable()
             monkeypatch.setattr(pool.allocator, "receive", lambda event, _now: received.append(event))
             await pool.durable()

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from ipam_crdt import Electorate
-from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.control.initial_peers import count_others, electorate, resolve, resolve_all
@@ -26,7 +25,7 @@ NAMES = {
 OWN = (ip_address("192.0.2.1"), ip_address("2001:db8::1"))
 
 
-async def look_up(host: str) -> frozenset[IPAddress]:
+async def look_up(host):
     if host in NAMES:
         return frozenset(map(ip_address, NAMES[host]))
     try:
@@ -54,16 +53,16 @@ async def look_up(host: str) -> frozenset[IPAddress]:
         (("all:6783", "behind-nats:6783"), 5),
     ],
 )
-def test_each_other_host_is_counted_once(targets: tuple[str, ...], others: int) -> None:
+def test_each_other_host_is_counted_once(targets, others):
     assert count_others(asyncio.run(resolve_all(targets, resolve=look_up)), OWN, port=6783) == others
 
 
-def chosen(options: Options) -> Electorate | None:
+def chosen(options):
     config = check(options, state_dir=Path("/s"), run_dir=Path("/r"), environment={})
     return electorate(config, asyncio.run(resolve_all(config.targets, resolve=look_up)), OWN)
 
 
-def test_electorate_follows_from_the_options() -> None:
+def test_electorate_follows_from_the_options():
     assert chosen(Options()) == Electorate.addressed(0)
     assert chosen(Options(targets=("host1", "host2"))) == Electorate.addressed(1)
     assert chosen(Options(targets=("host2",), initial_peers="3")) == Electorate.counted(3)
@@ -71,21 +70,21 @@ def test_electorate_follows_from_the_options() -> None:
     assert chosen(Options(targets=("host2",), observer=True)) is None
 
 
-def test_host_with_too_many_targets_only_joins() -> None:
+def test_host_with_too_many_targets_only_joins():
     assert chosen(Options(targets=tuple(f"10.0.{i // 200}.{i % 200 + 1}" for i in range(256)))) is None
 
 
-def test_name_that_resolves_slowly_counts_as_another_host(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_name_that_resolves_slowly_counts_as_another_host(monkeypatch):
     monkeypatch.setattr("weavemesh.control.initial_peers.RESOLVE_S", 0.01)
 
-    async def never(_: str) -> frozenset[IPAddress]:
+    async def never(_):
         await asyncio.Event().wait()
         return frozenset()
 
     assert count_others(asyncio.run(resolve_all(("host1:6783",), resolve=never)), OWN, port=6783) == 1
 
 
-def test_resolver_returns_addresses_of_names_and_ips() -> None:
+def test_resolver_returns_addresses_of_names_and_ips():
     assert asyncio.run(resolve("::ffff:192.0.2.1")) == {ip_address("192.0.2.1")}
     assert all(address.is_loopback for address in asyncio.run(resolve("localhost")))
     with pytest.raises(OSError):

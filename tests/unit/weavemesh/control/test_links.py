@@ -1,19 +1,17 @@
 """Links carry the frames of the gossip cores, report their end, and keep the reason of a failed dial."""
 
 import asyncio
-from typing import Any
 
 import pytest
 
 from gossip import Target
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import LinkedPeer, running
-from weavemesh.base.supervision import InternalErrors
 from weavemesh.control.transport.failure import Failure
 
 
-def test_two_peers_reach_each_other_over_a_link() -> None:
-    async def scenario() -> None:
+def test_two_peers_reach_each_other_over_a_link():
+    async def scenario():
         network = MemoryNetwork()
         one, other = LinkedPeer(network, "one"), LinkedPeer(network, "other")
         both = {one.identity.name, other.identity.name}
@@ -26,8 +24,8 @@ def test_two_peers_reach_each_other_over_a_link() -> None:
     asyncio.run(scenario())
 
 
-def test_peers_reach_each_other_through_a_third() -> None:
-    async def scenario() -> None:
+def test_peers_reach_each_other_through_a_third():
+    async def scenario():
         network = MemoryNetwork()
         peers = [LinkedPeer(network, host) for host in ("one", "two", "three")]
         names = {peer.identity.name for peer in peers}
@@ -35,13 +33,13 @@ def test_peers_reach_each_other_through_a_third() -> None:
             peers[0].connect("two")
             peers[2].connect("two")
             for peer in peers:
-                await peer.until(lambda peer=peer: peer.reachable() == names)  # type: ignore[misc]  # binds the loop's value
+                await peer.until(lambda peer=peer: peer.reachable() == names)  # binds the loop's value
 
     asyncio.run(scenario())
 
 
-def test_reason_of_a_failed_dial_is_kept_until_it_succeeds() -> None:
-    async def scenario() -> None:
+def test_reason_of_a_failed_dial_is_kept_until_it_succeeds():
+    async def scenario():
         network = MemoryNetwork()
         one, other = LinkedPeer(network, "one"), LinkedPeer(network, "other")
         target = Target("other:6783")
@@ -57,8 +55,8 @@ def test_reason_of_a_failed_dial_is_kept_until_it_succeeds() -> None:
     asyncio.run(scenario())
 
 
-def test_wrong_secret_is_reported() -> None:
-    async def scenario() -> None:
+def test_wrong_secret_is_reported():
+    async def scenario():
         network = MemoryNetwork()
         one, other = LinkedPeer(network, "one"), LinkedPeer(network, "other", secret="another secret")
         async with running(one, other):
@@ -70,8 +68,8 @@ def test_wrong_secret_is_reported() -> None:
     asyncio.run(scenario())
 
 
-def test_stopped_peer_is_unreachable_at_once() -> None:
-    async def scenario() -> None:
+def test_stopped_peer_is_unreachable_at_once():
+    async def scenario():
         network = MemoryNetwork()
         one, other = LinkedPeer(network, "one"), LinkedPeer(network, "other")
         async with running(one):
@@ -84,13 +82,13 @@ def test_stopped_peer_is_unreachable_at_once() -> None:
 
 
 @pytest.mark.parametrize("step", ["_receive", "dial"])
-def test_error_ends_one_link_and_the_peer_is_dialled_again(step: str, internal_errors: InternalErrors) -> None:
-    async def scenario() -> None:
+def test_error_ends_one_link_and_the_peer_is_dialled_again(step, internal_errors):
+    async def scenario():
         network = MemoryNetwork()
         one, other = LinkedPeer(network, "one"), LinkedPeer(network, "other")
         broken = one.links if step == "_receive" else one.links._transport
 
-        def fail_once(*_: Any, **__: Any) -> None:
+        def fail_once(*_, **__):
             delattr(broken, step)
             raise KeyError
 
@@ -103,13 +101,11 @@ def test_error_ends_one_link_and_the_peer_is_dialled_again(step: str, internal_e
     assert internal_errors.count == 1
 
 
-def test_links_that_open_and_close_do_not_fill_the_log(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_links_that_open_and_close_do_not_fill_the_log(caplog, monkeypatch):
     monkeypatch.setattr("weavemesh.control.links.LOG_LINES_BURST", 4)
     monkeypatch.setattr("weavemesh.control.links.LOG_LINES_PER_S", 1e-9)
 
-    async def scenario() -> None:
+    async def scenario():
         network = MemoryNetwork()
         one = LinkedPeer(network, "one")
         async with running(one):
@@ -117,7 +113,7 @@ def test_links_that_open_and_close_do_not_fill_the_log(
                 other = LinkedPeer(network, "other")
                 async with running(other):
                     other.connect("one")
-                    await one.until(lambda other=other: other.identity.name in one.reachable())  # type: ignore[misc]
+                    await one.until(lambda other=other: other.identity.name in one.reachable())
 
     with caplog.at_level("INFO", logger="weavemesh"):
         asyncio.run(scenario())

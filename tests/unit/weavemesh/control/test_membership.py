@@ -7,7 +7,7 @@ from typing import cast
 from msgspec.structs import replace
 
 import gossip
-from gossip import Mesh, PeerName, PeerView
+from gossip import Mesh, PeerName
 from ipam_crdt import Electorate, Owner, StatementReceived
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.ring_pair import RingPeer, running, together, until
@@ -22,8 +22,8 @@ PAIR = Electorate.addressed(1)
 ALONE = Electorate.addressed(0)
 
 
-def test_hosts_with_each_other_as_targets_create_one_ring() -> None:
-    async def scenario() -> None:
+def test_hosts_with_each_other_as_targets_create_one_ring():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", "h2", electorate=PAIR)
         two = RingPeer(network, "h2", "h1", electorate=PAIR)
@@ -35,8 +35,8 @@ def test_hosts_with_each_other_as_targets_create_one_ring() -> None:
     asyncio.run(scenario())
 
 
-def test_peer_at_a_later_target_is_not_in_the_electorate() -> None:
-    async def scenario() -> None:
+def test_peer_at_a_later_target_is_not_in_the_electorate():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", "h2", electorate=PAIR)
         late = RingPeer(network, "h3", "h1", electorate=PAIR)
@@ -51,8 +51,8 @@ def test_peer_at_a_later_target_is_not_in_the_electorate() -> None:
     asyncio.run(scenario())
 
 
-def test_new_host_only_takes_the_ring_of_its_targets() -> None:
-    async def scenario() -> None:
+def test_new_host_only_takes_the_ring_of_its_targets():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         unrelated = RingPeer(network, "h2", electorate=ALONE)
@@ -69,8 +69,8 @@ def test_new_host_only_takes_the_ring_of_its_targets() -> None:
     asyncio.run(scenario())
 
 
-def test_new_host_takes_the_ring_of_named_peers() -> None:
-    async def scenario() -> None:
+def test_new_host_takes_the_ring_of_named_peers():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         new_host = RingPeer(network, "h2", "nowhere", electorate=None)
@@ -85,8 +85,8 @@ def test_new_host_takes_the_ring_of_named_peers() -> None:
     asyncio.run(scenario())
 
 
-def test_host_without_targets_takes_the_ring_of_a_peer_that_dials_it() -> None:
-    async def scenario() -> None:
+def test_host_without_targets_takes_the_ring_of_a_peer_that_dials_it():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         new_host = RingPeer(network, "h2", electorate=None)
@@ -100,8 +100,8 @@ def test_host_without_targets_takes_the_ring_of_a_peer_that_dials_it() -> None:
     asyncio.run(scenario())
 
 
-def test_new_host_gets_the_ring_of_a_target_without_a_link_to_it() -> None:
-    async def scenario() -> None:
+def test_new_host_gets_the_ring_of_a_target_without_a_link_to_it():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         two = RingPeer(network, "h2", "h1", electorate=None)
@@ -123,8 +123,8 @@ def test_new_host_gets_the_ring_of_a_target_without_a_link_to_it() -> None:
     asyncio.run(scenario())
 
 
-def test_returning_peer_keeps_its_addresses() -> None:
-    async def scenario() -> None:
+def test_returning_peer_keeps_its_addresses():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         two = RingPeer(network, "h2", "h1", electorate=None)
@@ -141,8 +141,8 @@ def test_returning_peer_keeps_its_addresses() -> None:
     asyncio.run(scenario())
 
 
-def test_peer_restored_from_a_backup_learns_what_it_has_given_away() -> None:
-    async def scenario() -> None:
+def test_peer_restored_from_a_backup_learns_what_it_has_given_away():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", "h2", electorate=ALONE)
         two = RingPeer(network, "h2", "h1", electorate=None)
@@ -161,8 +161,8 @@ def test_peer_restored_from_a_backup_learns_what_it_has_given_away() -> None:
     asyncio.run(scenario())
 
 
-def test_gossip_keeps_records_of_owners() -> None:
-    async def scenario() -> None:
+def test_gossip_keeps_records_of_owners():
+    async def scenario():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         two = RingPeer(network, "h2", "h1", electorate=None)
@@ -179,29 +179,29 @@ def test_gossip_keeps_records_of_owners() -> None:
 class FakeCores:
     """A gossip core with one other peer, and an address ring that records its events."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.theirs = view(b"")
-        self.events: list[object] = []
+        self.events = []
         self.allocator = SimpleNamespace(ready=True, owners=lambda: ())
         self.feed = lambda event, _cause=(): self.events.append(event)
 
-    def peer(self, _: PeerName) -> PeerView:
+    def peer(self, _):
         return self.theirs
 
-    def peers(self) -> tuple[PeerView, ...]:
+    def peers(self):
         return view(b"", hops=0), self.theirs
 
-    def reachable(self) -> tuple[PeerName, ...]:
+    def reachable(self):
         return ()
 
-    def links(self) -> tuple[()]:
+    def links(self):
         return ()
 
-    def targets(self) -> tuple[()]:
+    def targets(self):
         return ()
 
 
-def test_statements_of_an_excluded_peer_are_ignored_until_it_is_a_member_again() -> None:
+def test_statements_of_an_excluded_peer_are_ignored_until_it_is_a_member_again():
     cores = FakeCores()
     membership = Membership(
         cast("Mesh", cores), cast("AddressPool", cores), Lineages(), targets=(), feed=lambda _: None, clock=lambda: 0.0

@@ -1,7 +1,6 @@
 import asyncio
 
 import gossip
-from gossip import PeerName
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import PORT, SECRETS, LinkedPeer, said
 from weavemesh.control.mesh_service import MeshService
@@ -9,18 +8,18 @@ from weavemesh.peers.summary import Summary
 from weavemesh.peers.table import PeerTable
 
 
-def service_of(peer: LinkedPeer) -> MeshService:
+def service_of(peer):
     summary = Summary.decode(said(peer, address=None).summary)
     peers = PeerTable(peer.mesh, peer.identity, SECRETS)
     return MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=SECRETS, save=lambda _: None)
 
 
-def test_published_document_reaches_those_who_watch() -> None:
-    async def run() -> None:
+def test_published_document_reaches_those_who_watch():
+    async def run():
         network = MemoryNetwork()
         peers = [LinkedPeer(network, host) for host in ("one", "two")]
         one, two = map(service_of, peers)
-        changed: asyncio.Queue[PeerName] = asyncio.Queue()
+        changed = asyncio.Queue()
         two.watch_documents(changed.put_nowait)
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
             tasks = []

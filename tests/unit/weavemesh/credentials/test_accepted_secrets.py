@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-from pathlib import Path
 
 import pytest
 
@@ -23,12 +22,12 @@ STEPS = (AcceptedSecrets(OLD), AcceptedSecrets(NEW, OLD), AcceptedSecrets(NEW))
 
 
 @pytest.fixture
-def path(tmp_path: Path) -> Path:
+def path(tmp_path):
     OLD.write(tmp_path / "secret")
     return tmp_path / "secret"
 
 
-def test_each_step_of_a_rotation_can_be_repeated(path: Path) -> None:
+def test_each_step_of_a_rotation_can_be_repeated(path):
     sentence, new = begin_rotation(path)
     assert new.fingerprint() in sentence and new.text() not in sentence
     assert begin_rotation(path)[1] == new
@@ -40,24 +39,24 @@ def test_each_step_of_a_rotation_can_be_repeated(path: Path) -> None:
     assert [file.name for file in path.parent.iterdir()] == ["secret"]
 
 
-def test_unusable_new_secret_does_not_replace_the_old_one(path: Path) -> None:
+def test_unusable_new_secret_does_not_replace_the_old_one(path):
     write_private(beside(path, NEXT), b"", overwrite=True)
     with pytest.raises(UserError, match="is empty"):
         end_rotation(path)
     assert AcceptedSecrets.load(path, force=False).newest == OLD
 
 
-def test_rotation_uses_a_second_secret_copied_from_another_host(path: Path) -> None:
+def test_rotation_uses_a_second_secret_copied_from_another_host(path):
     NEW.write(beside(path, NEXT))
     assert begin_rotation(path)[1] == NEW
 
 
-def test_rotation_without_a_secret_is_refused(path: Path) -> None:
+def test_rotation_without_a_secret_is_refused(path):
     with pytest.raises(UserError, match="there is no cluster secret"):
         begin_rotation(path.with_name("elsewhere"))
 
 
-def test_both_ends_derive_the_same_preshared_key_if_they_share_a_secret() -> None:
+def test_both_ends_derive_the_same_preshared_key_if_they_share_a_secret():
     one, other = PublicKey(bytes(32)), PublicKey(bytes(31) + b"1")
     for left, right in itertools.product(STEPS, STEPS):
         mine, theirs = left.of_pair("right", right.proofs("right")), right.of_pair("left", left.proofs("left"))
@@ -69,7 +68,7 @@ def test_both_ends_derive_the_same_preshared_key_if_they_share_a_secret() -> Non
         assert not left.is_member("right", right.proofs("left")), "a proof is for one peer"
 
 
-async def links(dialler: AcceptedSecrets, acceptor: AcceptedSecrets) -> bool:
+async def links(dialler, acceptor):
     """Whether the two can open a link."""
     accepting = acceptor.issuer(Identity.generate(nickname="acceptor"))
     listener = await ControlListener.open(0, issuer=accepting, host="127.0.0.1")
@@ -90,12 +89,12 @@ async def links(dialler: AcceptedSecrets, acceptor: AcceptedSecrets) -> bool:
 
 
 @pytest.mark.parametrize(("dialler", "acceptor"), list(itertools.product(range(3), range(3))))
-def test_hosts_can_connect_if_they_are_at_most_one_step_apart(dialler: int, acceptor: int) -> None:
+def test_hosts_can_connect_if_they_are_at_most_one_step_apart(dialler, acceptor):
     assert asyncio.run(links(STEPS[dialler], STEPS[acceptor])) is (abs(dialler - acceptor) <= 1)
 
 
-def test_running_agent_follows_changed_files(path: Path) -> None:
-    async def scenario() -> None:
+def test_running_agent_follows_changed_files(path):
+    async def scenario():
         secrets = AcceptedSecrets.load(path, force=False)
         issuer = secrets.issuer(Identity.generate(nickname="mine"))
         assert not await secrets.check_files()
@@ -113,8 +112,8 @@ def test_running_agent_follows_changed_files(path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_unusable_second_secret_is_reported_and_ignored(path: Path) -> None:
-    async def scenario() -> None:
+def test_unusable_second_secret_is_reported_and_ignored(path):
+    async def scenario():
         secrets = AcceptedSecrets.load(path, force=False)
         write_private(beside(path, NEXT), b"hello", overwrite=True)
         assert not await secrets.check_files()
@@ -132,17 +131,17 @@ def test_unusable_second_secret_is_reported_and_ignored(path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_secret_from_the_environment_is_kept(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_secret_from_the_environment_is_kept(path, monkeypatch):
     monkeypatch.setenv("WEAVEMESH_SECRET", NEW.text())
     secrets = AcceptedSecrets.load(path, force=False)
     assert not asyncio.run(secrets.check_files())
     assert secrets.fingerprints() == (NEW.fingerprint(),)
 
 
-def test_links_close_only_when_a_secret_is_no_longer_accepted(path: Path) -> None:
+def test_links_close_only_when_a_secret_is_no_longer_accepted(path):
     """This includes a link in its handshake. Otherwise an attacker with the old secret could keep one open."""
 
-    async def scenario() -> None:
+    async def scenario():
         mine, theirs = (
             AcceptedSecrets.load(path, force=False),
             AcceptedSecrets(OLD).issuer(Identity.generate(nickname="dialler")),

@@ -3,7 +3,6 @@
 import os
 import ssl
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -19,36 +18,36 @@ DAY_S = timedelta(days=1).total_seconds()
 NOW = 1_700_000_000.0
 
 
-def leaf_of(identity: Identity, *, now: float = NOW) -> x509.Certificate:
+def leaf_of(identity, *, now=NOW):
     return x509.load_pem_x509_certificate(AUTHORITY.issue(identity, now=now))
 
 
-def test_all_peers_derive_the_same_authority() -> None:
+def test_all_peers_derive_the_same_authority():
     assert MembershipAuthority.from_seed(bytes(32)).der == AUTHORITY.der
     assert MembershipAuthority.from_seed(b"\x01" * 32).der != AUTHORITY.der
 
 
-def test_certificate_is_signed_by_the_authority_and_names_its_peer() -> None:
+def test_certificate_is_signed_by_the_authority_and_names_its_peer():
     identity = Identity.generate()
     leaf = leaf_of(identity)
     leaf.verify_directly_issued_by(x509.load_der_x509_certificate(AUTHORITY.der))
     assert peer_of(leaf.public_bytes(Encoding.DER)) == identity.name
 
 
-def test_certificate_is_valid_from_a_day_ago_for_a_week() -> None:
+def test_certificate_is_valid_from_a_day_ago_for_a_week():
     leaf = leaf_of(Identity.generate())
     assert leaf.not_valid_before_utc.timestamp() == NOW - DAY_S
     assert leaf.not_valid_after_utc.timestamp() == NOW + 7 * DAY_S
 
 
-def test_host_with_a_clock_in_1970_gets_a_certificate() -> None:
+def test_host_with_a_clock_in_1970_gets_a_certificate():
     assert leaf_of(Identity.generate(), now=5.0).not_valid_before_utc.timestamp() == 0
 
 
-def test_certificate_with_the_name_of_another_peer_is_refused() -> None:
+def test_certificate_with_the_name_of_another_peer_is_refused():
     class Impostor(Identity):
         @property
-        def tls_key(self) -> Ed25519PrivateKey:
+        def tls_key(self):
             return other.tls_key
 
     other = Identity.generate()
@@ -60,12 +59,12 @@ def test_certificate_with_the_name_of_another_peer_is_refused() -> None:
 
 
 @pytest.mark.parametrize("der", [b"", b"\x30\x00", AUTHORITY.der])
-def test_certificate_without_a_name_is_refused(der: bytes) -> None:
+def test_certificate_without_a_name_is_refused(der):
     with pytest.raises(certificates.CertificateInvalid):
         peer_of(der)
 
 
-def test_certificate_is_renewed_by_age_and_when_the_clock_is_set_back() -> None:
+def test_certificate_is_renewed_by_age_and_when_the_clock_is_set_back():
     now = [NOW]
     issuer = LeafIssuer(identity=Identity.generate(), authority=AUTHORITY, clock=lambda: now[0])
     first = issuer.contexts()
@@ -78,7 +77,7 @@ def test_certificate_is_renewed_by_age_and_when_the_clock_is_set_back() -> None:
     assert issuer.contexts() is not second
 
 
-def test_both_ends_require_a_certificate_and_tls_1_3() -> None:
+def test_both_ends_require_a_certificate_and_tls_1_3():
     contexts = LeafIssuer(identity=Identity.generate(), authority=AUTHORITY).contexts()
     for context in (contexts.accept, contexts.dial):
         assert context.verify_mode is ssl.CERT_REQUIRED
@@ -86,7 +85,7 @@ def test_both_ends_require_a_certificate_and_tls_1_3() -> None:
     assert contexts.accept.num_tickets == 0
 
 
-def test_key_is_never_written_to_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_is_never_written_to_disk(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     issuer = LeafIssuer(identity=Identity.generate(), authority=AUTHORITY)
     before = os.listdir("/proc/self/fd")

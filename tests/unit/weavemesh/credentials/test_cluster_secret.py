@@ -14,14 +14,14 @@ from weavemesh.credentials.identity import Identity
 OWN = "Tr0ub4dor&3-xkcd-staple"
 
 
-def refusal(text: str) -> str:
+def refusal(text):
     with pytest.raises(UserError) as failure:
         ClusterSecret.parse(text)
     assert text.strip() not in str(failure.value) or not text.strip()
     return failure.value.sentence
 
 
-def test_generated_secret_can_be_typed_in_any_case_and_grouping() -> None:
+def test_generated_secret_can_be_typed_in_any_case_and_grouping():
     secret = ClusterSecret.generate()
     text = secret.text()
     assert text.startswith(PREFIX)
@@ -32,7 +32,7 @@ def test_generated_secret_can_be_typed_in_any_case_and_grouping() -> None:
     assert ClusterSecret.generate() != secret
 
 
-def test_every_typo_in_a_generated_secret_is_detected() -> None:
+def test_every_typo_in_a_generated_secret_is_detected():
     text = ClusterSecret.generate().text()
     for at in range(len(PREFIX), len(text)):
         if text[at] == "-":
@@ -65,12 +65,12 @@ def test_every_typo_in_a_generated_secret_is_detected() -> None:
         "Manchester-United_Football-Club_2019-Season",
     ],
 )
-def test_weak_secret_is_refused_unless_forced(weak: str) -> None:
+def test_weak_secret_is_refused_unless_forced(weak):
     assert "weak" in refusal(weak)
     assert ClusterSecret.parse(weak, force=True).text() == weak
 
 
-def test_random_bytes_are_accepted_as_hex_and_base64() -> None:
+def test_random_bytes_are_accepted_as_hex_and_base64():
     rng = random.Random(1)
     for _ in range(100):
         raw = rng.randbytes(32)
@@ -78,18 +78,18 @@ def test_random_bytes_are_accepted_as_hex_and_base64() -> None:
             assert ClusterSecret.parse(f"{text}\r\n").text() == text
 
 
-def test_refusal_says_how_to_force_a_weak_secret() -> None:
+def test_refusal_says_how_to_force_a_weak_secret():
     with pytest.raises(UserError, match=r"--force-weak-secret \(WEAVEMESH_FORCE_WEAK_SECRET=yes\)"):
         ClusterSecret.parse(OWN)
 
 
-def test_empty_long_and_multiline_secrets_are_refused() -> None:
+def test_empty_long_and_multiline_secrets_are_refused():
     assert "empty" in refusal(" \n")
     assert "characters" in refusal(OWN * 100)
     assert "line break" in refusal(f"{OWN}\n{OWN}")
 
 
-def test_secret_is_not_shown_by_repr_or_hash() -> None:
+def test_secret_is_not_shown_by_repr_or_hash():
     secret = ClusterSecret.parse(OWN, force=True)
     secret.fingerprint()
     assert OWN not in repr(secret) + str(secret) + f"{secret!r:>40} {[secret]}"
@@ -97,7 +97,7 @@ def test_secret_is_not_shown_by_repr_or_hash() -> None:
         hash(secret)
 
 
-def test_derived_keys_never_change() -> None:
+def test_derived_keys_never_change():
     """These bytes are part of the wire format. Changing them would split a mesh during an upgrade."""
     secret = ClusterSecret.parse(OWN, force=True)
     assert secret.fingerprint() == "abv6glot"
@@ -112,7 +112,7 @@ def test_derived_keys_never_change() -> None:
     assert secret.authority_seed() != other.authority_seed()
 
 
-def test_derived_keys_do_not_depend_on_how_the_secret_is_written() -> None:
+def test_derived_keys_do_not_depend_on_how_the_secret_is_written():
     text = "wm1-" + "-".join([*["aaaaaaaa"] * 6, "aaaik3fg"])
     assert ClusterSecret.parse(text.replace("-", " ").upper().replace("WM1 ", "wm1-")).text() == text
     assert ClusterSecret.parse(text).fingerprint() == "zmmrwuyh"
@@ -122,7 +122,7 @@ def test_derived_keys_do_not_depend_on_how_the_secret_is_written() -> None:
     )
 
 
-def test_written_secret_is_loaded_and_only_overwritten_if_forced(tmp_path: Path) -> None:
+def test_written_secret_is_loaded_and_only_overwritten_if_forced(tmp_path):
     path = tmp_path / "etc" / "secret"
     secret = ClusterSecret.generate()
     secret.write(path)
@@ -136,16 +136,16 @@ def test_written_secret_is_loaded_and_only_overwritten_if_forced(tmp_path: Path)
     assert ClusterSecret.load(path, environment={}) == other
 
 
-def test_secret_in_the_environment_is_preferred_and_removed(tmp_path: Path) -> None:
+def test_secret_in_the_environment_is_preferred_and_removed(tmp_path):
     environment = {ENVIRONMENT: OWN, "OTHER": "stays"}
     assert ClusterSecret.load(tmp_path / "none", environment=environment, force=True).text() == OWN
     assert environment == {"OTHER": "stays"}
 
 
-def test_unusable_secret_file_is_reported_with_a_remedy(tmp_path: Path) -> None:
+def test_unusable_secret_file_is_reported_with_a_remedy(tmp_path):
     path = tmp_path / "secret"
 
-    def failure() -> str:
+    def failure():
         with pytest.raises(UserError) as caught:
             ClusterSecret.load(path, environment={})
         assert str(path) in caught.value.sentence
@@ -166,14 +166,14 @@ def test_unusable_secret_file_is_reported_with_a_remedy(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("text", [ClusterSecret.generate().text(), '"pässword €"'], ids=["generated", "chosen"])
-def test_the_secret_is_the_same_however_it_was_saved(tmp_path: Path, way: str, text: str) -> None:
+def test_the_secret_is_the_same_however_it_was_saved(tmp_path, way, text):
     path = tmp_path / "secret"
     path.touch(mode=0o600)
     path.write_bytes(WAYS[way](f"{text} \n"))
     assert ClusterSecret.load(path, environment={}, force=True).text() == text
 
 
-def test_invisible_characters_of_a_copy_do_not_change_the_secret() -> None:
+def test_invisible_characters_of_a_copy_do_not_change_the_secret():
     secret = ClusterSecret.generate()
     copied = "\ufeffwm1-" + secret.text()[4:].replace("-", "\u2011\u200b") + "\xa0\r\n"
     assert ClusterSecret.load(Path("none"), environment={"WEAVEMESH_SECRET": copied}) == secret
@@ -182,6 +182,6 @@ def test_invisible_characters_of_a_copy_do_not_change_the_secret() -> None:
 @pytest.mark.parametrize(
     ("form", "cause"), [('"{}"', "quotes"), ("WEAVEMESH_SECRET={}", "other text"), ("a\u200b{}", "at position 2")]
 )
-def test_text_around_the_secret_is_named_as_the_cause(form: str, cause: str) -> None:
+def test_text_around_the_secret_is_named_as_the_cause(form, cause):
     with pytest.raises(UserError, match=cause):
         ClusterSecret.parse(form.format(ClusterSecret.generate().text()))

@@ -2,13 +2,10 @@
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine
-from pathlib import Path
 
 import pytest
 
 from weavemesh.base.errors import UserError
-from weavemesh.base.types import PublicKey
 from weavemesh.credentials import key_rotation
 from weavemesh.credentials.identity import WIREGUARD_FILE, Identity, wireguard_key_of
 from weavemesh.credentials.key_rotation import KeyRotation
@@ -17,10 +14,10 @@ from weavemesh.credentials.key_rotation import KeyRotation
 class Surroundings:
     """The device and the mesh around a rotation. Records each step and the key that was visible in it."""
 
-    def __init__(self, folder: Path, *, every_s: float | None = None) -> None:
+    def __init__(self, folder, *, every_s=None):
         self.folder = folder
         self.identity = Identity.load_or_create(folder)
-        self.steps: list[tuple[str, PublicKey | None]] = []
+        self.steps = []
         self.device_takes = asyncio.Event()
         self.device_takes.set()
         self.published = asyncio.Event()
@@ -29,23 +26,23 @@ class Surroundings:
             self.identity, folder, every_s=every_s, settle=self._settle, announce=self._announce
         )
 
-    async def _settle(self) -> None:
+    async def _settle(self):
         await self.device_takes.wait()
         kept = Identity.load_or_create(self.folder)
         assert kept.wireguard_key == self.identity.wireguard_key, "the key is on disk before it is on the device"
         self.steps.append(("device", self.identity.wireguard_public_key))
 
-    def _announce(self, proof: bytes) -> None:
+    def _announce(self, proof):
         self.announced = proof
         self.steps.append(("mesh", wireguard_key_of(self.identity.name, proof)))
         self.published.set()
 
 
-def play(scenario: Callable[[], Coroutine[object, object, None]]) -> None:
+def play(scenario):
     asyncio.run(scenario())
 
 
-async def while_running(world: Surroundings, work: Coroutine[object, object, None]) -> None:
+async def while_running(world, work):
     """Do the work while the rotation runs."""
     async with asyncio.TaskGroup() as group:
         running = group.create_task(world.rotation.run())
@@ -55,12 +52,12 @@ async def while_running(world: Surroundings, work: Coroutine[object, object, Non
             running.cancel()
 
 
-def test_device_has_the_key_before_it_is_published(tmp_path: Path) -> None:
-    async def scenario() -> None:
+def test_device_has_the_key_before_it_is_published(tmp_path):
+    async def scenario():
         world = Surroundings(tmp_path)
         former = world.identity.wireguard_public_key
 
-        async def work() -> None:
+        async def work():
             first, second = await world.rotation.rotate(), await world.rotation.rotate()
             assert len({former, first, second}) == 3
             assert world.steps == [("device", first), ("mesh", first), ("device", second), ("mesh", second)]
@@ -70,14 +67,14 @@ def test_device_has_the_key_before_it_is_published(tmp_path: Path) -> None:
     play(scenario)
 
 
-def test_key_is_not_published_until_the_device_has_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_is_not_published_until_the_device_has_it(tmp_path, monkeypatch):
     monkeypatch.setattr(key_rotation, "DEVICE_S", 0.01)
 
-    async def scenario() -> None:
+    async def scenario():
         world = Surroundings(tmp_path)
         former = world.announced
 
-        async def work() -> None:
+        async def work():
             world.device_takes.clear()
             with pytest.raises(UserError, match="did not accept the new key"):
                 await world.rotation.rotate()
@@ -91,13 +88,13 @@ def test_key_is_not_published_until_the_device_has_it(tmp_path: Path, monkeypatc
     play(scenario)
 
 
-def test_old_key_is_replaced_automatically(tmp_path: Path) -> None:
-    async def scenario() -> None:
+def test_old_key_is_replaced_automatically(tmp_path):
+    async def scenario():
         world = Surroundings(tmp_path, every_s=3600)
         former = world.announced
         os.utime(tmp_path / WIREGUARD_FILE, (1, 1))
 
-        async def work() -> None:
+        async def work():
             await world.published.wait()
             assert world.announced != former
             assert [step for step, _ in world.steps] == ["device", "mesh"], "the new key is not replaced again"
@@ -107,17 +104,17 @@ def test_old_key_is_replaced_automatically(tmp_path: Path) -> None:
     play(scenario)
 
 
-def test_key_that_cannot_be_stored_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_that_cannot_be_stored_is_not_used(tmp_path, monkeypatch):
     monkeypatch.setattr(key_rotation, "DEVICE_S", 0.05)
 
-    async def scenario() -> None:
+    async def scenario():
         world = Surroundings(tmp_path)
         former = world.identity.wireguard_key
         world.folder = tmp_path
         (tmp_path / WIREGUARD_FILE).unlink()
         (tmp_path / WIREGUARD_FILE).mkdir()
 
-        async def work() -> None:
+        async def work():
             with pytest.raises(UserError):
                 await world.rotation.rotate()
             assert world.identity.wireguard_key == former and world.steps == []

@@ -2,7 +2,6 @@
 
 import asyncio
 from ipaddress import IPv4Address
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -12,24 +11,22 @@ from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, ULA, Host
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory import document, presence
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry
-from weavemesh.directory.service import Directory
 from weavemesh.peers.peer import ProbeName
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> Host:
+def host(tmp_path):
     return Host(tmp_path)
 
 
-def names(directory: Directory) -> list[str]:
+def names(directory):
     return sorted(entry.title for _, entry in directory.entries())
 
 
-def test_entries_survive_a_restart_and_ended_containers_do_not(host: Host) -> None:
-    async def first(directory: Directory, pool: AddressPool) -> None:
+def test_entries_survive_a_restart_and_ended_containers_do_not(host):
+    async def first(directory, pool):
         for ident, title in ((HOST_IDENT, ""), ("net/a/eth0", "shop/web"), ("net/b/eth0", "db"), ("net/c/eth0", "end")):
             address = await pool.allocate(ident, deadline_s=5)
             if title:
@@ -44,7 +41,7 @@ def test_entries_survive_a_restart_and_ended_containers_do_not(host: Host) -> No
         assert names(directory) == ["end", "host1", "shop/web"]
         await pool.release("net/c/eth0")  # and a crash before the directory knows
 
-    async def second(directory: Directory, _: AddressPool) -> None:
+    async def second(directory, _):
         host.documents.published.clear()
         await until(lambda: names(directory) == ["host1", "shop/web"])
         (entry,) = directory.pods().values()
@@ -56,8 +53,8 @@ def test_entries_survive_a_restart_and_ended_containers_do_not(host: Host) -> No
     asyncio.run(host.run(second))
 
 
-def test_host_is_believed_only_for_its_own_addresses(host: Host) -> None:
-    async def scenario(directory: Directory, _: AddressPool) -> None:
+def test_host_is_believed_only_for_its_own_addresses(host):
+    async def scenario(directory, _):
         printer = IPv4Address("192.0.2.7")
         host.say(OTHER, Entry(FAR, "web", "container"), Entry(FAR, "alias", "custom"), Entry(printer, "lp", "custom"))
         host.say(LIAR, Entry(FAR, "web", "container"), Entry(FAR, "trap", "custom"), Entry(printer, "x", "container"))
@@ -73,11 +70,11 @@ def test_host_is_believed_only_for_its_own_addresses(host: Host) -> None:
     asyncio.run(host.run(scenario))
 
 
-def test_names_of_a_host_end_some_time_after_its_tunnel(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch):
     monkeypatch.setattr(presence, "SILENT_S", 600)
     alive = TunnelAlive(ProbeName(OTHER), 0.001, is_first=True)
 
-    async def scenario(directory: Directory, _: AddressPool) -> None:
+    async def scenario(directory, _):
         host.say(OTHER, Entry(FAR, "web", "container"))
         assert names(directory) == ["web"], "this agent has just started"
         monkeypatch.setattr(presence, "SILENT_S", 0)
@@ -104,8 +101,8 @@ def test_names_of_a_host_end_some_time_after_its_tunnel(host: Host, monkeypatch:
     asyncio.run(host.run(scenario))
 
 
-def test_names_can_be_added_and_removed(host: Host) -> None:
-    async def first(directory: Directory, pool: AddressPool) -> None:
+def test_names_can_be_added_and_removed(host):
+    async def first(directory, pool):
         address = await pool.allocate("net/a/eth0", deadline_s=5)
         directory.put("net/a/eth0", Entry(address, "web", "container"))
         for name, custom in (("www", address), ("lp", IPv4Address("192.0.2.7")), ("lp", IPv4Address("192.0.2.8"))):
@@ -116,7 +113,7 @@ def test_names_can_be_added_and_removed(host: Host) -> None:
         with pytest.raises(UserError, match="not an address of this host"):
             await directory.add(Entry(FAR, "thief", "custom"))
 
-    async def second(directory: Directory, _: AddressPool) -> None:
+    async def second(directory, _):
         assert names(directory) == ["lp", "lp", "web", "www"]
         await directory.remove("LP", IPv4Address("192.0.2.7"))
         await directory.remove("www", None)
@@ -128,8 +125,8 @@ def test_names_can_be_added_and_removed(host: Host) -> None:
     asyncio.run(host.run(second))
 
 
-def test_labels_and_ports_come_from_kubernetes(host: Host) -> None:
-    async def scenario(directory: Directory, pool: AddressPool) -> None:
+def test_labels_and_ports_come_from_kubernetes(host):
+    async def scenario(directory, pool):
         port = NamedPort("http", "TCP", 80)
         details = [PodDetails("shop", name, {"app": name}, (port,)) for name in ("early", "late")]
         early = await pool.allocate("net/a/eth0", deadline_s=5)
@@ -144,8 +141,8 @@ def test_labels_and_ports_come_from_kubernetes(host: Host) -> None:
     asyncio.run(host.run(scenario))
 
 
-def test_a_pod_that_has_finished_is_withdrawn_although_kubernetes_keeps_its_object(host: Host) -> None:
-    async def scenario(directory: Directory, pool: AddressPool) -> None:
+def test_a_pod_that_has_finished_is_withdrawn_although_kubernetes_keeps_its_object(host):
+    async def scenario(directory, pool):
         address = await pool.allocate("net/a/eth0", deadline_s=5)
         directory.put("net/a/eth0", container_entry(address, "shop/job", {}))
         for is_finished in (False, True, True):
@@ -155,8 +152,8 @@ def test_a_pod_that_has_finished_is_withdrawn_although_kubernetes_keeps_its_obje
     asyncio.run(host.run(scenario))
 
 
-def test_changes_at_once_are_one_document(host: Host) -> None:
-    async def scenario(directory: Directory, pool: AddressPool) -> None:
+def test_changes_at_once_are_one_document(host):
+    async def scenario(directory, pool):
         for n in range(20):
             address = await pool.allocate(f"net/{n}/eth0", deadline_s=5)
             directory.put(f"net/{n}/eth0", Entry(address, f"web{n}", "container"))
@@ -166,10 +163,10 @@ def test_changes_at_once_are_one_document(host: Host) -> None:
     asyncio.run(host.run(scenario))
 
 
-def test_host_with_too_many_names_publishes_the_first_ones(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_with_too_many_names_publishes_the_first_ones(host, monkeypatch):
     monkeypatch.setattr(document, "DOCUMENT_BYTES_MAX", 1000)
 
-    async def scenario(directory: Directory, _: AddressPool) -> None:
+    async def scenario(directory, _):
         rng = Random(1)
         for n in range(100):
             await directory.add(Entry(IPv4Address("192.0.2.0") + n, f"{rng.getrandbits(200):x}", "custom"))

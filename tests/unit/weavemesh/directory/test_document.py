@@ -8,22 +8,22 @@ import pytest
 from msgspec.structs import replace
 
 from weavemesh.directory.document import ENTRIES_MAX, UNPACKED_BYTES_MAX, DocumentInvalid, decode, encode, weight
-from weavemesh.directory.model import FIRST_MAX, Entry, Kind, NamedPort, container_entry, usable_labels
+from weavemesh.directory.model import FIRST_MAX, Entry, NamedPort, container_entry, usable_labels
 
 FIRST = IPv4Address("10.32.0.1")
 LABELS = {"app.kubernetes.io/name": "web", "tier": "frontend"}
 
 
-def pods(count: int) -> tuple[Entry, ...]:
+def pods(count):
     port = NamedPort("http", "TCP", 8080)
     return tuple(Entry(FIRST + n, f"web-5d78c9869d-{n:05x}", "pod", "shop", LABELS, (port,)) for n in range(count))
 
 
-def packed(*groups: object) -> bytes:
+def packed(*groups):
     return zlib.compress(msgspec.msgpack.encode(groups))
 
 
-def test_entries_are_read_back() -> None:
+def test_entries_are_read_back():
     others = (
         Entry(IPv4Address("10.32.1.1"), "host1", "host"),
         Entry(IPv4Address("192.0.2.1"), "printer", "custom"),
@@ -33,12 +33,12 @@ def test_entries_are_read_back() -> None:
     assert decode(encode(())[0]) == ()
 
 
-def test_pods_of_a_deployment_need_few_bytes() -> None:
+def test_pods_of_a_deployment_need_few_bytes():
     assert len(encode(pods(10))[0]) < 300
     assert len(encode(pods(ENTRIES_MAX))[0]) < 16 * 1024
 
 
-def test_entries_that_do_not_fit_are_left_out() -> None:
+def test_entries_that_do_not_fit_are_left_out():
     content, count = encode(pods(ENTRIES_MAX + 9))
     assert len(decode(content)) == count == ENTRIES_MAX
     large = [replace(pod, labels={f"label{n}": f"{n:0250}"}) for n, pod in enumerate(pods(ENTRIES_MAX))]
@@ -46,9 +46,9 @@ def test_entries_that_do_not_fit_are_left_out() -> None:
     assert decode(content) == tuple(large[:count]) and 500 < count < ENTRIES_MAX
 
 
-def test_kinds_and_fields_of_a_later_release_are_ignored() -> None:
-    later: tuple[object, ...] = ("machine", "", {}, (), [(1, "vm")], {}, (), True, True, "more")
-    known: tuple[object, ...] = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, True, "more")
+def test_kinds_and_fields_of_a_later_release_are_ignored():
+    later = ("machine", "", {}, (), [(1, "vm")], {}, (), True, True, "more")
+    known = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, True, "more")
     assert decode(packed(later, known)) == (Entry(FIRST, "web", "container"),)
 
 
@@ -70,7 +70,7 @@ def test_kinds_and_fields_of_a_later_release_are_ignored() -> None:
         packed(("container", "", {}, [("http", "TCP", 65536)], [(1, "web")])),
     ],
 )
-def test_what_exceeds_a_limit_is_refused(content: bytes) -> None:
+def test_what_exceeds_a_limit_is_refused(content):
     with pytest.raises(DocumentInvalid):
         decode(content)
 
@@ -87,17 +87,17 @@ def test_what_exceeds_a_limit_is_refused(content: bytes) -> None:
         (f"{'n' * 999}/{'x' * 999}", "pod", "n" * 253, "x" * 253),
     ],
 )
-def test_title_says_whether_it_is_a_pod(title: str, kind: Kind, namespace: str, name: str) -> None:
+def test_title_says_whether_it_is_a_pod(title, kind, namespace, name):
     assert container_entry(FIRST, title, LABELS) == Entry(FIRST, name, kind, namespace, LABELS)
 
 
-def test_any_number_of_labels_and_ports_is_read_back() -> None:
+def test_any_number_of_labels_and_ports_is_read_back():
     labels = usable_labels({f"label{n:03}": "x" * n for n in range(300)})
     pod = replace(pods(1)[0], labels=labels, ports=tuple(NamedPort(f"p{n}", "TCP", n) for n in range(1, 300)))
     assert len(labels) == 300 and decode(encode([pod])[0]) == (pod,)
 
 
-def test_an_entry_that_is_too_large_does_not_displace_others() -> None:
+def test_an_entry_that_is_too_large_does_not_displace_others():
     large, *others = pods(9)
     content, count = encode([replace(large, labels={f"{n:060}": "" for n in range(9000)}), *others])
     assert (decode(content), count) == (tuple(others), 8)
@@ -111,13 +111,13 @@ def test_an_entry_that_is_too_large_does_not_displace_others() -> None:
     ],
     ids=["no UTF-8", "deeply nested"],
 )
-def test_any_bytes_are_refused_and_have_a_weight(unpacked: bytes) -> None:
+def test_any_bytes_are_refused_and_have_a_weight(unpacked):
     with pytest.raises(DocumentInvalid):
         decode(zlib.compress(unpacked))
     assert weight(zlib.compress(unpacked)) > 0 and weight(unpacked) >= len(unpacked)
 
 
-def test_weight_follows_what_a_document_inflates_to() -> None:
+def test_weight_follows_what_a_document_inflates_to():
     assert weight(encode(pods(110))[0]) < 5 * 1024
     members, labels = [(1, "a")] * ENTRIES_MAX, dict.fromkeys(map(str, range(128)), "")
     assert weight(packed(("pod", "", {}, (), members))) > 20 * 1024

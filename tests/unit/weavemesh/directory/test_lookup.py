@@ -5,18 +5,15 @@ import json
 import tracemalloc
 from collections.abc import Callable
 from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path
 
 import pytest
 
 from gossip import PeerName
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
 from weavemesh.connectivity.tunnel_prober import TunnelDead
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory import document, lookup, name_list, presence, service
 from weavemesh.directory.index import HostIndex, NameIndex, key_of
 from weavemesh.directory.model import Entry
-from weavemesh.directory.service import Directory
 from weavemesh.peers.peer import ProbeName
 
 OUTSIDE = IPv4Address("198.51.100.9")
@@ -28,7 +25,7 @@ GHOSTS = [PeerName(f"ghost{number}") for number in range(60)]
 class Mesh:
     """host1, `OTHER` as host2.example.com, `LIAR` and its `GHOSTS`. Only the tunnels of the ghosts never answered."""
 
-    def __init__(self, host: Host, directory: Directory) -> None:
+    def __init__(self, host, directory):
         self.host, self.directory, self.say = host, directory, host.say
         ghosts = {ghost: (IPv4Network(LIARS + 1 + number),) for number, ghost in enumerate(GHOSTS)}
         ranges = {**host.table.ranges, LIAR: (IPv4Network(LIARS),), **ghosts}
@@ -40,13 +37,13 @@ class Mesh:
         host.documents.reachable = (OTHER, LIAR, *GHOSTS)
         self.call({OTHER: "Host2.example.com", LIAR: "liar"})
 
-    def call(self, nicknames: dict[PeerName, str]) -> None:
+    def call(self, nicknames):
         self.host.documents.members |= nicknames
         for peer in nicknames:
             self.host.table.changed(peer)
         self.host.table._call_watchers()
 
-    def find(self, name: str) -> list[IPv4Address]:
+    def find(self, name):
         return sorted(entry.address for entry in self.directory.resolve(name))
 
 
@@ -54,11 +51,11 @@ Play = Callable[[Callable[[Mesh], None]], None]
 
 
 @pytest.fixture
-def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Play:
+def play(tmp_path, monkeypatch):
     monkeypatch.setattr(presence, "SILENT_S", 0)
 
-    def run(scenario: Callable[[Mesh], None]) -> None:
-        async def main(directory: Directory, _: AddressPool) -> None:
+    def run(scenario):
+        async def main(directory, _):
             mesh = Mesh(host, directory)
             host.table.answered(OTHER)
             scenario(mesh)
@@ -69,8 +66,8 @@ def play(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Play:
     return run
 
 
-def test_names_on_one_host(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_names_on_one_host(play):
+    def scenario(mesh):
         mesh.say(OTHER, Entry(FAR, "DB", "container"), Entry(FAR + 1, "Host2.example.com", "host"))
         mesh.say(LIAR, *(Entry(LIARS, name, "container") for name in ("db", "mail.host2", "cache.shop")))
         assert mesh.find("db") == [FAR, LIARS]
@@ -82,8 +79,8 @@ def test_names_on_one_host(play: Play) -> None:
     play(scenario)
 
 
-def test_only_hosts_with_tunnels_can_share_the_name_of_a_host_with_a_tunnel(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_only_hosts_with_tunnels_can_share_the_name_of_a_host_with_a_tunnel(play):
+    def scenario(mesh):
         mesh.say(OTHER, Entry(FAR, "db", "container"))
         mesh.call(dict.fromkeys(GHOSTS, "host2"))
         assert (mesh.find("db.host2"), mesh.directory.host_names.shared()) == ([FAR], {})
@@ -102,8 +99,8 @@ def test_only_hosts_with_tunnels_can_share_the_name_of_a_host_with_a_tunnel(play
         *("host2", "host2.example.com", OTHER, "localhost", "my.localhost"),
     ],
 )
-def test_outside_address_never_answers_for_a_name_of_the_mesh(play: Play, name: str, state: str) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_outside_address_never_answers_for_a_name_of_the_mesh(play, name, state):
+    def scenario(mesh):
         db = Entry(FAR, "Db", "pod", "shop")
         mesh.host.say_bytes(
             OTHER, (document.encode([], stopped=[db]) if state == "stopped" else document.encode([db]))[0]
@@ -121,8 +118,8 @@ def test_outside_address_never_answers_for_a_name_of_the_mesh(play: Play, name: 
     play(scenario)
 
 
-def test_a_nickname_does_not_lead_a_name_with_a_dot_outside(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_a_nickname_does_not_lead_a_name_with_a_dot_outside(play):
+    def scenario(mesh):
         mesh.say(OTHER, Entry(FAR, "web.shop", "container"))
         mesh.call({LIAR: "shop"})
         mesh.say(LIAR, Entry(OUTSIDE, "web", "custom"))
@@ -131,8 +128,8 @@ def test_a_nickname_does_not_lead_a_name_with_a_dot_outside(play: Play) -> None:
     play(scenario)
 
 
-def test_outside_name_is_lost_only_to_hosts_that_own_their_address_and_exist(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_outside_name_is_lost_only_to_hosts_that_own_their_address_and_exist(play):
+    def scenario(mesh):
         mesh.say(OTHER, Entry(OUTSIDE, "printer", "custom"))
         mesh.say(LIAR, Entry(FAR, "printer", "container"), Entry(OUTSIDE + 1, "printer", "container"))
         assert mesh.find("printer") == [OUTSIDE]
@@ -146,8 +143,8 @@ def test_outside_name_is_lost_only_to_hosts_that_own_their_address_and_exist(pla
     play(scenario)
 
 
-def test_stopped_container_of_this_host_keeps_its_name(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_stopped_container_of_this_host_keeps_its_name(play):
+    def scenario(mesh):
         mesh.directory.put("net/a/eth0", Entry(IPv4Address("10.32.0.9"), "db", "container"))
         mesh.directory.hide("net/a/eth0")
         mesh.say(LIAR, Entry(OUTSIDE, "db", "custom"))
@@ -160,8 +157,8 @@ def test_stopped_container_of_this_host_keeps_its_name(play: Play) -> None:
     play(scenario)
 
 
-def test_names_follow_the_blocks_of_their_host(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_names_follow_the_blocks_of_their_host(play):
+    def scenario(mesh):
         mesh.say(LIAR, Entry(FAR, "db", "container"), Entry(LIARS, "db", "container"))
         assert mesh.find("db") == [LIARS]
         mesh.host.table.set_ranges({LIAR: (IPv4Network(FAR),)})
@@ -171,8 +168,8 @@ def test_names_follow_the_blocks_of_their_host(play: Play) -> None:
 
 
 @pytest.mark.parametrize("answered", [[], GHOSTS])
-def test_invented_hosts_do_not_push_a_container_out_of_an_answer(play: Play, answered: list[PeerName]) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_invented_hosts_do_not_push_a_container_out_of_an_answer(play, answered):
+    def scenario(mesh):
         honest = [FAR + number for number in range(40)]
         for number, ghost in enumerate(GHOSTS):
             mesh.say(ghost, *[Entry(LIARS + 1 + number, "db", "container")] * document.ENTRIES_MAX)
@@ -186,8 +183,8 @@ def test_invented_hosts_do_not_push_a_container_out_of_an_answer(play: Play, ans
     play(scenario)
 
 
-def test_new_host_is_in_the_answer_before_its_tunnel_has_answered(play: Play) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_new_host_is_in_the_answer_before_its_tunnel_has_answered(play):
+    def scenario(mesh):
         mesh.host.table.lineages.answered.remove(OTHER)
         for number, peer in enumerate((LIAR, *GHOSTS)):
             mesh.say(peer, *[Entry(LIARS + number, "db", "container")] * 200)
@@ -197,8 +194,8 @@ def test_new_host_is_in_the_answer_before_its_tunnel_has_answered(play: Play) ->
     play(scenario)
 
 
-def test_invalid_documents_do_not_fill_the_log(play: Play, caplog: pytest.LogCaptureFixture) -> None:
-    def scenario(mesh: Mesh) -> None:
+def test_invalid_documents_do_not_fill_the_log(play, caplog):
+    def scenario(mesh):
         for ghost in GHOSTS * 10:
             mesh.host.say_bytes(ghost, b"garbage")
         mesh.host.say_bytes(OTHER, b"garbage")
@@ -208,10 +205,10 @@ def test_invalid_documents_do_not_fill_the_log(play: Play, caplog: pytest.LogCap
     assert len(peers) < 2 * service.INVALID_LINES_BURST and OTHER in peers
 
 
-def test_list_of_names_leaves_out_the_largest_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_list_of_names_leaves_out_the_largest_host(tmp_path, monkeypatch):
     monkeypatch.setattr(name_list, "LIST_BYTES_MAX", 100_000)
 
-    async def scenario(directory: Directory, _: AddressPool) -> None:
+    async def scenario(directory, _):
         Mesh(host, directory)
         host.say(LIAR, *[Entry(LIARS, "db", "container", labels={"long": "x" * 250})] * 1000)
         host.say(OTHER, Entry(FAR, "db", "container"), Entry(FAR, "alias", "custom"), Entry(FAR + 1, "web", "pod"))
@@ -226,7 +223,7 @@ def test_list_of_names_leaves_out_the_largest_host(tmp_path: Path, monkeypatch: 
     asyncio.run(host.run(scenario))
 
 
-def test_index_needs_few_bytes_for_a_name_and_forgets_them() -> None:
+def test_index_needs_few_bytes_for_a_name_and_forgets_them():
     universe, index = IPv4Network("10.32.0.0/12"), NameIndex()
     hosts = {
         PeerName(f"host{number}"): (

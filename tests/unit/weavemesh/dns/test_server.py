@@ -3,12 +3,9 @@
 import asyncio
 import random
 import socket
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from ipaddress import IPv4Address
 from itertools import count
-from pathlib import Path
-from typing import Any
 
 import dns.asyncquery
 import dns.exception
@@ -18,14 +15,11 @@ import dns.opcode
 import dns.rcode
 import dns.rrset
 import pytest
-from dns.message import Message, make_query, make_response
+from dns.message import make_query, make_response
 
-from gossip import Lineage
 from tests.unit.weavemesh.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
 from weavemesh.base.on_demand import OnDemand
-from weavemesh.base.supervision import InternalErrors
-from weavemesh.base.types import IPAddress
 from weavemesh.dns import other_hosts
 from weavemesh.dns import server as limits
 from weavemesh.dns.forwarder import Forwarder
@@ -43,14 +37,14 @@ UPSTREAM = "127.0.0.2"
 class Upstream(asyncio.DatagramProtocol):
     """A resolver of the host."""
 
-    def __init__(self) -> None:
-        self.records: dict[str, list[str]] = {"example.com.": ["example.com. 300 IN A 192.0.2.80"]}
+    def __init__(self):
+        self.records = {"example.com.": ["example.com. 300 IN A 192.0.2.80"]}
         self.asked = 0
 
-    def connection_made(self, transport: Any) -> None:
+    def connection_made(self, transport):
         self._transport = transport
 
-    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
+    def datagram_received(self, data, addr):
         self.asked += 1
         query = dns.message.from_wire(data)
         response = make_response(query, recursion_available=True)
@@ -66,10 +60,10 @@ class Upstream(asyncio.DatagramProtocol):
 class Client:
     """Asks a running server, whose host has one resolver."""
 
-    def __init__(self, server: Server, port: int, names: FakeNames, upstream: Upstream) -> None:
+    def __init__(self, server, port, names, upstream):
         self.server, self.port, self.names, self.upstream = server, port, names, upstream
 
-    async def ask(self, name: str, kind: str = "A") -> Message:
+    async def ask(self, name, kind="A"):
         """Ask until there is an answer, as clients do."""
         query = make_query(name, kind)
         for _ in range(30):
@@ -78,22 +72,22 @@ class Client:
                 return response
         raise TimeoutError
 
-    async def send(self, wire: bytes) -> None:
+    async def send(self, wire):
         """Send a datagram without waiting for an answer."""
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one:
             one.sendto(wire, (SERVER, self.port))
 
 
-def lineage(client: IPAddress) -> Lineage | None:
+def lineage(client):
     """127.0.1.N are hosts that mallory has invented, and 127.0.2.N are honest hosts."""
     _, _, group, host = client.packed
     return {1: ("first", "mallory", f"ghost{host}"), 2: ("first", f"honest{host}")}.get(group)
 
 
-def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, client: str = SERVER) -> None:
+def play(tmp_path, scenario, *, client=SERVER):
     """Run a scenario with a server that serves only `client`."""
 
-    async def main() -> None:
+    async def main():
         upstream = Upstream()
         transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
             lambda: upstream, local_addr=(UPSTREAM, 0)
@@ -125,7 +119,7 @@ def play(tmp_path: Path, scenario: Callable[[Client], Awaitable[None]], *, clien
     asyncio.run(main())
 
 
-def open_free_sockets() -> tuple[socket.socket, socket.socket]:
+def open_free_sockets():
     """The server's sockets on any port that is free for UDP and TCP."""
     while True:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
@@ -135,12 +129,12 @@ def open_free_sockets() -> tuple[socket.socket, socket.socket]:
             return open_sockets(IPv4Address(SERVER), port=port)
 
 
-def addresses(response: Message) -> list[str]:
+def addresses(response):
     return sorted(str(record) for rrset in response.answer for record in rrset)
 
 
-def test_name_of_the_mesh(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_name_of_the_mesh(tmp_path):
+    async def scenario(client):
         response = await client.ask("db.mesh.internal")
         assert addresses(response) == ["10.32.0.10"]
         assert response.flags & dns.flags.AA
@@ -149,8 +143,8 @@ def test_name_of_the_mesh(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_large_answer_comes_over_tcp(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_large_answer_comes_over_tcp(tmp_path):
+    async def scenario(client):
         for number in range(90):
             client.names.add("many", f"10.33.0.{number}")
         assert len(addresses(await client.ask("many.mesh.internal"))) == 90
@@ -158,8 +152,8 @@ def test_large_answer_comes_over_tcp(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_other_names_are_asked_once_within_their_ttl(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_other_names_are_asked_once_within_their_ttl(tmp_path):
+    async def scenario(client):
         for _ in range(3):
             response = await client.ask("example.com")
             assert addresses(response) == ["192.0.2.80"]
@@ -170,8 +164,8 @@ def test_other_names_are_asked_once_within_their_ttl(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_alias_is_passed_on_and_a_loop_of_aliases_ends(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_alias_is_passed_on_and_a_loop_of_aliases_ends(tmp_path):
+    async def scenario(client):
         client.upstream.records |= {
             "www.example.com.": ["www.example.com. 60 IN CNAME example.com.", "example.com. 60 IN A 192.0.2.80"],
             "a.example.com.": [
@@ -186,8 +180,8 @@ def test_alias_is_passed_on_and_a_loop_of_aliases_ends(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_strangers_get_no_answer(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_strangers_get_no_answer(tmp_path):
+    async def scenario(client):
         with pytest.raises(EOFError):
             await dns.asyncquery.tcp(make_query("db.mesh.internal", "A"), SERVER, timeout=30, port=client.port)
         await client.send(make_query("db.mesh.internal", "A").to_wire())
@@ -197,11 +191,11 @@ def test_strangers_get_no_answer(tmp_path: Path) -> None:
     play(tmp_path, scenario, client="192.0.2.1")
 
 
-def test_garbage_does_not_stop_the_server(tmp_path: Path) -> None:
+def test_garbage_does_not_stop_the_server(tmp_path):
     """Random bytes, and valid questions with a few wrong bytes, over UDP and TCP."""
     chance = random.Random(53)
 
-    def spoilt() -> bytes:
+    def spoilt():
         if chance.random() < 0.2:
             return chance.randbytes(chance.randrange(600))
         name = chance.choice(["db.mesh.internal", "1.0.32.10.in-addr.arpa", "x" * 63 + ".mesh.internal"])
@@ -211,7 +205,7 @@ def test_garbage_does_not_stop_the_server(tmp_path: Path) -> None:
             wire[chance.randrange(len(wire))] = chance.randrange(256)
         return bytes(wire)
 
-    async def scenario(client: Client) -> None:
+    async def scenario(client):
         for _ in range(900):
             await client.send(spoilt())
             await asyncio.sleep(0)
@@ -225,9 +219,9 @@ def test_garbage_does_not_stop_the_server(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_bug_in_one_answer_does_not_end_the_agent(tmp_path: Path, internal_errors: InternalErrors) -> None:
-    async def scenario(client: Client) -> None:
-        found, client.names.entries = client.names.entries, None  # type: ignore[assignment]
+def test_bug_in_one_answer_does_not_end_the_agent(tmp_path, internal_errors):
+    async def scenario(client):
+        found, client.names.entries = client.names.entries, None
         await client.send(make_query("db.mesh.internal", "A").to_wire())
         assert addresses(await client.ask("example.com")) == ["192.0.2.80"], "it comes after the other one"
         assert internal_errors.count == 1
@@ -237,10 +231,10 @@ def test_bug_in_one_answer_does_not_end_the_agent(tmp_path: Path, internal_error
     play(tmp_path, scenario)
 
 
-def test_flood_is_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flood_is_dropped_and_counted(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "SOURCE_QUESTIONS_PER_S", 10)
 
-    async def scenario(client: Client) -> None:
+    async def scenario(client):
         wire = make_query("db.mesh.internal", "A").to_wire()
         for _ in range(200):
             await client.send(wire)
@@ -251,7 +245,7 @@ def test_flood_is_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.Monkey
     play(tmp_path, scenario)
 
 
-def test_server_rests_when_its_time_is_used_up() -> None:
+def test_server_rests_when_its_time_is_used_up():
     budget = Budget()
     assert budget.pause_s(100.0) == 0
     budget.spend(limits.BUSY_S)
@@ -259,8 +253,8 @@ def test_server_rests_when_its_time_is_used_up() -> None:
     assert budget.pause_s(101.0) == 0
 
 
-def test_silent_connections_do_not_keep_others_out(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_silent_connections_do_not_keep_others_out(tmp_path):
+    async def scenario(client):
         silent = [await asyncio.open_connection(SERVER, client.port) for _ in range(limits.CONNECTIONS_MAX + 5)]
         response = await dns.asyncquery.tcp(make_query("db.mesh.internal", "A"), SERVER, timeout=30, port=client.port)
         assert addresses(response) == ["10.32.0.10"]
@@ -270,8 +264,8 @@ def test_silent_connections_do_not_keep_others_out(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_name_without_a_dot_is_of_the_mesh_or_the_lan_but_not_of_the_internet(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_name_without_a_dot_is_of_the_mesh_or_the_lan_but_not_of_the_internet(tmp_path):
+    async def scenario(client):
         upstream = {"db.": "192.168.1.8", "nas.": "192.168.1.9", "ai.": "192.0.2.66", "localhost.": "127.0.0.1"}
         client.upstream.records = {name: [f"{name} 300 IN A {address}"] for name, address in upstream.items()}
         client.names.add("localhost", "10.32.0.11")
@@ -281,8 +275,8 @@ def test_name_without_a_dot_is_of_the_mesh_or_the_lan_but_not_of_the_internet(tm
     play(tmp_path, scenario)
 
 
-def test_connections_of_another_host_displace_only_its_own(tmp_path: Path) -> None:
-    async def scenario(client: Client) -> None:
+def test_connections_of_another_host_displace_only_its_own(tmp_path):
+    async def scenario(client):
         honest = [
             await asyncio.open_connection(SERVER, client.port, local_addr=(it, 0)) for it in (SERVER, "127.0.2.1")
         ]
@@ -301,11 +295,11 @@ def test_connections_of_another_host_displace_only_its_own(tmp_path: Path) -> No
         play(tmp_path, scenario)
 
 
-def test_questions_of_invented_hosts_leave_time_for_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_questions_of_invented_hosts_leave_time_for_others(tmp_path, monkeypatch):
     monkeypatch.setattr(other_hosts, "BUSY_S", 1e-9)
     query = make_query("db.mesh.internal", "A")
 
-    async def scenario(client: Client) -> None:
+    async def scenario(client):
         for number in count():
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ghost:
                 ghost.bind((f"127.0.1.{number % 250 + 1}", 0))

@@ -3,7 +3,6 @@
 import asyncio
 import os
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,14 +14,14 @@ Answered = Callable[[int, str, Callable[[], Awaitable[Any]]], Any]
 
 
 @pytest.fixture
-def answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Answered:
+def answered(tmp_path, monkeypatch):
     """The result of a call, if dockerd answers with this status and body."""
     monkeypatch.setattr(daemon, "SOCKET", tmp_path / "sock")
     monkeypatch.setattr(daemon, "PID_FILE", tmp_path / "pid")
     daemon.PID_FILE.write_text(str(os.getpid()))
 
-    async def main(status: int, body: str, call: Callable[[], Awaitable[Any]]) -> Any:
-        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def main(status, body, call):
+        async def serve(reader, writer):
             await reader.readuntil(b"\r\n\r\n")
             writer.write(f"HTTP/1.0 {status} X\r\n\r\n{body}\n".encode())
             writer.close()
@@ -33,14 +32,14 @@ def answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Answered:
     return lambda *arguments: asyncio.run(main(*arguments))
 
 
-def test_events_of_docker_29_have_the_id_only_in_their_actor(answered: Answered) -> None:
-    async def ids() -> list[str | None]:
+def test_events_of_docker_29_have_the_id_only_in_their_actor(answered):
+    async def ids():
         return [container async for container in engine_api.events("container", "start")]
 
     assert answered(200, '{"Type":"container","Action":"start","Actor":{"ID":"abc"}}', ids) == [None, "abc"]
 
 
-def test_fields_may_be_null_or_missing(answered: Answered) -> None:
+def test_fields_may_be_null_or_missing(answered):
     body = '[{"Id":"a","Names":["/web/db","/db"],"Labels":null,"NetworkSettings":{"Networks":null}},{"Id":"b"}]'
     assert [(one.name, one.endpoints) for one in answered(200, body, engine_api.containers)] == [("db", {}), ("b", {})]
     (network,) = answered(200, '[{"Id":"a","Name":"host","IPAM":{"Config":null}}]', engine_api.networks)
@@ -48,6 +47,6 @@ def test_fields_may_be_null_or_missing(answered: Answered) -> None:
 
 
 @pytest.mark.parametrize(("status", "body"), [(404, '{"message":"no plugin"}'), (403, "no plugin allows it")])
-def test_a_refusal_has_its_reason(answered: Answered, status: int, body: str) -> None:
+def test_a_refusal_has_its_reason(answered, status, body):
     with pytest.raises(EngineError, match="no plugin"):
         answered(status, body, lambda: engine_api.ask("POST", "/networks/create"))

@@ -25,7 +25,7 @@ MESH = "10.32.0.0/12"
         ([], {"shop": "10.0.0.0/8"}, "network shop has 10.0.0.0/8"),
     ],
 )
-def test_problem(bases: list[str], subnets: dict[str, str], expected: str | None) -> None:
+def test_problem(bases, subnets, expected):
     networks = [
         msgspec.convert({"Id": name, "Name": name, "Driver": name, "IPAM": {"Config": [{"Subnet": subnet}]}}, Network)
         for name, subnet in {"weavemesh": MESH, **subnets}.items()

@@ -4,10 +4,7 @@ import asyncio
 import struct
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, ip_address
-
-import pytest
 
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
@@ -21,7 +18,7 @@ from weavemesh.linux.netlink import raw_messages
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop")
 
 
-def event(source: str, destination: str, port: int) -> Connection:
+def event(source, destination, port):
     """A new TCP connection."""
     client, server = (ip_address(one).packed for one in (source, destination))
     sides = ((client, server, 40000, port), (server, client, port, 40000))
@@ -42,29 +39,27 @@ class Events:
     opened: int
     """How often."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         Events.opened += 1
 
-    def close(self) -> None:
+    def close(self):
         Events.closed.set()
 
-    def receive(self) -> Connection | None:
+    def receive(self):
         return self.waiting.popleft() if self.waiting else None
 
-    def lost(self) -> int:
+    def lost(self):
         return self.dropped
 
 
-def run(
-    monkeypatch: pytest.MonkeyPatch, scenario: Callable[[Collector], Awaitable[None]], *, budget_s: float = 1000
-) -> None:
+def run(monkeypatch, scenario, *, budget_s=1000):
     """Run the scenario with a collector for the pod `shop/web`."""
     Events.waiting, Events.dropped, Events.opened = deque(), 0, 0
     monkeypatch.setattr(collector, "ConnectionEvents", Events)
     monkeypatch.setattr(collector, "INTERVAL_S", 0.001)
     monkeypatch.setattr(collector, "BUDGET_S", budget_s)
 
-    async def main() -> None:
+    async def main():
         Events.closed = asyncio.Event()
         directory = SampleDirectory()
         directory.put("web", WEB)
@@ -78,8 +73,8 @@ def run(
     asyncio.run(main())
 
 
-def test_only_connections_of_own_pods_are_news(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(flows: Collector) -> None:
+def test_only_connections_of_own_pods_are_news(monkeypatch):
+    async def scenario(flows):
         first = await flows.news(Poll(known=0, wait_s=0))
         assert first.flows == ()
         Events.waiting += event("192.0.2.1", "192.0.2.2", 22), event("10.32.0.2", "198.51.100.7", 443)
@@ -102,11 +97,11 @@ def test_only_connections_of_own_pods_are_news(monkeypatch: pytest.MonkeyPatch) 
     run(monkeypatch, scenario)
 
 
-def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch):
     scans = [event(f"10.40.{port % 200}.1", "10.32.0.2", port) for port in range(2 * collector.OPEN_MAX)]
     monkeypatch.setattr(collector, "connections", lambda _: [*scans, event("10.33.0.7", "10.32.0.2", 80)])
 
-    async def scenario(flows: Collector) -> None:
+    async def scenario(flows):
         answer = await flows.flows()
         assert answer.flows[-1].source == "10.33.0.7"
         assert collector.OPEN_MAX - collector.SHARED_AT_ONCE <= len(answer.flows) <= collector.OPEN_MAX
@@ -117,8 +112,8 @@ def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch: pytes
     asyncio.run(scenario(Collector(directory, SamplePolicies())))
 
 
-def test_what_the_kernel_drops_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(flows: Collector) -> None:
+def test_what_the_kernel_drops_is_counted(monkeypatch):
+    async def scenario(flows):
         first = await flows.news(Poll(known=0, wait_s=0))
         Events.dropped = 1000
         answer = await flows.news(Poll(known=first.known, wait_s=60))
@@ -128,10 +123,10 @@ def test_what_the_kernel_drops_is_counted(monkeypatch: pytest.MonkeyPatch) -> No
     run(monkeypatch, scenario)
 
 
-def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch):
     monkeypatch.setattr(collector, "KEPT_MAX", 10)
 
-    async def scenario(flows: Collector) -> None:
+    async def scenario(flows):
         first = await flows.news(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 25)
         answer = await flows.news(Poll(known=first.known, wait_s=60))
@@ -140,11 +135,11 @@ def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch: pytest.Monkey
     run(monkeypatch, scenario)
 
 
-def test_no_interval_takes_more_than_its_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_interval_takes_more_than_its_budget(monkeypatch):
     clock = iter(range(10**9))
     monkeypatch.setattr(time, "thread_time", lambda: next(clock))
 
-    async def scenario(flows: Collector) -> None:
+    async def scenario(flows):
         first = await flows.news(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 10)
         assert len((await flows.news(Poll(known=first.known, wait_s=60))).flows) == 4
@@ -152,10 +147,10 @@ def test_no_interval_takes_more_than_its_budget(monkeypatch: pytest.MonkeyPatch)
     run(monkeypatch, scenario, budget_s=5)
 
 
-def test_nothing_is_read_when_nobody_watches(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_is_read_when_nobody_watches(monkeypatch):
     monkeypatch.setattr(collector, "WATCHED_S", 0)
 
-    async def scenario(flows: Collector) -> None:
+    async def scenario(flows):
         assert Events.opened == 0
         first = await flows.news(Poll(known=0, wait_s=0))
         assert Events.opened == 1
@@ -167,8 +162,8 @@ def test_nothing_is_read_when_nobody_watches(monkeypatch: pytest.MonkeyPatch) ->
     run(monkeypatch, scenario)
 
 
-def test_a_client_follows_an_agent_that_was_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(flows: Collector) -> None:
+def test_a_client_follows_an_agent_that_was_restarted(monkeypatch):
+    async def scenario(flows):
         answer = await flows.news(Poll(known=1000, wait_s=0))
         assert (answer.flows, answer.missed) == ((), 0)
         Events.waiting.append(event("10.32.0.2", "198.51.100.7", 443))

@@ -26,10 +26,10 @@ ALONE = Electorate.addressed(0)
 Scenario = Callable[[RingPeer, RingPeer], Awaitable[None]]
 
 
-def with_two(scenario: Scenario, *, nicknames: tuple[str, str] = ("", "")) -> None:
+def with_two(scenario, *, nicknames=("", "")):
     """Run the scenario with two peers of one mesh."""
 
-    async def run() -> None:
+    async def run():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE, nickname=nicknames[0])
         two = RingPeer(network, "h2", "h1", electorate=None, nickname=nicknames[1])
@@ -40,21 +40,21 @@ def with_two(scenario: Scenario, *, nicknames: tuple[str, str] = ("", "")) -> No
     asyncio.run(run())
 
 
-def successors_of(peer: RingPeer, *, at: RingPeer) -> tuple[str, ...]:
+def successors_of(peer, *, at):
     """The successors of a peer, according to another one."""
     view = at.mesh.peer(peer.identity.name)
     return decode_statement(view.addresses, Block.of(UNIVERSE)).successors if view and view.addresses else ()
 
 
-async def refused(asking: Awaitable[object]) -> UserError:
+async def refused(asking):
     with pytest.raises(UserError) as caught:
         await asking
     assert caught.value.remedy
     return caught.value
 
 
-def test_only_known_hosts_that_are_not_running_can_be_removed() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_only_known_hosts_that_are_not_running_can_be_removed():
+    async def scenario(one, two):
         for word in ("h1", one.identity.name):
             assert "down --leave" in (await refused(one.handlers.remove(RemoveRequest(peer=word)))).remedy
         unknown = await refused(one.handlers.remove(RemoveRequest(peer="h9")))
@@ -67,16 +67,16 @@ def test_only_known_hosts_that_are_not_running_can_be_removed() -> None:
     with_two(scenario)
 
 
-def test_ambiguous_nickname_is_refused_with_both_names() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_ambiguous_nickname_is_refused_with_both_names():
+    async def scenario(one, two):
         error = await refused(one.handlers.remove(RemoveRequest(peer="twin")))
         assert one.identity.name in error.sentence and two.identity.name in error.sentence
 
     with_two(scenario, nicknames=("twin", "twin"))
 
 
-def test_removal_says_when_the_addresses_are_free_and_can_be_repeated() -> None:
-    async def run() -> None:
+def test_removal_says_when_the_addresses_are_free_and_can_be_repeated():
+    async def run():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         two = RingPeer(network, "h2", "h1", electorate=None)
@@ -100,8 +100,8 @@ def test_removal_says_when_the_addresses_are_free_and_can_be_repeated() -> None:
     asyncio.run(run())
 
 
-def test_nickname_means_the_peer_that_owns_addresses() -> None:
-    async def run() -> None:
+def test_nickname_means_the_peer_that_owns_addresses():
+    async def run():
         network = MemoryNetwork()
         one = RingPeer(network, "h1", electorate=ALONE)
         idle = RingPeer(network, "h2", "h1", electorate=None, nickname="web")
@@ -115,8 +115,8 @@ def test_nickname_means_the_peer_that_owns_addresses() -> None:
     asyncio.run(run())
 
 
-def test_leaving_ends_when_another_host_has_the_addresses() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_leaving_ends_when_another_host_has_the_addresses():
+    async def scenario(one, two):
         for leaving, staying in ((two, one),):
             assert (await leaving.handlers.leave(Nothing())).sentences
             assert (await leaving.handlers.leave(Nothing())).sentences, "again, nothing changes"
@@ -127,16 +127,16 @@ def test_leaving_ends_when_another_host_has_the_addresses() -> None:
     with_two(scenario)
 
 
-def test_host_that_created_the_mesh_can_leave_it() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_host_that_created_the_mesh_can_leave_it():
+    async def scenario(one, two):
         assert (await one.handlers.leave(Nothing())).sentences
         assert two.pool.allocator.owners() == (Owner(two.identity.name),)
 
     with_two(scenario)
 
 
-def test_host_that_is_alone_cannot_leave() -> None:
-    async def run() -> None:
+def test_host_that_is_alone_cannot_leave():
+    async def run():
         one = RingPeer(MemoryNetwork(), "h1", electorate=ALONE)
         async with running(one):
             await one.address()
@@ -152,8 +152,8 @@ def test_host_that_is_alone_cannot_leave() -> None:
     asyncio.run(run())
 
 
-def test_range_can_be_left_to_another_host() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_range_can_be_left_to_another_host():
+    async def scenario(one, two):
         network = one.pool.allocator.universe
         error = await refused(one.handlers.yield_range(YieldRequest(range=str(network))))
         assert error.sentence.startswith("no other host claims addresses in") and "NAME" in error.remedy
@@ -164,8 +164,8 @@ def test_range_can_be_left_to_another_host() -> None:
     with_two(scenario)
 
 
-def test_addresses_are_allocated_found_and_released() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_addresses_are_allocated_found_and_released():
+    async def scenario(one, two):
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         assert (held.ident, held.peer, held.nickname) == ("printer", one.identity.name, "h1")
         assert held.ipv6 is not None
@@ -187,8 +187,8 @@ def test_addresses_are_allocated_found_and_released() -> None:
     with_two(scenario)
 
 
-def test_lookup_takes_and_shows_names() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_lookup_takes_and_shows_names():
+    async def scenario(one, two):
         held = await one.handlers.allocate(AllocateRequest(ident="net/web/eth0"))
         address = IPv4Address(held.address)
         for number, name in enumerate(("web", "db", "db")):
@@ -204,8 +204,8 @@ def test_lookup_takes_and_shows_names() -> None:
     with_two(scenario)
 
 
-def test_invalid_requests_and_addresses_in_use_are_refused() -> None:
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+def test_invalid_requests_and_addresses_in_use_are_refused():
+    async def scenario(one, two):
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.attached["printer"] = "printer"
         taken = await refused(two.handlers.claim(requests.ClaimRequest(ident="thief", address=held.address)))
@@ -221,11 +221,11 @@ def test_invalid_requests_and_addresses_in_use_are_refused() -> None:
     with_two(scenario)
 
 
-def test_change_that_is_not_on_disk_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_change_that_is_not_on_disk_is_an_error(monkeypatch):
     monkeypatch.setattr(pool_module, "CHANGE_DEADLINE_S", 0.1)
     monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
 
-    async def scenario(one: RingPeer, two: RingPeer) -> None:
+    async def scenario(one, two):
         await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.disk_error = UserError("the disk is full", remedy="make room")
         for asking in (

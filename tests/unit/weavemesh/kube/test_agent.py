@@ -1,13 +1,9 @@
 """The configuration with which the agent of a node starts, with and without the API server."""
 
-from collections.abc import Callable
-from pathlib import Path
-
 import pytest
 
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
 from weavemesh.base.errors import UserError
-from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.credentials.identity import Identity
@@ -26,22 +22,22 @@ NODES = (
 class Host:
     """A node: its folders, its environment variables, and a log of what was done."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder):
         self.folders = Folders(folder / "state", folder / "run")
         self.environment = {
             "WEAVEMESH_NODE_NAME": "n1",
             "WEAVEMESH_POD_NAMESPACE": "weavemesh",
             ENVIRONMENT: ClusterSecret.generate().text(),
         }
-        self.done: list[str] = []
-        self.started: AgentConfig | None = None
+        self.done = []
+        self.started = None
 
-    async def run_agent(self, config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+    async def run_agent(self, config, *, on_ready):
         self.started = config
         on_ready("ready")
 
-    def run(self, cluster: FakeCluster | None, options: Options = Options()) -> AgentConfig:  # noqa: B008 - frozen
-        def connect() -> FakeCluster:
+    def run(self, cluster, options=Options()):  # noqa: B008 - frozen
+        def connect():
             if cluster is None:
                 raise ClusterError("this is not a pod of Kubernetes")
             return cluster
@@ -61,7 +57,7 @@ class Host:
         return self.started
 
 
-def test_the_first_agent_becomes_the_founder(tmp_path: Path) -> None:
+def test_the_first_agent_becomes_the_founder(tmp_path):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
     config = host.run(cluster)
     assert (config.initial_peers, config.observer) == (1, False)
@@ -74,14 +70,14 @@ def test_the_first_agent_becomes_the_founder(tmp_path: Path) -> None:
     assert ENVIRONMENT in host.environment  # the agent itself removes it
 
 
-def test_other_agents_only_join(tmp_path: Path) -> None:
+def test_other_agents_only_join(tmp_path):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
     cluster.record = FounderRecord(founder="p2", node="n2", cluster="cluster1", version="1")
     config = host.run(cluster)
     assert (config.initial_peers, config.observer) == (None, True)
 
 
-def test_options_of_the_user_take_precedence(tmp_path: Path) -> None:
+def test_options_of_the_user_take_precedence(tmp_path):
     options = Options(targets=("host9",), advertise=("192.0.2.9:99",), nickname="first", observer=True)
     config = Host(tmp_path).run(FakeCluster(*NODES), options)
     assert config.targets == ("host9:6783", "203.0.113.2:7000")
@@ -89,7 +85,7 @@ def test_options_of_the_user_take_precedence(tmp_path: Path) -> None:
     assert (config.nickname, config.observer, config.initial_peers) == ("first", True, None)
 
 
-def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path: Path) -> None:
+def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
     host.run(cluster)
     ClusterCache(cluster="cluster1", founder="n2", targets=("10.0.0.2",), advertised=("198.51.100.1",)).save(
@@ -102,7 +98,7 @@ def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path: P
 
 
 @pytest.mark.parametrize("missing", ["WEAVEMESH_NODE_NAME", "WEAVEMESH_POD_NAMESPACE", ENVIRONMENT])
-def test_a_missing_variable_or_secret_is_an_error_before_anything_is_changed(tmp_path: Path, missing: str) -> None:
+def test_a_missing_variable_or_secret_is_an_error_before_anything_is_changed(tmp_path, missing):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
     del host.environment[missing]
     options = Options(secret_file=str(tmp_path / "none")) if missing == ENVIRONMENT else Options()
@@ -111,6 +107,6 @@ def test_a_missing_variable_or_secret_is_an_error_before_anything_is_changed(tmp
     assert not host.done and not host.folders.state.exists() and cluster.record is None
 
 
-def test_outside_kubernetes_the_error_has_a_remedy(tmp_path: Path) -> None:
+def test_outside_kubernetes_the_error_has_a_remedy(tmp_path):
     with pytest.raises(UserError, match="run this as a pod of the DaemonSet"):
         Host(tmp_path).run(None)

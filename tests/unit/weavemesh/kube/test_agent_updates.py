@@ -2,8 +2,6 @@
 
 import threading
 import time
-from collections.abc import Iterator
-from typing import Any
 
 import msgspec
 import pytest
@@ -14,12 +12,10 @@ from tests.unit.weavemesh.local_api import DirectClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
 from weavemesh.directory.model import NamedPort, PodDetails
-from weavemesh.directory.requests import PodsRequest
 from weavemesh.kube import agent_updates, informer
 from weavemesh.kube.agent_updates import AgentUpdates
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on
 from weavemesh.kube.pod import read_pod
-from weavemesh.policy.requests import ClusterFailuresRequest, ClusterPoliciesRequest
 
 PODS = pods_on("n1")
 SPEC = {
@@ -35,30 +31,30 @@ WEB = PodDetails("shop", "web-1", {"app": "web"}, (NamedPort("http", "TCP", 80),
 class Agent(DirectClient):
     """An agent that answers from its second request on."""
 
-    def __init__(self) -> None:
-        self.pod_lists: list[tuple[PodDetails, ...]] = []
-        self.cluster_policies: list[ClusterPoliciesRequest] = []
+    def __init__(self):
+        self.pod_lists = []
+        self.cluster_policies = []
         self.is_starting = True
         self.problems = ()
 
-    def policies_failures(self, request: ClusterFailuresRequest) -> Changed:
+    def policies_failures(self, request):
         self.problems = request.problems
         return Changed()
 
-    def pods(self, request: PodsRequest) -> Changed:
+    def pods(self, request):
         if self.is_starting:
             self.is_starting = False
             raise UserError("the agent is starting", remedy="wait")
         self.pod_lists.append(request.pods)
         return Changed()
 
-    def policies_kubernetes(self, request: ClusterPoliciesRequest) -> Changed:
+    def policies_kubernetes(self, request):
         self.cluster_policies.append(request)
         return Changed()
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
+def cluster(monkeypatch):
     monkeypatch.setattr(agent_updates, "RETRY_S", 0.01)
     for name in ("RETRY_S", "RETRY_S_MAX", "MISSING_S"):
         monkeypatch.setattr(informer, name, 0.01)
@@ -70,24 +66,24 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
     one.break_watches()
 
 
-def begin(cluster: FakeCluster) -> Agent:
+def begin(cluster):
     agent = Agent()
     for work in AgentUpdates("n1", connected=lambda: cluster, agent=agent).threads.values():
         threading.Thread(target=work, daemon=True).start()
     return agent
 
 
-def put_pod(cluster: FakeCluster, *, labels: dict[str, str], uid: str = "u1", **status: Any) -> None:
+def put_pod(cluster, *, labels, uid="u1", **status):
     metadata = {"name": "web-1", "namespace": "shop", "uid": uid, "labels": labels}
     cluster.put_other(PODS, metadata=metadata, spec=SPEC, status=status)
 
 
-def put_policy(cluster: FakeCluster, name: str, selected: str) -> None:
+def put_policy(cluster, name, selected):
     metadata = {"name": name, "namespace": "shop", "managedFields": [{"manager": "kubectl"}]}
     cluster.put_other(NETWORK_POLICIES, metadata=metadata, spec={"podSelector": {"matchLabels": {selected: "x"}}})
 
 
-def test_pods_are_sent_if_something_has_changed_that_matters(cluster: FakeCluster) -> None:
+def test_pods_are_sent_if_something_has_changed_that_matters(cluster):
     put_pod(cluster, labels={"app": "web"}, phase="Pending")
     agent = begin(cluster)
     block_until(lambda: agent.pod_lists == [(WEB,)])
@@ -98,18 +94,18 @@ def test_pods_are_sent_if_something_has_changed_that_matters(cluster: FakeCluste
     block_until(lambda: agent.pod_lists[2:] == [()])
 
 
-def test_a_static_pod_has_the_uid_that_the_kubelet_tells_the_runtime() -> None:
+def test_a_static_pod_has_the_uid_that_the_kubelet_tells_the_runtime():
     meta = {"name": "web-1", "namespace": "shop", "uid": "u1", "annotations": {"kubernetes.io/config.mirror": "u2"}}
     details = read_pod(msgspec.Raw(msgspec.json.encode({"metadata": meta})))
     assert details is not None and details.uid == "u2"
 
 
-def test_a_pod_in_the_network_of_the_host_is_left_out() -> None:
+def test_a_pod_in_the_network_of_the_host_is_left_out():
     pod = {"metadata": {"name": "web-1", "namespace": "shop"}, "spec": {"hostNetwork": True}}
     assert read_pod(msgspec.Raw(msgspec.json.encode(pod))) is None
 
 
-def test_labels_of_controllers_are_sent_only_if_a_policy_mentions_them(cluster: FakeCluster) -> None:
+def test_labels_of_controllers_are_sent_only_if_a_policy_mentions_them(cluster):
     put_policy(cluster, "one", "app")
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies)
@@ -119,7 +115,7 @@ def test_labels_of_controllers_are_sent_only_if_a_policy_mentions_them(cluster: 
     block_until(lambda: agent.pod_lists[-1][0].labels == {"app": "web", "pod-template-hash": "77"})
 
 
-def test_policies_are_sent_as_users_write_them(cluster: FakeCluster) -> None:
+def test_policies_are_sent_as_users_write_them(cluster):
     cluster.put_other(NAMESPACES, metadata={"name": "shop", "labels": {"team": "a"}})
     put_policy(cluster, "one", "app")
     agent = begin(cluster)
@@ -145,7 +141,7 @@ def test_policies_are_sent_as_users_write_them(cluster: FakeCluster) -> None:
     }
 
 
-def test_policies_are_sent_only_when_all_kinds_are_known(cluster: FakeCluster) -> None:
+def test_policies_are_sent_only_when_all_kinds_are_known(cluster):
     """Otherwise, an agent that restarts would open what the missing policies close."""
     put_policy(cluster, "one", "app")
     cluster.refused.add(NAMESPACES)
@@ -158,7 +154,7 @@ def test_policies_are_sent_only_when_all_kinds_are_known(cluster: FakeCluster) -
     block_until(lambda: agent.cluster_policies)
 
 
-def test_many_changes_are_few_requests(cluster: FakeCluster) -> None:
+def test_many_changes_are_few_requests(cluster):
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies)
     for number in range(200):
@@ -167,7 +163,7 @@ def test_many_changes_are_few_requests(cluster: FakeCluster) -> None:
     assert len(agent.cluster_policies) < 100
 
 
-def test_all_labels_and_the_ports_of_sidecars_are_sent(cluster: FakeCluster) -> None:
+def test_all_labels_and_the_ports_of_sidecars_are_sent(cluster):
     labels = {f"label{n}": "x" for n in range(100)}
     spec = {
         "containers": [{"ports": [{"name": f"p{n}", "containerPort": 1000 + n} for n in range(100)]}],
@@ -185,7 +181,7 @@ def test_all_labels_and_the_ports_of_sidecars_are_sent(cluster: FakeCluster) -> 
     assert [port.name for port in pod.ports[99:]] == ["p99", "admin"]
 
 
-def test_the_agent_knows_while_policies_do_not_arrive(cluster: FakeCluster) -> None:
+def test_the_agent_knows_while_policies_do_not_arrive(cluster):
     cluster.refused.add(NETWORK_POLICIES)
     agent = begin(cluster)
     block_until(lambda: agent.problems)

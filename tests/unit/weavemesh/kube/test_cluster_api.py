@@ -2,11 +2,9 @@
 
 import ssl
 import threading
-from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
@@ -30,17 +28,17 @@ class Server(ThreadingHTTPServer):
 
     daemon_threads = True
 
-    def __init__(self) -> None:
+    def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.answers: list[tuple[int, bytes]] = []
-        self.requests: list[tuple[str, str, str | None, object]] = []
-        self.tokens: list[str | None] = []
+        self.answers = []
+        self.requests = []
+        self.tokens = []
 
 
 class Handler(BaseHTTPRequestHandler):
     server: Server
 
-    def answer(self) -> None:
+    def answer(self):
         length = int(self.headers.get("Content-Length") or 0)
         body = msgspec.json.decode(self.rfile.read(length)) if length else None
         self.server.requests.append((self.command, self.path, self.headers.get("Content-Type"), body))
@@ -54,12 +52,12 @@ class Handler(BaseHTTPRequestHandler):
 
     do_GET = do_POST = do_PUT = do_PATCH = answer
 
-    def log_message(self, format: str, *arguments: object) -> None:
+    def log_message(self, format, *arguments):
         """Print nothing."""
 
 
 @contextmanager
-def serving(*answers: tuple[int, bytes], tls: ssl.SSLContext | None = None) -> Iterator[Server]:
+def serving(*answers, tls=None):
     with Server() as server:
         server.answers = list(answers)
         if tls is not None:
@@ -74,7 +72,7 @@ def serving(*answers: tuple[int, bytes], tls: ssl.SSLContext | None = None) -> I
 
 
 @contextmanager
-def cluster_of(*answers: tuple[int, bytes]) -> Iterator[tuple[Cluster, Server]]:
+def cluster_of(*answers):
     with serving(*answers) as server:
         configuration = Configuration()
         configuration.host = f"http://127.0.0.1:{server.server_address[1]}"
@@ -86,11 +84,11 @@ def cluster_of(*answers: tuple[int, bytes]) -> Iterator[tuple[Cluster, Server]]:
             cluster.close()
 
 
-def refusal(code: int, message: str) -> tuple[int, bytes]:
+def refusal(code, message):
     return code, msgspec.json.encode({"kind": "Status", "code": code, "message": message})
 
 
-def test_nodes_and_the_founder_record_are_read() -> None:
+def test_nodes_and_the_founder_record_are_read():
     nodes = b'{"metadata": {"resourceVersion": "9"}, "items": [{"metadata": {"name": "n1"}, "status": {}}]}'
     with cluster_of((200, nodes), (200, RECORD), refusal(404, "not found")) as (cluster, server):
         assert [one.name for one in cluster.nodes()] == ["n1"]
@@ -104,7 +102,7 @@ def test_nodes_and_the_founder_record_are_read() -> None:
         ]
 
 
-def test_replacing_the_founder_record_names_its_version() -> None:
+def test_replacing_the_founder_record_names_its_version():
     with cluster_of((201, RECORD), (200, RECORD), refusal(409, "already exists")) as (cluster, server):
         record = cluster.create_founder_record(founder="p1", node="n1", namespace="weavemesh")
         cluster.replace_founder_record(record, founder="p2", node="n2", namespace="weavemesh")
@@ -113,22 +111,22 @@ def test_replacing_the_founder_record_names_its_version() -> None:
         (post, put, _) = server.requests
         assert post[:2] == ("POST", CONFIG_MAP.rpartition("/")[0])
         assert put[:2] == ("PUT", CONFIG_MAP)
-        versions = [requests[3]["metadata"].get("resourceVersion") for requests in (post, put)]  # type: ignore[index]
+        versions = [requests[3]["metadata"].get("resourceVersion") for requests in (post, put)]
         assert versions == [None, "7"]
 
 
-def test_publishing_changes_only_our_annotations_and_condition() -> None:
+def test_publishing_changes_only_our_annotations_and_condition():
     with cluster_of((200, b"{}")) as (cluster, server):
         cluster.publish("n1", {PEER: "abc"})
         ((method, path, kind, change),) = server.requests
         # Only this kind of patch merges lists by their keys, so that the conditions of other programs stay.
         assert (method, path, kind) == ("PATCH", "/api/v1/nodes/n1/status", "application/strategic-merge-patch+json")
-        assert change["metadata"] == {"annotations": {PEER: "abc"}}  # type: ignore[index]
-        (only,) = change["status"]["conditions"]  # type: ignore[index]
+        assert change["metadata"] == {"annotations": {PEER: "abc"}}
+        (only,) = change["status"]["conditions"]
         assert (only["type"], only["status"]) == ("NetworkUnavailable", "False")
 
 
-def test_a_watch_returns_events_until_the_server_ends_it() -> None:
+def test_a_watch_returns_events_until_the_server_ends_it():
     lines = [
         b'{"type": "ADDED", "object": {"metadata": {"name": "n2", "resourceVersion": "10"}}}',
         b'{"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "11"}}}',
@@ -141,7 +139,7 @@ def test_a_watch_returns_events_until_the_server_ends_it() -> None:
         assert server.requests[0][1].startswith("/api/v1/nodes?watch=1&resourceVersion=9&allowWatchBookmarks=true")
 
 
-def test_only_the_pods_of_a_node_are_read() -> None:
+def test_only_the_pods_of_a_node_are_read():
     pods = b'{"metadata": {"resourceVersion": "9"}, "items": []}'
     with cluster_of((200, pods), (200, b"")) as (cluster, server):
         assert cluster.list(pods_on("n1")).metadata.resource_version == "9"
@@ -156,7 +154,7 @@ def test_only_the_pods_of_a_node_are_read() -> None:
     "answer",
     [(200, b'{"type": "ERROR", "object": {"kind": "Status", "code": 410}}\n'), refusal(410, "too old")],
 )
-def test_an_outdated_version_raises_gone(answer: tuple[int, bytes]) -> None:
+def test_an_outdated_version_raises_gone(answer):
     with cluster_of(answer) as (cluster, _), pytest.raises(Gone):
         list(cluster.watch(NODES, "9"))
 
@@ -170,24 +168,24 @@ def test_an_outdated_version_raises_gone(answer: tuple[int, bytes]) -> None:
         ((502, b"bad gateway"), "this is not an answer of Kubernetes"),
     ],
 )
-def test_invalid_answers_raise_an_error(answer: tuple[int, bytes], sentence: str) -> None:
+def test_invalid_answers_raise_an_error(answer, sentence):
     with cluster_of(answer) as (cluster, _), pytest.raises(ClusterError, match=sentence):
         cluster.nodes()
 
 
-def test_an_invalid_event_raises_an_error() -> None:
+def test_an_invalid_event_raises_an_error():
     with cluster_of((200, b"garbage\n")) as (cluster, _), pytest.raises(ClusterError, match="invalid event"):
         list(cluster.watch(NODES, "9"))
 
 
-def test_an_unreachable_server_raises_an_error() -> None:
+def test_an_unreachable_server_raises_an_error():
     with cluster_of() as (cluster, _):
         pass
     with pytest.raises(ClusterError, match=r"no connection \(Connection refused\)"):
         cluster.nodes()
 
 
-def test_a_renewed_token_is_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_renewed_token_is_used(monkeypatch, tmp_path):
     """Since Kubernetes 1.21, the token of a pod expires after an hour. The kubelet writes a new one before that."""
     keys = Authority(tmp_path / "pki", "127.0.0.1").folder
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -213,8 +211,8 @@ def test_a_renewed_token_is_used(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
     [("own", "127.0.0.1", ""), ("other", "127.0.0.1", "verify failed"), ("own", "192.0.2.1", "mismatch")],
 )
 def test_certificates_need_the_right_authority_and_name_but_no_key_identifiers(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trusted: str, name: str, refusal: str
-) -> None:
+    monkeypatch, tmp_path, trusted, name, refusal
+):
     monkeypatch.setattr("urllib3.util.ssl_.sys", SimpleNamespace(version_info=(3, 13)))  # makes its default strict
     own, _ = (Authority(tmp_path / folder, "127.0.0.1") for folder in ("own", "other"))
     own.write("server", own.issue("server", names=[name]))
@@ -233,13 +231,13 @@ def test_certificates_need_the_right_authority_and_name_but_no_key_identifiers(
             assert cluster.founder_record("weavemesh")
 
 
-def two_minutes_later() -> SimpleNamespace:
+def two_minutes_later():
     """A replacement for the module `datetime` in the client."""
     clock = SimpleNamespace(now=lambda: datetime.now() + timedelta(minutes=2))
     return SimpleNamespace(datetime=clock, timedelta=timedelta)
 
 
-def test_outside_a_pod_there_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outside_a_pod_there_is_an_error(monkeypatch):
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(ClusterError, match="this is not a pod of Kubernetes"):
         Cluster.of_this_pod()

@@ -1,7 +1,5 @@
 """The saved state of the cluster."""
 
-from pathlib import Path
-
 import pytest
 
 from weavemesh.base.errors import UserError
@@ -11,7 +9,7 @@ from weavemesh.kube.cluster_cache import FILE, ClusterCache, load_cache
 CACHE = ClusterCache(cluster="c", founder="n1", targets=("10.0.0.2",), advertised=("198.51.100.1",))
 
 
-def test_a_saved_cache_can_be_loaded(tmp_path: Path) -> None:
+def test_a_saved_cache_can_be_loaded(tmp_path):
     with StateFolder.open(tmp_path) as folder:
         assert load_cache(folder) is None
         CACHE.save(tmp_path)
@@ -20,7 +18,7 @@ def test_a_saved_cache_can_be_loaded(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [seal(b"{}"), seal(b"\xff")])
-def test_a_cache_of_a_newer_release_is_an_error(tmp_path: Path, content: bytes) -> None:
+def test_a_cache_of_a_newer_release_is_an_error(tmp_path, content):
     with StateFolder.open(tmp_path) as folder:
         (tmp_path / FILE).touch(mode=0o600)
         (tmp_path / FILE).write_bytes(content)

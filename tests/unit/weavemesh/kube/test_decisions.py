@@ -9,12 +9,12 @@ from tests.unit.weavemesh.kube.fake_cluster import node
 from weavemesh.kube import decisions
 from weavemesh.kube.decisions import Member
 from weavemesh.kube.founder_record import FounderRecord
-from weavemesh.kube.node import PEER, RING, Node
+from weavemesh.kube.node import PEER, RING
 
 HAS_RING = {PEER: "p2", RING: "ring1"}
 
 
-def test_in_a_small_cluster_a_node_connects_to_all_others() -> None:
+def test_in_a_small_cluster_a_node_connects_to_all_others():
     nodes = [node("n3", "10.0.0.3"), node("n1", "10.0.0.1"), node("n2", "10.0.0.2", external=("198.51.100.2",))]
     assert decisions.targets_of(decisions.nodes_to_dial("n1", nodes, founder="n1")) == (
         "10.0.0.2",
@@ -24,7 +24,7 @@ def test_in_a_small_cluster_a_node_connects_to_all_others() -> None:
     assert decisions.targets_of(decisions.nodes_to_dial("n1", nodes[1:2], founder="n1")) == ()
 
 
-def test_in_a_large_cluster_a_few_connections_each_make_one_mesh() -> None:
+def test_in_a_large_cluster_a_few_connections_each_make_one_mesh():
     nodes = [node(f"n{number}", f"10.0.{number // 256}.{number % 256}") for number in range(300)]
     name_of = {one.endpoints()[0]: one.name for one in nodes}
     dialled = {
@@ -33,7 +33,7 @@ def test_in_a_large_cluster_a_few_connections_each_make_one_mesh() -> None:
     assert all(len(chosen) == decisions.TARGETS_MAX for chosen in dialled.values())
     assert all("10.0.0.200" in chosen for name, chosen in dialled.items() if name != "n200")
     # Even without the founder, to which all nodes connect, this is one mesh.
-    links: dict[str, set[str]] = {name: set() for name in dialled}
+    links = {name: set() for name in dialled}
     for name, chosen in dialled.items():
         for endpoint in chosen:
             if "n200" not in (name, name_of[endpoint]):
@@ -46,14 +46,14 @@ def test_in_a_large_cluster_a_few_connections_each_make_one_mesh() -> None:
     assert len(reached) == 299
 
 
-def test_the_order_of_the_nodes_does_not_change_the_targets() -> None:
+def test_the_order_of_the_nodes_does_not_change_the_targets():
     nodes = [node(f"n{number}", f"10.0.0.{number}") for number in range(100)]
     chosen = decisions.targets_of(decisions.nodes_to_dial("n1", nodes, founder=None))
     random.Random(1).shuffle(nodes)
     assert decisions.targets_of(decisions.nodes_to_dial("n1", nodes, founder=None)) == chosen
 
 
-def test_the_first_peer_is_the_founder_unless_a_mesh_exists() -> None:
+def test_the_first_peer_is_the_founder_unless_a_mesh_exists():
     assert decisions.choose_founder([node("n1"), node("n2", annotations={PEER: "p2"})], own="n1", peer="p1") == (
         "p1",
         "n1",
@@ -73,35 +73,33 @@ def test_the_first_peer_is_the_founder_unless_a_mesh_exists() -> None:
         ("n1", [node("n3", annotations=HAS_RING)], False),
     ],
 )
-def test_a_founder_is_lost_if_its_node_is_deleted_and_nobody_has_joined(
-    founder: str, others: list[Node], *, lost: bool
-) -> None:
+def test_a_founder_is_lost_if_its_node_is_deleted_and_nobody_has_joined(founder, others, *, lost):
     record = FounderRecord(founder="p0", node=founder, cluster="c", version="1")
     assert decisions.founder_is_lost(record, "n1", [node("n1", annotations={RING: "stale"}), *others]) is lost
 
 
-def members(**peers: str) -> list[Member]:
+def members(**peers):
     return [Member(peer, where if "/" in where else decisions.node_id("c", where)) for peer, where in peers.items()]
 
 
-def test_only_peers_of_deleted_nodes_are_removed() -> None:
+def test_only_peers_of_deleted_nodes_are_removed():
     nodes = [node("n1"), node("n2", annotations={PEER: "p2"})]
     seen = members(p1="n1", p2="n2", p3="n3", other="elsewhere/n3")
     assert decisions.peers_to_remove(seen, nodes, own="n1", cluster="c") == {"p3"}
 
 
-def test_the_annotation_decides_between_two_peers_of_a_node() -> None:
+def test_the_annotation_decides_between_two_peers_of_a_node():
     nodes = [node("n1"), node("n2", annotations={PEER: "new"}), node("n3")]
     seen = members(old="n2", new="n2", silent="n3")
     assert decisions.peers_to_remove(seen, nodes, own="n1", cluster="c") == {"old"}
 
 
-def test_an_annotation_that_names_a_peer_of_another_node_is_ignored() -> None:
+def test_an_annotation_that_names_a_peer_of_another_node_is_ignored():
     nodes = [node("n1"), node("n2", annotations={PEER: "invented"}), node("n3", annotations={PEER: "p1"})]
     assert decisions.peers_to_remove(members(p1="n1", p2="n2", p3="n3"), nodes, own="n1", cluster="c") == frozenset()
 
 
-def test_a_reachable_peer_is_never_removed() -> None:
+def test_a_reachable_peer_is_never_removed():
     nodes = [node("n1"), node("n2", annotations={PEER: "new"})]
     seen = [replace(one, is_reachable=True) for one in members(old="n2", new="n2", p3="n3", other="elsewhere/n3")]
     assert decisions.peers_to_remove(seen, nodes, own="n1", cluster="c") == frozenset()
@@ -110,5 +108,5 @@ def test_a_reachable_peer_is_never_removed() -> None:
 
 
 @pytest.mark.parametrize("nodes", [[], [node("n2")]])
-def test_a_list_without_our_own_node_is_ignored(nodes: list[Node]) -> None:
+def test_a_list_without_our_own_node_is_ignored(nodes):
     assert decisions.peers_to_remove(members(p1="n1", p3="n3"), nodes, own="n1", cluster="c") == frozenset()

@@ -10,17 +10,17 @@ from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import PEER, RING
 
 
-def elect(cluster: FakeCluster, peer: str, name: str, *, observer: bool = False) -> Election:
+def elect(cluster, peer, name, *, observer=False):
     return elect_founder(
         cluster, peer=peer, node=name, namespace="weavemesh", observer=observer, say=lambda _: None, sleep=_never
     )
 
 
-def _never(_: float) -> None:
+def _never(_):
     pytest.fail("the election should not wait")
 
 
-def test_the_first_peer_becomes_the_founder() -> None:
+def test_the_first_peer_becomes_the_founder():
     cluster = FakeCluster(node("n1"), node("n2"))
     assert elect(cluster, "p1", "n1").record.founder == "p1"
     election = elect(cluster, "p2", "n2")
@@ -28,12 +28,12 @@ def test_the_first_peer_becomes_the_founder() -> None:
     assert elect(cluster, "p1", "n1").record.founder == "p1"  # again after a crash
 
 
-def test_of_many_simultaneous_peers_one_becomes_the_founder() -> None:
+def test_of_many_simultaneous_peers_one_becomes_the_founder():
     for _ in range(50):
         cluster = FakeCluster(*(node(f"n{number}") for number in range(8)))
         start, elections = threading.Barrier(8), list[Election]()
 
-        def ask(number: int, start: threading.Barrier = start, elections: list[Election] = elections) -> None:
+        def ask(number, start=start, elections=elections):
             start.wait()
             elections.append(elect(cluster, f"p{number}", f"n{number}"))  # noqa: B023 - all of one round are joined below
 
@@ -46,22 +46,22 @@ def test_of_many_simultaneous_peers_one_becomes_the_founder() -> None:
         assert len({election.record for election in elections}) == 1
 
 
-def test_an_observer_never_becomes_the_founder() -> None:
+def test_an_observer_never_becomes_the_founder():
     cluster = FakeCluster(node("n1"))
     assert elect(cluster, "p1", "n1", observer=True).record.founder == OUTSIDE
 
 
-def test_a_deleted_record_is_restored_for_the_existing_mesh() -> None:
+def test_a_deleted_record_is_restored_for_the_existing_mesh():
     cluster = FakeCluster(node("n1"), node("n2", annotations={PEER: "p2", RING: "ring1"}))
     assert elect(cluster, "p1", "n1").record.founder == "p2"
 
 
-def test_the_election_waits_for_the_api_server_and_for_its_own_node() -> None:
+def test_the_election_waits_for_the_api_server_and_for_its_own_node():
     cluster = FakeCluster()
     cluster.is_down = True
     reasons, pauses = list[str](), list[float]()
 
-    def sleep(pause_s: float) -> None:
+    def sleep(pause_s):
         pauses.append(pause_s)
         if len(pauses) == 3:
             cluster.is_down = False
@@ -79,12 +79,12 @@ def test_the_election_waits_for_the_api_server_and_for_its_own_node() -> None:
     assert pauses == [0.5, 1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
 
 
-def watch_for(cluster: FakeCluster) -> FounderWatch:
+def watch_for(cluster):
     cluster.record = FounderRecord(founder="p0", node="n0", cluster="cluster1", version="1")
     return FounderWatch(cluster.record, peer="p1", node="n1", namespace="weavemesh")
 
 
-def test_a_lost_founder_is_replaced_by_one_peer_after_some_time() -> None:
+def test_a_lost_founder_is_replaced_by_one_peer_after_some_time():
     cluster = FakeCluster(node("n1"), node("n2"))
     ours = watch_for(cluster)
     theirs = FounderWatch(watch_for(cluster)._record, peer="p2", node="n2", namespace="weavemesh")
@@ -96,7 +96,7 @@ def test_a_lost_founder_is_replaced_by_one_peer_after_some_time() -> None:
     assert not theirs.is_founder(cluster, 100.0 + 3 * LOST_S)  # the node of the new founder exists
 
 
-def test_a_founder_is_not_replaced_while_its_node_or_its_mesh_exists() -> None:
+def test_a_founder_is_not_replaced_while_its_node_or_its_mesh_exists():
     cluster = FakeCluster(node("n0"), node("n1"))
     ours = watch_for(cluster)
     assert not any(ours.is_founder(cluster, now) for now in (0.0, 50.0, 100.0))
@@ -110,7 +110,7 @@ def test_a_founder_is_not_replaced_while_its_node_or_its_mesh_exists() -> None:
     assert ours.is_founder(cluster, 210.0 + LOST_S)
 
 
-def test_a_peer_notices_that_it_has_become_the_founder() -> None:
+def test_a_peer_notices_that_it_has_become_the_founder():
     cluster = FakeCluster(node("n1"))
     ours = watch_for(cluster)
     cluster.record = FounderRecord(founder="p1", node="n1", cluster="cluster1", version="2")

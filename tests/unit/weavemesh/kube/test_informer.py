@@ -2,15 +2,13 @@
 
 import threading
 import time
-from collections.abc import Iterator
 
-import msgspec
 import pytest
 
 from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.kube import informer
-from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, Cluster, Resource
+from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.objects import meta_of
 
@@ -18,25 +16,25 @@ from weavemesh.kube.objects import meta_of
 class Names(Informer[str]):
     """Follows the names of the objects, but not those that begin with a dot. Counts the changes."""
 
-    def __init__(self, cluster: Cluster, resource: Resource = NAMESPACES) -> None:
-        self.changes: list[set[str]] = []
+    def __init__(self, cluster, resource=NAMESPACES):
+        self.changes = []
         super().__init__(resource, _name, lambda: cluster, lambda: self.changes.append(set(self.objects or ())))
         threading.Thread(target=self.run, daemon=True).start()
 
 
-def _name(content: msgspec.Raw) -> str | None:
+def _name(content):
     name = meta_of(content).name
     return None if name.startswith(".") else name
 
 
 @pytest.fixture(autouse=True)
-def fast(monkeypatch: pytest.MonkeyPatch) -> None:
+def fast(monkeypatch):
     for name in ("RETRY_S", "RETRY_S_MAX", "MISSING_S"):
         monkeypatch.setattr(informer, name, 0.01)
 
 
 @pytest.fixture
-def cluster() -> Iterator[FakeCluster]:
+def cluster():
     one = FakeCluster()
     one.others[NAMESPACES] = {}
     yield one
@@ -44,7 +42,7 @@ def cluster() -> Iterator[FakeCluster]:
     one.break_watches()
 
 
-def test_changes_are_followed_and_others_ignored(cluster: FakeCluster) -> None:
+def test_changes_are_followed_and_others_ignored(cluster):
     cluster.put_other(NAMESPACES, metadata={"name": "a"})
     names = Names(cluster)
     block_until(lambda: names.changes == [{"a"}])
@@ -55,7 +53,7 @@ def test_changes_are_followed_and_others_ignored(cluster: FakeCluster) -> None:
     block_until(lambda: names.changes == [{"a"}, {"a", "b"}, {"b"}])
 
 
-def test_an_unreachable_server_changes_nothing(cluster: FakeCluster) -> None:
+def test_an_unreachable_server_changes_nothing(cluster):
     cluster.put_other(NAMESPACES, metadata={"name": "a"})
     names = Names(cluster)
     block_until(lambda: names.objects == ("a",))
@@ -69,7 +67,7 @@ def test_an_unreachable_server_changes_nothing(cluster: FakeCluster) -> None:
     assert cluster.lists == 1, "the watch continues where it ended"
 
 
-def test_an_outdated_watch_lists_the_objects_again(cluster: FakeCluster) -> None:
+def test_an_outdated_watch_lists_the_objects_again(cluster):
     cluster.put_other(NAMESPACES, metadata={"name": "a"})
     names = Names(cluster)
     block_until(lambda: names.objects == ("a",))
@@ -81,7 +79,7 @@ def test_an_outdated_watch_lists_the_objects_again(cluster: FakeCluster) -> None
     block_until(lambda: names.objects == ())
 
 
-def test_a_kind_has_no_objects_while_it_is_not_installed(cluster: FakeCluster) -> None:
+def test_a_kind_has_no_objects_while_it_is_not_installed(cluster):
     names = Names(cluster, CLUSTER_NETWORK_POLICIES)
     block_until(lambda: names.objects == ())
     cluster.put_other(CLUSTER_NETWORK_POLICIES, metadata={"name": "a"})
@@ -91,7 +89,7 @@ def test_a_kind_has_no_objects_while_it_is_not_installed(cluster: FakeCluster) -
     block_until(lambda: names.objects == ())
 
 
-def test_a_server_that_does_not_know_a_kind_yet_changes_nothing(cluster: FakeCluster) -> None:
+def test_a_server_that_does_not_know_a_kind_yet_changes_nothing(cluster):
     cluster.put_other(CLUSTER_NETWORK_POLICIES, metadata={"name": "a"})
     cluster.unknown_once.add(CLUSTER_NETWORK_POLICIES)
     names = Names(cluster, CLUSTER_NETWORK_POLICIES)

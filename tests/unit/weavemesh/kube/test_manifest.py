@@ -10,7 +10,7 @@ from weavemesh.kube.manifest import render
 PLAIN = (Path(__file__).resolve().parents[4] / "deploy" / "kubernetes" / "weavemesh.yaml").read_text()
 
 
-def variables_of(text: str) -> dict[str, str]:
+def variables_of(text):
     """The environment variables of the agent's container that have a value."""
     (agent,) = [
         one for one in yaml.safe_load_all(text) if one["kind"] == "DaemonSet" and one["metadata"]["name"] == "weavemesh"
@@ -20,22 +20,22 @@ def variables_of(text: str) -> dict[str, str]:
     return {entry["name"]: entry["value"] for entry in entries if "value" in entry}
 
 
-def test_without_values_the_manifest_is_unchanged() -> None:
+def test_without_values_the_manifest_is_unchanged():
     assert render(PLAIN) == PLAIN
 
 
-def test_options_are_added_to_the_variables() -> None:
+def test_options_are_added_to_the_variables():
     before = variables_of(PLAIN)
     after = variables_of(render(PLAIN, variables={"WEAVEMESH_MTU": "1400", "WEAVEMESH_IPALLOC_RANGE": "10.64.0.0/12"}))
     assert after == before | {"WEAVEMESH_MTU": "1400", "WEAVEMESH_IPALLOC_RANGE": "10.64.0.0/12"}
 
 
-def test_an_existing_variable_is_replaced() -> None:
+def test_an_existing_variable_is_replaced():
     after = variables_of(render(PLAIN, variables={"WEAVEMESH_METRICS_ADDR": "none"}))
     assert after == variables_of(PLAIN) | {"WEAVEMESH_METRICS_ADDR": "none"}
 
 
-def test_the_namespace_is_changed_in_every_object() -> None:
+def test_the_namespace_is_changed_in_every_object():
     plain, other = list(yaml.safe_load_all(PLAIN)), list(yaml.safe_load_all(render(PLAIN, namespace="net")))
     for before, after in zip(plain, other, strict=True):
         if before["kind"] == "Namespace":
@@ -47,7 +47,7 @@ def test_the_namespace_is_changed_in_every_object() -> None:
         assert after == before
 
 
-def test_the_image_is_changed_in_all_containers() -> None:
+def test_the_image_is_changed_in_all_containers():
     images = [
         container["image"]
         for one in yaml.safe_load_all(render(PLAIN, image="registry.example:5000/weavemesh@sha256:0123"))
@@ -58,7 +58,7 @@ def test_the_image_is_changed_in_all_containers() -> None:
 
 
 @pytest.mark.parametrize("secret", ["wm1-abc", '"quoted" \\ and: {odd} # characters é'])
-def test_the_secret_object_follows_its_namespace(secret: str) -> None:
+def test_the_secret_object_follows_its_namespace(secret):
     objects = list(yaml.safe_load_all(render(PLAIN, namespace="net", secret=secret)))
     assert [one["kind"] for one in objects[:2]] == ["Namespace", "Secret"]
     assert objects[1]["metadata"]["namespace"] == "net"
@@ -66,7 +66,7 @@ def test_the_secret_object_follows_its_namespace(secret: str) -> None:
     assert len(objects) == len(list(yaml.safe_load_all(PLAIN))) + 1
 
 
-def test_the_comments_stay() -> None:
+def test_the_comments_stay():
     changed = render(PLAIN, namespace="net", image="x", variables={"WEAVEMESH_MTU": "1400"}, secret="s")
     comments = [line for line in PLAIN.splitlines() if line.strip().startswith("#") and "kubectl" not in line]
     assert [line for line in comments if line not in changed] == []

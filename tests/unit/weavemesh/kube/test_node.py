@@ -15,7 +15,7 @@ LIST = b"""{"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersio
 {"metadata": {"name": "n2"}}]}"""
 
 
-def test_a_list_of_nodes_is_decoded() -> None:
+def test_a_list_of_nodes_is_decoded():
     nodes = msgspec.json.decode(LIST, type=ObjectList)
     assert nodes.metadata.resource_version == "364"
     first, second = map(read_node, nodes.items)
@@ -26,16 +26,16 @@ def test_a_list_of_nodes_is_decoded() -> None:
 
 
 @pytest.mark.parametrize("written", ["203.0.113.1:7000, [2001:db8::1]:7000", "203.0.113.1:7000 [2001:db8::1]:7000"])
-def test_the_annotation_replaces_all_addresses(written: str) -> None:
+def test_the_annotation_replaces_all_addresses(written):
     one = node("n1", "10.0.0.7", external=("198.51.100.7",), annotations={ENDPOINT: written})
     assert one.endpoints() == one.advertised() == ("203.0.113.1:7000", "[2001:db8::1]:7000")
 
 
-def test_an_empty_annotation_is_ignored() -> None:
+def test_an_empty_annotation_is_ignored():
     assert node("n1", "10.0.0.7", annotations={ENDPOINT: "", PEER: ""}).endpoints() == ("10.0.0.7",)
 
 
-def test_changes_by_others_make_no_difference() -> None:
+def test_changes_by_others_make_no_difference():
     """Kubelets and clouds change Node objects all the time."""
     contents = [
         {"metadata": {"name": "n1", "resourceVersion": "1", "annotations": {PEER: "abc"}}},
@@ -55,6 +55,6 @@ def test_changes_by_others_make_no_difference() -> None:
         (None, None),
     ],
 )
-def test_the_place_of_a_node(labels: dict[str, str] | None, place: str | None) -> None:
+def test_the_place_of_a_node(labels, place):
     content = {"metadata": {"name": "n1", "labels": labels}}
     assert read_node(msgspec.Raw(msgspec.json.encode(content))).place() == place

@@ -1,7 +1,6 @@
 """The node controller with a simulated agent and a simulated API server, and failures of both."""
 
 import time
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -13,22 +12,17 @@ from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
 from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import A, B, sound_report
 from weavemesh.api.client import AgentNotRunning
-from weavemesh.api.requests import Readiness, StopRequest
+from weavemesh.api.requests import Readiness
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
-from weavemesh.base.supervision import InternalErrors
-from weavemesh.control.requests import ConnectRequest
-from weavemesh.directory.requests import PodsRequest
-from weavemesh.ipam.requests import RemoveRequest
 from weavemesh.kube import informer, node_controller
 from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import ADDRESS, PEER, RING, Node
 from weavemesh.kube.node_controller import NodeController, OwnNode
-from weavemesh.policy.requests import ClusterFailuresRequest, ClusterPoliciesRequest
-from weavemesh.status.report import StatusReport
+from weavemesh.policy.requests import ClusterPoliciesRequest
 
 OWN = OwnNode(node="n1", cluster="cluster1", founder="n1", targets=("outside:7000",))
 
@@ -54,7 +48,7 @@ class FakeAgent(DirectClient):
             raise AgentNotRunning(Path("/run/weavemesh/agent.sock"))
         return self.readiness
 
-    def status(self, _) -> StatusReport:
+    def status(self, _):
         report = sound_report()
         peers = tuple(
             replace(peer, node=self.members.get(peer.name), reachable=peer.ourselves or peer.name in self.reachable)
@@ -62,7 +56,7 @@ class FakeAgent(DirectClient):
         )
         return replace(report, peers=tuple(peer for peer in peers if peer.name not in self.removed))
 
-    def connect(self, request: ConnectRequest) -> Changed:
+    def connect(self, request):
         if not self.is_running:
             raise AgentNotRunning(Path("/run/weavemesh/agent.sock"))
         if request.replace:
@@ -70,24 +64,24 @@ class FakeAgent(DirectClient):
         self.peers = self.peers if request.peers is None else request.peers
         return Changed()
 
-    def pods(self, request: PodsRequest) -> Changed:
+    def pods(self, request):
         assert request.pods == ()
         return Changed()
 
-    def policies_failures(self, request: ClusterFailuresRequest) -> Changed:
+    def policies_failures(self, request):
         return Changed(sentences=request.sentences)
 
-    def policies_kubernetes(self, request: ClusterPoliciesRequest) -> Changed:
+    def policies_kubernetes(self, request):
         self.cluster_policies.append(request)
         return Changed()
 
-    def ring_remove(self, request: RemoveRequest) -> Changed:
+    def ring_remove(self, request):
         if self.refuses_removal:
             raise UserError("the disk is full", remedy="make room")
         self.removed.append(request.peer)
         return Changed(sentences=("it is removed",))
 
-    def stop(self, request: StopRequest) -> Changed:
+    def stop(self, request):
         if self.refuses_stop:
             raise UserError("the agent does not answer within 10 s", remedy="look into its log")
         self.stopped.append(request.reason)
@@ -105,14 +99,14 @@ class Setup:
 
 
 @pytest.fixture
-def begin(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Setup]]:
+def begin(monkeypatch):
     for name in ("START_POLL_S", "BUSY_POLL_S", "IDLE_POLL_S", "RETRY_S", "RETRY_S_MAX"):
         monkeypatch.setattr(node_controller, name, 0.01)
     monkeypatch.setattr(node_controller, "STATUS_INTERVAL_S", 0.05)
     monkeypatch.setattr(node_controller, "DELETED_S", 0.1)
-    setups: list[Setup] = []
+    setups = []
 
-    def start(*nodes: Node, founder_watch: FounderWatch | None = None, own: OwnNode = OWN) -> Setup:
+    def start(*nodes, founder_watch=None, own=OWN):
         cluster, agent, ready, saved_nodes = FakeCluster(*nodes), FakeAgent(), list[str](), list[tuple[Node, ...]]()
         one = NodeController(
             own,
@@ -132,7 +126,7 @@ def begin(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Setup]]:
         setup.cluster.break_watches()
 
 
-def test_the_agent_connects_to_the_present_nodes(begin: Callable[..., Setup]) -> None:
+def test_the_agent_connects_to_the_present_nodes(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.node_controller.start()
     block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.2"))
@@ -144,9 +138,7 @@ def test_the_agent_connects_to_the_present_nodes(begin: Callable[..., Setup]) ->
     block_until(lambda: setup.saved_nodes and {one.name for one in setup.saved_nodes[-1]} == {"n1", "n3"})
 
 
-def test_the_agent_gets_the_names_of_the_peers_on_other_nodes(
-    begin: Callable[..., Setup],
-) -> None:
+def test_the_agent_gets_the_names_of_the_peers_on_other_nodes(begin):
     setup = begin(node("n1", "10.0.0.1", annotations={PEER: A}), node("n2", "10.0.0.2"))
     setup.node_controller.start()
     block_until(lambda: setup.agent.targets)
@@ -156,7 +148,7 @@ def test_the_agent_gets_the_names_of_the_peers_on_other_nodes(
     assert setup.agent.targets == ("outside:7000", "10.0.0.2")
 
 
-def test_a_ready_agent_is_published_and_its_plugin_installed(begin: Callable[..., Setup]) -> None:
+def test_a_ready_agent_is_published_and_its_plugin_installed(begin):
     setup = begin(node("n1", "10.0.0.1"))
     setup.agent.readiness = Readiness(ready=False, steps=("waiting",), known=1)
     setup.node_controller.start()
@@ -172,9 +164,7 @@ def test_a_ready_agent_is_published_and_its_plugin_installed(begin: Callable[...
     assert written.annotation(ADDRESS) == ",".join(ours.addresses)
 
 
-def test_a_new_node_has_no_pods_before_its_agent_knows_the_policies(
-    begin: Callable[..., Setup], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_new_node_has_no_pods_before_its_agent_knows_the_policies(begin, monkeypatch):
     for name in ("RETRY_S", "RETRY_S_MAX"):
         monkeypatch.setattr(informer, name, 0.01)
     setup = begin(node("n1", "10.0.0.1"), own=replace(OWN, is_new=True))
@@ -187,7 +177,7 @@ def test_a_new_node_has_no_pods_before_its_agent_knows_the_policies(
     assert setup.agent.cluster_policies
 
 
-def test_an_agent_works_without_the_api_server_and_is_published_later(begin: Callable[..., Setup]) -> None:
+def test_an_agent_works_without_the_api_server_and_is_published_later(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.cluster.is_down = True
     setup.node_controller.start()
@@ -197,7 +187,7 @@ def test_an_agent_works_without_the_api_server_and_is_published_later(begin: Cal
     block_until(lambda: setup.cluster.available == {"n1"} and setup.agent.targets)
 
 
-def test_the_peer_of_a_deleted_node_is_removed_after_some_time(begin: Callable[..., Setup]) -> None:
+def test_the_peer_of_a_deleted_node_is_removed_after_some_time(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members = {B: "cluster1/n2"}
     setup.agent.refuses_removal = True
@@ -209,9 +199,7 @@ def test_the_peer_of_a_deleted_node_is_removed_after_some_time(begin: Callable[.
     block_until(lambda: setup.agent.removed == [B])
 
 
-def test_a_reachable_peer_of_a_deleted_node_stays(
-    begin: Callable[..., Setup], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_reachable_peer_of_a_deleted_node_stays(begin, caplog):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members, setup.agent.reachable = {B: "cluster1/n2"}, {B}
     setup.node_controller.start()
@@ -224,9 +212,7 @@ def test_a_reachable_peer_of_a_deleted_node_stays(
     block_until(lambda: setup.agent.removed == [B])
 
 
-def test_a_node_that_is_created_again_at_once_is_not_removed(
-    begin: Callable[..., Setup], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_node_that_is_created_again_at_once_is_not_removed(begin, monkeypatch):
     monkeypatch.setattr(node_controller, "DELETED_S", 3600.0)
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members = {B: "cluster1/n2"}
@@ -244,7 +230,7 @@ def test_a_node_that_is_created_again_at_once_is_not_removed(
 
 
 @pytest.mark.parametrize("ready", [False, True])
-def test_an_agent_that_has_left_the_mesh_restarts(begin: Callable[..., Setup], *, ready: bool) -> None:
+def test_an_agent_that_has_left_the_mesh_restarts(begin, *, ready):
     setup = begin(node("n1", "10.0.0.1"))
     setup.agent.readiness = Readiness(
         ready=ready, steps=(), known=0, refusal=Problem(sentence="it is a copy", remedy="begin anew")
@@ -259,9 +245,7 @@ def test_an_agent_that_has_left_the_mesh_restarts(begin: Callable[..., Setup], *
     assert not setup.ready
 
 
-def test_a_peer_that_replaces_a_lost_founder_restarts(
-    begin: Callable[..., Setup], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_peer_that_replaces_a_lost_founder_restarts(begin, monkeypatch):
     monkeypatch.setattr("weavemesh.kube.founder_election.LOST_S", 0.05)
     record = FounderRecord(founder="p0", node="n0", cluster="cluster1", version="1")
     setup = begin(node("n1", "10.0.0.1"), founder_watch=FounderWatch(record, peer=A, node="n1", namespace="weavemesh"))
@@ -273,7 +257,7 @@ def test_a_peer_that_replaces_a_lost_founder_restarts(
     assert setup.cluster.record.founder == A
 
 
-def test_the_controller_waits_for_the_agent(begin: Callable[..., Setup]) -> None:
+def test_the_controller_waits_for_the_agent(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.is_running = False
     setup.node_controller.start()
@@ -283,13 +267,11 @@ def test_the_controller_waits_for_the_agent(begin: Callable[..., Setup]) -> None
     block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.2"))
 
 
-def test_a_bug_is_logged_and_the_thread_goes_on(
-    monkeypatch: pytest.MonkeyPatch, internal_errors: InternalErrors
-) -> None:
+def test_a_bug_is_logged_and_the_thread_goes_on(monkeypatch, internal_errors):
     monkeypatch.setattr(node_controller, "RETRY_S_MAX", 0.0)
     tries = list[int]()
 
-    def work() -> None:
+    def work():
         tries.append(len(tries))
         if len(tries) < 3:
             raise KeyError("a bug")

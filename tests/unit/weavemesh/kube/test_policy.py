@@ -24,7 +24,7 @@ CONNECTIONS = [
 
 
 @pytest.mark.parametrize("name", SHAPES)
-def test_a_common_policy_is_supported_and_decides_as_written(name: str) -> None:
+def test_a_common_policy_is_supported_and_decides_as_written(name):
     content = read_network_policy(msgspec.Raw(msgspec.json.encode(returned(name))))
     policies, problems = Source((msgspec.Raw(content),)).read(KUBERNETES)
     assert ([policy.name for policy in policies], problems) == ([f"shop/{name}"], ())

@@ -5,10 +5,10 @@ import pytest
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.base.errors import UserError
 from weavemesh.kube.cluster_api import SERVICES, endpoint_slices
-from weavemesh.kube.services import Backend, Port, backends_of, find_service
+from weavemesh.kube.services import Backend, backends_of, find_service
 
 
-def shop(*, version: str = "v1", **spec: object) -> FakeCluster:
+def shop(*, version="v1", **spec):
     cluster = FakeCluster()
     ports = [{"name": "sql", "port": 80}, {"name": "admin", "port": 81}]
     cluster.put_other(
@@ -28,26 +28,26 @@ def shop(*, version: str = "v1", **spec: object) -> FakeCluster:
     return cluster
 
 
-def backends(cluster: FakeCluster, text: str = "db", port: Port = ("tcp", 80)) -> list[Backend]:
+def backends(cluster, text="db", port=("tcp", 80)):
     service = find_service(cluster, text)
     return backends_of(cluster, service, port) if service else []
 
 
 @pytest.mark.parametrize("text", ["db", "shop/db", "svc/db", "db.shop", "db.shop.svc.cluster.local.", "10.96.0.9"])
-def test_each_name_leads_to_the_ready_pods(text: str) -> None:
+def test_each_name_leads_to_the_ready_pods(text):
     for version in ("v1", "v1beta1"):
         assert backends(shop(version=version), text) == [Backend("shop/db-1", "10.32.0.1", ("tcp", 5432))]
 
 
-def test_other_names_lead_nowhere() -> None:
+def test_other_names_lead_nowhere():
     assert not any(backends(shop(), text) for text in ("lab/db", "db.lab", "db-1", "db.shop.example.com"))
 
 
-def test_a_headless_service_translates_no_port() -> None:
+def test_a_headless_service_translates_no_port():
     assert backends(shop(clusterIP="None"))[0].port == ("tcp", 80)
 
 
-def test_a_short_name_is_in_the_namespace_of_the_client() -> None:
+def test_a_short_name_is_in_the_namespace_of_the_client():
     cluster = shop()
     cluster.others[SERVICES]["other"] = {"metadata": {"name": "db", "namespace": "lab"}}
     service = find_service(cluster, "db", namespace="lab")
@@ -56,7 +56,7 @@ def test_a_short_name_is_in_the_namespace_of_the_client() -> None:
         find_service(cluster, "db")
 
 
-def test_it_is_said_why_a_service_leads_nowhere() -> None:
+def test_it_is_said_why_a_service_leads_nowhere():
     with pytest.raises(UserError, match="does not forward udp/80; use tcp/80 or tcp/81"):
         backends(shop(), port=("udp", 80))
     with pytest.raises(UserError, match="no ready pod"):

@@ -10,7 +10,7 @@ from pathlib import Path
 _PROGRAM = "import sys; from weavemesh.kube import wireguard_pod; {}"
 
 
-def start(call: str, environment: dict[str, str]) -> "subprocess.Popen[str]":
+def start(call, environment):
     return subprocess.Popen(
         [sys.executable, "-c", _PROGRAM.format(call)],
         env={**os.environ, **environment},
@@ -20,7 +20,7 @@ def start(call: str, environment: dict[str, str]) -> "subprocess.Popen[str]":
     )
 
 
-def test_the_process_becomes_wireguard_go_without_the_secret(tmp_path: Path) -> None:
+def test_the_process_becomes_wireguard_go_without_the_secret(tmp_path):
     program = tmp_path / "wireguard-go"
     program.write_text('#!/bin/sh\necho "$0 $@"\nenv\n')
     program.chmod(0o755)
@@ -32,14 +32,14 @@ def test_the_process_becomes_wireguard_go_without_the_secret(tmp_path: Path) -> 
     assert "WEAVEMESH_SECRET" not in output
 
 
-def test_a_missing_program_is_an_error(tmp_path: Path) -> None:
+def test_a_missing_program_is_an_error(tmp_path):
     process = start("wireguard_pod.become_wireguard('wm0')", {"PATH": str(tmp_path)})
     _, errors = process.communicate()
     assert process.returncode != 0
     assert "wireguard-go is not in PATH" in errors
 
 
-def test_the_idle_process_waits_for_a_signal() -> None:
+def test_the_idle_process_waits_for_a_signal():
     process = start("wireguard_pod.become_idle()", {"WEAVEMESH_SECRET": "x"})
     wait_channel = Path(f"/proc/{process.pid}/wchan")  # the kernel function in which the process sleeps
     while "sigtimedwait" not in wait_channel.read_text():

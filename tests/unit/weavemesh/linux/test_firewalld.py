@@ -1,13 +1,9 @@
 """Failures of firewall-cmd."""
 
-from pathlib import Path
-
-import pytest
-
 from weavemesh.linux import firewalld
 
 
-def test_the_reason_of_a_refusal_is_logged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_reason_of_a_refusal_is_logged(tmp_path, monkeypatch):
     program, reasons = tmp_path / "firewall-cmd", []
     program.write_text("#!/bin/sh\necho Warning: old >&2; echo Error: ZONE_CONFLICT >&2; exit 18\n")
     program.chmod(0o700)

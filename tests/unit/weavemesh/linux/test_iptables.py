@@ -50,7 +50,7 @@ UFW_INPUT = """\
 """
 
 
-def applied(listing: str, lines: list[str]) -> str:
+def applied(listing, lines):
     """The listing after `iptables-restore` has applied these lines."""
     policy, *rules = listing.splitlines()
     chain = policy.split()[1]
@@ -65,7 +65,7 @@ def applied(listing: str, lines: list[str]) -> str:
 
 
 @pytest.mark.parametrize(("listing", "position"), [(DOCKER, 6), (UFW_THAT_REJECTS, 4), (RED_HAT, 1)])
-def test_our_rules_come_before_the_rule_that_drops_everything(listing: str, position: int) -> None:
+def test_our_rules_come_before_the_rule_that_drops_everything(listing, position):
     with_ours = applied(listing, changes(listing, MESH))
     rules = with_ours.splitlines()[1:]
     assert rules[position : position + 3] == [f"-A FORWARD {rule}" for rule in OURS]
@@ -73,7 +73,7 @@ def test_our_rules_come_before_the_rule_that_drops_everything(listing: str, posi
     assert applied(with_ours, changes(with_ours, ())) == listing
 
 
-def test_pods_may_ask_the_dns_server_of_a_host_that_drops_what_it_gets() -> None:
+def test_pods_may_ask_the_dns_server_of_a_host_that_drops_what_it_gets():
     with_ours = applied(UFW_INPUT, changes(UFW_INPUT, MESH))
     assert with_ours.splitlines()[3:5] == [
         f"-A INPUT -s 10.32.0.0/12 -d 169.254.1.1/32 -p {protocol} -m {protocol} --dport 53 "
@@ -84,7 +84,7 @@ def test_pods_may_ask_the_dns_server_of_a_host_that_drops_what_it_gets() -> None
     assert applied(with_ours, changes(with_ours, ())) == UFW_INPUT
 
 
-def test_our_rules_are_moved_before_a_new_drop_and_get_a_new_network() -> None:
+def test_our_rules_are_moved_before_a_new_drop_and_get_a_new_network():
     listing = applied(DOCKER, changes(DOCKER, MESH)).replace("DROP\n", "DROP\n-A FORWARD -j DROP\n", 1)
     rules = applied(listing, changes(listing, (ip_network("10.0.0.0/8"),))).splitlines()
     assert "-s 10.0.0.0/8 " in rules[1]
@@ -92,7 +92,7 @@ def test_our_rules_are_moved_before_a_new_drop_and_get_a_new_network() -> None:
     assert not any("10.32.0.0/12" in rule for rule in rules)
 
 
-def test_a_chain_that_does_not_drop_everything_gets_no_rules() -> None:
+def test_a_chain_that_does_not_drop_everything_gets_no_rules():
     assert changes(KUBE_PROXY, MESH) == []
     with_ours = applied(DOCKER, changes(DOCKER, MESH)).replace("-P FORWARD DROP", "-P FORWARD ACCEPT")
     assert applied(with_ours, changes(with_ours, MESH)) == DOCKER.replace("-P FORWARD DROP", "-P FORWARD ACCEPT")

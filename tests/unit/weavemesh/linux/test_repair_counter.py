@@ -3,7 +3,7 @@
 from weavemesh.linux.repair_counter import DISPUTED_PAUSE_S, REPAIRS_MAX, WINDOW_S, Repairs
 
 
-def test_more_than_five_repairs_in_a_minute_are_a_dispute() -> None:
+def test_more_than_five_repairs_in_a_minute_are_a_dispute():
     now = [0.0]
     repairs = Repairs(lambda: now[0])
     for _ in range(REPAIRS_MAX):

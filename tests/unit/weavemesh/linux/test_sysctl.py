@@ -8,7 +8,7 @@ from weavemesh.linux.sysctl import Settings
 
 
 @pytest.fixture
-def tree(tmp_path: Path) -> Path:
+def tree(tmp_path):
     """The /proc/sys of a host on which eth0 accepts router advertisements."""
     write(tmp_path, "net/ipv4/ip_forward", "0\n")
     write(tmp_path, "net/ipv6/conf/all/forwarding", "0\n")
@@ -27,13 +27,13 @@ def tree(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def write(root: Path, key: str, value: str) -> None:
+def write(root, key, value):
     path = root / key
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(value)
 
 
-def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(tree: Path) -> None:
+def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(tree):
     first, second = Settings(root=tree), Settings(root=tree)
     first.prepare_host()
     assert list(map(str, first.changed)) == [
@@ -45,14 +45,14 @@ def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(tree
     assert (second.changed, second.problems) == ([], [])
 
 
-def test_a_host_that_already_forwards_still_ignores_router_advertisements(tree: Path) -> None:
+def test_a_host_that_already_forwards_still_ignores_router_advertisements(tree):
     write(tree, "net/ipv6/conf/all/forwarding", "1\n")
     settings = Settings(root=tree)
     settings.prepare_host()
     assert settings.read("net/ipv6/conf/eth0/accept_ra") == "1"
 
 
-def test_ipv6_is_not_forwarded_if_this_loses_router_advertisements(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ipv6_is_not_forwarded_if_this_loses_router_advertisements(tree, monkeypatch):
     deny(monkeypatch, "accept_ra")
     settings = Settings(root=tree)
     settings.prepare_host()
@@ -62,7 +62,7 @@ def test_ipv6_is_not_forwarded_if_this_loses_router_advertisements(tree: Path, m
     assert "sysctl -w net.ipv6.conf.eth0.accept_ra=2" in problem.remedy
 
 
-def test_correct_settings_need_no_write_permission(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_correct_settings_need_no_write_permission(tree, monkeypatch):
     write(tree, "net/ipv4/ip_forward", "1\n")
     write(tree, "net/ipv6/conf/all/forwarding", "1\n")
     deny(monkeypatch, "")
@@ -76,7 +76,7 @@ def test_correct_settings_need_no_write_permission(tree: Path, monkeypatch: pyte
     ("everywhere", "own", "after"),
     [("0", "0", "0"), ("1", "0", "2"), ("0", "1", "2"), ("1", "2", "2"), ("2", "1", "1")],
 )
-def test_the_reverse_path_filter_is_never_strict(tree: Path, everywhere: str, own: str, after: str) -> None:
+def test_the_reverse_path_filter_is_never_strict(tree, everywhere, own, after):
     write(tree, "net/ipv4/conf/all/rp_filter", everywhere)
     write(tree, "net/ipv4/conf/wm0/rp_filter", own)
     settings = Settings(root=tree)
@@ -84,7 +84,7 @@ def test_the_reverse_path_filter_is_never_strict(tree: Path, everywhere: str, ow
     assert settings.read("net/ipv4/conf/wm0/rp_filter") == after
 
 
-def test_ipv6_and_forwarding_are_enabled_on_the_tunnel_device(tree: Path) -> None:
+def test_ipv6_and_forwarding_are_enabled_on_the_tunnel_device(tree):
     write(tree, "net/ipv4/ip_forward", "1\n")
     write(tree, "net/ipv6/conf/wm0/disable_ipv6", "1\n")
     write(tree, "net/ipv4/conf/wm0/forwarding", "0\n")
@@ -97,7 +97,7 @@ def test_ipv6_and_forwarding_are_enabled_on_the_tunnel_device(tree: Path) -> Non
     ]
 
 
-def test_settings_that_do_not_exist_are_no_failure(tmp_path: Path) -> None:
+def test_settings_that_do_not_exist_are_no_failure(tmp_path):
     write(tmp_path, "net/ipv4/ip_forward", "1")
     settings = Settings(root=tmp_path)
     settings.prepare_host()
@@ -106,11 +106,11 @@ def test_settings_that_do_not_exist_are_no_failure(tmp_path: Path) -> None:
     assert (settings.changed, settings.problems) == ([], [])
 
 
-def deny(monkeypatch: pytest.MonkeyPatch, part: str) -> None:
+def deny(monkeypatch, part):
     """Make writing to paths that contain `part` fail, as on a read-only /proc/sys (root may write to any file)."""
     original = Path.write_text
 
-    def write_text(self: Path, data: str, encoding: str | None = None) -> int:
+    def write_text(self, data, encoding=None):
         if part in str(self):
             raise OSError(30, "Read-only file system")
         return original(self, data, encoding=encoding)

@@ -8,7 +8,7 @@ from weavemesh.metrics.families import families
 from weavemesh.metrics.prometheus import exposition
 
 
-def test_every_metric_is_read_back() -> None:
+def test_every_metric_is_read_back():
     report = ailing_report()
     read = {
         (sample.name, tuple(sorted(sample.labels.items()))): sample.value
@@ -21,13 +21,13 @@ def test_every_metric_is_read_back() -> None:
             assert read[name, tuple(sorted(sample.labels.items()))] == sample.value
 
 
-def test_process_metrics_are_included() -> None:
+def test_process_metrics_are_included():
     text = exposition(ailing_report()).decode()
     assert "\nprocess_resident_memory_bytes " in text
     assert "\nprocess_open_fds " in text
 
 
-def test_nickname_of_a_peer_cannot_add_a_metric() -> None:
+def test_nickname_of_a_peer_cannot_add_a_metric():
     report = ailing_report()
     nasty = msgspec.structs.replace(report.peers[1], nickname='x"} 1\nweavemesh_ok 1\n# \\')
     text = exposition(msgspec.structs.replace(report, peers=(report.peers[0], nasty))).decode()

@@ -4,7 +4,6 @@ import asyncio
 import socket
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable
 from unittest.mock import Mock
 
 import pytest
@@ -14,7 +13,6 @@ from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.api import http_server
 from weavemesh.api.http_server import CONNECTIONS_MAX, HEAD_BYTES_MAX
 from weavemesh.base.errors import UserError
-from weavemesh.base.supervision import InternalErrors
 from weavemesh.config.options import Options
 from weavemesh.metrics import codes, service
 from weavemesh.status.service import StatusService
@@ -22,7 +20,7 @@ from weavemesh.status.service import StatusService
 GET = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def free_port() -> int:
+def free_port():
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return int(probe.getsockname()[1])
@@ -31,7 +29,7 @@ def free_port() -> int:
 class Asked:
     """An agent that counts the requests for its status."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.times = 0
         self.make_report = ailing_report
 
@@ -44,10 +42,10 @@ def service_at(address, agent=None):
     return service.MetricsService(host_with({StatusService: agent}, options=Options(metrics_addr=address)))
 
 
-def served(scenario: Callable[[int, Asked], Awaitable[None]]) -> None:
+def served(scenario):
     """Run the scenario with the port of a running server."""
 
-    async def run() -> None:
+    async def run():
         agent, port = Asked(), free_port()
         metrics = service_at(f"127.0.0.1:{port}", agent)
         await metrics.open()
@@ -62,7 +60,7 @@ def served(scenario: Callable[[int, Asked], Awaitable[None]]) -> None:
     asyncio.run(run())
 
 
-async def ask(port: int, raw: bytes) -> bytes:
+async def ask(port, raw):
     """The whole answer; empty if there is none."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
@@ -75,8 +73,8 @@ async def ask(port: int, raw: bytes) -> bytes:
         writer.close()
 
 
-def test_metrics_are_served_in_the_format_of_prometheus() -> None:
-    async def scenario(port: int, _: Asked) -> None:
+def test_metrics_are_served_in_the_format_of_prometheus():
+    async def scenario(port, _):
         head, _blank, body = (await ask(port, GET)).partition(b"\r\n\r\n")
         assert head.startswith(b"HTTP/1.1 200 ")
         assert b"Content-Type: text/plain; version=" in head
@@ -96,16 +94,16 @@ def test_metrics_are_served_in_the_format_of_prometheus() -> None:
         (b"GET /metrics HTTP/1.1\r\nHost: x\r\nX: " + b"x" * (HEAD_BYTES_MAX + 1), b"431"),
     ],
 )
-def test_other_requests_are_refused_without_asking_the_agent(raw: bytes, code: bytes) -> None:
-    async def scenario(port: int, agent: Asked) -> None:
+def test_other_requests_are_refused_without_asking_the_agent(raw, code):
+    async def scenario(port, agent):
         assert (await ask(port, raw)).split(b" ")[1] == code
         assert agent.times == 0
 
     served(scenario)
 
 
-def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors: InternalErrors) -> None:
-    async def scenario(port: int, agent: Asked) -> None:
+def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors):
+    async def scenario(port, agent):
         healthy, agent.make_report = agent.make_report, Mock(side_effect=KeyError)
         assert b" 500 " in await ask(port, GET)
         assert internal_errors.count == 1
@@ -115,10 +113,10 @@ def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors: InternalErr
     served(scenario)
 
 
-def test_flood_of_requests_asks_the_agent_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flood_of_requests_asks_the_agent_once(monkeypatch):
     monkeypatch.setattr(service, "FRESH_S", 3600.0)
 
-    async def scenario(port: int, agent: Asked) -> None:
+    async def scenario(port, agent):
         for _ in range(5):
             answers = await asyncio.gather(*(ask(port, GET) for _ in range(CONNECTIONS_MAX)))
             assert all(answer.startswith(b"HTTP/1.1 200 ") for answer in answers)
@@ -127,10 +125,10 @@ def test_flood_of_requests_asks_the_agent_once(monkeypatch: pytest.MonkeyPatch) 
     served(scenario)
 
 
-def test_silent_clients_do_not_keep_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_clients_do_not_keep_others_out(monkeypatch):
     monkeypatch.setattr(http_server, "RECEIVE_S", 2.0)
 
-    async def scenario(port: int, _: Asked) -> None:
+    async def scenario(port, _):
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CONNECTIONS_MAX * 2)]
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 200 ")
         for reader, writer in silent:
@@ -141,8 +139,8 @@ def test_silent_clients_do_not_keep_others_out(monkeypatch: pytest.MonkeyPatch) 
     served(scenario)
 
 
-def test_clients_that_do_not_read_do_not_keep_others_out() -> None:
-    async def scenario(port: int, _: Asked) -> None:
+def test_clients_that_do_not_read_do_not_keep_others_out():
+    async def scenario(port, _):
         loop = asyncio.get_running_loop()
         stuck = [socket.socket() for _ in range(CONNECTIONS_MAX)]
         for one in stuck:
@@ -158,10 +156,10 @@ def test_clients_that_do_not_read_do_not_keep_others_out() -> None:
     served(scenario)
 
 
-def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_does_not_read_is_disconnected(monkeypatch):
     monkeypatch.setattr(http_server, "SEND_S", 0.2)
 
-    async def scenario(port: int, agent: Asked) -> None:
+    async def scenario(port, agent):
         stuck = socket.socket()
         stuck.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         stuck.connect(("127.0.0.1", port))
@@ -174,8 +172,8 @@ def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.MonkeyPat
     served(scenario)
 
 
-def test_client_can_disconnect_at_any_time() -> None:
-    async def scenario(port: int, _: Asked) -> None:
+def test_client_can_disconnect_at_any_time():
+    async def scenario(port, _):
         for part in (b"", b"GET /met", GET):
             _reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(part)
@@ -185,7 +183,7 @@ def test_client_can_disconnect_at_any_time() -> None:
     served(scenario)
 
 
-def test_taken_metrics_port_is_reported() -> None:
+def test_taken_metrics_port_is_reported():
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
@@ -195,12 +193,12 @@ def test_taken_metrics_port_is_reported() -> None:
     assert caught.value.problem.code == codes.METRICS_PORT_TAKEN.name
 
 
-def test_metrics_address_of_another_host_is_refused() -> None:
+def test_metrics_address_of_another_host_is_refused():
     with pytest.raises(UserError, match="Cannot assign requested address"):
         asyncio.run(service_at("192.0.2.1:6782").open())
 
 
-def test_without_an_address_nothing_runs_and_nothing_is_loaded() -> None:
+def test_without_an_address_nothing_runs_and_nothing_is_loaded():
     idle = service_at(None)
     for step in (idle.open, idle.run, idle.close):
         asyncio.run(step())
@@ -209,7 +207,7 @@ def test_without_an_address_nothing_runs_and_nothing_is_loaded() -> None:
     assert not {"prometheus_client", "h11", "weavemesh.metrics.families"} & set(loaded)
 
 
-def test_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_library_is_reported(monkeypatch):
     monkeypatch.delitem(sys.modules, "weavemesh.metrics.prometheus", raising=False)
     monkeypatch.delattr("weavemesh.metrics.prometheus", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)

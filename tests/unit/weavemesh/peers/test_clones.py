@@ -5,16 +5,15 @@ from msgspec.structs import replace
 from gossip import CloneView, PeerName
 from tests.unit.weavemesh.sample_views import summary
 from weavemesh.peers.clones import SHOWN_S, Clones, is_copy, problem_of_copy, problem_of_original
-from weavemesh.peers.summary import Summary
 
 PEER = PeerName("aaaaaaaaaaaaaaaa")
 
 
-def run(started_at: float, nickname: str = "host") -> Summary:
+def run(started_at, nickname="host"):
     return replace(summary(endpoints=(f"192.0.2.{started_at:g}:6783",)), started_at=started_at, nickname=nickname)
 
 
-def test_peer_with_an_old_start_time_again_is_two_machines() -> None:
+def test_peer_with_an_old_start_time_again_is_two_machines():
     clones = Clones()
     for now, published in enumerate((run(1, "original"), run(2, "copy"))):
         clones.update(PEER, published, now)
@@ -28,8 +27,8 @@ def test_peer_with_an_old_start_time_again_is_two_machines() -> None:
     assert clones.problem(PEER, 4 + SHOWN_S) is None, "the copy is gone"
 
 
-def test_machine_that_was_started_later_is_the_copy() -> None:
-    def clone(published: Summary | None = None, epoch: int | None = None) -> CloneView:
+def test_machine_that_was_started_later_is_the_copy():
+    def clone(published=None, epoch=None):
         summary = published.encode() if published else None
         return CloneView(times=2, last_at=0.0, summary=summary, address="192.0.2.7:1", epoch=epoch)
 
@@ -41,7 +40,7 @@ def test_machine_that_was_started_later_is_the_copy() -> None:
     assert not is_copy(clone(), started_at=1, epoch=1)
 
 
-def test_other_machine_is_named_if_it_is_known() -> None:
+def test_other_machine_is_named_if_it_is_known():
     unknown = CloneView(times=2, last_at=7.0, summary=None, address=None)
     assert problem_of_original(unknown, 10.0).sentence == "another machine uses this peer's identity, last seen 3 s ago"
     known = CloneView(times=2, last_at=7.0, summary=run(1).encode(), address=None)

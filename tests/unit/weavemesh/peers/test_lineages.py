@@ -17,19 +17,19 @@ FIRST, ANNE, MALLORY = (PeerName(letter * 16) for letter in "fam")
 HONEST: dict[PeerName, Lineage] = {FIRST: (), ANNE: (FIRST,), MALLORY: (FIRST,)}
 
 
-def hosts(count: int, *donors: str) -> dict[PeerName, Lineage]:
+def hosts(count, *donors):
     return {
         PeerName(b32encode(number.to_bytes(10, "big")).decode().lower()[::-1]): donors for number in range(1, count + 1)
     }
 
 
-def lineages_of(donors: dict[PeerName, Lineage], *answered: PeerName) -> Lineages:
+def lineages_of(donors, *answered):
     lineages = Lineages(answered)
     lineages.set_donors(donors, own=FIRST)
     return lineages
 
 
-def test_invented_hosts_give_their_places_to_a_later_honest_one() -> None:
+def test_invented_hosts_give_their_places_to_a_later_honest_one():
     ghosts = hosts(3000, FIRST, MALLORY)
     lineages = lineages_of({FIRST: (), MALLORY: (FIRST,), **ghosts}, MALLORY)
     lineages.set_donors(HONEST | ghosts, own=FIRST)
@@ -39,7 +39,7 @@ def test_invented_hosts_give_their_places_to_a_later_honest_one() -> None:
     assert {lineages.of(ghost) for ghost in ghosts if ghost not in lineages.placed} == {(UNPROVEN, NO_ADDRESSES)}
 
 
-def test_all_hosts_of_a_larger_mesh_get_places_as_their_tunnels_answer() -> None:
+def test_all_hosts_of_a_larger_mesh_get_places_as_their_tunnels_answer():
     donors = HONEST | hosts(2500, FIRST)
     lineages = lineages_of(donors)
     for _ in range(2):
@@ -49,13 +49,13 @@ def test_all_hosts_of_a_larger_mesh_get_places_as_their_tunnels_answer() -> None
     assert lineages_of(donors, *lineages.answered).placed.keys() == donors.keys(), "and keep them after a restart"
 
 
-def test_owners_from_before_an_upgrade_need_no_place() -> None:
+def test_owners_from_before_an_upgrade_need_no_place():
     donors = HONEST | hosts(2000)
     assert lineages_of(donors).placed.keys() == donors.keys()
 
 
-def test_member_is_named_once_and_only_for_a_while() -> None:
-    async def scenario() -> None:
+def test_member_is_named_once_and_only_for_a_while():
+    async def scenario():
         (ghost,) = hosts(1)
         excess = Excess(lineages_of(HONEST | {ghost: (FIRST, MALLORY)}), {MALLORY: "mallory"}.get, review=lambda: None)
         excess.note((UNPROVEN, FIRST, MALLORY, ghost), "names")
@@ -68,7 +68,7 @@ def test_member_is_named_once_and_only_for_a_while() -> None:
     simloop.run(0, scenario())
 
 
-def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user() -> None:
+def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user():
     passes, ghost = PassBudget(), (UNPROVEN, FIRST, MALLORY)
     passes._time.spend(ghost, 0.0, count=1.1 * BURST_S)
     assert passes.request(ghost, 0.0) and passes.due_at > 1
@@ -80,7 +80,7 @@ def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user() -> None:
     ("cause", "proven", "waits"),
     [((FIRST, ANNE), 300, False), ((FIRST, ANNE), 3, True), ((UNPROVEN, FIRST, MALLORY), 300, True)],
 )
-def test_budget_for_passes_grows_only_with_and_for_proven_hosts(monkeypatch, cause, proven, waits) -> None:
+def test_budget_for_passes_grows_only_with_and_for_proven_hosts(monkeypatch, cause, proven, waits):
     """Five passes a second for two minutes, as while 300 hosts restart one after the other. Each takes 8 ms."""
     monkeypatch.setattr("weavemesh.peers.pass_budget.time", SimpleNamespace(thread_time=count(step=0.008).__next__))
     passes, delays = PassBudget(), []

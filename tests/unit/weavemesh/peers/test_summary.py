@@ -20,14 +20,14 @@ SUMMARY = Summary(
 )
 
 
-def test_summary_is_read_back() -> None:
+def test_summary_is_read_back():
     assert Summary.decode(SUMMARY.encode()) == SUMMARY
     assert [endpoint.text() for endpoint in SUMMARY.own_endpoints()] == list(SUMMARY.endpoints)
     assert [endpoint.text() for endpoint in SUMMARY.advertised_endpoints()] == list(SUMMARY.advertised)
     assert len(SUMMARY.encode()) < 400
 
 
-def test_fields_of_a_later_release_are_ignored() -> None:
+def test_fields_of_a_later_release_are_ignored():
     fields = msgspec.msgpack.decode(SUMMARY.encode()) | {"colour": {"of": ["the", "future"]}}
     assert Summary.decode(msgspec.msgpack.encode(fields)) == SUMMARY
 
@@ -55,7 +55,7 @@ def test_fields_of_a_later_release_are_ignored() -> None:
         ("place", "here; run `reboot`"),
     ],
 )
-def test_value_out_of_its_limits_is_refused(field: str, value: object) -> None:
+def test_value_out_of_its_limits_is_refused(field, value):
     fields = msgspec.msgpack.decode(SUMMARY.encode()) | {field: value}
     with pytest.raises(SummaryInvalid):
         Summary.decode(msgspec.msgpack.encode(fields))
@@ -64,6 +64,6 @@ def test_value_out_of_its_limits_is_refused(field: str, value: object) -> None:
 @pytest.mark.parametrize(
     "garbage", [b"", b"\xff", b"\x80", b"\x93\x01\x02\x03", bytes(SUMMARY_BYTES_MAX + 1), b"\x91" * 5000]
 )
-def test_garbage_is_refused(garbage: bytes) -> None:
+def test_garbage_is_refused(garbage):
     with pytest.raises(SummaryInvalid):
         Summary.decode(garbage)

@@ -2,9 +2,6 @@
 
 import asyncio
 from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path
-
-import pytest
 
 import gossip
 from gossip import PeerName
@@ -18,8 +15,8 @@ from weavemesh.peers.table import PeerTable
 EVERYTHING = (IPv4Network("0.0.0.0/0"),)
 
 
-def test_entry_of_a_peer_follows_its_changes(tmp_path: Path) -> None:
-    async def scenario() -> None:
+def test_entry_of_a_peer_follows_its_changes(tmp_path):
+    async def scenario():
         network = MemoryNetwork()
         ours, theirs = LinkedPeer(network, "192.0.2.1"), LinkedPeer(network, "192.0.2.2")
         name = theirs.identity.name
@@ -71,10 +68,10 @@ def test_entry_of_a_peer_follows_its_changes(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_peer_without_blocks_loses_its_entry_when_room_becomes_short(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_without_blocks_loses_its_entry_when_room_becomes_short(monkeypatch):
     monkeypatch.setattr(table_module, "UNPROVEN_MAX", 2)
 
-    async def scenario() -> None:
+    async def scenario():
         network = MemoryNetwork()
         ours, former, later = (LinkedPeer(network, f"192.0.2.{number}") for number in (1, 2, 3))
         async with running(ours, former, later):
@@ -90,8 +87,8 @@ def test_peer_without_blocks_loses_its_entry_when_room_becomes_short(monkeypatch
     asyncio.run(scenario())
 
 
-def test_this_host_and_peers_with_invalid_summaries_are_not_in_the_table() -> None:
-    async def scenario() -> None:
+def test_this_host_and_peers_with_invalid_summaries_are_not_in_the_table():
+    async def scenario():
         network = MemoryNetwork()
         ours, theirs = LinkedPeer(network, "192.0.2.1"), LinkedPeer(network, "192.0.2.2")
         ours.driver.feed(said(ours, address="10.32.0.1"))
@@ -105,8 +102,8 @@ def test_this_host_and_peers_with_invalid_summaries_are_not_in_the_table() -> No
     asyncio.run(scenario())
 
 
-def test_watchers_are_called_once_for_a_burst_and_at_once_for_each_peer() -> None:
-    async def scenario() -> None:
+def test_watchers_are_called_once_for_a_burst_and_at_once_for_each_peer():
+    async def scenario():
         ours = LinkedPeer(MemoryNetwork(), "192.0.2.1")
         table = PeerTable(ours.mesh, ours.identity, SECRETS)
         bursts, peers = asyncio.Queue[None](), list[str]()

@@ -1,5 +1,4 @@
 import asyncio
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
 import pytest
@@ -13,16 +12,16 @@ from weavemesh.pods.addresses import InvalidAddress, PodAddresses
 ULA = IPv6Network("fd00::/96")
 
 
-def run(scenario: Callable[[PodAddresses], Awaitable[None]]) -> None:
-    async def main() -> None:
+def run(scenario):
+    async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
             await scenario(PodAddresses(pool, SampleDirectory(), SamplePolicies()))
 
     asyncio.run(main())
 
 
-def test_pod_gets_an_ipv6_address_if_the_mesh_has_a_prefix() -> None:
-    async def scenario(addresses: PodAddresses) -> None:
+def test_pod_gets_an_ipv6_address_if_the_mesh_has_a_prefix():
+    async def scenario(addresses):
         address = await addresses.allocate("net/pod/eth0", (), deadline_s=5)
         await addresses.durable()
         assert address.ipv6 == IPv6Address(int(IPv6Address("fd00::")) | int(address.ipv4))
@@ -45,8 +44,8 @@ def test_only_a_pod_ends_the_wait_for_pods():
     run(scenario)
 
 
-def test_requested_address_may_be_ipv4_or_ipv6_or_both() -> None:
-    async def scenario(addresses: PodAddresses) -> None:
+def test_requested_address_may_be_ipv4_or_ipv6_or_both():
+    async def scenario(addresses):
         seven = IPv4Address("10.32.0.7")
         twin = IPv6Address("fd00::a20:7")
         for wanted in ((seven,), (twin,), (twin, seven)):
@@ -64,8 +63,8 @@ def test_requested_address_may_be_ipv4_or_ipv6_or_both() -> None:
         ((IPv4Address("10.32.0.7"), IPv6Address("fd00::a20:8")), "do not belong together"),
     ],
 )
-def test_impossible_address_is_refused(wanted: tuple[IPv4Address, ...], sentence: str) -> None:
-    async def scenario(addresses: PodAddresses) -> None:
+def test_impossible_address_is_refused(wanted, sentence):
+    async def scenario(addresses):
         with pytest.raises(InvalidAddress, match=sentence):
             await addresses.allocate("a", wanted, deadline_s=5)
         assert addresses.idents() == ()
@@ -73,8 +72,8 @@ def test_impossible_address_is_refused(wanted: tuple[IPv4Address, ...], sentence
     run(scenario)
 
 
-def test_ranges_and_prefix_lengths_of_the_mesh() -> None:
-    async def scenario(addresses: PodAddresses) -> None:
+def test_ranges_and_prefix_lengths_of_the_mesh():
+    async def scenario(addresses):
         assert addresses.mesh() == (UNIVERSE, IPv6Network("fd00::a20:0/120"))
         assert addresses.subnet_prefixlen(IPv4Address("10.32.0.9")) == 24
         assert addresses.subnet_prefixlen(IPv6Address("fd00::a20:9")) == 120
@@ -83,8 +82,8 @@ def test_ranges_and_prefix_lengths_of_the_mesh() -> None:
     run(scenario)
 
 
-def test_addresses_are_unavailable_until_the_host_has_one() -> None:
-    async def scenario(addresses: PodAddresses) -> None:
+def test_addresses_are_unavailable_until_the_host_has_one():
+    async def scenario(addresses):
         assert addresses.host() is None
         assert "no address in the mesh yet" in (addresses.unavailable_reason() or "")
         host = await addresses.allocate(HOST_IDENT, (), deadline_s=5)
@@ -95,8 +94,8 @@ def test_addresses_are_unavailable_until_the_host_has_one() -> None:
     run(scenario)
 
 
-def test_addresses_are_unavailable_when_the_pool_is_empty() -> None:
-    async def main() -> None:
+def test_addresses_are_unavailable_when_the_pool_is_empty():
+    async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
             addresses = PodAddresses(pool, SampleDirectory(), SamplePolicies())
             await addresses.allocate(HOST_IDENT, (), deadline_s=5)

@@ -19,6 +19,6 @@ from weavemesh.pods.delegated_links import fits
         ("10.40.0.2", "10.32.0.1", "6.1.0", False),
     ],
 )
-def test_pod_and_gateway_need_unicast_addresses(address: str, gateway: str, kernel: str, *, expected: bool) -> None:
+def test_pod_and_gateway_need_unicast_addresses(address, gateway, kernel, *, expected):
     subnet = ip_network("10.40.0.0/24")
     assert fits(subnet, address=ip_address(address), gateway=ip_address(gateway), kernel=kernel) is expected

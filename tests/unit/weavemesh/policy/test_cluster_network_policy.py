@@ -1,7 +1,5 @@
 """What ClusterNetworkPolicies mean, as their API defines them."""
 
-from typing import Any
-
 import pytest
 
 from weavemesh.policy.fields import PolicyInvalid
@@ -13,19 +11,19 @@ TEAM = Selector((Requirement("team", "Exists"),))
 HAS_TEAM = {"matchExpressions": [{"key": "team", "operator": "Exists"}]}
 
 
-def policy(*, is_local: bool = False, **spec: Any) -> Policy:
+def policy(*, is_local=False, **spec):
     spec = {"tier": "Admin", "priority": 10, "subject": {"namespaces": {}}, **spec}
     document = {"kind": "ClusterNetworkPolicy", "metadata": {"name": "org"}, "spec": spec}
     (found,) = read(document, is_local=is_local)
     return found
 
 
-def test_tier_priority_and_subject() -> None:
+def test_tier_priority_and_subject():
     found = policy(tier="Baseline", priority=7, subject={"pods": {"namespaceSelector": HAS_TEAM, "podSelector": {}}})
     assert found == Policy("org", Pods(namespaces=TEAM), tier="baseline", priority=7)
 
 
-def test_rules_keep_their_order_action_and_name() -> None:
+def test_rules_keep_their_order_action_and_name():
     found = policy(
         ingress=[
             {"action": "Pass", "name": "teams", "from": [{"namespaces": HAS_TEAM}]},
@@ -39,7 +37,7 @@ def test_rules_keep_their_order_action_and_name() -> None:
     assert found.egress is None
 
 
-def test_egress_rules_can_have_networks_and_all_kinds_of_ports() -> None:
+def test_egress_rules_can_have_networks_and_all_kinds_of_ports():
     protocols = [
         {"tcp": {"destinationPort": {"number": 443}}},
         {"udp": {"destinationPort": {"range": {"start": 1, "end": 9}}}},
@@ -56,18 +54,18 @@ def test_egress_rules_can_have_networks_and_all_kinds_of_ports() -> None:
     ("action", "closed"), [("Accept", Rule(peers=())), ("Deny", Rule("deny")), ("Pass", Rule("deny"))]
 )
 @pytest.mark.parametrize("peer", [{"nodes": {}}, {"domainNames": ["example.com"]}, {}])
-def test_a_rule_with_an_unknown_kind_of_peer_fails_closed(action: str, closed: Rule, peer: dict[str, Any]) -> None:
+def test_a_rule_with_an_unknown_kind_of_peer_fails_closed(action, closed, peer):
     rule = {"action": action, "to": [{"namespaces": {}}, peer]}
     assert policy(egress=[rule]).egress == (closed,)
     with pytest.raises(PolicyInvalid):
         policy(is_local=True, egress=[rule])
 
 
-def test_without_kubernetes_it_is_about_all_containers() -> None:
+def test_without_kubernetes_it_is_about_all_containers():
     found = policy(is_local=True, ingress=[{"action": "Deny", "from": [{"namespaces": {}}]}])
     assert (found.subject, found.ingress) == (Pods(namespace=""), (Rule("deny", (Pods(namespace=""),)),))
 
 
-def test_without_kubernetes_no_namespace_can_be_selected() -> None:
+def test_without_kubernetes_no_namespace_can_be_selected():
     with pytest.raises(PolicyInvalid, match="remove `namespace` and all namespace selectors"):
         policy(is_local=True, ingress=[{"action": "Deny", "from": [{"namespaces": HAS_TEAM}]}])

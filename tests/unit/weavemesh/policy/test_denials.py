@@ -1,7 +1,6 @@
 """What `weavemesh policy watch` gets to know of denied packets."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address, ip_address
 from types import SimpleNamespace
 
@@ -29,7 +28,7 @@ class TwoPods(SampleEnds):
         return End(address, next((pod for pod in (WEB, DB) if pod.address == address), None))
 
 
-def packet(source: str, source_port: int, destination: str, port: int, *, prefix: str = "in") -> LoggedPacket:
+def packet(source, source_port, destination, port, *, prefix="in"):
     tcp = dpkt.tcp.TCP(sport=source_port, dport=port)
     addresses = {"src": ip_address(source).packed, "dst": ip_address(destination).packed}
     return LoggedPacket(prefix, bytes(dpkt.ip.IP(**addresses, p=6, data=tcp))[:128])
@@ -38,16 +37,16 @@ def packet(source: str, source_port: int, destination: str, port: int, *, prefix
 SYN = packet("10.32.0.2", 40000, "10.32.0.3", 5432)
 
 
-def run(scenario: Callable[[Denials], Awaitable[None]]) -> None:
-    async def main() -> None:
+def run(scenario):
+    async def main():
         sources = SimpleNamespace(policies=Policies((HTTP_ONLY,)))
         await scenario(Denials(sources, TwoPods(), is_enforced=True, set_noisy=lambda _: None))
 
     asyncio.run(main())
 
 
-def test_a_denial_names_both_ends_and_the_policy() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_a_denial_names_both_ends_and_the_policy():
+    async def scenario(seen):
         seen.add(SYN)
         (denial,) = (await seen.recent(known=0, wait_s=0)).denials
         assert denial.client == DeniedEnd(address="10.32.0.2", name="shop/web")
@@ -60,8 +59,8 @@ def test_a_denial_names_both_ends_and_the_policy() -> None:
     run(scenario)
 
 
-def test_a_reply_belongs_to_the_connection_of_its_client() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_a_reply_belongs_to_the_connection_of_its_client():
+    async def scenario(seen):
         seen.add(SYN)
         seen.add(packet("10.32.0.3", 5432, "10.32.0.2", 40000, prefix="in-reply"))
         (denial,) = (await seen.recent(known=0, wait_s=0)).denials
@@ -70,8 +69,8 @@ def test_a_reply_belongs_to_the_connection_of_its_client() -> None:
     run(scenario)
 
 
-def test_a_change_of_the_policies_is_said() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_a_change_of_the_policies_is_said():
+    async def scenario(seen):
         seen.add(packet("10.32.0.2", 40000, "10.32.0.3", 80))
         (denial,) = (await seen.recent(known=0, wait_s=0)).denials
         assert denial.policies == ()
@@ -80,8 +79,8 @@ def test_a_change_of_the_policies_is_said() -> None:
     run(scenario)
 
 
-def test_a_client_gets_only_what_is_new() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_a_client_gets_only_what_is_new():
+    async def scenario(seen):
         for port in (1, 2, 3, 1):
             seen.add(packet("10.32.0.2", 40000, "10.32.0.3", port))
         first = await seen.recent(known=0, wait_s=0)
@@ -96,16 +95,16 @@ def test_a_client_gets_only_what_is_new() -> None:
     run(scenario)
 
 
-def test_a_client_follows_an_agent_that_was_restarted() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_a_client_follows_an_agent_that_was_restarted():
+    async def scenario(seen):
         seen.add(SYN)
         assert len((await seen.recent(known=1000, wait_s=0)).denials) == 1
 
     run(scenario)
 
 
-def test_a_port_scan_does_not_fill_the_memory() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_a_port_scan_does_not_fill_the_memory():
+    async def scenario(seen):
         for port in range(denials.KEPT_MAX + 10):
             seen.add(packet("10.32.0.2", 40000, "10.32.0.3", port))
         kept = (await seen.recent(known=0, wait_s=0)).denials
@@ -114,8 +113,8 @@ def test_a_port_scan_does_not_fill_the_memory() -> None:
     run(scenario)
 
 
-def test_invented_hosts_do_not_displace_the_connections_of_others() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_invented_hosts_do_not_displace_the_connections_of_others():
+    async def scenario(seen):
         seen.add(SYN)
         for number in range(3 * denials.KEPT_MAX):
             seen.add(packet(f"10.40.{number % 250}.1", 40000, "10.32.0.3", number))
@@ -126,8 +125,8 @@ def test_invented_hosts_do_not_displace_the_connections_of_others() -> None:
     run(scenario)
 
 
-def test_among_equal_senders_the_oldest_connection_is_forgotten() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_among_equal_senders_the_oldest_connection_is_forgotten():
+    async def scenario(seen):
         for number in range(denials.KEPT_MAX + 10):
             seen.add(packet(f"{10 + number // 200}.{number % 200}.0.1", 40000, "10.32.0.3", number))
         kept = (await seen.recent(known=0, wait_s=0)).denials
@@ -136,8 +135,8 @@ def test_among_equal_senders_the_oldest_connection_is_forgotten() -> None:
     run(scenario)
 
 
-def test_packets_of_other_rules_are_ignored() -> None:
-    async def scenario(seen: Denials) -> None:
+def test_packets_of_other_rules_are_ignored():
+    async def scenario(seen):
         for prefix, content in (("ulogd", SYN.content), ("in", b""), ("in", b"no packet at all, but long enough")):
             seen.add(LoggedPacket(prefix, content))
         assert (await seen.recent(known=0, wait_s=0)).denials == ()

@@ -2,24 +2,16 @@
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
-from ipaddress import IPv4Address
-from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
 
-from gossip import PeerName
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from weavemesh.base.errors import UserError
-from weavemesh.base.types import IPNetwork
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory import document
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry, usable_labels
-from weavemesh.directory.service import Directory
 from weavemesh.linux.codes import NFTABLES_FAILED, PACKET_LOG_FAILED
 from weavemesh.linux.nft_rules import Table
 from weavemesh.linux.nft_table_guard import NftTableGuard
@@ -37,34 +29,34 @@ POD = "net/a/eth0"
 class Rules(PolicyRules):
     """Keeps what it is told, in place of `PolicyRules`."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.is_enforced = True
         self.policies = Policies()
-        self.pods: dict[PeerName, tuple[Entry, ...]] = {}
-        self.own: Mapping[IPv4Address, Entry | None] = {}
+        self.pods = {}
+        self.own = {}
         self.count = 0
 
     @property
-    def needs_pods(self) -> bool:
+    def needs_pods(self):
         return bool(self.policies.policies)
 
-    def set_policies(self, policies: Policies) -> bool:
+    def set_policies(self, policies):
         self.policies = policies
         return True
 
-    def set_mesh(self, networks: tuple[IPNetwork, ...]) -> None:
+    def set_mesh(self, networks):
         self.networks = networks
 
-    def set_pods(self, peer: PeerName, pods: Sequence[Entry], **_: object) -> Progress:
+    def set_pods(self, peer, pods, **_):
         self.pods[peer] = tuple(pods)
         return Progress()
 
-    def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
+    def set_own(self, own):
         self.own = own
 
-    def set_noisy(self, blocks: object) -> None: ...
+    def set_noisy(self, blocks): ...
 
-    def table(self) -> Table | None:
+    def table(self):
         self.count += 1
         return Table(f"weavemesh-{self.count}", ()) if self.policies.policies else None
 
@@ -72,22 +64,22 @@ class Rules(PolicyRules):
 class Guard(NftTableGuard):
     """A kernel that takes the rules when the test says so."""
 
-    def __init__(self) -> None:
+    def __init__(self):
         self.problems = ()
-        self.declared: list[Table | None] = []
+        self.declared = []
         self.answers = asyncio.Event()
         self.answers.set()
 
-    def declare(self, table: Table | None) -> None:
+    def declare(self, table):
         self.declared.append(table)
 
-    async def wait_applied(self) -> None:
+    async def wait_applied(self):
         await self.answers.wait()
 
     async def counted(self, _):
         return 0
 
-    async def run(self) -> None: ...
+    async def run(self): ...
 
 
 class Log(nullcontext):
@@ -103,7 +95,7 @@ class Log(nullcontext):
 class Running:
     """A running policy service, and what it is made of."""
 
-    def __init__(self, host, directory, pool, group, policy_from) -> None:
+    def __init__(self, host, directory, pool, group, policy_from):
         self.group = group
         self.directory, self.pool = directory, pool
         self.rules, self.guard = Rules(), Guard()
@@ -126,7 +118,7 @@ class Running:
         """Their codes and subjects."""
         return [(problem.code, problem.subject) for problem in await self.policy.problems()]
 
-    async def add_pod(self, ident: str, title: str, labels: Mapping[str, str]) -> IPv4Address:
+    async def add_pod(self, ident, title, labels):
         """As the CNI plugin does it."""
         address = await self.pool.allocate(ident, deadline_s=5)
         self.directory.put(ident, container_entry(address, title, labels))
@@ -134,10 +126,8 @@ class Running:
         return address
 
 
-def play(
-    host: Host, scenario: Callable[[Running], Awaitable[None]], *, policy_from=(), has_old_rules=False, log=Log
-) -> None:
-    async def run(directory: Directory, pool: AddressPool) -> None:
+def play(host, scenario, *, policy_from=(), has_old_rules=False, log=Log):
+    async def run(directory, pool):
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             agent = Running(host, directory, pool, group, policy_from)
             with pytest.MonkeyPatch.context() as patch:
@@ -154,7 +144,7 @@ def play(
     asyncio.run(host.run(run))
 
 
-def policy(name: str, *, namespace: str | None = None, **selected: str) -> dict[str, Any]:
+def policy(name, *, namespace=None, **selected):
     """A NetworkPolicy that isolates pods with these labels."""
     return {
         "apiVersion": "networking.k8s.io/v1",
@@ -164,17 +154,17 @@ def policy(name: str, *, namespace: str | None = None, **selected: str) -> dict[
     }
 
 
-def raw(*objects: Mapping[str, Any]) -> tuple[msgspec.Raw, ...]:
+def raw(*objects):
     return tuple(msgspec.Raw(json.dumps(one).encode()) for one in objects)
 
 
 @pytest.fixture
-def host(tmp_path: Path) -> Host:
+def host(tmp_path):
     return Host(tmp_path)
 
 
-def test_without_policies_only_the_rules_of_an_earlier_agent_are_removed(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_without_policies_only_the_rules_of_an_earlier_agent_are_removed(host):
+    async def scenario(agent):
         await agent.add_pod(POD, "web", {})
         host.say(OTHER, Entry(FAR, "db", "container"))
         await until(lambda: agent.guard.declared)
@@ -184,14 +174,14 @@ def test_without_policies_only_the_rules_of_an_earlier_agent_are_removed(host: H
     play(host, scenario, has_old_rules=True)
 
 
-def test_log_that_cannot_be_read_is_a_problem_only_with_policies(host: Host) -> None:
+def test_log_that_cannot_be_read_is_a_problem_only_with_policies(host):
     tried = []
 
     def taken(group):
         tried.append(group)
         raise UserError(f"another program has {group}", remedy="end it", code=PACKET_LOG_FAILED)
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         await agent.apply(policy("db"))
         await until(lambda: tried)
         assert await agent.problems() == [("packet-log-failed", "")]
@@ -201,8 +191,8 @@ def test_log_that_cannot_be_read_is_a_problem_only_with_policies(host: Host) -> 
     play(host, scenario, log=taken)
 
 
-def test_pod_starts_after_the_kernel_has_its_rules(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_pod_starts_after_the_kernel_has_its_rules(host):
+    async def scenario(agent):
         assert await agent.apply(policy("db", app="db")) == {"db": "created"}
         agent.guard.answers.clear()
         adding = agent.group.create_task(agent.add_pod(POD, "db", {"app": "db"}))
@@ -219,10 +209,10 @@ def test_pod_starts_after_the_kernel_has_its_rules(host: Host) -> None:
     play(host, scenario)
 
 
-def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host, monkeypatch):
     monkeypatch.setattr(enforcer, "APPLY_S", 0.1)
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         await agent.apply(policy("db", app="db"))
         agent.guard.answers.clear()
         agent.guard.problems = (NFTABLES_FAILED("no nftables", remedy="load it"),)
@@ -235,8 +225,8 @@ def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host: Host, monkey
     play(host, scenario)
 
 
-def test_applied_policies_survive_a_restart(host: Host) -> None:
-    async def first(agent: Running) -> None:
+def test_applied_policies_survive_a_restart(host):
+    async def first(agent):
         assert await agent.apply(policy("db", app="db"), policy("web", app="web")) == {
             "db": "created",
             "web": "created",
@@ -250,21 +240,21 @@ def test_applied_policies_survive_a_restart(host: Host) -> None:
         with pytest.raises(UserError, match="no policy 'x' was applied"):
             await agent.delete("db", "x")
 
-    async def second(agent: Running) -> None:
+    async def second(agent):
         assert [found.name for found in agent.sources.by_source[LOCAL]] == ["db", "web"]
         assert [found.name for found in agent.rules.policies.policies] == ["db", "web"]
         await agent.delete("db", "web")
         assert agent.guard.declared[-1] is None
 
-    async def third(agent: Running) -> None:
+    async def third(agent):
         assert agent.sources.policies == Policies()
 
     for scenario in (first, second, third):
         play(host, scenario)
 
 
-def test_invalid_policy_changes_nothing(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_invalid_policy_changes_nothing(host):
+    async def scenario(agent):
         with pytest.raises(UserError, match="podselector"):
             await agent.apply(policy("db"), {**policy("web"), "spec": {"podselector": {}}})
         with pytest.raises(UserError, match="two policies with the name db"):
@@ -276,8 +266,8 @@ def test_invalid_policy_changes_nothing(host: Host) -> None:
     play(host, scenario)
 
 
-def test_hosts_keep_their_place_while_their_tunnel_is_silent(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_hosts_keep_their_place_while_their_tunnel_is_silent(host):
+    async def scenario(agent):
         far = Entry(FAR, "web", "container", labels={"app": "web"})
         host.say(OTHER, far, Entry(FAR, "alias", "custom"))
         host.say(LIAR, far)
@@ -294,13 +284,11 @@ def test_hosts_keep_their_place_while_their_tunnel_is_silent(host: Host) -> None
 # -- Kubernetes ----------------------------------------------------------------------------------------
 
 
-def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(tmp_path, monkeypatch):
     monkeypatch.setattr(enforcer, "LABELS_S", 0.1)
     host = Host(tmp_path, is_node=True)
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         with pytest.raises(UserError, match="kubectl"):
             await agent.apply(policy("db"))
         await asyncio.sleep(2 * enforcer.PAUSE_S)
@@ -313,7 +301,7 @@ def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(
         await agent.directory.set_pods([PodDetails("shop", "db", {"app": "db"}, ())])
         await until(lambda: (entry := agent.rules.own[address]) and entry.labels == {"app": "db"})
 
-    async def restarted(agent: Running) -> None:
+    async def restarted(agent):
         assert sorted(entry.title for entry in agent.rules.own.values() if entry) == ["lab/db", "shop/db"]
         assert agent.rules.policies.namespaces == {"shop": {}}
 
@@ -321,10 +309,10 @@ def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(
     play(host, restarted)
 
 
-def test_pod_waits_for_its_labels(tmp_path: Path) -> None:
+def test_pod_waits_for_its_labels(tmp_path):
     host = Host(tmp_path, is_node=True)
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         await agent.set_cluster(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
         adding = agent.group.create_task(agent.add_pod(POD, "shop/db", {}))
         await until(lambda: agent.directory.own(POD))
@@ -335,8 +323,8 @@ def test_pod_waits_for_its_labels(tmp_path: Path) -> None:
     play(host, scenario)
 
 
-def test_unusable_policy_is_a_problem_and_others_count(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_unusable_policy_is_a_problem_and_others_count(host):
+    async def scenario(agent):
         bad = {**policy("bad", namespace="shop"), "spec": {"podSelector": 5}}
         await agent.set_cluster(raw(bad, policy("good", namespace="shop")), {"shop": {}})
         assert [found.name for found in agent.sources.policies.policies] == ["shop/good"]
@@ -349,8 +337,8 @@ def test_unusable_policy_is_a_problem_and_others_count(host: Host) -> None:
 # -- policies of other hosts ---------------------------------------------------------------------------
 
 
-def test_policies_of_a_named_host_count_here(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_policies_of_a_named_host_count_here(host):
+    async def scenario(agent):
         assert await agent.problems() == [("policy-host-unknown", "admin")]
         host.say(LIAR, policies=json.dumps([policy("liar")]).encode())
         host.documents.members = {OTHER: "admin", LIAR: "liar"}
@@ -367,11 +355,11 @@ def test_policies_of_a_named_host_count_here(host: Host) -> None:
         assert (problem.code, problem.peers) == ("policy-host-ambiguous", (LIAR,))
         await until(lambda: (host.folder / FILE).exists())
 
-    async def restarted(agent: Running) -> None:
+    async def restarted(agent):
         assert [found.name for found in agent.sources.policies.policies] == ["admin/db"]
         assert agent.sources.hosts == {"admin": OTHER}
 
-    async def no_longer_named(agent: Running) -> None:
+    async def no_longer_named(agent):
         assert agent.sources.policies.policies == ()
 
     play(host, scenario, policy_from=["admin"])
@@ -380,8 +368,8 @@ def test_policies_of_a_named_host_count_here(host: Host) -> None:
     play(host, no_longer_named)
 
 
-def test_nickname_of_two_hosts_lets_none_of_them_in(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_nickname_of_two_hosts_lets_none_of_them_in(host):
+    async def scenario(agent):
         for peer in (OTHER, LIAR):
             host.say(peer, policies=json.dumps([policy("db")]).encode())
         host.documents.members = {OTHER: "admin", LIAR: "admin"}
@@ -393,11 +381,11 @@ def test_nickname_of_two_hosts_lets_none_of_them_in(host: Host) -> None:
     play(host, scenario, policy_from=["admin"])
 
 
-def test_full_disk_keeps_no_change_from_other_hosts(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    def write(_: str, __: bytes) -> None:
+def test_full_disk_keeps_no_change_from_other_hosts(host, monkeypatch):
+    def write(_, __):
         raise UserError("the disk is full", remedy="free some space")
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         with monkeypatch.context() as patch:
             patch.setattr(host.state, "write", write)
             with pytest.raises(UserError, match=r"a restart would forget .*: the disk is full; free some space"):
@@ -408,8 +396,8 @@ def test_full_disk_keeps_no_change_from_other_hosts(host: Host, monkeypatch: pyt
     play(host, scenario)
 
 
-def test_hosts_publish_the_policies_that_were_applied_on_them(host: Host) -> None:
-    async def scenario(agent: Running) -> None:
+def test_hosts_publish_the_policies_that_were_applied_on_them(host):
+    async def scenario(agent):
         await agent.apply(policy("db"))
         await until(lambda: host.documents.published and document.decode_policies(host.documents.published[-1]))
         assert json.loads(document.decode_policies(host.documents.published[-1])) == [policy("db")]
@@ -419,17 +407,17 @@ def test_hosts_publish_the_policies_that_were_applied_on_them(host: Host) -> Non
     play(host, scenario)
 
 
-def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(tmp_path: Path) -> None:
+def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(tmp_path):
     host = Host(tmp_path, is_node=True)
     labels = {f"label{n}": "x" for n in range(100)} | {"role": "db"}
     ports = tuple(NamedPort(f"p{n}", "TCP", n) for n in range(1, 100))
 
-    async def first(agent: Running) -> None:
+    async def first(agent):
         await agent.set_cluster(raw(policy("db", namespace="shop", role="db")), {"shop": labels})
         await agent.directory.set_pods([PodDetails("shop", "db", labels, ports)])
         await agent.add_pod(POD, "shop/db", {})
 
-    async def second(agent: Running) -> None:
+    async def second(agent):
         assert await agent.selected() == 1 and agent.directory.pods()[POD].ports == ports
         assert agent.sources.policies.namespaces == {"shop": labels}
         pod = msgspec.msgpack.decode(host.state.read("names") or b"")[POD]
@@ -440,10 +428,10 @@ def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(t
     play(host, second)
 
 
-def test_long_labels_are_told_apart(host: Host) -> None:
+def test_long_labels_are_told_apart(host):
     key, value = "k" * 400, "v" * 9000
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         await agent.apply(policy("db", **{key: value}))
         await agent.add_pod("net/b/eth0", "other", usable_labels({key: value + "v", key + "k": value}))
         assert await agent.selected() == 0
@@ -454,8 +442,8 @@ def test_long_labels_are_told_apart(host: Host) -> None:
 
 
 @pytest.mark.parametrize("is_from_first_release", [False, True])
-def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path: Path, *, is_from_first_release: bool) -> None:
-    async def scenario(agent: Running) -> None:
+def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path, *, is_from_first_release):
+    async def scenario(agent):
         await agent.set_cluster(raw(policy("all", namespace="redis")), {"redis": {}})
         address = await agent.pool.allocate(POD, deadline_s=5)
         if is_from_first_release:
@@ -468,10 +456,10 @@ def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path: Path, *, is_fr
     play(Host(tmp_path, is_node=True), scenario)
 
 
-def test_container_whose_labels_are_lost_is_closed_and_named(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_container_whose_labels_are_lost_is_closed_and_named(host, monkeypatch):
     monkeypatch.setattr(enforcer, "CLOSED_S", 0.0)
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         address = await agent.pool.allocate(POD, deadline_s=5)
         PodAddresses(agent.pool, agent.directory, agent.policy).expect(POD, "db", address)
         await agent.apply(policy("db", app="db"))
@@ -485,7 +473,7 @@ def test_container_whose_labels_are_lost_is_closed_and_named(host: Host, monkeyp
     play(host, scenario)
 
 
-def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path: Path) -> None:
+def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path):
     spec = {
         "tier": "Admin",
         "priority": 1,
@@ -494,7 +482,7 @@ def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path: Pat
     }
     objects = raw({"kind": "ClusterNetworkPolicy", "metadata": {"name": "teams"}, "spec": spec})
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         await agent.directory.set_pods([PodDetails("new", "db", {}, ())])
         address = await agent.add_pod(POD, "new/db", {})
         await agent.set_cluster(objects, {"default": {}})
@@ -506,11 +494,11 @@ def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path: Pat
 
 
 @pytest.mark.parametrize("newer", [{"when": "daytime"}, {"ingress": [{"when": "daytime"}]}])
-def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path: Path, newer: dict[str, Any]) -> None:
+def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path, newer):
     written = policy("db", namespace="shop")
     written["spec"] |= newer
 
-    async def scenario(agent: Running) -> None:
+    async def scenario(agent):
         await agent.set_cluster(raw(written), {"shop": {}})
         assert len(agent.rules.policies.policies) == 1
         (problem,) = await agent.policy.problems()

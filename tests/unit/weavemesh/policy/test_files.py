@@ -1,7 +1,6 @@
 """Files that kubectl reads or writes have the same policies for us. Other files get an error with the cause."""
 
 import json
-from typing import Any
 
 import pytest
 import yaml
@@ -29,13 +28,13 @@ JSON = json.dumps(POLICY)
 SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: db, annotations: {text: '“{{ x }}”'}}\n"
 
 
-def files(text: str) -> PolicyFiles:
+def files(text):
     found = PolicyFiles()
     found.add(text, name="x")
     return found
 
 
-def with_metadata(lines: str) -> str:
+def with_metadata(lines):
     return TEXT.replace("  name: db\n", f"  name: db\n{lines}\n")
 
 
@@ -64,22 +63,22 @@ SAME = {
 
 
 @pytest.mark.parametrize("form", SAME)
-def test_the_policy_is_the_same_in_each_form(form: str) -> None:
+def test_the_policy_is_the_same_in_each_form(form):
     assert json.dumps(files(SAME[form]).documents, sort_keys=True) == json.dumps([POLICY], sort_keys=True)
 
 
 @pytest.mark.parametrize("value", ["2026-03-02", "1:30", "=", "1.10", "no", "007", ""])
-def test_a_label_is_the_text_that_was_written(value: str) -> None:
+def test_a_label_is_the_text_that_was_written(value):
     (document,) = files(TEXT.replace("app: db", f"app: {value}")).documents
     assert document["spec"]["podSelector"]["matchLabels"] == {"app": value}
 
 
-def test_a_label_in_plain_quotes_can_have_typographic_characters() -> None:
+def test_a_label_in_plain_quotes_can_have_typographic_characters():
     (document,) = files(TEXT.replace("app: db", 'app: "«db»"')).documents
     assert document["spec"]["podSelector"]["matchLabels"] == {"app": "«db»"}
 
 
-def test_the_name_of_a_rule_is_free_text() -> None:
+def test_the_name_of_a_rule_is_free_text():
     rule = {"name": "deny “all” but ${HOME}", "action": "Deny", "from": [{"namespaces": {}}]}
     spec = {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "ingress": [rule]}
     policy = {"kind": "ClusterNetworkPolicy", "metadata": {"name": "p"}, "spec": spec}
@@ -87,7 +86,7 @@ def test_the_name_of_a_rule_is_free_text() -> None:
 
 
 @pytest.mark.parametrize("dump", [json.dumps, yaml.dump])
-def test_a_list_of_the_api_server_has_the_policies_that_were_written(dump: Any) -> None:
+def test_a_list_of_the_api_server_has_the_policies_that_were_written(dump):
     names = [name for name, spec in SHAPES.items() if "'namespaceSelector': {'" not in str(spec)]
     found = files(dump({"kind": "NetworkPolicyList", "items": [returned(name) for name in names]}))
     assert [read(document, is_local=True) for document in found.documents] == [
@@ -97,7 +96,7 @@ def test_a_list_of_the_api_server_has_the_policies_that_were_written(dump: Any) 
     assert "namespace shop" in next(found.notes())
 
 
-def test_what_is_skipped_or_surprising_is_noted() -> None:
+def test_what_is_skipped_or_surprising_is_noted():
     found = files(f"{TEXT}    -\n---\n{SERVICE}---\nkind: NetworkPolicy\nmetadata: {{name: closed}}")
     assert [document["spec"].get("ingress") for document in found.documents] == [[*POLICY["spec"]["ingress"], {}], None]
     assert list(found.notes()) == [
@@ -148,6 +147,6 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("message", REFUSED)
-def test_the_error_names_the_cause(message: str) -> None:
+def test_the_error_names_the_cause(message):
     with pytest.raises(UserError, match=message):
         files(REFUSED[message])

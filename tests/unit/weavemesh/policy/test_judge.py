@@ -1,7 +1,6 @@
 """Which connections policies allow, and the reasons that people read."""
 
 from ipaddress import IPv4Address, ip_address
-from typing import Any
 
 import pytest
 import yaml
@@ -9,14 +8,14 @@ import yaml
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.policy.ends import End
 from weavemesh.policy.judge import judge
-from weavemesh.policy.model import Direction, Policies
+from weavemesh.policy.model import Policies
 from weavemesh.policy.read import read
 from weavemesh.policy.requests import Decision
 
 NAMESPACES = {"shop": {"team": "a"}, "ops": {"team": "b"}}
 
 
-def pod(number: int, title: str, *ports: NamedPort, **labels: str) -> End:
+def pod(number, title, *ports, **labels):
     namespace, name = title.split("/")
     address = IPv4Address(f"10.32.0.{number}")
     return End(address, Entry(address, name, "pod", namespace, labels, ports), is_mesh=True)
@@ -53,30 +52,23 @@ spec:
 """
 
 
-def verdict(
-    *documents: str,
-    client: End = WEB,
-    server: End = DB,
-    protocol: str = "tcp",
-    port: int | None = 5432,
-    direction: Direction = "ingress",
-) -> Decision:
-    objects: list[Any] = [yaml.safe_load(one) for one in documents]
+def verdict(*documents, client=WEB, server=DB, protocol="tcp", port=5432, direction="ingress"):
+    objects = [yaml.safe_load(one) for one in documents]
     policies = Policies(tuple(policy for one in objects for policy in read(one)), NAMESPACES)
     return judge(policies, client, server, protocol, port, direction)
 
 
-def test_without_a_policy_everything_is_allowed() -> None:
+def test_without_a_policy_everything_is_allowed():
     assert verdict() == Decision(True, (), "no policy restricts connections to shop/db")
     assert verdict(ONLY_WEB, server=PROMETHEUS).allowed
     assert verdict(ONLY_WEB, client=DB, server=PROMETHEUS, direction="egress").allowed
 
 
-def test_the_policy_that_allows_is_named() -> None:
+def test_the_policy_that_allows_is_named():
     assert verdict(DENY_ALL, ONLY_WEB) == Decision(True, ("shop/db-access",), "shop/db-access allows it")
 
 
-def test_what_would_allow_a_connection_is_said() -> None:
+def test_what_would_allow_a_connection_is_said():
     assert verdict(ONLY_WEB, DENY_ALL.replace("deny-all", "all"), client=PROMETHEUS) == Decision(
         False,
         ("shop/all", "shop/db-access"),
@@ -91,7 +83,7 @@ def test_what_would_allow_a_connection_is_said() -> None:
     )
 
 
-def test_a_named_port_is_that_of_the_server() -> None:
+def test_a_named_port_is_that_of_the_server():
     to_sql = DENY_ALL.replace("podSelector: {}", "podSelector: {}, egress: [{ports: [{port: sql}]}]")
     assert verdict(to_sql, direction="egress").allowed
     assert not verdict(to_sql, direction="egress", port=80).allowed
@@ -99,7 +91,7 @@ def test_a_named_port_is_that_of_the_server() -> None:
     assert not verdict(to_sql, direction="egress", server=OUTSIDE).allowed
 
 
-def test_tiers_are_asked_in_their_order() -> None:
+def test_tiers_are_asked_in_their_order():
     admin, baseline = CLUSTER % ("admin", "Admin", 5, "Accept"), CLUSTER % ("base", "Baseline", 5, "Deny")
     assert verdict(DENY_ALL, client=PROMETHEUS, server=DB).policies == ("shop/deny-all",)
     assert verdict(DENY_ALL, admin, client=PROMETHEUS).policies == ("admin",)
@@ -110,14 +102,14 @@ def test_tiers_are_asked_in_their_order() -> None:
     assert verdict(baseline, everybody, client=PROMETHEUS).policies == ("shop/deny-all",)
 
 
-def test_pass_leaves_the_decision_to_the_next_tier() -> None:
+def test_pass_leaves_the_decision_to_the_next_tier():
     passing, denying = CLUSTER % ("a", "Admin", 1, "Pass"), CLUSTER % ("b", "Admin", 2, "Deny")
     assert verdict(denying, passing, client=PROMETHEUS).allowed
     assert verdict(denying, passing, DENY_ALL, client=PROMETHEUS).policies == ("shop/deny-all",)
     assert not verdict(denying, passing.replace("priority: 1", "priority: 3"), client=PROMETHEUS).allowed
 
 
-def test_selectors_open_nothing_for_an_unknown_pod() -> None:
+def test_selectors_open_nothing_for_an_unknown_pod():
     assert not verdict(ONLY_WEB, client=UNKNOWN).allowed
     for action in ("Deny", "Pass"):
         assert not verdict(CLUSTER % ("a", "Admin", 1, action), client=UNKNOWN).allowed
@@ -126,7 +118,7 @@ def test_selectors_open_nothing_for_an_unknown_pod() -> None:
     assert verdict(ONLY_WEB, server=OUTSIDE).allowed
 
 
-def test_only_cluster_policies_can_keep_a_pod_from_itself() -> None:
+def test_only_cluster_policies_can_keep_a_pod_from_itself():
     """This is seen only if the connection goes through a Service."""
     assert verdict(DENY_ALL, client=DB).allowed
     deny = CLUSTER.replace("from: [{namespaces: {matchLabels: {team: b}}}]", "from: [{namespaces: {}}]")
@@ -159,6 +151,6 @@ UNLABELLED = "give shop/client a label that stays, such as app=NAME, and add an 
         ({}, UNLABELLED),
     ],
 )
-def test_remedy_names_labels_that_outlast_a_deployment(labels: dict[str, str], advice: str) -> None:
+def test_remedy_names_labels_that_outlast_a_deployment(labels, advice):
     policies = Policies(tuple(read(yaml.safe_load(ONLY_WEB))), NAMESPACES)
     assert advice in judge(policies, pod(9, "shop/client", **labels), DB, "tcp", 5432, "ingress").remedy

@@ -1,11 +1,9 @@
 """What NetworkPolicies mean, as the API of Kubernetes defines them."""
 
-from typing import Any
-
 import pytest
 
 from weavemesh.policy.fields import PolicyInvalid
-from weavemesh.policy.model import Network, Pods, Policy, PortName, PortRange, Rule
+from weavemesh.policy.model import Network, Pods, PortName, PortRange, Rule
 from weavemesh.policy.read import read
 from weavemesh.policy.selector import Requirement, Selector
 
@@ -13,13 +11,13 @@ WEB = Selector((Requirement("app", "In", ("web",)),))
 SHOP = Pods(namespace="shop")
 
 
-def policy(*, is_local: bool = False, **spec: Any) -> Policy:
+def policy(*, is_local=False, **spec):
     metadata = {"name": "db", "namespace": "shop", "uid": "7a2b", "managedFields": [{}]}
     (found,) = read({"kind": "NetworkPolicy", "metadata": metadata, "spec": spec}, is_local=is_local)
     return found
 
 
-def test_a_policy_has_the_name_and_the_pods_of_its_namespace() -> None:
+def test_a_policy_has_the_name_and_the_pods_of_its_namespace():
     found = policy(podSelector={"matchLabels": {"app": "web"}})
     assert (found.name, found.subject, found.tier) == ("shop/db", Pods(WEB, "shop"), "namespace")
 
@@ -37,18 +35,16 @@ def test_a_policy_has_the_name_and_the_pods_of_its_namespace() -> None:
         ({"policyTypes": ["Ingress", "Egress"], "ingress": [{}]}, (Rule(),), ()),
     ],
 )
-def test_policy_types_say_which_directions_are_isolated(
-    spec: dict[str, Any], ingress: tuple[Rule, ...] | None, egress: tuple[Rule, ...] | None
-) -> None:
+def test_policy_types_say_which_directions_are_isolated(spec, ingress, egress):
     found = policy(**spec)
     assert (found.ingress, found.egress) == (ingress, egress)
 
 
-def test_empty_lists_of_peers_and_ports_restrict_nothing() -> None:
+def test_empty_lists_of_peers_and_ports_restrict_nothing():
     assert policy(ingress=[{"from": [], "ports": []}]).ingress == (Rule(),)
 
 
-def test_two_selectors_in_one_peer_must_both_match() -> None:
+def test_two_selectors_in_one_peer_must_both_match():
     web = {"matchLabels": {"app": "web"}}
     found = policy(
         ingress=[
@@ -67,12 +63,12 @@ def test_two_selectors_in_one_peer_must_both_match() -> None:
     assert found.ingress == (Rule(peers=peers),)
 
 
-def test_networks_lose_their_host_bits() -> None:
+def test_networks_lose_their_host_bits():
     found = policy(egress=[{"to": [{"ipBlock": {"cidr": "10.1.2.3/8", "except": ["10.2.3.4/16"]}}]}])
     assert found.egress == (Rule(peers=(Network("10.0.0.0/8", ("10.2.0.0/16",)),)),)
 
 
-def test_ports_are_numbers_ranges_names_or_all_of_a_protocol() -> None:
+def test_ports_are_numbers_ranges_names_or_all_of_a_protocol():
     ports = [
         {"port": 80},
         {"port": 5000, "endPort": 5999, "protocol": "UDP"},
@@ -83,7 +79,7 @@ def test_ports_are_numbers_ranges_names_or_all_of_a_protocol() -> None:
     assert policy(ingress=[{"ports": ports}]).ingress == (Rule(ports=expected),)
 
 
-def test_selectors_that_say_the_same_are_equal() -> None:
+def test_selectors_that_say_the_same_are_equal():
     one = policy(podSelector={"matchLabels": {"b": "2", "a": "1"}})
     other = policy(
         podSelector={
@@ -96,7 +92,7 @@ def test_selectors_that_say_the_same_are_equal() -> None:
     assert one.subject == other.subject
 
 
-def test_a_rule_with_fields_of_a_newer_api_accepts_nothing() -> None:
+def test_a_rule_with_fields_of_a_newer_api_accepts_nothing():
     found = policy(ingress=[{"from": [{"podSelector": {}}], "when": "daytime"}, {"from": [{"nodes": {}}]}, {}])
     assert found.ingress == (Rule(peers=()), Rule(peers=()), Rule())
 
@@ -134,7 +130,7 @@ def test_a_rule_with_fields_of_a_newer_api_accepts_nothing() -> None:
         ),
     ],
 )
-def test_errors_name_the_field_and_the_remedy(rule: dict[str, Any], message: str) -> None:
+def test_errors_name_the_field_and_the_remedy(rule, message):
     with pytest.raises(PolicyInvalid) as raised:
         policy(is_local=True, ingress=[rule])
     assert str(raised.value) == f"NetworkPolicy shop/db: {message}"

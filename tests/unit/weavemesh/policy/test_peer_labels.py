@@ -1,17 +1,13 @@
 """What the labels of other hosts cost is limited, the largest user waits first, and a pod that waits is in no set."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address
-from pathlib import Path
 
 import pytest
 
 from tests.toolkit.policy_exchange import MESH
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.model import Entry
-from weavemesh.directory.service import Directory
 from weavemesh.linux.nft_elements import address_of
 from weavemesh.policy import peer_labels
 from weavemesh.policy.model import Policies
@@ -24,27 +20,27 @@ WEB = Entry(FAR, "web", "container", labels={"app": "web"})
 SELECTORS = ["app=web", *(f"heavy,x!={number}" for number in range(200))]
 
 
-def heavy(count: int, version: str = "1") -> list[Entry]:
+def heavy(count, version="1"):
     """Pods of LIAR that 200 selectors match."""
     return [Entry(LIARS_BLOCK[number], "x", "container", labels={"heavy": version}) for number in range(count)]
 
 
 class Scene:
-    def __init__(self, host: Host, directory: Directory) -> None:
+    def __init__(self, host, directory):
         self.host, self.rules = host, PolicyRules(is_enforced=True)
         self.labels = PeerLabels(directory, host.table, self.rules, wake=lambda: None)
         directory.host_changed.watch(self.labels.changed)
         self.rules.set_mesh((MESH,))
         self.rules.set_own({DB.address: DB})
 
-    async def select(self, selectors: list[str]) -> None:
+    async def select(self, selectors):
         assert self.rules.set_policies(
             Policies(read({"policies": {"a": {"for": "any", "in": [{"from": selectors}]}}}, is_local=True))
         )
         self.labels.restart()
         await self.labels.complete()
 
-    async def in_sets(self) -> set[IPv4Address]:
+    async def in_sets(self):
         for _ in range(20):
             await self.labels.follow(asyncio.Lock())
         table = self.rules.table()
@@ -52,10 +48,10 @@ class Scene:
         return {IPv4Address(address_of(one)) for group in table.groups.values() for one in group}
 
 
-def play(folder: Path, scenario: Callable[[Scene], Awaitable[None]]) -> None:
+def play(folder, scenario):
     host = Host(folder)
 
-    async def run(directory: Directory, _: AddressPool) -> None:
+    async def run(directory, _):
         scene = Scene(host, directory)
         await scene.select(SELECTORS)
         await scenario(scene)
@@ -64,14 +60,14 @@ def play(folder: Path, scenario: Callable[[Scene], Awaitable[None]]) -> None:
 
 
 @pytest.fixture(autouse=True)
-def no_time_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_time_passes(monkeypatch):
     for rate in ("WORK_PER_SECOND", "UNPROVEN_COSTLY_PER_SECOND"):
         monkeypatch.setattr(peer_labels, rate, 1e-6)
     monkeypatch.setattr(peer_labels, "RETRY_S", 0)
 
 
-def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path: Path) -> None:
-    async def scenario(scene: Scene) -> None:
+def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path):
+    async def scenario(scene):
         scene.host.say(LIAR, *heavy(60))
         assert len(await scene.in_sets()) == 60
         assert not scene.host.table.excess.problems()
@@ -79,11 +75,11 @@ def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path: Path) -> None:
     play(tmp_path, scenario)
 
 
-def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_labels, "WORK_BURST", 100_000)
     monkeypatch.setattr(peer_labels, "UNPROVEN_COSTLY_BURST", 10**9)
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene):
         kept, changed = (Entry(LIARS_BLOCK[n], "x", "container", labels={"app": "web"}) for n in (62, 63))
         for version in "0123456789":
             scene.host.say(LIAR, kept, changed, *heavy(60, version))
@@ -99,10 +95,10 @@ def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path: Path, monkeyp
     play(tmp_path, scenario)
 
 
-def test_costly_pods_wait_for_the_first_answer_of_their_tunnel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_costly_pods_wait_for_the_first_answer_of_their_tunnel(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_labels, "UNPROVEN_COSTLY_BURST", 5000)
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene):
         usual = Entry(LIARS_BLOCK[63], "x", "container", labels={"app": "web"})
         scene.host.say(LIAR, *heavy(60), usual)
         found = await scene.in_sets()
@@ -114,10 +110,10 @@ def test_costly_pods_wait_for_the_first_answer_of_their_tunnel(tmp_path: Path, m
 
 
 @pytest.mark.parametrize("limit", ["ELEMENTS_MAX", "HOST_ELEMENTS_MAX"])
-def test_the_sets_have_a_limited_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str) -> None:
+def test_the_sets_have_a_limited_size(tmp_path, monkeypatch, limit):
     monkeypatch.setattr(peer_labels, limit, 4000)
 
-    async def scenario(scene: Scene) -> None:
+    async def scenario(scene):
         scene.host.say(LIAR, *heavy(60))
         await scene.in_sets()
         scene.host.say(OTHER, WEB)

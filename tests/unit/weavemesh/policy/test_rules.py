@@ -1,9 +1,7 @@
 """The table for network policies follows changes, and its names are readable."""
 
-from collections.abc import Callable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv6Network
 from random import Random
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -11,7 +9,7 @@ from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, from_pods, network_policy
 from weavemesh.directory.model import Entry, Kind, NamedPort
 from weavemesh.linux.nft_elements import keys_of, missing, packed
-from weavemesh.linux.nft_rules import Chain, Table
+from weavemesh.linux.nft_rules import Table
 from weavemesh.policy.model import Pods, Policies, Policy, Rule
 from weavemesh.policy.names import unique_names
 from weavemesh.policy.read import read
@@ -25,11 +23,11 @@ WEB = Entry(IPv4Address("10.33.0.2"), "web", "pod", "shop", {"app": "web"})
 ACCESS = network_policy("access", {"app": "db"}, ingress=[from_pods(app="web")])
 
 
-def policies(*documents: Mapping[str, Any]) -> Policies:
+def policies(*documents):
     return Policies(tuple(policy for one in documents for policy in read(one)))
 
 
-def rules_for(found: Policies, own: Sequence[Entry], others: Sequence[Entry] = ()) -> PolicyRules:
+def rules_for(found, own, others=()):
     rules = PolicyRules(is_enforced=True)
     rules.set_mesh((MESH, IPv6Network("fd57::a20:0/108")))
     rules.set_policies(found)
@@ -39,31 +37,31 @@ def rules_for(found: Policies, own: Sequence[Entry], others: Sequence[Entry] = (
     return rules
 
 
-def table_of(rules: PolicyRules) -> Table:
+def table_of(rules):
     table = rules.table()
     assert table is not None
     return table
 
 
-def elements(table: Table, name: str) -> set[bytes]:
+def elements(table, name):
     """The elements of one set."""
     (found,) = (one for one in table.sets if one.name == name)
     keys = keys_of(table.groups, [found.number])[found.number]
     return {found.prefix + key for key in packed(keys, has_port=len(found.key) > 1)}
 
 
-def number(table: Table) -> tuple[int, Chain]:
+def number(table):
     """It changes when open connections must be judged again."""
     return table.marks_epoch, next(chain for chain in table.chains if chain.name == "allowed-in")
 
 
-def test_there_is_no_table_unless_a_policy_concerns_a_pod_of_this_host() -> None:
+def test_there_is_no_table_unless_a_policy_concerns_a_pod_of_this_host():
     assert rules_for(policies(), [DB]).table() is None
     assert rules_for(policies(ACCESS), [WEB]).table() is None
     assert rules_for(policies(ACCESS), [DB]).table() is not None
 
 
-def test_large_policies_do_not_make_a_rule_for_each_pair_of_a_peer_and_a_port() -> None:
+def test_large_policies_do_not_make_a_rule_for_each_pair_of_a_peer_and_a_port():
     """Anybody who may write policies in one namespace could exhaust the memory of all nodes."""
     peers = [
         {"ipBlock": {"cidr": f"198.51.{number}.0/24", "except": [f"198.51.{number}.7/32"]}} for number in range(200)
@@ -73,10 +71,10 @@ def test_large_policies_do_not_make_a_rule_for_each_pair_of_a_peer_and_a_port() 
     assert 600 < sum(len(chain.rules) for chain in table.chains) < 1000
 
 
-def test_changed_rules_never_jump_to_chains_of_the_old_ones() -> None:
+def test_changed_rules_never_jump_to_chains_of_the_old_ones():
     """The kernel replaces one chain after the other while a packet passes them."""
 
-    def others(port: int) -> set[str]:
+    def others(port):
         peer = {"ipBlock": {"cidr": "198.51.100.0/24", "except": ["198.51.100.7/32"]}}
         policy = network_policy("access", {}, ingress=[{"from": [peer], "ports": [{"port": port}]}])
         return {one.name for one in table_of(rules_for(policies(policy), [DB])).chains if "access/in-" in one.name}
@@ -85,7 +83,7 @@ def test_changed_rules_never_jump_to_chains_of_the_old_ones() -> None:
     assert others(80) == others(80) != others(81)
 
 
-def test_sets_follow_the_pods_of_other_hosts() -> None:
+def test_sets_follow_the_pods_of_other_hosts():
     rules = rules_for(policies(ACCESS), [DB])
     assert elements(table_of(rules), "shop/app.web") == set()
     rules.set_pods(THERE, [WEB])
@@ -96,7 +94,7 @@ def test_sets_follow_the_pods_of_other_hosts() -> None:
     assert elements(table_of(rules), "shop/app.web") == set()
 
 
-def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown() -> None:
+def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown():
     deny = {
         "kind": "ClusterNetworkPolicy",
         "metadata": {"name": "deny"},
@@ -115,14 +113,14 @@ def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown() -
     assert new.address.packed in elements(table_of(rules), "known") & elements(table_of(rules), "team.lab/all")
 
 
-def test_an_address_that_moves_to_another_host_stays_in_its_sets() -> None:
+def test_an_address_that_moves_to_another_host_stays_in_its_sets():
     rules = rules_for(policies(ACCESS), [DB], [WEB])
     rules.set_pods(PeerName("new owner"), [WEB])
     rules.set_pods(THERE, [])
     assert elements(table_of(rules), "shop/app.web") == {WEB.address.packed}
 
 
-def test_open_connections_are_judged_again_only_after_changes_that_could_forbid_them() -> None:
+def test_open_connections_are_judged_again_only_after_changes_that_could_forbid_them():
     rules = rules_for(policies(ACCESS), [DB], [WEB])
     before = number(table_of(rules))
     other = Entry(IPv4Address("10.33.0.3"), "web-2", "pod", "shop", {"app": "web"})
@@ -130,7 +128,7 @@ def test_open_connections_are_judged_again_only_after_changes_that_could_forbid_
     assert number(table_of(rules)) == before, "one more pod"
     rules.set_own({DB.address: DB, IPv4Address("10.32.0.3"): None})
     assert number(table_of(rules)) == before, "one more pod on this host"
-    changes: list[Callable[[], object]] = [
+    changes = [
         lambda: rules.set_pods(THERE, [other]),
         lambda: rules.set_own({DB.address: DB}),
         lambda: rules.set_policies(policies(ACCESS, network_policy("all", {}))),
@@ -142,7 +140,7 @@ def test_open_connections_are_judged_again_only_after_changes_that_could_forbid_
         before = after
 
 
-def test_any_order_of_changes_gives_the_same_table() -> None:
+def test_any_order_of_changes_gives_the_same_table():
     random = Random(1)
     documents = [
         ACCESS,
@@ -150,7 +148,7 @@ def test_any_order_of_changes_gives_the_same_table() -> None:
         network_policy("web", {"app": "web"}, ingress=[{"from": [{"namespaceSelector": {}}]}]),
     ]
 
-    def some_pods(network: str) -> list[Entry]:
+    def some_pods(network):
         return [
             Entry(
                 IPv4Address(network) + number,
@@ -178,24 +176,24 @@ def test_any_order_of_changes_gives_the_same_table() -> None:
         assert content(rules.table()) == content(rules_for(found, own, others).table())
 
 
-def test_sets_have_what_their_selectors_match_and_differences_lead_there() -> None:
+def test_sets_have_what_their_selectors_match_and_differences_lead_there():
     random = Random(2)
     texts = ["", "app=a", "app in (a, b),tier", "app!=a", "!tier", "tier", "tier=b,app notin (b)", "app=b,tier=a"]
     selectors = [Selector.parse(text) for text in texts]
     namespaces = {"shop": {"app": "a"}, "lab": {"app": "b", "tier": "a"}}
 
-    def some_policies() -> Policies:
+    def some_policies():
         peers = (
             Pods(random.choice(selectors), random.choice(["shop", "", None, None]), random.choice(selectors))
             for _ in range(random.randrange(1, 8))
         )
         return Policies((Policy("all", Pods(), (Rule(peers=tuple(peers)),)),), namespaces)
 
-    def some_pod(address: IPv4Address) -> Entry:
+    def some_pod(address):
         labels = {key: random.choice("abc") for key in ("app", "tier") if random.random() < 0.7}
         return Entry(address, "x", random.choice(KINDS), random.choice(["shop", "lab", "new", ""]), labels)
 
-    pods: dict[IPv4Address, tuple[PeerName, Entry]] = {}
+    pods = {}
     found, rules = some_policies(), rules_for(policies(), [DB])
     before = Table("weavemesh-none")
     for _ in range(500):
@@ -220,7 +218,7 @@ def test_sets_have_what_their_selectors_match_and_differences_lead_there() -> No
         before = table
 
 
-def test_the_work_for_a_pod_does_not_grow_with_selectors_that_cannot_match() -> None:
+def test_the_work_for_a_pod_does_not_grow_with_selectors_that_cannot_match():
     many = [network_policy(f"p{n}", {}, ingress=[from_pods(stage="live", app=f"app{n}")]) for n in range(1000)]
     rules = rules_for(policies(*many), [DB])
     pods = [Entry(WEB.address + n, "x", "pod", "shop", {"stage": "live", "app": f"app{n}"}) for n in range(1024)]
@@ -228,7 +226,7 @@ def test_the_work_for_a_pod_does_not_grow_with_selectors_that_cannot_match() -> 
     assert rules.set_pods(THERE, [*pods[1:], replace(pods[0], labels={"app": "app7"})]).work <= 3
 
 
-def content(table: Table | None) -> object:
+def content(table):
     """The table without the number of its rules."""
     if table is None:
         return None
@@ -237,7 +235,7 @@ def content(table: Table | None) -> object:
     return chains, maps, {one.name: elements(table, one.name) for one in table.sets}
 
 
-def test_names_are_readable_and_only_equal_ones_get_a_hash() -> None:
+def test_names_are_readable_and_only_equal_ones_get_a_hash():
     names = unique_names({1: "shop/app.web", 2: "3scale/x y", 3: "a/b!c", 4: "a/b?c", 5: "a/d-6", 6: "a/d"}, twin="-6")
     assert names[1] == "shop/app.web" and names[2] == "_3scale/x.y"
     assert names[3].startswith("a/b.c-") and names[3] != names[4]

@@ -1,9 +1,7 @@
 """What an agent answers when somebody asks about network policies."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv4Address
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -11,10 +9,8 @@ import pytest
 from tests.unit.weavemesh.directory_host import FAR, OTHER, Host
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Nothing
-from weavemesh.control.address_pool import AddressPool
-from weavemesh.directory.model import Entry, Kind
-from weavemesh.directory.service import Directory
-from weavemesh.policy.requests import ConnectionRequest, Judgement, PolicySummary
+from weavemesh.directory.model import Entry
+from weavemesh.policy.requests import ConnectionRequest, PolicySummary
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import Source
 
@@ -22,13 +18,11 @@ DB, HERE = IPv4Address("10.32.0.9"), IPv4Address("10.32.0.1")
 CLOSED = {"policies": {"closed": {"for": "app=db", "in": "none", "out": "none"}}}
 
 
-def asked(
-    tmp_path: Path, check: Callable[[PolicyService], Awaitable[None]], *, kind: Kind = "container", **options
-) -> None:
+def asked(tmp_path, check, *, kind="container", **options):
     """Ask a host with the container `db` and a policy for it. Another host, `far`, has the container `web`."""
     host = Host(tmp_path)
 
-    async def scenario(directory: Directory, pool: AddressPool) -> None:
+    async def scenario(directory, pool):
         directory.put("db", Entry(DB, "db", kind, labels={"app": "db"}))
         directory.put("host", Entry(HERE, "host1", "host"))
         host.say(OTHER, Entry(FAR, "web", kind, labels={"app": "web"}))
@@ -44,12 +38,12 @@ def asked(
     asyncio.run(host.run(scenario))
 
 
-async def judged(service: PolicyService, client: str, server: str) -> Judgement:
+async def judged(service, client, server):
     return await service.judge(ConnectionRequest(client=client, server=server, protocol="tcp", port=80))
 
 
-def test_the_host_of_each_end_knows_its_policies(tmp_path: Path) -> None:
-    async def check(service: PolicyService) -> None:
+def test_the_host_of_each_end_knows_its_policies(tmp_path):
+    async def check(service):
         found = await judged(service, "web", "db")
         assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (None, False, True)
         assert found.egress.remedy == "run the same command on bbbbbbbbbbbbbbbb(far)"
@@ -60,8 +54,8 @@ def test_the_host_of_each_end_knows_its_policies(tmp_path: Path) -> None:
     asked(tmp_path, check)
 
 
-def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path: Path) -> None:
-    async def check(service: PolicyService) -> None:
+def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path):
+    async def check(service):
         assert (await judged(service, str(FAR), str(DB))).egress.allowed
         to_service = await judged(service, str(FAR), "10.96.0.1")
         assert to_service.egress.remedy == "if this is the address of a Service, ask about one of its pods instead"
@@ -72,8 +66,8 @@ def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path: Path) -> None:
     asked(tmp_path, check, kind="pod")
 
 
-def test_a_host_can_always_connect_to_its_own_pods(tmp_path: Path) -> None:
-    async def check(service: PolicyService) -> None:
+def test_a_host_can_always_connect_to_its_own_pods(tmp_path):
+    async def check(service):
         found = await judged(service, str(HERE), "db")
         assert found.egress.allowed and found.ingress.allowed
         assert not (await judged(service, "db", str(HERE))).egress.allowed
@@ -81,8 +75,8 @@ def test_a_host_can_always_connect_to_its_own_pods(tmp_path: Path) -> None:
     asked(tmp_path, check)
 
 
-def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path: Path) -> None:
-    async def check(service: PolicyService) -> None:
+def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path):
+    async def check(service):
         found = await judged(service, "db", "198.51.100.7")
         assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (False, True, False)
         assert found.egress.sentence.endswith("no rule allows it, but with `--policy observe` nothing is dropped")
@@ -90,8 +84,8 @@ def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path: Path) -> None:
     asked(tmp_path, check, policy="observe")
 
 
-def test_policies_are_listed_with_what_they_select(tmp_path: Path) -> None:
-    async def check(service: PolicyService) -> None:
+def test_policies_are_listed_with_what_they_select(tmp_path):
+    async def check(service):
         assert await service.policies(Nothing()) == (
             PolicySummary(name="closed", source="local", selects="app=db", pods=1),
         )

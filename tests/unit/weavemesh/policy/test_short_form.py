@@ -1,7 +1,5 @@
 """The short form of policies, for hosts without Kubernetes."""
 
-from typing import Any
-
 import pytest
 import yaml
 
@@ -26,16 +24,16 @@ policies:
 """
 
 
-def policy(**fields: Any) -> Policy:
+def policy(**fields):
     (found,) = read({"policies": {"x": {"for": "any", **fields}}}, is_local=True)
     return found
 
 
-def containers(labels: str = "") -> Pods:
+def containers(labels=""):
     return Pods(Selector.parse(labels), namespace="")
 
 
-def test_the_short_form_means_the_same_as_a_network_policy() -> None:
+def test_the_short_form_means_the_same_as_a_network_policy():
     database, closed = read(yaml.safe_load(DATABASE), is_local=True)
     assert database == Policy(
         "database",
@@ -51,12 +49,12 @@ def test_the_short_form_means_the_same_as_a_network_policy() -> None:
     assert closed == Policy("closed", containers(), ingress=(), egress=(Rule(),))
 
 
-def test_each_policy_of_a_document_can_be_kept_by_itself() -> None:
+def test_each_policy_of_a_document_can_be_kept_by_itself():
     document = yaml.safe_load(DATABASE)
     assert [read(one) for one in split(document)] == [(one,) for one in read(document)]
 
 
-def test_any_can_have_exceptions() -> None:
+def test_any_can_have_exceptions():
     found = policy(out=[{"to": ["any", "!10.0.0.0/8"]}])
     assert found.egress == (Rule(peers=(Network("0.0.0.0/0", ("10.0.0.0/8",)), Network("::/0"))),)
 
@@ -75,7 +73,7 @@ def test_any_can_have_exceptions() -> None:
         ({"in": [{"from": "a b"}]}, "'a b' selects no labels; write it like app=web"),
     ],
 )
-def test_errors_name_the_remedy(fields: dict[str, Any], message: str) -> None:
+def test_errors_name_the_remedy(fields, message):
     with pytest.raises(PolicyInvalid) as raised:
         policy(**fields)
     assert message in str(raised.value)

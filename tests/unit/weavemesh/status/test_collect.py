@@ -6,7 +6,7 @@ from random import Random
 from msgspec.structs import replace
 
 import ipam_crdt
-from gossip import PathReport, PeerName, PeerView, Reason, Target, TargetPhase, TargetView
+from gossip import PathReport, PeerName, Reason, Target, TargetPhase, TargetView
 from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
 from weavemesh.base.types import HOST_IDENT, Endpoint
@@ -23,13 +23,13 @@ from weavemesh.pods.model import PodLink
 from weavemesh.status import collect
 from weavemesh.status.collect import StatusInputs
 from weavemesh.status.ranking import Ranking
-from weavemesh.status.report import UNPROVEN_FOREMOST_MAX, PeerStatus
+from weavemesh.status.report import UNPROVEN_FOREMOST_MAX
 
 RING_ID = bytes(16)
 NOW, UNIX_NOW = 1000.0, 1_700_000_000.0
 
 
-def observed(endpoint: str = "198.51.100.7") -> ObservedPeer:
+def observed(endpoint="198.51.100.7"):
     return ObservedPeer(
         public_key=THEIRS.wireguard_public_key,
         preshared_key=None,
@@ -41,14 +41,7 @@ def observed(endpoint: str = "198.51.100.7") -> ObservedPeer:
     )
 
 
-def known(
-    peer: PeerView,
-    *,
-    tunnel: ObservedPeer | None = None,
-    health: TunnelHealth | None = None,
-    path: PathView | None = None,
-    is_proven: bool = True,
-) -> StatusInputs:
+def known(peer, *, tunnel=None, health=None, path=None, is_proven=True):
     peers = (replace(view(summary().encode(), hops=0), name=OURS.name), peer)
     owned = (IPv4Network("10.40.0.0/13"),)
     return StatusInputs(
@@ -82,13 +75,13 @@ def known(
     )
 
 
-def status_of_peer(at: StatusInputs) -> PeerStatus:
+def status_of_peer(at):
     ours, other = collect.peer_statuses(at)
     assert ours.ourselves and not other.ourselves
     return other
 
 
-def test_answering_tunnel_is_live_and_has_its_measurements() -> None:
+def test_answering_tunnel_is_live_and_has_its_measurements():
     peer = view(summary().encode(), link_address="198.51.100.7:40112")
     status = status_of_peer(known(peer, tunnel=observed(), health=TunnelHealth(0.004, NOW - 1, 0.0)))
     assert (status.tunnel, status.rtt_ms, status.last_handshake_s, status.last_seen_s) == ("live", 4.0, 30.0, 1.0)
@@ -97,7 +90,7 @@ def test_answering_tunnel_is_live_and_has_its_measurements() -> None:
     assert status.addresses[0] == "10.40.0.1" and status.addresses[1].endswith("a28:1")
 
 
-def test_tunnel_can_be_silent_connecting_or_missing() -> None:
+def test_tunnel_can_be_silent_connecting_or_missing():
     peer = view(summary().encode())
     silent = TunnelHealth(0.004, NOW - SILENT_AFTER_S - 1, 1.0)
     assert status_of_peer(known(peer, tunnel=observed(), health=silent)).tunnel == "silent"
@@ -105,7 +98,7 @@ def test_tunnel_can_be_silent_connecting_or_missing() -> None:
     assert status_of_peer(known(peer)).tunnel == "none"
 
 
-def test_source_of_an_endpoint() -> None:
+def test_source_of_an_endpoint():
     said = summary(advertised=("203.0.113.9:6783",), endpoints=("10.0.0.5:6783",)).encode()
     sources = {
         address: status_of_peer(known(view(said), tunnel=observed(address))).endpoint_source
@@ -118,12 +111,12 @@ def test_source_of_an_endpoint() -> None:
     }
 
 
-def test_peer_without_a_record_is_listed() -> None:
+def test_peer_without_a_record_is_listed():
     status = status_of_peer(known(view(None)))
     assert (status.name, status.nickname, status.public_key, status.tunnel) == (THEIRS.name, "", None, "none")
 
 
-def test_failed_connections_have_a_reason() -> None:
+def test_failed_connections_have_a_reason():
     waiting = TargetView(
         target=Target("host3:6783"),
         phase=TargetPhase.WAITING,
@@ -139,7 +132,7 @@ def test_failed_connections_have_a_reason() -> None:
     assert (target.state, target.retry_in_s, target.problem.code) == ("retrying", 3.0, "target-unreachable")
 
 
-def test_unreachable_target_counts_as_reached_if_its_peer_is_in_the_mesh() -> None:
+def test_unreachable_target_counts_as_reached_if_its_peer_is_in_the_mesh():
     said = replace(summary(), endpoints=("10.101.0.2:6783",))
     waiting = TargetView(
         target=Target(said.endpoints[0]),
@@ -157,21 +150,21 @@ def test_unreachable_target_counts_as_reached_if_its_peer_is_in_the_mesh() -> No
     assert target.state == "retrying", "an invented host can claim any address"
 
 
-def test_ring_has_owners_with_their_shares() -> None:
+def test_ring_has_owners_with_their_shares():
     status = collect.ipam_status(known(view(summary().encode())), waiting_for="", allocations={})
     assert (status.ready, status.status, status.range) == (True, "ready", "10.32.0.0/12")
     (entry,) = status.entries
     assert (entry.peer, entry.nickname, entry.percent) == (THEIRS.name, "theirs", 50.0)
 
 
-def test_missing_ring_says_what_it_waits_for() -> None:
+def test_missing_ring_says_what_it_waits_for():
     at = known(view(None))
     at = replace(at, ring=replace(at.ring, ring_id=None, owners=()), ula=None)
     status = collect.ipam_status(at, waiting_for="192.0.2.1:6783: nobody listens there", allocations={})
     assert (status.ready, status.status, status.ipv6_range) == (False, "192.0.2.1:6783: nobody listens there", None)
 
 
-def test_pods_have_both_addresses() -> None:
+def test_pods_have_both_addresses():
     (pod,) = collect.pod_statuses(
         {"net/abc/eth0": IPv4Address("10.32.0.9")},
         {"net/abc/eth0": PodLink("wmv0123456789", "net/abc/eth0", "default/web")},
@@ -182,7 +175,7 @@ def test_pods_have_both_addresses() -> None:
     assert len(pod.addresses) == 2
 
 
-def test_findings_of_the_ring_have_codes_and_removed_peers_have_nicknames() -> None:
+def test_findings_of_the_ring_have_codes_and_removed_peers_have_nicknames():
     at = known(view(None))
     ring = replace(
         at.ring,
@@ -194,20 +187,20 @@ def test_findings_of_the_ring_have_codes_and_removed_peers_have_nicknames() -> N
     assert [(one.nickname, one.free_in_s) for one in status.gone] == [("theirs", 9.0), ("", 0.0)]
 
 
-def test_removed_peer_is_listed_until_others_have_its_addresses() -> None:
+def test_removed_peer_is_listed_until_others_have_its_addresses():
     at = known(replace(view(summary().encode()), reachable=False))
     assert len([*collect.peer_statuses(at)]) == 2
     assert len([*collect.peer_statuses(replace(at, ring=replace(at.ring, owners=())))]) == 1
 
 
-def test_indirect_paths_of_the_whole_mesh() -> None:
+def test_indirect_paths_of_the_whole_mesh():
     reports = (PathReport(OURS.name, None, "no answer\x1b[2J"),)
     at = known(replace(view(summary().encode()), reports=reports))
     (path,) = collect.indirect_paths(at)
     assert (path.origin, path.peer, path.relay, path.reason) == (THEIRS.name, OURS.name, None, "no answer\\x1b[2J")
 
 
-def test_relayed_path_has_a_reason() -> None:
+def test_relayed_path_has_a_reason():
     peer = view(summary().encode(), link_address="198.51.100.7:40112")
     status = status_of_peer(known(peer, path=PathView("relay", None, NOW - 5, (), "no answer from 198.51.100.7:6783")))
     assert (status.via, status.path_since_s, status.why_not_direct) == (
@@ -217,7 +210,7 @@ def test_relayed_path_has_a_reason() -> None:
     )
 
 
-def test_waiting_requests_are_named_for_people() -> None:
+def test_waiting_requests_are_named_for_people():
     idents = {HOST_IDENT: "this host", "_docker/0242ac110002/eth": "a Docker container", "printer": "printer"}
     idents[f"weavemesh/{'ab' * 32}/eth0"] = "the container abababababab"
     at = known(view(summary().encode()))
@@ -229,8 +222,8 @@ def test_waiting_requests_are_named_for_people() -> None:
     assert {pending.ident: pending.title for pending in ipam.pending} == idents
 
 
-def test_brief_report_asks_for_no_more_paths_in_a_larger_crowd() -> None:
-    asked: list[str] = []
+def test_brief_report_asks_for_no_more_paths_in_a_larger_crowd():
+    asked = []
     at = known(view(summary().encode()))
     reports = (PathReport(OURS.name, None, "no answer"),)
     crowd = [replace(at.peers[1], name=PeerName(f"{number:016}"), reports=reports) for number in range(500)]
@@ -243,7 +236,7 @@ def test_brief_report_asks_for_no_more_paths_in_a_larger_crowd() -> None:
     assert len([*collect.indirect_paths(replace(at, is_brief=False))]) == len(crowd)
 
 
-def test_new_host_ranks_before_a_crowd_that_one_host_has_brought() -> None:
+def test_new_host_ranks_before_a_crowd_that_one_host_has_brought():
     first, mallory, new = PeerName("first"), PeerName("mallory"), PeerName("new")
     crowd = {PeerName(f"ghost{number}"): (first, mallory) for number in range(100)}
     lineages = Lineages([mallory])

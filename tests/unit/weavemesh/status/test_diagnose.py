@@ -14,7 +14,7 @@ from weavemesh.linux import codes as linux
 from weavemesh.peers.codes import DUPLICATE_IDENTITY, WRONG_CLOCK
 from weavemesh.status import codes, explain, text
 from weavemesh.status.diagnose import PROBLEMS_MAX
-from weavemesh.status.report import IpamGone, IpamPending, PeerStatus, StatusReport
+from weavemesh.status.report import IpamGone, IpamPending, StatusReport
 
 OURS, SECOND, THIRD = sample.peers()
 STARTING = replace(sample.agent_status(ready=False), problem=codes.NOT_READY("it is starting", remedy="wait"))
@@ -124,7 +124,7 @@ def test_report_of_an_earlier_release_shows_the_problems_of_peers():
     assert problem["sentence"] in text.overview(report) and problem["sentence"] in text.peers(report)
 
 
-def test_removed_peer_may_be_unreachable() -> None:
+def test_removed_peer_may_be_unreachable():
     ours, second, lost = *sample.peers()[:2], sample.lost_peer()
     gone = IpamGone(peer=lost.name, nickname=lost.nickname, free_in_s=60.0)
     entries = (
@@ -138,7 +138,7 @@ def test_removed_peer_may_be_unreachable() -> None:
         assert "removed" in shown and "dropped" not in shown and "unreachable" not in shown
 
 
-def test_unreachable_owner_is_a_problem_even_if_it_is_not_among_the_peers() -> None:
+def test_unreachable_owner_is_a_problem_even_if_it_is_not_among_the_peers():
     stranger = replace(sample.ipam().entries[0], peer="stranger", nickname="", reachable=False)
     ipam = replace(sample.ipam(), entries=(*sample.ipam().entries, stranger))
     assert [(problem.code, problem.peers) for problem in report_of(ipam=ipam).problems] == [
@@ -146,7 +146,7 @@ def test_unreachable_owner_is_a_problem_even_if_it_is_not_among_the_peers() -> N
     ]
 
 
-def test_host_that_has_left_reports_only_that_and_findings() -> None:
+def test_host_that_has_left_reports_only_that_and_findings():
     left = replace(sample.starved_ipam(), has_left=True)
     finding = Problem(sentence="the disk is full", remedy="make room")
     report = report_of(
@@ -157,7 +157,7 @@ def test_host_that_has_left_reports_only_that_and_findings() -> None:
     assert "weavemesh reset" in LEFT.remedy
 
 
-def test_findings_come_first_and_only_once() -> None:
+def test_findings_come_first_and_only_once():
     finding = Problem(sentence="the ring has a conflict", remedy="")
     report = report_of(findings=(finding, finding), agent=STARTING)
     assert report.problems[0] == finding
@@ -165,12 +165,12 @@ def test_findings_come_first_and_only_once() -> None:
     assert report.verdict == "2 problems"
 
 
-def test_this_host_comes_first_and_then_peers_by_nickname() -> None:
+def test_this_host_comes_first_and_then_peers_by_nickname():
     ours, second, third = sample.peers()
     assert [peer.nickname for peer in report_of(peers=(third, second, ours)).peers] == ["n1", "n2", "n3"]
 
 
-def crowd(**fields: object) -> list[PeerStatus]:
+def crowd(**fields):
     """A thousand hosts that have never answered. Their nicknames are long, and come first in the alphabet."""
     like = replace(sample.silent_peer(), proven=False, **fields)
     return [replace(like, name=f"{number:016}", nickname=f"{number:0255}", rank=10 + number) for number in range(1000)]
@@ -187,7 +187,7 @@ def crowd(**fields: object) -> list[PeerStatus]:
         {"reachable": False, "found_instead": sample.B},
     ],
 )
-def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields: dict[str, object]) -> None:
+def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields):
     excess = Problem(sentence="mallory sends too much", remedy="")
     report = report_of(peers=[*crowd(**fields), *sample.peers()[:2], sample.silent_peer()], excess=[excess])
     assert report.problems[0] == excess and excess not in report.own_problems
@@ -196,7 +196,7 @@ def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields: 
     assert len(text.overview(report)) < 8000
 
 
-def test_many_problems_of_the_ring_do_not_hide_that_of_an_honest_host() -> None:
+def test_many_problems_of_the_ring_do_not_hide_that_of_an_honest_host():
     findings = [Problem(sentence=f"it disputes block {number}", remedy="", peers=("z" * 16,)) for number in range(63)]
     findings.append(Problem(sentence="its clock is wrong", remedy="", peers=(sample.B,)))
     report = report_of(ipam=replace(sample.ipam(), findings=tuple(findings)))
@@ -204,7 +204,7 @@ def test_many_problems_of_the_ring_do_not_hide_that_of_an_honest_host() -> None:
     assert all(finding.sentence in text.ipam(report) for finding in findings)
 
 
-def test_only_some_shared_names_are_shown() -> None:
+def test_only_some_shared_names_are_shown():
     shared = {f"name{number}": ("x" * 16, "y" * 16) for number in range(500)} | {"n2": (sample.B, "x" * 16)}
     dns = DnsStatus(domain="weave.local", upstream=(), entries=0, answered=0, dropped=0, shared_names=shared)
     shown = text.overview(replace(report_of(), dns=dns))

@@ -6,21 +6,21 @@ import pytest
 from tests.unit.weavemesh.sample import A, B, C, peers, sound_report
 from weavemesh.base.errors import UserError
 from weavemesh.status.explain import netcheck, why
-from weavemesh.status.report import PathStatus, SeenStatus, StatusReport
+from weavemesh.status.report import PathStatus, SeenStatus
 
 
-def changed(**fields: object) -> StatusReport:
+def changed(**fields):
     """The report of a healthy mesh, with changes to the second peer."""
     ours, second, third = peers()
     return msgspec.structs.replace(sound_report(), peers=(ours, msgspec.structs.replace(second, **fields), third))
 
 
-def with_router(**fields: object) -> StatusReport:
+def with_router(**fields):
     report = sound_report()
     return msgspec.structs.replace(report, router=msgspec.structs.replace(report.router, **fields))
 
 
-def test_direct_path() -> None:
+def test_direct_path():
     (sentence,) = why(changed(loss=0.0, path_since_s=60.0), "n1", "n2")
     assert sentence.startswith(f"packets to {B}(n2) go directly to 192.0.2.2:6783 (in use for ")
     assert "round-trip time" in sentence and "loss 0 %" in sentence
@@ -28,21 +28,21 @@ def test_direct_path() -> None:
     assert "1420 bytes, not measured yet" in why(sound_report(), "n1", "n3")[0]
 
 
-def test_relayed_path_has_its_reason() -> None:
+def test_relayed_path_has_its_reason():
     report = changed(via=C, why_not_direct="no answer from 192.0.2.2:6783")
     first, second = why(report, "n2", "n1")
     assert f"through the relay {C}(n3) at 192.0.2.2:6783, which cannot decrypt them" in first
     assert second == "there is no direct path: no answer from 192.0.2.2:6783"
 
 
-def test_missing_path() -> None:
+def test_missing_path():
     sentences = why(changed(via=None, tunnel="connecting", reachable=False), "n1", "n2")
     assert sentences[0] == f"no path to {B}(n2) has been found yet"
     assert any("packets are lost" in sentence for sentence in sentences)
     assert any("its agent is unreachable" in sentence for sentence in sentences)
 
 
-def test_pod_is_explained_by_its_host() -> None:
+def test_pod_is_explained_by_its_host():
     report = sound_report()
     address = report.peers[1].owned[0].partition("/")[0]
     sentences = why(report, "n1", address)
@@ -50,7 +50,7 @@ def test_pod_is_explained_by_its_host() -> None:
     assert "do not leave" in why(report, "n2", address)[-1]
 
 
-def test_paths_between_other_peers_are_as_reported() -> None:
+def test_paths_between_other_peers_are_as_reported():
     assert "packets go directly" in why(sound_report(), "n2", "n3")[-1]
     told = with_router(indirect=(PathStatus(origin=C, peer=B, relay=A, reason="no UDP answer"),))
     assert why(told, "n2", "n3") == [
@@ -61,7 +61,7 @@ def test_paths_between_other_peers_are_as_reported() -> None:
 
 
 @pytest.mark.parametrize("text", ["nobody", "203.0.113.1", "fe80::1"])
-def test_unknown_peers_and_addresses_are_refused(text: str) -> None:
+def test_unknown_peers_and_addresses_are_refused(text):
     with pytest.raises(UserError):
         why(sound_report(), "n1", text)
 
@@ -77,7 +77,7 @@ def test_unknown_peers_and_addresses_are_refused(text: str) -> None:
         ("10.0.0.1:6783", {B: "192.0.2.1:20000", C: "[2001:db8::1]:20000"}, "its type is known when a second peer"),
     ],
 )
-def test_type_of_nat(own: str, seen: dict[str, str], conclusion: str) -> None:
+def test_type_of_nat(own, seen, conclusion):
     told = tuple(SeenStatus(peer=peer, endpoint=endpoint) for peer, endpoint in seen.items())
     sentences = netcheck(with_router(own_endpoints=(own,), seen_as=told))
     assert any(conclusion in sentence for sentence in sentences)
@@ -85,7 +85,7 @@ def test_type_of_nat(own: str, seen: dict[str, str], conclusion: str) -> None:
         assert any(peer in sentence and endpoint in sentence for sentence in sentences)
 
 
-def test_netcheck_counts_only_peers_that_answer() -> None:
+def test_netcheck_counts_only_peers_that_answer():
     report = changed(tunnel="silent", reachable=False)
     seen = (SeenStatus(peer=B, endpoint="192.0.2.1:6783"),)
     sentences = netcheck(msgspec.structs.replace(report, router=msgspec.structs.replace(report.router, seen_as=seen)))
@@ -93,7 +93,7 @@ def test_netcheck_counts_only_peers_that_answer() -> None:
     assert not any("sees this host at" in sentence or "no peer answers" in sentence for sentence in sentences)
 
 
-def test_path_to_an_unreachable_peer_is_not_called_direct() -> None:
+def test_path_to_an_unreachable_peer_is_not_called_direct():
     assert why(changed(reachable=False), "n3", "n2") == [
         f"the path between them is unknown, because {B}(n2) is unreachable"
     ]

@@ -8,10 +8,9 @@ from tests.unit.weavemesh.sample import peers, sound_report
 from weavemesh.base.request import Changed
 from weavemesh.status import settled_status
 from weavemesh.status.connecting import BREAK_S, TUNNEL_S, Connecting
-from weavemesh.status.report import StatusReport
 
 
-def failing(*, own_uptime_s: float = 999, link_s: float = 999, **fields: object) -> StatusReport:
+def failing(*, own_uptime_s=999, link_s=999, **fields):
     """A report in which the tunnel to the second peer does not answer."""
     report, (ours, second, third) = sound_report(), peers()
     second = replace(second, **{"tunnel": "connecting", "uptime_s": 999, "last_seen_s": 999, **fields})
@@ -28,13 +27,13 @@ def failing(*, own_uptime_s: float = 999, link_s: float = 999, **fields: object)
 class Client(DirectClient):
     """Answers with these reports, and then always with the last one."""
 
-    def __init__(self, *reports: StatusReport) -> None:
+    def __init__(self, *reports):
         self._reports = list(reports)
 
-    def status(self, _) -> StatusReport:
+    def status(self, _):
         return self._reports.pop(0) if self._reports[1:] else self._reports[0]
 
-    def tunnels_watch(self, _) -> Changed:
+    def tunnels_watch(self, _):
         return Changed()
 
 
@@ -53,16 +52,16 @@ class Client(DirectClient):
         (failing(own_uptime_s=1, tunnel="live"), False),
     ],
 )
-def test_only_new_tunnels_are_waited_for(first: StatusReport, *, waits: bool) -> None:
+def test_only_new_tunnels_are_waited_for(first, *, waits):
     assert settled_status.settled_status(Client(first, sound_report())).ok is waits
 
 
-def test_new_tunnel_that_never_answers_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_tunnel_that_never_answers_is_reported(monkeypatch):
     monkeypatch.setattr(settled_status, "TUNNEL_S", 0.3)
     assert not settled_status.settled_status(Client(failing(uptime_s=0))).ok
 
 
-def test_time_of_connecting_goes_on_while_a_peer_claims_to_be_new() -> None:
+def test_time_of_connecting_goes_on_while_a_peer_claims_to_be_new():
     connecting, new = Connecting(), failing(uptime_s=0)
     reports = [(new, 0), (new, 0.5), (new, 60), (sound_report(), 61), (new, 62), (new, 63), (new, 64 + BREAK_S)]
     assert [connecting.duration_s(report, now) for report, now in reports] == [0, 0.5, 1.5, 0, 0, 1, 0]

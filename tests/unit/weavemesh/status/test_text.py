@@ -2,14 +2,12 @@
 
 # ruff: noqa: E501 - the expected output has long lines
 
-from collections.abc import Callable
-
 import msgspec
 import pytest
 
 from tests.unit.weavemesh.sample import A, B, C, ailing_report, peers, sound_report
 from weavemesh.status import text as status_text
-from weavemesh.status.report import PathStatus, StatusReport
+from weavemesh.status.report import PathStatus
 
 SOUND_OVERVIEW = """\
         Verdict: all is well
@@ -184,11 +182,11 @@ dddddddddddddddd(n4) was removed; others use its addresses in 2 h at the earlies
         (ailing_report(), status_text.pods, "no pods\n"),
     ],
 )
-def test_output(report: StatusReport, render: Callable[[StatusReport], str], text: str) -> None:
+def test_output(report, render, text):
     assert render(report) == text
 
 
-def test_single_host_has_no_connections_and_targets() -> None:
+def test_single_host_has_no_connections_and_targets():
     report = sound_report()
     router = msgspec.structs.replace(report.router, connections=(), targets=())
     alone = msgspec.structs.replace(report, router=router, peers=report.peers[:1])
@@ -197,7 +195,7 @@ def test_single_host_has_no_connections_and_targets() -> None:
     assert "    Connections: 0\n          Peers: 1 (with 2 established connections)\n" in status_text.overview(alone)
 
 
-def test_nickname_cannot_send_terminal_codes() -> None:
+def test_nickname_cannot_send_terminal_codes():
     ours, second, _ = peers()
     report = msgspec.structs.replace(
         sound_report(), peers=(ours, msgspec.structs.replace(second, nickname="\x1b[2Jn2\nn3"))
@@ -208,12 +206,12 @@ def test_nickname_cannot_send_terminal_codes() -> None:
     assert len(text.splitlines()) == 3
 
 
-def test_labels_end_in_the_column_of_weave_net() -> None:
+def test_labels_end_in_the_column_of_weave_net():
     lines = [line for line in status_text.overview(ailing_report()).splitlines() if line]
     assert {line[status_text.LABEL_COLUMNS :][:2] for line in lines} == {": "}
 
 
-def test_indirect_paths_and_error_counts_are_shown() -> None:
+def test_indirect_paths_and_error_counts_are_shown():
     report = sound_report()
     router = msgspec.structs.replace(
         report.router,
@@ -231,7 +229,7 @@ def test_indirect_paths_and_error_counts_are_shown() -> None:
     assert "        Refused: 3 forged\n" in status_text.overview(shown)
 
 
-def test_table_of_peers_counts_many_blocks() -> None:
+def test_table_of_peers_counts_many_blocks():
     report = sound_report()
     first = msgspec.structs.replace(report.peers[0], owned=("10.32.0.0/13", "10.40.0.0/14", "10.44.0.0/15"))
     assert "10.32.0.0/13 and 2 more" in status_text.peers(msgspec.structs.replace(report, peers=(first,)))

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.toolkit.fake_tunnel import FakeKernel
 from tests.unit.weavemesh.tunnel.golden import CASES
-from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
+from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey, PublicKey
 from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.tunnel.diff import CreateDevice
 from weavemesh.tunnel.state import DesiredState, Route, WireGuardPeer
@@ -56,14 +56,14 @@ interface weavemesh down mtu 0 port 0 key none
 
 
 class Clock:
-    def __init__(self) -> None:
+    def __init__(self):
         self.now = 1_700_000_000.0
 
-    def __call__(self) -> float:
+    def __call__(self):
         return self.now
 
 
-def kernel() -> FakeKernel:
+def kernel():
     return FakeKernel(interface="weavemesh", clock=Clock())
 
 
@@ -72,10 +72,10 @@ KEYS = tuple(PublicKey(bytes([number]) * 32) for number in range(1, 5))
 
 
 @st.composite
-def desired_states(draw: st.DrawFn) -> DesiredState:
+def desired_states(draw):
     """Some peers, each network owned by at most one of them, and any settings."""
     keys = draw(st.lists(st.sampled_from(KEYS), unique=True))
-    owned: dict[PublicKey, list[IPNetwork]] = {public_key: [] for public_key in keys}
+    owned = {public_key: [] for public_key in keys}
     if keys:
         for network in NETWORKS:
             owner = draw(st.none() | st.sampled_from(keys))
@@ -99,18 +99,18 @@ def desired_states(draw: st.DrawFn) -> DesiredState:
     )
 
 
-async def applied(fake: FakeKernel, desired: DesiredState) -> str:
+async def applied(fake, desired):
     report = await fake.apply(desired)
     assert report.problems == ()
     return fake.render()
 
 
-def test_apply_reaches_the_desired_state() -> None:
+def test_apply_reaches_the_desired_state():
     assert asyncio.run(applied(kernel(), DESIRED)) == GOLDEN
 
 
-def test_a_second_apply_does_nothing() -> None:
-    async def run() -> None:
+def test_a_second_apply_does_nothing():
+    async def run():
         fake = kernel()
         assert (await fake.apply(DESIRED)).actions != ()
         assert (await fake.apply(DESIRED)).actions == ()
@@ -120,8 +120,8 @@ def test_a_second_apply_does_nothing() -> None:
 
 
 @given(path=st.lists(desired_states(), min_size=1, max_size=3))
-def test_the_result_does_not_depend_on_the_previous_state(path: list[DesiredState]) -> None:
-    async def run() -> None:
+def test_the_result_does_not_depend_on_the_previous_state(path):
+    async def run():
         travelled = kernel()
         for desired in path:
             arrived = await applied(travelled, desired)
@@ -131,8 +131,8 @@ def test_the_result_does_not_depend_on_the_previous_state(path: list[DesiredStat
     asyncio.run(run())
 
 
-def test_a_lost_device_is_created_again_and_unreachable_routes_stay() -> None:
-    async def run() -> None:
+def test_a_lost_device_is_created_again_and_unreachable_routes_stay():
+    async def run():
         fake = kernel()
         await fake.apply(DESIRED)
         fake.lose_device()
@@ -144,8 +144,8 @@ def test_a_lost_device_is_created_again_and_unreachable_routes_stay() -> None:
     asyncio.run(run())
 
 
-def test_a_learned_endpoint_is_kept_until_the_session_expires() -> None:
-    async def run() -> None:
+def test_a_learned_endpoint_is_kept_until_the_session_expires():
+    async def run():
         clock = Clock()
         fake = FakeKernel(interface="weavemesh", clock=clock)
         await fake.apply(DESIRED)
@@ -162,8 +162,8 @@ def test_a_learned_endpoint_is_kept_until_the_session_expires() -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_golden_case(case: str) -> None:
-    async def run() -> None:
+def test_golden_case(case):
+    async def run():
         fake = kernel()
         for step in CASES[case]:
             report = await fake.apply(step.desired("weavemesh"))

@@ -36,7 +36,7 @@ SENTENCES: dict[str, diff.Action] = {
 
 
 @pytest.mark.parametrize("sentence", SENTENCES)
-def test_every_action_has_a_description(sentence: str) -> None:
+def test_every_action_has_a_description(sentence):
     assert describe(SENTENCES[sentence]) == sentence
 
 

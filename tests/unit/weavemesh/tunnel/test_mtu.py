@@ -10,11 +10,11 @@ from weavemesh.tunnel.mtu import tunnel_mtu, unproven_mtu
 
 
 @given(st.integers(0, 65536))
-def test_the_mtu_of_the_tunnel_fits_the_network_and_allows_ipv6(underlay: int) -> None:
+def test_the_mtu_of_the_tunnel_fits_the_network_and_allows_ipv6(underlay):
     mtu = tunnel_mtu(underlay)
     assert mtu == max(1280, underlay - 80)
     assert 1280 <= unproven_mtu(mtu) <= min(mtu, 1420)
 
 
-def test_examples_in_docstrings() -> None:
+def test_examples_in_docstrings():
     assert doctest.testmod(module).failed == 0

@@ -15,7 +15,7 @@ from weavemesh.tunnel.plan import plan
 from weavemesh.tunnel.state import Route, WireGuardPeer
 
 
-def test_blocks_are_allowed_ips_and_routes_in_ipv4_and_ipv6() -> None:
+def test_blocks_are_allowed_ips_and_routes_in_ipv4_and_ipv6():
     desired = plan(sample.plan_input({1: "10.32.0.0/24", 2: "10.33.0.0/24 10.34.0.0/25"}, sample.peer(2)))
     networks = (
         IPv4Network("10.33.0.0/24"),
@@ -33,7 +33,7 @@ def test_blocks_are_allowed_ips_and_routes_in_ipv4_and_ipv6() -> None:
     assert [str(address) for address in desired.addresses] == ["10.32.0.1/32", "fd00:77::a20:1/128"]
 
 
-def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer() -> None:
+def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer():
     ranges = {2: "10.33.0.0/24", 3: "10.34.0.0/24", 4: "10.35.0.0/24"}
     mtus = {sample.name(2): 1232, sample.name(3): 1420, sample.name(4): 9000}
     desired = plan(replace(sample.plan_input(ranges, sample.peer(2), sample.peer(3), sample.peer(4)), mtus=mtus))
@@ -41,35 +41,35 @@ def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer() -> None:
     assert found == {"10.33.0.0/24": 1232, "fd00:77::a21:0/120": 1232}
 
 
-def test_without_an_own_address_routes_have_no_source() -> None:
+def test_without_an_own_address_routes_have_no_source():
     desired = plan(sample.plan_input({2: "10.33.0.0/24"}, sample.peer(2), address=None))
     assert desired.addresses == ()
     assert {route.source for route in desired.routes} == {None}
 
 
-def test_without_an_ipv6_prefix_only_ipv4_is_planned() -> None:
+def test_without_an_ipv6_prefix_only_ipv4_is_planned():
     desired = plan(replace(sample.plan_input({2: "10.33.0.0/24"}, sample.peer(2)), ula_prefix=None))
     versions = {address.version for address in desired.addresses} | {r.destination.version for r in desired.routes}
     assert versions == {4}
 
 
-def test_the_first_endpoint_of_a_peer_is_planned() -> None:
+def test_the_first_endpoint_of_a_peer_is_planned():
     some = replace(sample.peer(2), endpoints=(sample.endpoint(8), sample.endpoint(9)))
     assert plan(sample.plan_input({}, some)).peers[0].endpoint == sample.endpoint(8)
     assert plan(sample.plan_input({}, replace(some, endpoints=()))).peers[0].endpoint is None
 
 
-def test_a_peer_without_blocks_has_a_tunnel() -> None:
+def test_a_peer_without_blocks_has_a_tunnel():
     assert [planned.allowed_ips for planned in plan(sample.plan_input({}, sample.peer(2))).peers] == [()]
 
 
-def test_an_owner_that_is_not_a_peer_gets_no_tunnel_and_no_route() -> None:
+def test_an_owner_that_is_not_a_peer_gets_no_tunnel_and_no_route():
     desired = plan(sample.plan_input({1: "10.32.0.0/24", 3: "10.35.0.0/24"}, sample.peer(1), sample.peer(2)))
     assert [planned.public_key for planned in desired.peers] == [sample.public_key(2)]
     assert all(route.kind == "unreachable" for route in desired.routes)
 
 
-def test_a_peer_with_two_names_has_only_one_tunnel() -> None:
+def test_a_peer_with_two_names_has_only_one_tunnel():
     twins = sample.plan_input(
         {2: "10.33.0.0/24", 3: "10.34.0.0/24"}, sample.peer(2), sample.peer(3, key=sample.public_key(2)), sample.peer(4)
     )
@@ -77,7 +77,7 @@ def test_a_peer_with_two_names_has_only_one_tunnel() -> None:
     assert plan(sample.plan_input({}, sample.peer(2, key=sample.public_key(1)))).peers == ()
 
 
-def test_the_order_of_peers_does_not_change_the_plan() -> None:
+def test_the_order_of_peers_does_not_change_the_plan():
     ranges = {2: "10.33.0.0/24", 3: "10.34.0.0/24"}
     assert plan(sample.plan_input(ranges, sample.peer(2), sample.peer(3))) == plan(
         sample.plan_input(ranges, sample.peer(3), sample.peer(2))
@@ -85,7 +85,7 @@ def test_the_order_of_peers_does_not_change_the_plan() -> None:
 
 
 @given(st.binary(min_size=1, max_size=64))
-def test_the_ipv6_prefix_is_a_unique_local_96(ring_id: bytes) -> None:
+def test_the_ipv6_prefix_is_a_unique_local_96(ring_id):
     prefix = ula_prefix(ring_id)
     assert prefix.prefixlen == 96
     assert prefix.subnet_of(IPv6Network("fd00::/8"))
@@ -93,13 +93,13 @@ def test_the_ipv6_prefix_is_a_unique_local_96(ring_id: bytes) -> None:
 
 
 @given(st.ip_addresses(v=4), st.integers(0, 32))
-def test_the_ipv6_network_of_a_block_contains_the_ipv6_addresses_of_its_pods(address: IPv4Address, length: int) -> None:
+def test_the_ipv6_network_of_a_block_contains_the_ipv6_addresses_of_its_pods(address, length):
     network = IPv4Network((int(address), length), strict=False)
     twin = embedded_network(sample.ULA, network)
     assert twin.num_addresses == network.num_addresses
     assert embedded_address(sample.ULA, address) in twin
 
 
-def test_examples_in_docstrings() -> None:
+def test_examples_in_docstrings():
     assert doctest.testmod(module).failed == 0
     assert doctest.testmod(state).failed == 0

@@ -1,7 +1,6 @@
 """The reconciler applies one plan for each burst of changes, and retries after a failure."""
 
 import asyncio
-from collections.abc import Callable
 
 import pytest
 from msgspec.structs import replace
@@ -20,14 +19,14 @@ DESIRED = DesiredState(
 )
 
 
-def run(tunnel: RecordingTunnel, plan: Callable[[], DesiredState | None], *, applies: int) -> Reconciler:
+def run(tunnel, plan, *, applies):
     """Run until this many plans have been applied."""
 
-    async def scenario() -> Reconciler:
+    async def scenario():
         tested = Reconciler(tunnel, plan)
         enough = asyncio.Event()
 
-        def count() -> None:
+        def count():
             if len(tunnel.applied) >= applies:
                 enough.set()
 
@@ -45,37 +44,37 @@ def run(tunnel: RecordingTunnel, plan: Callable[[], DesiredState | None], *, app
     return asyncio.run(scenario())
 
 
-def test_a_burst_of_changes_is_applied_once() -> None:
+def test_a_burst_of_changes_is_applied_once():
     tunnel = RecordingTunnel()
     tested = run(tunnel, lambda: DESIRED, applies=1)
     assert tunnel.applied == [DESIRED]
     assert tested.problems == ()
 
 
-def test_a_failure_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_is_retried(monkeypatch):
     monkeypatch.setattr(reconciler, "RETRY_S", 0.01)
     tunnel = RecordingTunnel((BUSY,), ())
     tested = run(tunnel, lambda: DESIRED, applies=2)
     assert tested.problems == ()
 
 
-def test_settle_waits_for_a_plan_that_is_made_after_the_call() -> None:
+def test_settle_waits_for_a_plan_that_is_made_after_the_call():
     """A plan that was being applied at the time of the call does not count, nor does one that fails."""
     tunnel = RecordingTunnel((), (BUSY,), ())
     plans = iter(range(100))
 
-    async def scenario() -> None:
+    async def scenario():
         tested = Reconciler(tunnel, lambda: replace(DESIRED, mtu=1280 + next(plans)))
-        settled: list[int] = []
+        settled = []
 
-        async def settle() -> None:
+        async def settle():
             await tested.settle()
             settled.append(len(tunnel.applied))
 
         async with asyncio.TaskGroup() as group:
-            waiting: list[asyncio.Task[None]] = []
+            waiting = []
 
-            def ask_during_the_first() -> None:
+            def ask_during_the_first():
                 if len(tunnel.applied) == 1:
                     waiting.append(group.create_task(settle()))
 
@@ -94,14 +93,14 @@ def test_settle_waits_for_a_plan_that_is_made_after_the_call() -> None:
         asyncio.run(scenario())
 
 
-def test_without_a_plan_nothing_is_applied() -> None:
+def test_without_a_plan_nothing_is_applied():
     tunnel = RecordingTunnel()
-    plans: list[DesiredState | None] = [None, DESIRED]
+    plans = [None, DESIRED]
 
-    async def scenario() -> None:
+    async def scenario():
         planned = asyncio.Event()
 
-        def plan() -> DesiredState | None:
+        def plan():
             planned.set()
             return plans.pop(0)
 
@@ -120,7 +119,7 @@ def test_without_a_plan_nothing_is_applied() -> None:
     assert tunnel.applied == [DESIRED]
 
 
-def test_changes_of_a_heavy_user_wait_and_those_of_others_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_changes_of_a_heavy_user_wait_and_those_of_others_do_not(monkeypatch):
     monkeypatch.setattr(pace, "ITEMS_PER_SECOND", 0.0001)
     monkeypatch.setattr(pace, "PROMPT_S", 0.0)
     monkeypatch.setattr(reconciler, "CHECK_INTERVAL_S", 10_000.0)
@@ -128,7 +127,7 @@ def test_changes_of_a_heavy_user_wait_and_those_of_others_do_not(monkeypatch: py
     tunnel = RecordingTunnel()
     desired = replace(DESIRED, peers=(WireGuardPeer(PublicKey(bytes(32)), None, None, ()),))
 
-    async def scenario() -> None:
+    async def scenario():
         tested = Reconciler(tunnel, lambda: desired)
         applied = asyncio.Event()
         async with asyncio.TaskGroup() as group, asyncio.timeout(60):

@@ -19,8 +19,8 @@ from weavemesh.tunnel.service import TunnelService
 UNIVERSE = IPv4Network("10.32.0.0/12")
 
 
-def test_host_has_tunnels_only_while_it_has_an_address() -> None:
-    async def scenario() -> None:
+def test_host_has_tunnels_only_while_it_has_an_address():
+    async def scenario():
         network = MemoryNetwork()
         ours, theirs = LinkedPeer(network, "192.0.2.1"), LinkedPeer(network, "192.0.2.2")
         table = PeerTable(ours.mesh, ours.identity, SECRETS)

@@ -5,25 +5,24 @@ import json
 import re
 import socket
 from contextlib import suppress
-from http.client import HTTPConnection, HTTPResponse
+from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
 from tests.unit.weavemesh.local_api import asked
-from weavemesh.api.client import ApiClient
 from weavemesh.ui import server
 from weavemesh.ui.server import MapServer
 
 PAGE = Path(server.__file__).parent / "page"
 
 
-def get(tmp_path: Path, path: str, *, token: str | None = None, **headers: str) -> tuple[HTTPResponse, bytes]:
+def get(tmp_path, path, *, token=None, **headers):
     """The answer to GET /TOKEN/path."""
 
-    def question(agent: ApiClient) -> tuple[HTTPResponse, bytes]:
-        async def run() -> tuple[HTTPResponse, bytes]:
+    def question(agent):
+        async def run():
             listening = MapServer(agent)
             async with asyncio.TaskGroup() as group:
                 serving = group.create_task(listening.serve())
@@ -31,7 +30,7 @@ def get(tmp_path: Path, path: str, *, token: str | None = None, **headers: str) 
                 serving.cancel()
             return answer
 
-        def request(address: str) -> tuple[HTTPResponse, bytes]:
+        def request(address):
             url = urlsplit(address)
             assert url.hostname is not None and url.port is not None
             connection = HTTPConnection(url.hostname, url.port, timeout=30)
@@ -47,7 +46,7 @@ def get(tmp_path: Path, path: str, *, token: str | None = None, **headers: str) 
 
 
 @pytest.mark.parametrize("name", ["", "map.js", "map.css", "drawings.js"])
-def test_the_page_may_only_load_its_own_files(tmp_path: Path, name: str) -> None:
+def test_the_page_may_only_load_its_own_files(tmp_path, name):
     response, body = get(tmp_path, name)
     assert response.status == 200
     assert body == (PAGE / (name or "index.html")).read_bytes()
@@ -56,7 +55,7 @@ def test_the_page_may_only_load_its_own_files(tmp_path: Path, name: str) -> None
     assert response.headers["Referrer-Policy"] == "no-referrer"
 
 
-def test_the_state_of_the_mesh_and_explanations(tmp_path: Path) -> None:
+def test_the_state_of_the_mesh_and_explanations(tmp_path):
     hosts = json.loads(get(tmp_path, "view")[1])["hosts"]
     assert [host["name"] for host in hosts] == ["n1", "n2", "n3"]
     assert "packets to" in get(tmp_path, "why?one=n2")[1].decode()
@@ -69,29 +68,29 @@ def test_the_state_of_the_mesh_and_explanations(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "%00", "%C3%BC"])
-def test_without_the_token_nothing_is_shown(tmp_path: Path, token: str) -> None:
+def test_without_the_token_nothing_is_shown(tmp_path, token):
     for path in ("", "view"):
         response, body = get(tmp_path, path, token=token)
         assert response.status == 403 and b"n2" not in body
 
 
 @pytest.mark.parametrize("name", ["evil.example", "evil.example:6786", "localhost.evil.example", "", "[::1]:80"])
-def test_requests_for_other_host_names_are_refused(tmp_path: Path, name: str) -> None:
+def test_requests_for_other_host_names_are_refused(tmp_path, name):
     """A web page can make its own name lead to 127.0.0.1."""
     assert get(tmp_path, "view", Host=name)[0].status == 421
 
 
 @pytest.mark.parametrize("name", ["localhost", "localhost:8080", "127.0.0.1:1"])
-def test_the_port_may_be_forwarded(tmp_path: Path, name: str) -> None:
+def test_the_port_may_be_forwarded(tmp_path, name):
     assert get(tmp_path, "view", Host=name)[0].status == 200
 
 
-def test_a_taken_port_does_no_harm(tmp_path: Path) -> None:
+def test_a_taken_port_does_no_harm(tmp_path):
     with suppress(OSError), socket.create_server(("127.0.0.1", server.PORT)):  # or somebody else has taken it
         assert get(tmp_path, "view")[0].status == 200
 
 
-def test_names_cannot_become_markup() -> None:
+def test_names_cannot_become_markup():
     scripts = "".join(path.read_text() for path in PAGE.glob("*.js"))
     assert not re.search(
         r"innerHTML|outerHTML|insertAdjacent|document\.write|eval|Function\(|setAttribute\(.on", scripts

@@ -6,22 +6,22 @@ from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.sample_flow_api import FLOW
 from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flows
-from weavemesh.status.report import PathStatus, PeerStatus, StatusReport
-from weavemesh.ui.view import FLOWS_MAX, Container, Host, Indirect, View, view
+from weavemesh.status.report import PathStatus
+from weavemesh.ui.view import FLOWS_MAX, Container, Indirect, view
 
 OURS, SECOND, THIRD = sample.peers()
 
 
-def shown(*peers: PeerStatus, paths: tuple[PathStatus, ...] = ()) -> View:
-    report: StatusReport = replace(sample.sound_report(), peers=peers, router=replace(sample.router(), indirect=paths))
+def shown(*peers, paths=()):
+    report = replace(sample.sound_report(), peers=peers, router=replace(sample.router(), indirect=paths))
     return view(report, (), Flows(flows=()))
 
 
-def host(peer: PeerStatus) -> Host:
+def host(peer):
     return shown(OURS, THIRD, peer).hosts[2]
 
 
-def test_the_tunnel_of_each_host() -> None:
+def test_the_tunnel_of_each_host():
     assert shown(OURS).hosts[0].tunnel == "none"
     assert (host(SECOND).tunnel, host(SECOND).rtt_ms) == ("direct", SECOND.rtt_ms)
     relayed = host(replace(SECOND, via=THIRD.name))
@@ -32,12 +32,12 @@ def test_the_tunnel_of_each_host() -> None:
     assert host(replace(SECOND, tunnel="none", via=None, reachable=False)).tunnel == "silent"
 
 
-def test_hosts_with_the_same_nickname_are_told_apart() -> None:
+def test_hosts_with_the_same_nickname_are_told_apart():
     names = [one.name for one in shown(OURS, SECOND, replace(THIRD, nickname="n2")).hosts]
     assert names == ["n1", f"n2 ({SECOND.name})", f"n2 ({THIRD.name})"]
 
 
-def test_containers_are_on_their_hosts() -> None:
+def test_containers_are_on_their_hosts():
     pod = NameStatus(
         name="web",
         kind="pod",
@@ -53,8 +53,8 @@ def test_containers_are_on_their_hosts() -> None:
     assert (first.containers, second.containers) == ((), (Container("shop/web", "10.40.0.2"),))
 
 
-def test_two_hosts_that_report_the_same_path_are_one_entry() -> None:
-    def path(origin: PeerStatus, peer: PeerStatus, relay: PeerStatus) -> PathStatus:
+def test_two_hosts_that_report_the_same_path_are_one_entry():
+    def path(origin, peer, relay):
         return PathStatus(origin=origin.name, peer=peer.name, relay=relay.name, reason="")
 
     to, back, own = path(SECOND, THIRD, OURS), path(THIRD, SECOND, OURS), path(SECOND, OURS, THIRD)
@@ -65,7 +65,7 @@ def test_two_hosts_that_report_the_same_path_are_one_entry() -> None:
     assert shown(OURS, SECOND, paths=(to,)).indirect == (), "a host that is removed"
 
 
-def test_denied_flows_come_first_and_the_smallest_are_left_out() -> None:
+def test_denied_flows_come_first_and_the_smallest_are_left_out():
     small = tuple(replace(FLOW, port=port, bytes_=port) for port in range(1, FLOWS_MAX + 2))
     denied = replace(FLOW, verdict="denied", bytes_=None)
     page = view(sample.sound_report(), (), Flows(flows=(*small, denied), missed=3, notes=("bytes are not counted",)))
@@ -73,6 +73,6 @@ def test_denied_flows_come_first_and_the_smallest_are_left_out() -> None:
     assert (page.more_flows, page.notes) == (5, ("bytes are not counted",))
 
 
-def test_problems_come_with_their_remedies() -> None:
+def test_problems_come_with_their_remedies():
     assert "the route to 10.40.0.0/14 was refused" in view(sample.ailing_report(), (), Flows(flows=())).problems
     assert any("; " in problem for problem in view(sample.ailing_report(), (), Flows(flows=())).problems)

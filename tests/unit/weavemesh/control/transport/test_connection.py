@@ -12,24 +12,21 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import issuer, linked, listening, received
 from weavemesh.control.transport import connection as module
 from weavemesh.control.transport import rate_limit
-from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX, Goodbye, Hello, encode_frame, encode_message
-from weavemesh.control.transport.interface import Connection
-from weavemesh.control.transport.listener import ControlListener
 from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
 
 
-def ending(connection: StreamConnection) -> tuple[Failure, str]:
+def ending(connection):
     assert connection.ending is not None
     return connection.ending.kind, connection.ending.reason.sentence
 
 
-def test_both_ends_know_name_and_address_of_the_other() -> None:
-    async def scenario() -> None:
+def test_both_ends_know_name_and_address_of_the_other():
+    async def scenario():
         dialer, acceptor = issuer(), issuer()
         async with linked(dialer, acceptor) as (near, far):
-            link: Connection = near
+            link = near
             assert (link.peer, far.peer) == (acceptor.identity.name, dialer.identity.name)
             assert (near.remote_address, near.local_address) == (far.local_address, far.remote_address)
             assert near.remote_address.startswith("127.0.0.1:")
@@ -39,8 +36,8 @@ def test_both_ends_know_name_and_address_of_the_other() -> None:
     asyncio.run(scenario())
 
 
-def test_frames_of_any_size_arrive_in_order() -> None:
-    async def scenario() -> None:
+def test_frames_of_any_size_arrive_in_order():
+    async def scenario():
         frames = [bytes([n % 256]) * size for n, size in enumerate((0, 1, 16_384, 65_537, FRAME_BYTES_MAX, 3) * 3)]
         async with linked() as (near, far):
             for frame in frames:
@@ -53,8 +50,8 @@ def test_frames_of_any_size_arrive_in_order() -> None:
     asyncio.run(scenario())
 
 
-def test_closed_link_still_delivers_frames_and_the_reason() -> None:
-    async def scenario() -> None:
+def test_closed_link_still_delivers_frames_and_the_reason():
+    async def scenario():
         async with linked() as (near, far):
             for number in range(100):
                 near.send(b"%d" % number * 1000)
@@ -71,8 +68,8 @@ def test_closed_link_still_delivers_frames_and_the_reason() -> None:
     asyncio.run(scenario())
 
 
-def test_both_ends_can_close_at_once() -> None:
-    async def scenario() -> None:
+def test_both_ends_can_close_at_once():
+    async def scenario():
         async with linked() as (near, far):
             near.close("one")
             far.close("other")
@@ -83,8 +80,8 @@ def test_both_ends_can_close_at_once() -> None:
     asyncio.run(scenario())
 
 
-def test_link_that_breaks_without_goodbye_is_lost() -> None:
-    async def scenario() -> None:
+def test_link_that_breaks_without_goodbye_is_lost():
+    async def scenario():
         async with linked() as (near, far):
             near.abort()
             assert await received(far) == []
@@ -93,8 +90,8 @@ def test_link_that_breaks_without_goodbye_is_lost() -> None:
     asyncio.run(scenario())
 
 
-def test_sending_on_a_broken_link_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
-    async def scenario() -> None:
+def test_sending_on_a_broken_link_logs_nothing(caplog):
+    async def scenario():
         async with linked() as (near, _):
             near.abort()
             for _ in range(20):
@@ -104,8 +101,8 @@ def test_sending_on_a_broken_link_logs_nothing(caplog: pytest.LogCaptureFixture)
     assert caplog.records == []
 
 
-def test_link_to_a_peer_that_does_not_read_is_closed() -> None:
-    async def scenario() -> None:
+def test_link_to_a_peer_that_does_not_read_is_closed():
+    async def scenario():
         async with linked() as (near, far):
             frame = bytes(512 * 1024)
             for _ in range(200):
@@ -119,8 +116,8 @@ def test_link_to_a_peer_that_does_not_read_is_closed() -> None:
     asyncio.run(scenario())
 
 
-def test_slow_reader_slows_the_sender_and_loses_nothing() -> None:
-    async def scenario() -> None:
+def test_slow_reader_slows_the_sender_and_loses_nothing():
+    async def scenario():
         async with linked() as (near, far):
             frame = bytes(256 * 1024)
             taken = 0
@@ -134,7 +131,7 @@ def test_slow_reader_slows_the_sender_and_loses_nothing() -> None:
     asyncio.run(scenario())
 
 
-async def malicious_member(listener: ControlListener, *parts: bytes) -> tuple[StreamConnection | None, bytes]:
+async def malicious_member(listener, *parts):
     """Do a valid TLS handshake and then send these parts. Returns the accepted link, if any, and the answer."""
     context = issuer().contexts().dial
     reader, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=context, server_hostname="")
@@ -150,8 +147,8 @@ async def malicious_member(listener: ControlListener, *parts: bytes) -> tuple[St
         writer.transport.abort()
 
 
-def test_too_large_frame_ends_the_link_with_a_reason() -> None:
-    async def scenario() -> None:
+def test_too_large_frame_ends_the_link_with_a_reason():
+    async def scenario():
         async with listening() as listener:
             hello, head = encode_message(Hello()), (FRAME_BYTES_MAX + 1).to_bytes(4, "big")
             accepted, answer = await malicious_member(listener, hello, encode_frame(b"one"), head)
@@ -163,8 +160,8 @@ def test_too_large_frame_ends_the_link_with_a_reason() -> None:
     asyncio.run(scenario())
 
 
-def test_frame_before_the_hello_ends_the_handshake() -> None:
-    async def scenario() -> None:
+def test_frame_before_the_hello_ends_the_handshake():
+    async def scenario():
         async with listening() as listener:
             _, answer = await malicious_member(listener, encode_frame(b"one"))
             assert b"before its hello" in answer
@@ -174,8 +171,8 @@ def test_frame_before_the_hello_ends_the_handshake() -> None:
     asyncio.run(scenario())
 
 
-def test_unknown_messages_and_a_second_hello_are_ignored() -> None:
-    async def scenario() -> None:
+def test_unknown_messages_and_a_second_hello_are_ignored():
+    async def scenario():
         async with listening() as listener:
             unknown = b"\x80\x00\x00\x05\x81\xa1a\xa1b"
             parts = (unknown, encode_message(Hello(("x",))), encode_message(Hello()), unknown, encode_frame(b"one"))
@@ -189,10 +186,10 @@ def test_unknown_messages_and_a_second_hello_are_ignored() -> None:
     asyncio.run(scenario())
 
 
-def test_member_that_sends_no_hello_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_that_sends_no_hello_is_refused(monkeypatch):
     monkeypatch.setattr(module, "HANDSHAKE_S", 0.2)
 
-    async def scenario() -> None:
+    async def scenario():
         async with listening() as listener:
             await malicious_member(listener)
             await until(lambda: bool(listener.refusals()))
@@ -201,11 +198,11 @@ def test_member_that_sends_no_hello_is_refused(monkeypatch: pytest.MonkeyPatch) 
     asyncio.run(scenario())
 
 
-def test_peer_that_sends_too_much_is_read_more_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_that_sends_too_much_is_read_more_slowly(monkeypatch):
     monkeypatch.setattr(rate_limit, "COST_BURST", 64 * 1024)
     monkeypatch.setattr(rate_limit, "COST_PER_S", 1024 * 1024)
 
-    async def scenario() -> None:
+    async def scenario():
         async with linked() as (near, far):
             reading = asyncio.gather(received(far, 300))
             for _ in range(300):
@@ -216,9 +213,9 @@ def test_peer_that_sends_too_much_is_read_more_slowly(monkeypatch: pytest.Monkey
     asyncio.run(scenario())
 
 
-def test_start_and_end_of_congestion_are_reported() -> None:
-    async def scenario() -> None:
-        reported: list[bool] = []
+def test_start_and_end_of_congestion_are_reported():
+    async def scenario():
+        reported = []
         async with linked() as (near, far):
             near.watch_congestion(reported.append)
             for _ in range(12):
@@ -232,8 +229,8 @@ def test_start_and_end_of_congestion_are_reported() -> None:
     asyncio.run(scenario())
 
 
-def test_reading_can_be_cancelled_and_continued() -> None:
-    async def scenario() -> None:
+def test_reading_can_be_cancelled_and_continued():
+    async def scenario():
         async with linked() as (near, far):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.01):
@@ -244,8 +241,8 @@ def test_reading_can_be_cancelled_and_continued() -> None:
     asyncio.run(scenario())
 
 
-def test_link_can_be_closed_after_the_other_end_has_closed_its_socket() -> None:
-    async def scenario() -> None:
+def test_link_can_be_closed_after_the_other_end_has_closed_its_socket():
+    async def scenario():
         async with linked() as (near, far):
             assert far._transport is not None
             with socket.socket() as unused:

@@ -13,24 +13,21 @@ from tests.unit.weavemesh.control.transport.members import MONTH_S, OURS, THEIRS
 from weavemesh.control.transport import connection as connection_module
 from weavemesh.control.transport.dialer import StreamTransport
 from weavemesh.control.transport.failure import Failure, LinkFailed
-from weavemesh.control.transport.interface import Transport
 
 
-async def failure_of(
-    port: int, *, host: str = "127.0.0.1", timeout_s: float = 5.0, peer: StreamTransport | None = None
-) -> LinkFailed:
+async def failure_of(port, *, host="127.0.0.1", timeout_s=5.0, peer=None):
     with pytest.raises(LinkFailed) as failure:
         await (peer or StreamTransport(issuer())).dial(host, port, timeout_s=timeout_s)
     return failure.value
 
 
-def test_stream_transport_implements_transport() -> None:
-    transport: Transport = StreamTransport(issuer())
+def test_stream_transport_implements_transport():
+    transport = StreamTransport(issuer())
     assert transport is not None
 
 
-def test_dialer_learns_of_a_wrong_secret() -> None:
-    async def scenario() -> None:
+def test_dialer_learns_of_a_wrong_secret():
+    async def scenario():
         async with listening(issuer(THEIRS)) as listener:
             failure = await failure_of(listener.port)
             assert failure.kind is Failure.WRONG_SECRET
@@ -39,8 +36,8 @@ def test_dialer_learns_of_a_wrong_secret() -> None:
     asyncio.run(scenario())
 
 
-def test_dialer_that_checks_nothing_still_learns_of_a_wrong_secret() -> None:
-    async def scenario() -> None:
+def test_dialer_that_checks_nothing_still_learns_of_a_wrong_secret():
+    async def scenario():
         peer = issuer(THEIRS)
         peer.contexts().dial.verify_mode = ssl.CERT_NONE
         async with listening() as listener:
@@ -52,8 +49,8 @@ def test_dialer_that_checks_nothing_still_learns_of_a_wrong_secret() -> None:
     asyncio.run(scenario())
 
 
-def test_dialer_learns_of_a_wrong_clock() -> None:
-    async def scenario() -> None:
+def test_dialer_learns_of_a_wrong_clock():
+    async def scenario():
         async with listening(issuer(OURS, clock_off_s=-MONTH_S)) as listener:
             failure = await failure_of(listener.port)
             assert failure.reason.code == "wrong-clock"
@@ -62,9 +59,9 @@ def test_dialer_learns_of_a_wrong_clock() -> None:
 
 
 @pytest.mark.parametrize("banner", [b"SSH-2.0-OpenSSH_9.2\r\n", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"\x00\x01"])
-def test_other_program_at_the_port_is_detected(banner: bytes) -> None:
-    async def scenario() -> None:
-        async def serve(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+def test_other_program_at_the_port_is_detected(banner):
+    async def scenario():
+        async def serve(_, writer):
             writer.write(banner)
             await writer.drain()
             writer.close()
@@ -77,8 +74,8 @@ def test_other_program_at_the_port_is_detected(banner: bytes) -> None:
     asyncio.run(scenario())
 
 
-def test_closed_port_is_reported() -> None:
-    async def scenario() -> None:
+def test_closed_port_is_reported():
+    async def scenario():
         with socket.create_server(("127.0.0.1", 0)) as other:
             port = other.getsockname()[1]
         failure = await failure_of(port)
@@ -88,10 +85,10 @@ def test_closed_port_is_reported() -> None:
     asyncio.run(scenario())
 
 
-def test_silent_port_is_given_up_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_port_is_given_up_in_time(monkeypatch):
     monkeypatch.setattr(connection_module, "DIALLED_HANDSHAKE_S", 0.2)
 
-    async def scenario() -> None:
+    async def scenario():
         with socket.create_server(("127.0.0.1", 0)) as other:
             started = time.monotonic()
             failure = await failure_of(other.getsockname()[1])
@@ -101,10 +98,10 @@ def test_silent_port_is_given_up_in_time(monkeypatch: pytest.MonkeyPatch) -> Non
     asyncio.run(scenario())
 
 
-def test_handshake_has_its_own_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handshake_has_its_own_limit(monkeypatch):
     monkeypatch.setattr(connection_module, "DIALLED_HANDSHAKE_S", 0.1)
 
-    async def scenario() -> None:
+    async def scenario():
         with socket.create_server(("127.0.0.1", 0)) as other:
             failure = await failure_of(other.getsockname()[1], timeout_s=10)
             assert (failure.kind, failure.reason.sentence) == (Failure.TIMEOUT, "no handshake within 0 s")
@@ -112,9 +109,9 @@ def test_handshake_has_its_own_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     asyncio.run(scenario())
 
 
-def test_connection_closed_in_the_handshake_is_lost() -> None:
-    async def scenario() -> None:
-        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+def test_connection_closed_in_the_handshake_is_lost():
+    async def scenario():
+        async def serve(reader, writer):
             await reader.read(1000)
             writer.close()
 
@@ -126,8 +123,8 @@ def test_connection_closed_in_the_handshake_is_lost() -> None:
     asyncio.run(scenario())
 
 
-def test_unknown_host_name_is_reported() -> None:
-    async def scenario() -> None:
+def test_unknown_host_name_is_reported():
+    async def scenario():
         for host in ("nowhere.invalid", "x" * 70 + ".invalid", "a..b"):
             failure = await failure_of(6783, host=host)
             assert failure.kind is Failure.DNS, host
@@ -135,23 +132,23 @@ def test_unknown_host_name_is_reported() -> None:
     asyncio.run(scenario())
 
 
-def test_address_without_a_route_is_unreachable() -> None:
-    async def scenario() -> None:
+def test_address_without_a_route_is_unreachable():
+    async def scenario():
         failure = await failure_of(6783, host="255.255.255.255")
         assert failure.kind is Failure.UNREACHABLE
 
     asyncio.run(scenario())
 
 
-def test_second_address_is_dialled_if_the_first_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
+def test_second_address_is_dialled_if_the_first_fails(monkeypatch):
+    async def scenario():
         async with listening() as listener:
             found = [
                 (socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, listener.port))
                 for host in ("127.0.0.9", "127.0.0.1")
             ]
 
-            async def resolve(*_: object, **__: object) -> list[tuple[object, ...]]:
+            async def resolve(*_, **__):
                 return list(found)
 
             monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
@@ -164,8 +161,8 @@ def test_second_address_is_dialled_if_the_first_fails(monkeypatch: pytest.Monkey
     asyncio.run(scenario())
 
 
-def test_name_of_this_host_is_resolved() -> None:
-    async def scenario() -> None:
+def test_name_of_this_host_is_resolved():
+    async def scenario():
         async with listening() as listener:
             near = await StreamTransport(issuer()).dial("localhost", listener.port)
             far = await listener.accept()
@@ -176,8 +173,8 @@ def test_name_of_this_host_is_resolved() -> None:
     asyncio.run(scenario())
 
 
-def test_cancelled_dial_leaves_nothing_open() -> None:
-    async def scenario() -> None:
+def test_cancelled_dial_leaves_nothing_open():
+    async def scenario():
         async with listening() as listener:
             before = len(os.listdir("/proc/self/fd"))
             for turns in range(12):

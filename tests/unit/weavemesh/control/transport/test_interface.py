@@ -8,19 +8,19 @@ from weavemesh.control.transport.interface import INBOX_BYTES_MAX, INBOX_FRAMES_
 
 
 class Sender:
-    def __init__(self) -> None:
-        self.calls: list[str] = []
+    def __init__(self):
+        self.calls = []
         self.inbox = Inbox(hold=lambda: self.calls.append("hold"), release=lambda: self.calls.append("release"))
 
 
-async def rest(inbox: Inbox) -> list[bytes]:
-    frames: list[bytes] = []
+async def rest(inbox):
+    frames = []
     await inbox.read(frames.append)
     return frames
 
 
-def test_all_frames_are_read_in_order_before_the_end() -> None:
-    async def scenario() -> None:
+def test_all_frames_are_read_in_order_before_the_end():
+    async def scenario():
         inbox = Sender().inbox
         frames = [b"%d" % number for number in range(500)]
         for frame in frames:
@@ -33,8 +33,8 @@ def test_all_frames_are_read_in_order_before_the_end() -> None:
     asyncio.run(scenario())
 
 
-def test_discarded_inbox_is_empty() -> None:
-    async def scenario() -> None:
+def test_discarded_inbox_is_empty():
+    async def scenario():
         inbox = Sender().inbox
         inbox.put(b"one")
         inbox.end(discard=True)
@@ -46,8 +46,8 @@ def test_discarded_inbox_is_empty() -> None:
 @pytest.mark.parametrize(
     ("size", "count"), [(1024 * 1024, INBOX_BYTES_MAX // 1024 // 1024 + 1), (0, INBOX_FRAMES_MAX + 1)]
 )
-def test_full_inbox_stops_the_sender_until_half_is_read(size: int, count: int) -> None:
-    async def scenario() -> None:
+def test_full_inbox_stops_the_sender_until_half_is_read(size, count):
+    async def scenario():
         sender = Sender()
         for _ in range(count - 1):
             sender.inbox.put(bytes(size))
@@ -57,7 +57,7 @@ def test_full_inbox_stops_the_sender_until_half_is_read(size: int, count: int) -
         assert sender.calls == ["hold"]
         left = count + 1
 
-        def on_frame(_: bytes) -> None:
+        def on_frame(_):
             nonlocal left
             left -= 1
             assert sender.calls == ["hold"] or left < count // 2 + 1
@@ -71,10 +71,10 @@ def test_full_inbox_stops_the_sender_until_half_is_read(size: int, count: int) -
     asyncio.run(scenario())
 
 
-def test_waiting_reader_gets_a_frame_at_once() -> None:
-    async def scenario() -> None:
+def test_waiting_reader_gets_a_frame_at_once():
+    async def scenario():
         inbox = Sender().inbox
-        frames: list[bytes] = []
+        frames = []
         async with asyncio.TaskGroup() as group:
             group.create_task(inbox.read(frames.append))
             await asyncio.sleep(0)
@@ -86,10 +86,10 @@ def test_waiting_reader_gets_a_frame_at_once() -> None:
     asyncio.run(scenario())
 
 
-def test_each_of_several_frames_takes_its_own_turn() -> None:
-    async def scenario() -> None:
+def test_each_of_several_frames_takes_its_own_turn():
+    async def scenario():
         inbox = Sender().inbox
-        frames: list[bytes] = []
+        frames = []
         async with asyncio.TaskGroup() as group:
             group.create_task(inbox.read(frames.append))
             await asyncio.sleep(0)
@@ -107,14 +107,14 @@ def test_each_of_several_frames_takes_its_own_turn() -> None:
     asyncio.run(scenario())
 
 
-def test_error_of_a_reader_ends_reading_and_loses_no_other_frame() -> None:
-    async def scenario() -> None:
+def test_error_of_a_reader_ends_reading_and_loses_no_other_frame():
+    async def scenario():
         inbox = Sender().inbox
         for frame in (b"one", b"two"):
             inbox.put(frame)
         inbox.end(discard=False)
 
-        def on_frame(frame: bytes) -> None:
+        def on_frame(frame):
             raise ValueError(frame)
 
         with pytest.raises(ValueError, match="one"):
@@ -124,15 +124,15 @@ def test_error_of_a_reader_ends_reading_and_loses_no_other_frame() -> None:
     asyncio.run(scenario())
 
 
-def test_reading_a_full_inbox_does_not_block_other_tasks() -> None:
-    async def scenario() -> None:
+def test_reading_a_full_inbox_does_not_block_other_tasks():
+    async def scenario():
         inbox = Sender().inbox
         for _ in range(1000):
             inbox.put(b"")
         inbox.end(discard=False)
         turns = 0
 
-        async def other() -> None:
+        async def other():
             nonlocal turns
             while True:
                 turns += 1

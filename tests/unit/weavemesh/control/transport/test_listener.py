@@ -11,7 +11,6 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import THEIRS, issuer, listening, raw
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event
-from weavemesh.base.supervision import InternalErrors
 from weavemesh.control.transport import connection as connection_module
 from weavemesh.control.transport import listener as limits
 from weavemesh.control.transport.dialer import StreamTransport
@@ -19,7 +18,7 @@ from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.listener import ControlListener, RefusalLog
 
 
-def refusals_logged(caplog: pytest.LogCaptureFixture) -> list[logging.LogRecord]:
+def refusals_logged(caplog):
     return [record for record in caplog.records if record.getMessage() == Event.LINK_REFUSED]
 
 
@@ -27,8 +26,8 @@ def refusals_logged(caplog: pytest.LogCaptureFixture) -> list[logging.LogRecord]
     "garbage",
     [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"SSH-2.0-OpenSSH_9.2\r\n", b"\x00" * 5000, b"\x16\x03\x01\x00\x05xxxxx"],
 )
-def test_garbage_is_refused_at_once_and_logged_once(garbage: bytes, caplog: pytest.LogCaptureFixture) -> None:
-    async def scenario() -> None:
+def test_garbage_is_refused_at_once_and_logged_once(garbage, caplog):
+    async def scenario():
         async with listening() as listener:
             for _ in range(5):
                 async with raw(listener.port) as (reader, writer), asyncio.timeout(1):
@@ -51,8 +50,8 @@ def test_garbage_is_refused_at_once_and_logged_once(garbage: bytes, caplog: pyte
     assert not [record for record in caplog.records if record.exc_info]
 
 
-def test_error_before_the_handshake_is_reported(internal_errors: InternalErrors) -> None:
-    async def scenario() -> None:
+def test_error_before_the_handshake_is_reported(internal_errors):
+    async def scenario():
         broken = issuer()
         async with listening(broken) as listener:
             del broken.identity
@@ -64,10 +63,10 @@ def test_error_before_the_handshake_is_reported(internal_errors: InternalErrors)
     assert "a control link (AttributeError)" in problem.sentence
 
 
-def test_silent_connection_is_closed_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_connection_is_closed_in_time(monkeypatch):
     monkeypatch.setattr(connection_module, "HANDSHAKE_S", 0.2)
 
-    async def scenario() -> None:
+    async def scenario():
         async with listening() as listener, raw(listener.port) as (reader, _), asyncio.timeout(5):
             with pytest.raises(ConnectionError):
                 if await reader.read() == b"":
@@ -77,10 +76,10 @@ def test_silent_connection_is_closed_in_time(monkeypatch: pytest.MonkeyPatch) ->
     asyncio.run(scenario())
 
 
-def test_slow_handshake_is_closed_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_handshake_is_closed_in_time(monkeypatch):
     monkeypatch.setattr(connection_module, "HANDSHAKE_S", 0.3)
 
-    async def scenario() -> None:
+    async def scenario():
         async with listening() as listener, raw(listener.port) as (_, writer):
             for byte in b"\x16\x03\x01\x02\x00\x01\x00":
                 writer.write(bytes([byte]))
@@ -91,8 +90,8 @@ def test_slow_handshake_is_closed_in_time(monkeypatch: pytest.MonkeyPatch) -> No
     asyncio.run(scenario())
 
 
-def test_listener_records_a_wrong_secret() -> None:
-    async def scenario() -> None:
+def test_listener_records_a_wrong_secret():
+    async def scenario():
         async with listening() as listener:
             for _ in range(3):
                 with pytest.raises(LinkFailed, match="another cluster secret"):
@@ -104,8 +103,8 @@ def test_listener_records_a_wrong_secret() -> None:
     asyncio.run(scenario())
 
 
-def test_flood_of_silent_connections_does_not_keep_members_out() -> None:
-    async def scenario() -> None:
+def test_flood_of_silent_connections_does_not_keep_members_out():
+    async def scenario():
         async with listening() as listener:
             silent = []
             for _ in range(limits.HALF_OPEN_MAX * 3):
@@ -124,7 +123,7 @@ def test_flood_of_silent_connections_does_not_keep_members_out() -> None:
     asyncio.run(scenario())
 
 
-async def crowd(port: int, count: int, *, said: bytes = b"") -> list[asyncio.StreamWriter]:
+async def crowd(port, count, *, said=b""):
     """Open this many connections, each from another address."""
     writers = []
     for number in range(count):
@@ -136,8 +135,8 @@ async def crowd(port: int, count: int, *, said: bytes = b"") -> list[asyncio.Str
     return writers
 
 
-def test_silent_connections_are_closed_before_a_started_handshake() -> None:
-    async def scenario() -> None:
+def test_silent_connections_are_closed_before_a_started_handshake():
+    async def scenario():
         async with listening() as listener, raw(listener.port) as (reader, writer):
             writer.write(b"\x16")  # the first byte of a handshake
             await writer.drain()
@@ -155,8 +154,8 @@ def test_silent_connections_are_closed_before_a_started_handshake() -> None:
     asyncio.run(scenario())
 
 
-def test_stuck_handshakes_leave_room_for_new_connections() -> None:
-    async def scenario() -> None:
+def test_stuck_handshakes_leave_room_for_new_connections():
+    async def scenario():
         async with listening() as listener:
             stuck = await crowd(listener.port, limits.HALF_OPEN_MAX, said=b"\x16")
             await until(lambda: listener.half_open == limits.HALF_OPEN_MAX)
@@ -170,11 +169,11 @@ def test_stuck_handshakes_leave_room_for_new_connections() -> None:
     asyncio.run(scenario())
 
 
-def test_ipv4_and_ipv6_use_one_port() -> None:
+def test_ipv4_and_ipv6_use_one_port():
     if not socket.has_dualstack_ipv6():
         pytest.skip("this host has no IPv6")
 
-    async def scenario() -> None:
+    async def scenario():
         async with listening(host=None) as listener:
             for host in ("127.0.0.1", "::1"):
                 near = await StreamTransport(issuer()).dial(host, listener.port)
@@ -188,8 +187,8 @@ def test_ipv4_and_ipv6_use_one_port() -> None:
 
 
 @pytest.mark.parametrize("taken_on", ["0.0.0.0", "127.0.0.1"])
-def test_taken_port_is_reported_with_a_remedy(taken_on: str) -> None:
-    async def scenario() -> None:
+def test_taken_port_is_reported_with_a_remedy(taken_on):
+    async def scenario():
         with socket.create_server((taken_on, 0)) as other:
             port = other.getsockname()[1]
             with pytest.raises(UserError, match=f"TCP port {port} is taken by another program; .*--port"):
@@ -198,8 +197,8 @@ def test_taken_port_is_reported_with_a_remedy(taken_on: str) -> None:
     asyncio.run(scenario())
 
 
-def test_second_listener_on_the_port_is_refused() -> None:
-    async def scenario() -> None:
+def test_second_listener_on_the_port_is_refused():
+    async def scenario():
         async with listening(host=None) as listener:
             with pytest.raises(UserError, match="is taken"):
                 await ControlListener.open(listener.port, issuer=issuer())
@@ -212,16 +211,16 @@ def test_second_listener_on_the_port_is_refused() -> None:
     asyncio.run(scenario())
 
 
-def test_address_of_another_host_is_refused() -> None:
-    async def scenario() -> None:
+def test_address_of_another_host_is_refused():
+    async def scenario():
         with pytest.raises(UserError, match=r"192\.0\.2\.1 is not an address of this host"):
             await ControlListener.open(0, issuer=issuer(), host="192.0.2.1")
 
     asyncio.run(scenario())
 
 
-def test_closed_listener_closes_links_that_were_not_accepted() -> None:
-    async def scenario() -> None:
+def test_closed_listener_closes_links_that_were_not_accepted():
+    async def scenario():
         listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1")
         near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
         await until(lambda: listener.half_open == 0)
@@ -240,7 +239,7 @@ def test_closed_listener_closes_links_that_were_not_accepted() -> None:
     asyncio.run(scenario())
 
 
-def test_refusals_and_their_log_entries_are_limited(caplog: pytest.LogCaptureFixture) -> None:
+def test_refusals_and_their_log_entries_are_limited(caplog):
     refusals = RefusalLog()
     with caplog.at_level(logging.INFO):
         for number in range(limits.REFUSALS_MAX * 2):

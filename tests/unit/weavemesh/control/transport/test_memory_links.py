@@ -1,37 +1,35 @@
 """Links in memory behave like real links, without a network."""
 
 import asyncio
-from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
 
 from gossip import PeerName
-from tests.toolkit.memory_links import MemoryConnection, MemoryNetwork
+from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.control.transport.members import received
 from weavemesh.base.errors import UserError
 from weavemesh.control.transport.connection import CONGESTED_BYTES
 from weavemesh.control.transport.failure import Failure, LinkFailed
-from weavemesh.control.transport.interface import Transport
 from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
 
 ONE, OTHER = PeerName("a" * 16), PeerName("b" * 16)
 
 
 @asynccontextmanager
-async def linked(network: MemoryNetwork) -> AsyncIterator[tuple[MemoryConnection, MemoryConnection]]:
+async def linked(network):
     listener = await network.transport("10.0.0.2", peer=OTHER).listen(6783)
     near = await network.transport("10.0.0.1", peer=ONE).dial("10.0.0.2", 6783)
     yield near, await listener.accept()
 
 
-def test_memory_transport_implements_transport() -> None:
-    transport: Transport = MemoryNetwork().transport("10.0.0.1", peer=ONE)
+def test_memory_transport_implements_transport():
+    transport = MemoryNetwork().transport("10.0.0.1", peer=ONE)
     assert transport is not None
 
 
-def test_both_ends_know_name_and_address_of_the_other() -> None:
-    async def scenario() -> None:
+def test_both_ends_know_name_and_address_of_the_other():
+    async def scenario():
         async with linked(MemoryNetwork()) as (near, far):
             assert (near.peer, far.peer) == (OTHER, ONE)
             assert (near.remote_address, far.local_address) == ("10.0.0.2:6783", "10.0.0.2:6783")
@@ -40,8 +38,8 @@ def test_both_ends_know_name_and_address_of_the_other() -> None:
     asyncio.run(scenario())
 
 
-def test_frames_keep_their_order_with_any_delay() -> None:
-    async def scenario() -> None:
+def test_frames_keep_their_order_with_any_delay():
+    async def scenario():
         delays = iter([0.0] * 3 + [0.02, 0.001, 0.01, 0.0, 0.005])
         async with linked(MemoryNetwork(delay=lambda _source, _to: next(delays, 0.0))) as (near, far):
             for number in range(6):
@@ -51,8 +49,8 @@ def test_frames_keep_their_order_with_any_delay() -> None:
     asyncio.run(scenario())
 
 
-def test_closing_delivers_frames_and_the_reason() -> None:
-    async def scenario() -> None:
+def test_closing_delivers_frames_and_the_reason():
+    async def scenario():
         async with linked(MemoryNetwork()) as (near, far):
             near.send(b"one")
             near.close("enough")
@@ -68,8 +66,8 @@ def test_closing_delivers_frames_and_the_reason() -> None:
     asyncio.run(scenario())
 
 
-def test_frames_wait_until_a_cut_is_healed() -> None:
-    async def scenario() -> None:
+def test_frames_wait_until_a_cut_is_healed():
+    async def scenario():
         network = MemoryNetwork()
         async with linked(network) as (near, far):
             network.cut("10.0.0.1", "10.0.0.2")
@@ -85,8 +83,8 @@ def test_frames_wait_until_a_cut_is_healed() -> None:
     asyncio.run(scenario())
 
 
-def test_link_ends_if_the_other_end_does_not_read() -> None:
-    async def scenario() -> None:
+def test_link_ends_if_the_other_end_does_not_read():
+    async def scenario():
         async with linked(MemoryNetwork()) as (near, far):
             frame = bytes(1024 * 1024)
             for _ in range(8):
@@ -100,8 +98,8 @@ def test_link_ends_if_the_other_end_does_not_read() -> None:
     asyncio.run(scenario())
 
 
-def test_failed_dials_have_a_reason() -> None:
-    async def scenario() -> None:
+def test_failed_dials_have_a_reason():
+    async def scenario():
         network = MemoryNetwork()
         dialer = network.transport("10.0.0.1", peer=ONE)
         listener = await network.transport("10.0.0.2", peer=OTHER, secret="another").listen(0)
@@ -120,9 +118,9 @@ def test_failed_dials_have_a_reason() -> None:
     asyncio.run(scenario())
 
 
-def test_start_and_end_of_congestion_are_reported() -> None:
-    async def scenario() -> None:
-        reported: list[bool] = []
+def test_start_and_end_of_congestion_are_reported():
+    async def scenario():
+        reported = []
         network = MemoryNetwork()
         async with linked(network) as (near, far):
             near.watch_congestion(reported.append)

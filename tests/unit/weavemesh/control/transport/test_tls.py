@@ -7,16 +7,16 @@ import pytest
 from tests.unit.weavemesh.control.transport.members import MONTH_S, OURS, THEIRS, issuer
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.tls import TlsChannel
-from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority, TlsContexts
+from weavemesh.credentials.certificates import LeafIssuer
 from weavemesh.credentials.identity import Identity
 
 Outcome = LinkFailed | TlsChannel
 
 
-def meet(dialer: ssl.SSLContext, acceptor: ssl.SSLContext) -> tuple[Outcome, Outcome]:
+def meet(dialer, acceptor):
     """Exchange bytes until both ends are done or have failed."""
     ends = [TlsChannel(dialer, outbound=True), TlsChannel(acceptor, outbound=False)]
-    outcomes: list[Outcome] = [ends[0], ends[1]]
+    outcomes = [ends[0], ends[1]]
     ends[0].start()
     for _ in range(4):
         for source, destination in ((0, 1), (1, 0)):
@@ -30,27 +30,27 @@ def meet(dialer: ssl.SSLContext, acceptor: ssl.SSLContext) -> tuple[Outcome, Out
     return outcomes[0], outcomes[1]
 
 
-def codes(dialer: ssl.SSLContext, acceptor: ssl.SSLContext) -> tuple[Failure | None, Failure | None]:
+def codes(dialer, acceptor):
     near, far = (outcome.kind if isinstance(outcome, LinkFailed) else None for outcome in meet(dialer, acceptor))
     return near, far
 
 
-def dial(authority: MembershipAuthority = OURS, *, clock_off_s: float = 0.0) -> ssl.SSLContext:
+def dial(authority=OURS, *, clock_off_s=0.0):
     return issuer(authority, clock_off_s=clock_off_s).contexts().dial
 
 
-def accept(authority: MembershipAuthority = OURS, *, clock_off_s: float = 0.0) -> ssl.SSLContext:
+def accept(authority=OURS, *, clock_off_s=0.0):
     return issuer(authority, clock_off_s=clock_off_s).contexts().accept
 
 
-def blind(authority: MembershipAuthority) -> ssl.SSLContext:
+def blind(authority):
     """A dialer that does not check the other's certificate, to show how the other end reacts to its own."""
     context = dial(authority)
     context.verify_mode = ssl.CERT_NONE
     return context
 
 
-def test_members_accept_each_other() -> None:
+def test_members_accept_each_other():
     one, other = issuer(), issuer()
     near, far = meet(one.contexts().dial, other.contexts().accept)
     assert isinstance(near, TlsChannel)
@@ -63,15 +63,15 @@ def test_members_accept_each_other() -> None:
         far.receive(near.outgoing())
 
 
-def test_wrong_secret_is_reported_on_both_sides() -> None:
+def test_wrong_secret_is_reported_on_both_sides():
     assert codes(dial(THEIRS), accept(OURS)) == (Failure.WRONG_SECRET, Failure.WRONG_SECRET)
 
 
-def test_wrong_secret_is_reported_even_if_the_dialer_checks_nothing() -> None:
+def test_wrong_secret_is_reported_even_if_the_dialer_checks_nothing():
     assert codes(blind(THEIRS), accept(OURS)) == (Failure.WRONG_SECRET, Failure.WRONG_SECRET)
 
 
-def test_two_secrets_can_be_trusted_at_once() -> None:
+def test_two_secrets_can_be_trusted_at_once():
     both = LeafIssuer(identity=Identity.generate(), authority=OURS, also_trusted=(THEIRS,)).contexts()
     knows_ours = LeafIssuer(identity=Identity.generate(), authority=THEIRS, also_trusted=(OURS,)).contexts()
     assert codes(knows_ours.dial, both.accept) == (None, None)
@@ -79,17 +79,17 @@ def test_two_secrets_can_be_trusted_at_once() -> None:
 
 
 @pytest.mark.parametrize("off_s", [-MONTH_S, MONTH_S])
-def test_wrong_clock_is_reported_on_both_sides(off_s: float) -> None:
+def test_wrong_clock_is_reported_on_both_sides(off_s):
     assert codes(dial(clock_off_s=off_s), accept()) == (Failure.EXPIRED, Failure.EXPIRED)
     assert codes(dial(), accept(clock_off_s=off_s)) == (Failure.EXPIRED, Failure.EXPIRED)
 
 
-def test_clock_may_be_wrong_by_hours() -> None:
+def test_clock_may_be_wrong_by_hours():
     for off_s in (-20 * 3600.0, 20 * 3600.0):
         assert codes(dial(clock_off_s=off_s), accept()) == (None, None)
 
 
-def test_web_server_and_browser_are_not_reported_as_a_wrong_secret() -> None:
+def test_web_server_and_browser_are_not_reported_as_a_wrong_secret():
     server, browser = accept(THEIRS), blind(THEIRS)
     for context in (server, browser):
         context.set_alpn_protocols(["h2"])
@@ -103,35 +103,35 @@ def test_web_server_and_browser_are_not_reported_as_a_wrong_secret() -> None:
     assert codes(nobody, accept())[1] is Failure.NOT_WEAVEMESH
 
 
-def test_other_protocol_version_is_reported_on_both_sides() -> None:
+def test_other_protocol_version_is_reported_on_both_sides():
     later = accept()
     later.set_alpn_protocols(["weavemesh/9"])
     assert codes(dial(), later) == (Failure.WRONG_VERSION, Failure.WRONG_VERSION)
 
 
-def test_member_with_the_name_of_another_is_refused() -> None:
+def test_member_with_the_name_of_another_is_refused():
     class Impostor(Identity):
         @property
-        def name(self):  # type: ignore[no-untyped-def]  # the base class has the type
+        def name(self):  # the base class has the type
             return victim.name
 
     victim = Identity.generate()
     honest = Identity.generate()
     impostor = Impostor(identity_key=honest.tls_key, wireguard_seed=bytes(32), nickname=honest.nickname)
-    contexts: TlsContexts = LeafIssuer(identity=impostor, authority=OURS).contexts()
+    contexts = LeafIssuer(identity=impostor, authority=OURS).contexts()
     assert codes(contexts.dial, accept())[1] is Failure.WRONG_IDENTITY
     assert codes(dial(), contexts.accept)[0] is Failure.WRONG_IDENTITY
 
 
 @pytest.mark.parametrize("garbage", [b"G", b"\x00", b"SSH-2.0-x\r\n", b"\xff" * 100, b"\x16\x03\x01\x00\x05hello"])
-def test_garbage_is_detected_by_its_first_bytes(garbage: bytes) -> None:
+def test_garbage_is_detected_by_its_first_bytes(garbage):
     for end in (TlsChannel(accept(), outbound=False), TlsChannel(dial(), outbound=True)):
         with pytest.raises(LinkFailed) as failure:
             end.receive(garbage)
         assert failure.value.kind is Failure.NOT_WEAVEMESH
 
 
-def test_changed_record_ends_the_link() -> None:
+def test_changed_record_ends_the_link():
     near, far = meet(dial(), accept())
     assert isinstance(near, TlsChannel)
     assert isinstance(far, TlsChannel)
@@ -144,7 +144,7 @@ def test_changed_record_ends_the_link() -> None:
 
 
 @pytest.mark.parametrize("step", [1, 1000, 16 * 1024, 1 << 20])
-def test_all_data_is_read_however_it_is_split(step: int) -> None:
+def test_all_data_is_read_however_it_is_split(step):
     near, far = meet(dial(), accept())
     assert isinstance(near, TlsChannel)
     assert isinstance(far, TlsChannel)
@@ -156,7 +156,7 @@ def test_all_data_is_read_however_it_is_split(step: int) -> None:
     assert read == b"".join(sent[: 3 if step == 1 else 5])
 
 
-def test_data_before_the_end_is_read_first() -> None:
+def test_data_before_the_end_is_read_first():
     near, far = meet(dial(), accept())
     assert isinstance(near, TlsChannel)
     assert isinstance(far, TlsChannel)

@@ -5,8 +5,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from pyroute2.netlink.generic.wireguard import wgmsg
 
 from tests.unit.weavemesh.tunnel.overlay_sample import public_key
-from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey
-from weavemesh.linux.netlink import Message
+from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey
 from weavemesh.linux.wireguard import kernel as wireguard_kernel
 from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.linux.wireguard.kernel import ALLOWED_IPS_MAX, PEERS_BYTES_MAX, Attributes
@@ -20,24 +19,24 @@ COUNTERS: Attributes = [
 ]
 
 
-def networks(count: int) -> tuple[IPNetwork, ...]:
+def networks(count):
     return tuple(ip_network(f"10.{number // 256}.{number % 256}.0/24") for number in range(count))
 
 
-def packed(*settings: tuple[str, object]) -> bytes:
+def packed(*settings):
     message = wgmsg()
     message["attrs"] = list(settings)
     message.encode()
     return bytes(message.data)
 
 
-def unpacked(data: bytes) -> Message:
+def unpacked(data):
     message = wgmsg(data)
     message.decode()
     return message
 
 
-def test_decoding_a_dump_returns_what_was_encoded() -> None:
+def test_decoding_a_dump_returns_what_was_encoded():
     """The kernel uses the same attributes in both directions."""
     there, elsewhere = Endpoint(IPv6Address("2001:db8::1"), 6783), Endpoint(IPv4Address("192.0.2.1"), 9)
     changes = [
@@ -55,7 +54,7 @@ def test_decoding_a_dump_returns_what_was_encoded() -> None:
     assert (two.preshared_key, two.endpoint, two.allowed_ips) == (None, elsewhere, ())
 
 
-def test_many_peers_fit_into_few_requests_and_many_allowed_ips_are_split() -> None:
+def test_many_peers_fit_into_few_requests_and_many_allowed_ips_are_split():
     many = networks(3 * ALLOWED_IPS_MAX + 1)
     changes = [SetPeer(public_key(number), False, SECRET, None, networks(2)) for number in range(1, 200)]
     changes.append(SetPeer(public_key(200), False, SECRET, None, many))
@@ -71,6 +70,6 @@ def test_many_peers_fit_into_few_requests_and_many_allowed_ips_are_split() -> No
     assert state.peers[-1].allowed_ips == many
 
 
-def test_a_handshake_is_started_by_enabling_and_disabling_keepalives() -> None:
+def test_a_handshake_is_started_by_enabling_and_disabling_keepalives():
     _, *keepalives = wireguard_kernel._encode_peer(SetPeer(public_key(1), False, None, None, (), handshake=True))
     assert [dict(one)["WGPEER_A_PERSISTENT_KEEPALIVE_INTERVAL"] for one in keepalives] == [1, 0]

@@ -63,7 +63,7 @@ states = st.builds(
 )
 
 
-def answer(state: DeviceState) -> str:
+def answer(state):
     """The answer of an implementation with this state."""
     lines = [f"private_key={bytes(state.private_key).hex()}"] if state.private_key else []
     lines.append(f"listen_port={state.listen_port}")
@@ -77,7 +77,7 @@ def answer(state: DeviceState) -> str:
     return "\n".join([*lines, "errno=0", "", ""])
 
 
-def test_the_example_in_the_specification_is_decoded() -> None:
+def test_the_example_in_the_specification_is_decoded():
     state = uapi.StateReader().read(ANSWER)
     first, second = state.peers
     assert state.listen_port == 12912
@@ -90,11 +90,11 @@ def test_the_example_in_the_specification_is_decoded() -> None:
 
 
 @given(states)
-def test_every_state_of_a_device_is_decoded(state: DeviceState) -> None:
+def test_every_state_of_a_device_is_decoded(state):
     assert uapi.StateReader().read(answer(state)) == state
 
 
-def test_an_unchanged_peer_is_not_decoded_again() -> None:
+def test_an_unchanged_peer_is_not_decoded_again():
     reader = uapi.StateReader()
     first, second = reader.read(ANSWER).peers
     same, changed = reader.read(ANSWER.replace("rx_bytes=1929999999", "rx_bytes=1")).peers
@@ -108,7 +108,7 @@ _lines = st.builds("{}={}".format, st.sampled_from([*_KEYS, "last_handshake_time
 
 
 @given(st.one_of(st.text(), st.lists(st.one_of(_lines, st.just("public_key=" + "0" * 64))).map("\n".join)))
-def test_garbage_raises_no_other_error_than_a_violation(text: str) -> None:
+def test_garbage_raises_no_other_error_than_a_violation(text):
     for decode in (uapi.StateReader().read, uapi.decode_errno):
         try:
             decode(text)
@@ -116,13 +116,13 @@ def test_garbage_raises_no_other_error_than_a_violation(text: str) -> None:
             continue
 
 
-def test_the_text_of_a_violation_has_no_secret_key() -> None:
+def test_the_text_of_a_violation_has_no_secret_key():
     with pytest.raises(uapi.UapiViolation) as raised:
         uapi.StateReader().read("private_key=SECRET")
     assert "SECRET" not in f"{raised.value}{raised.value.line}"
 
 
-def test_the_errno_of_an_answer_is_decoded() -> None:
+def test_the_errno_of_an_answer_is_decoded():
     assert uapi.decode_errno("errno=0\n\n") == 0
     assert uapi.decode_errno(ANSWER) == 0
     assert uapi.decode_errno("errno=98\n\n") == uapi.decode_errno("errno=-98\n\n") == 98
@@ -130,7 +130,7 @@ def test_the_errno_of_an_answer_is_decoded() -> None:
         uapi.decode_errno("listen_port=1\n\n")
 
 
-def test_requests_have_only_what_changes() -> None:
+def test_requests_have_only_what_changes():
     hexadecimal = bytes(KEY).hex()
     private = PrivateKey(bytes([64] * 32))
     assert uapi.GET == "get=1\n\n"
@@ -165,12 +165,12 @@ def test_requests_have_only_what_changes() -> None:
 
 @given(st.booleans(), st.none() | keys.map(PresharedKey), st.none() | endpoints, st.lists(networks).map(tuple))
 def test_no_value_breaks_the_format_of_a_request(
-    exists: bool,  # noqa: FBT001  # hypothesis gives arguments by position
-    preshared: PresharedKey | None,
-    where: Endpoint | None,
-    allowed: tuple[object, ...],
-) -> None:
-    text = uapi.encode_peers([SetPeer(KEY, exists, preshared, where, allowed)])  # type: ignore[arg-type]  # networks
+    exists,  # hypothesis gives arguments by position
+    preshared,
+    where,
+    allowed,
+):
+    text = uapi.encode_peers([SetPeer(KEY, exists, preshared, where, allowed)])  # networks
     assert text.endswith("\n\n")
     assert text.count("\n\n") == 1
     assert text.isascii()

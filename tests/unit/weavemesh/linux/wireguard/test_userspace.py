@@ -3,7 +3,6 @@
 import asyncio
 import fcntl
 import os
-from pathlib import Path
 
 import pytest
 
@@ -11,13 +10,13 @@ from weavemesh.linux.wireguard import userspace
 from weavemesh.linux.wireguard.device import DeviceError
 
 
-def test_the_agent_starts_the_program_when_the_pod_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_agent_starts_the_program_when_the_pod_ends(tmp_path, monkeypatch):
     monkeypatch.setattr(userspace, "SOCKET_FOLDER", tmp_path)
     monkeypatch.setattr(userspace, "PROGRAM", "false")
     lock = os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_EX)
 
-    async def create() -> None:
+    async def create():
         asyncio.get_running_loop().call_soon(os.close, lock)
         await userspace.Userspace("wm0", held=True).create()
 

@@ -69,9 +69,11 @@ def _content(request: Request[Any, Any], received: HttpRequest) -> object:
 
 
 def _value(name: str, kind: type, texts: list[str]) -> object:
-    """A field of a query. It is a switch, a number, or a list of texts."""
+    """A field of a query. It is a switch, a number, a text, or a list of texts."""
     if kind is bool:
         return True
+    if kind is str:
+        return texts[-1]
     if kind not in (int, float):
         return tuple(texts)
     text = texts[-1]

@@ -17,7 +17,11 @@ AnswerT = TypeVar("AnswerT")
 
 
 class Request(Struct, Generic[ContentT, AnswerT], frozen=True):
-    """The content of a POST is its body in JSON. That of a GET is its query."""
+    """The content of a POST is its body in JSON. That of a GET is its query.
+
+    The fields of a query are `bool`, `int`, `float`, `str` or `tuple[str, ...]`. Their defaults are false, zero or
+    empty, because such values are not sent.
+    """
 
     method: Literal["GET", "POST"]
     path: str

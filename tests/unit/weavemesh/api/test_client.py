@@ -17,6 +17,7 @@ from weavemesh.api.agent_process import SOCKET_NAME, AgentLock
 from weavemesh.api.client import NOT_RUNNING_STATUS, AgentNotRunning, AgentStarting, ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.base import codes
+from weavemesh.base.declarations import declared
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed, Nothing, Poll, Request
 from weavemesh.config.agent_config import TARGETS_MAX
@@ -24,6 +25,10 @@ from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.directory.requests import NAMES, NamesQuery
 from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 from weavemesh.status.requests import BRIEF, REPORT, STATUS
+
+
+class TextQuery(msgspec.Struct, frozen=True):
+    pod: str = ""
 
 
 @pytest.mark.parametrize(
@@ -34,6 +39,7 @@ from weavemesh.status.requests import BRIEF, REPORT, STATUS
         (NAMES, NamesQuery(called=("shop/db", "a b&c"), added=True)),
         (CONNECT, ConnectRequest(targets=(f"{'.'.join(['x' * 62] * 4)}:65535",) * TARGETS_MAX)),
         (REPORT, Nothing()),
+        (Request("GET", "/v1/text", TextQuery, Changed), TextQuery(pod="shop/db")),
     ],
 )
 def test_content_of_a_request_arrives(tmp_path, request_, content):
@@ -47,6 +53,13 @@ def test_content_of_a_request_arrives(tmp_path, request_, content):
 
     problem = while_serving(tmp_path, SimpleNamespace(answers=lambda: {request_: refuse}), ask)
     assert problem == codes.INTERNAL_ERROR(repr(content), remedy="none", subject="this")
+
+
+def test_queries_have_only_fields_that_arrive_unchanged():
+    for request in declared(Request, module="requests"):
+        for field in msgspec.structs.fields(request.content) if request.method == "GET" else ():
+            assert field.type in (bool, int, float, str, tuple[str, ...]), request.path
+            assert field.required or not field.default, request.path
 
 
 def test_all_policies_of_a_large_cluster_fit_into_a_request(tmp_path):

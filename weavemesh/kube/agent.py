@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from weavemesh.agent.foreground import RunAgent, run_in_foreground
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
+from weavemesh.base import logs
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig, check
@@ -85,6 +86,7 @@ def run_on_node(
     )
     options = _complete(options, cache, node=node, is_founder=is_founder)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
+    logs.configure(level=config.log_level)  # the controller may log before the agent has done this
     node_controller.start()
     run_in_foreground(
         replace(config, node=node_id(cache.cluster, node), place=cache.place),

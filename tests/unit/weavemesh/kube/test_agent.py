@@ -1,8 +1,11 @@
 """The configuration with which the agent of a node starts, with and without the API server."""
 
+import logging
+
 import pytest
 
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
+from weavemesh.base import logs
 from weavemesh.base.errors import UserError
 from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
@@ -12,11 +15,22 @@ from weavemesh.kube.cluster_api import ClusterError
 from weavemesh.kube.cluster_cache import ClusterCache
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import ENDPOINT
+from weavemesh.kube.node_controller import NodeController
 
 NODES = (
     node("n1", "10.0.0.1", external=("198.51.100.1",)),
     node("n2", "10.0.0.2", annotations={ENDPOINT: "203.0.113.2:7000"}),
 )
+
+
+@pytest.fixture(autouse=True)
+def _restore_the_log(monkeypatch):
+    root = logging.getLogger()
+    monkeypatch.setattr(root, "handlers", [])
+    levels = {logger: logger.level for logger in (root, logs.logger)}
+    yield
+    for logger, level in levels.items():
+        logger.setLevel(level)
 
 
 class Host:
@@ -95,6 +109,12 @@ def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path):
     config = host.run(cluster)
     assert (config.initial_peers, config.observer, config.targets) == (None, True, ("10.0.0.2:6783",))
     assert config.node == "cluster1/n1"
+
+
+def test_a_failure_before_the_agent_runs_is_logged_with_its_reason(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(NodeController, "start", lambda _: logs.FailureLog(logs.Event.CLUSTER_FAILED).failed("refused"))
+    Host(tmp_path).run(FakeCluster(*NODES))
+    assert "event=cluster-failed reason=refused" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("missing", ["WEAVEMESH_NODE_NAME", "WEAVEMESH_POD_NAMESPACE", ENVIRONMENT])

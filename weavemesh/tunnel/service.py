@@ -2,7 +2,9 @@
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 
+from weavemesh.base import supervision
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
@@ -43,7 +45,8 @@ class TunnelService(Service):
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.reconciler.run())
-            group.create_task(self.reconciler.watch_device(self._config.interface))
+            # If the watch fails, plans must still be applied.
+            group.create_task(supervision.supervise(partial(self.reconciler.watch_device, self._config.interface)))
 
     async def problems(self) -> Iterable[Problem]:
         return self.reconciler.problems

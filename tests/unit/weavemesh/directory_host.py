@@ -56,6 +56,7 @@ class Documents(MeshService):
         self.said: dict[PeerName, bytes] = {}
         self.published: list[bytes] = []
         self.reachable: tuple[PeerName, ...] = ()
+        self.on_document = lambda _: None
         self.members: dict[PeerName, str] = {}
         """The nicknames of the other hosts."""
         self.core = cast(
@@ -73,6 +74,9 @@ class Documents(MeshService):
             return None
         summary = _summary(self.members[name])
         return SimpleNamespace(name=name, reachable=True, is_member=True, found_instead=None, summary=summary)
+
+    def watch_documents(self, act):
+        self.on_document = act
 
     def publish_document(self, content: bytes) -> None:
         self.published.append(content)
@@ -94,7 +98,7 @@ class Host:
 
     def say_bytes(self, peer: PeerName, content: bytes) -> None:
         self.documents.said[peer] = content
-        self.documents._on_document(peer)
+        self.documents.on_document(peer)
 
     def parts(self, directory, pool, services=(), **options):
         """The object from which services are built, during `run`."""

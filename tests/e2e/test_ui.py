@@ -47,7 +47,7 @@ def test_the_focus_stays_when_rows_disappear(monkeypatch):
         page.script("document.querySelector('#flows tr:last-child button').focus()")
         focused = page.text(":focus")
         held = MadeUpAgent.flows
-        monkeypatch.setattr(MadeUpAgent, "flows", lambda self: replace(held(self), flows=held(self).flows[:1]))
+        monkeypatch.setattr(MadeUpAgent, "flows", lambda *asked: replace(held(*asked), flows=held(*asked).flows[:1]))
         wait_until(lambda: page.script("return document.querySelectorAll('#flows button').length") == 1, what="the end")
         assert page.text(":focus") == focused
 

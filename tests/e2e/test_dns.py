@@ -213,6 +213,12 @@ def test_215_late_news_does_not_bring_a_name_back(trio):
     finds(three, "late.mesh.internal")
 
 
+def test_dns_server_listens_when_the_agent_is_ready(pair):
+    one, _ = pair
+    one.weavemesh("up")
+    assert f"{SERVER}:" in one.run("ss", "-Hlun").stdout
+
+
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
 def test_pods_may_ask_a_host_that_drops_what_it_gets(pair, variant):
     one, _ = pair

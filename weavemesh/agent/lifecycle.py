@@ -7,6 +7,7 @@ short time: the agent is also ready without them. A host does all of this again 
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
 
@@ -43,6 +44,8 @@ FIRST_CONTACT_S = 1.0
 """How long the start waits for a first link if there are other peers, because it may bring important news."""
 FIRST_TUNNELS_S = 2.0
 """How long the start waits for the tunnels of reachable peers."""
+SERVING_S = 2.0
+"""How long the start waits until pods can use all services. That takes milliseconds, unless one has a problem."""
 ADDRESS_CHECK_S = 0.3
 _START_OTHERS = (
     "start the other hosts of the mesh, or create a new mesh on one host, and only on one, by `weavemesh stop` and "
@@ -60,6 +63,7 @@ class Lifecycle(Service):
         self._secrets, self.readiness = host.mesh.secrets, host.readiness
         self._probes, tunnels = host.service(ConnectivityService).probes, host.service(TunnelService)
         self._reconciler, self._kernel = tunnels.reconciler, tunnels.kernel
+        self._services = host.services
         self._epoch, self._lost_ring, self._on_ready = epoch, lost_ring, on_ready
         self._merge = MeshMerge(
             host.mesh.core,
@@ -169,6 +173,10 @@ class Lifecycle(Service):
             await self._news.wait_until(self._has_contact, timeout_s=FIRST_CONTACT_S)
         self.readiness.step("waiting for the tunnels to answer")
         await self._news.wait_until(self._has_tunnels, timeout_s=FIRST_TUNNELS_S)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SERVING_S):
+                for service in self._services:
+                    await service.serving()
         if self._peers.has_left:
             return
         others = len(self._pool.allocator.owners()) - 1

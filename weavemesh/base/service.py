@@ -22,6 +22,9 @@ class Service:
     async def ready(self) -> None:
         """Return when the services after this one may run."""
 
+    async def serving(self) -> None:
+        """Return when pods can use it, now that this host has its address. `weavemesh up` waits for that."""
+
     async def close(self) -> None:
         """Give back what `open` has taken."""
 

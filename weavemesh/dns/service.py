@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from gossip import Lineage
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
@@ -72,6 +73,7 @@ class DnsService(Service):
         self._device: tuple[IPv4Address | None, int] | None = None
         """The address and the device at the last change of the peers. Most changes leave them as they are."""
         self._changed = asyncio.Event()
+        self._listened = Notifier[()]("a change of the DNS server's sockets")
         host.peers.watch(self._on_peers_changed)
         host.directory.own_changed.watch(self._review_resolvers)
 
@@ -153,6 +155,7 @@ class DnsService(Service):
                 while True:
                     self._changed.clear()
                     await self._listen(group)
+                    self._listened.notify()
                     self._review_resolvers()
                     if (own := self._peers.own_address) is not None and (index := self._device_index()):
                         await self._resolved.update(index, own, self._domain)
@@ -162,6 +165,14 @@ class DnsService(Service):
                             await self._changed.wait()
         finally:
             await self._resolved.withdraw()
+
+    async def serving(self) -> None:
+        if self._domain is None:
+            return
+        self._changed.set()
+        await self._listened.wait_until(lambda: self._addresses() <= {*self._served, *self._socket_problems})
+        if self._can_redirect:
+            await self._table.wait_applied()
 
     # The resolvers of the host
 

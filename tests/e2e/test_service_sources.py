@@ -1,5 +1,6 @@
 """On a node, connections through Services work and keep the pod's address, however kube-proxy masquerades."""
 
+import re
 from ipaddress import ip_address
 from types import SimpleNamespace
 
@@ -54,6 +55,12 @@ def set_service(node, address, backend, *, masquerading="--masquerade-all"):
         }}""")
 
 
+def services_table(node):
+    """Its sets and chains. A new agent may declare them in another order."""
+    listed = node.nft("list table inet weavemesh-services")
+    return sorted(re.findall(r"^\t\w.*?^\t}", listed, re.DOTALL | re.MULTILINE))
+
+
 @pytest.mark.parametrize("masquerading", MASQUERADED)
 @pytest.mark.parametrize("version", SERVICES)
 def test_pods_keep_their_address_and_all_clients_get_through(nodes, version, masquerading):
@@ -74,10 +81,10 @@ def test_a_connection_that_passes_through_a_node_gets_its_address(nodes):
 
 def test_the_rules_hold_without_an_agent_and_after_its_restart(nodes):
     set_service(nodes.one, SERVICES[4], nodes.far.ipv4)
-    before = nodes.one.nft("list table inet weavemesh-services")
+    before = services_table(nodes.one)
     stop_node(nodes.one)
     assert seen_source(nodes.client, nodes.far, SERVICES[4], PORT) == str(nodes.client.ipv4)
     start_node(nodes.one)
     wait_until_well(nodes.one)
-    assert sorted(nodes.one.nft("list table inet weavemesh-services")) == sorted(before)
-    assert "snat ip to ip saddr" in before
+    assert services_table(nodes.one) == before
+    assert any("snat ip to ip saddr" in part for part in before)

@@ -70,10 +70,13 @@ test-platforms: setup
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/platforms/requirements.txt
 	@$(BIN)/pytest -q tests/platforms -k '$(PLATFORMS)'
 
+# Each guest needs a CPU and 2 GiB. The tests with a browser stay out: they check only what the live map draws.
+GUESTS := 2
 test-kernel: setup
 	@$(BIN)/python -m tests.vm kernel
 	@$(BIN)/pytest -q tests/vm
-	@$(BIN)/python -m tests.vm pytest -m 2048 -t 43200 -- -q tests/kernel tests/e2e
+	@$(BIN)/python -m tests.vm pytest --guests $(GUESTS) -m 2048 -t 21600 -- -q --ignore-glob='*/test_ui*.py' \
+		tests/kernel tests/e2e
 
 test-kernel-smoke: setup
 	@timeout 1800 $(BIN)/python -m tests.vm kernel

@@ -354,7 +354,9 @@ def test_a_user_without_the_role_learns_which_one_is_missing(laptop, mesh):
 
 
 def test_a_wrong_namespace_is_named(laptop, mesh):
-    assert "namespace default; check --context and --namespace" in laptop.run("status -n default", status=1)
+    printed = laptop.run("status -n default", status=1)
+    assert "namespace default; check --context" in printed
+    assert "-n and --namespace name the namespace of the agents" in printed
     laptop.machine.write_file(
         f"{HOME}/admin", mesh.cluster.control.authority.kubeconfig("a", groups=["system:masters"])
     )

@@ -44,6 +44,26 @@ def test_the_table_is_as_declared_whatever_was_there(machine, before, stays):
     assert handle_of_table(machine) == handle or not stays
 
 
+@pytest.mark.parametrize(
+    ("before", "wanted", "stays"),
+    [
+        (("input", -10), ("input", -10), True),
+        (("input", -10), ("output", -10), False),
+        (("input", -10), (None, 0), False),
+        ((None, 0), ("input", 0), False),
+    ],
+)
+def test_a_chain_gets_the_declared_hook(machine, before, wanted, stays):
+    before, wanted = (nft.Table(NAME, (nft.Chain("one", ((nft.ACCEPT,),), *hook),)) for hook in (before, wanted))
+    machine.call_async(lambda: nftables.apply(wanted))
+    shown = machine.nft("list ruleset")
+    machine.call_async(lambda: nftables.apply(before))
+    handle = handle_of_table(machine)
+    machine.call_async(lambda: nftables.take_over(wanted))
+    assert machine.nft("list ruleset") == shown
+    assert (handle_of_table(machine) == handle) == stays
+
+
 def test_no_packet_is_lost(machine):
     wanted, is_over, lost = table("127.0.0.1"), threading.Event(), []
     machine.call_async(lambda: nftables.apply(wanted))

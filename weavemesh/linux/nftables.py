@@ -85,12 +85,20 @@ def _take_over(table: Table) -> None:
     family = nft_rules.FAMILIES[table.family]
     sets = dump(nft.nft_set_msg, nft.NFT_MSG_GETSET, {"TABLE": table.name}, family=family)
     chains = dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN, family=family, wanted=lambda raw: _is_of(raw, table.name))
-    messages = nft_messages.in_place(
-        table,
-        chains=[chain.get_attr("NFTA_CHAIN_NAME") for chain in chains],
-        sets=[nft_set.get_attr("NFTA_SET_NAME") for nft_set in sets],
-    )
-    _commit(list(messages), table.family)
+    hooks = {chain.get_attr("NFTA_CHAIN_NAME"): _hook_of(chain) for chain in chains}
+    wanted = {chain.name: chain.hook and (nft_rules.HOOKS[chain.hook], chain.priority) for chain in table.chains}
+    # The kernel never changes the hook of a chain, and does not always refuse a request for another one.
+    if any(hooks[name] != wanted[name] for name in hooks.keys() & wanted.keys()):
+        _apply(table, None)
+        return
+    set_names = [nft_set.get_attr("NFTA_SET_NAME") for nft_set in sets]
+    _commit(list(nft_messages.in_place(table, chains=hooks, sets=set_names)), table.family)
+
+
+def _hook_of(chain: Any) -> tuple[int, int] | None:
+    """The number of its hook and its priority, if it is a base chain."""
+    hook = chain.get_attr("NFTA_CHAIN_HOOK")
+    return None if hook is None else (hook.get_attr("NFTA_HOOK_HOOKNUM"), hook.get_attr("NFTA_HOOK_PRIORITY"))
 
 
 def _is_of(content: memoryview, table: str) -> bool:

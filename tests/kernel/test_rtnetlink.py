@@ -84,7 +84,8 @@ def test_the_ends_of_a_veth_pair_know_each_other(host, netlink, veth):
     assert (far.mac, far.mtu, far.up) == ("02:00:00:00:00:02", 1380, True)
     for shown in show(host, "link", "show", "type", "veth"):
         if shown["ifname"] in ("near", "far"):
-            assert (shown["num_tx_queues"], shown["num_rx_queues"]) == (1, 1)
+            # A kernel for one CPU does not report receive queues.
+            assert (shown["num_tx_queues"], shown.get("num_rx_queues", 1)) == (1, 1)
     netlink.perform(rtnetlink.delete_link("near"))
     assert netlink.link("far") is None
 

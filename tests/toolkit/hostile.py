@@ -19,16 +19,18 @@ def at_work(place: Machine | Pod, program: str, *arguments: str) -> Iterator[Pop
 
 
 SILENT_CALLS = """
-import collections, ipaddress, random, resource, socket, sys, time
+import collections, contextlib, ipaddress, random, socket, sys, time
 # Opens so many connections a second and sends nothing. Each has another source address of the network.
-host, port, network, per_second, seconds = sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4]), 60
-resource.setrlimit(resource.RLIMIT_NOFILE, (4096, 4096))
+# It waits for a slow host to close them: otherwise that host's kernel would drop the connections of all clients.
+host, port, network, per_second = sys.argv[1], int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
 first, begun, made = int(ipaddress.IPv6Network(network).network_address), time.monotonic(), 0
-held = collections.deque(maxlen=4000)
-while (passed := time.monotonic() - begun) < seconds:
-    if made > passed * per_second:
-        time.sleep(0.001)
-        continue
+held = collections.deque()
+while True:
+    time.sleep(max(0, begun + made / per_second - time.monotonic()))
+    if len(held) == 256:
+        with held.popleft() as oldest, contextlib.suppress(OSError):
+            oldest.setblocking(True)
+            oldest.recv(1)
     call = socket.socket(socket.AF_INET6, socket.SOCK_STREAM)
     call.setblocking(False)
     call.setsockopt(socket.IPPROTO_IPV6, 78, 1)  # IPV6_FREEBIND

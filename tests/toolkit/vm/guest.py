@@ -262,12 +262,9 @@ class Guest:
 
 
 def _on_one_cpu() -> list[str]:
-    """Each system call in a guest switches between two host processes. On one CPU, that is three times as fast.
-
-    Batch scheduling saves another tenth, because the two then do not preempt each other.
-    """
+    """Each system call in a guest switches between two host processes. On one CPU, that is three times as fast."""
     cpus = sorted(os.sched_getaffinity(0))
-    return ["chrt", "--batch", "0", "taskset", "--cpu-list", str(cpus[next(_launches) % len(cpus)])]
+    return ["taskset", "--cpu-list", str(cpus[next(_launches) % len(cpus)])]
 
 
 def _is_passed_on(name: str) -> bool:

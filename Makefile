@@ -71,12 +71,14 @@ test-platforms: setup
 	@$(BIN)/pytest -q tests/platforms -k '$(PLATFORMS)'
 
 # Each guest needs a CPU and 2 GiB. The tests with a browser stay out: they check only what the live map draws.
+# Guests cannot write to this directory, so each would compile the source again.
 GUESTS := 2
 test-kernel: setup
 	@$(BIN)/python -m tests.vm kernel
 	@$(BIN)/pytest -q tests/vm
-	@$(BIN)/python -m tests.vm pytest --guests $(GUESTS) -m 2048 -t 21600 -- -q --ignore-glob='*/test_ui*.py' \
-		tests/kernel tests/e2e
+	@$(BIN)/python -m compileall -q weavemesh gossip ipam_crdt tests/toolkit
+	@$(BIN)/python -m tests.vm.files --guests $(GUESTS) \
+		$(filter-out tests/e2e/test_ui%,$(sort $(wildcard tests/e2e/test_*.py tests/kernel/test_*.py)))
 
 test-kernel-smoke: setup
 	@timeout 1800 $(BIN)/python -m tests.vm kernel

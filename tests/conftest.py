@@ -8,7 +8,6 @@ from hypothesis import HealthCheck, settings
 
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
-from tests.toolkit.shards import files_of_shard
 from tests.toolkit.simulator import seed_count
 from weavemesh.base import supervision
 
@@ -40,15 +39,6 @@ def pytest_addoption(parser):
         action="store_true",
         help="a test fails if it is skipped, or unless all its agents use the kernel's WireGuard",
     )
-    parser.addoption("--shard", nargs=2, type=int, metavar=("NUMBER", "COUNT"), help="run only one of COUNT parts")
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config, items):
-    if shard := config.getoption("--shard"):
-        files = files_of_shard([item.path for item in items], *shard)
-        config.hook.pytest_deselected(items=[item for item in items if item.path not in files])
-        items[:] = [item for item in items if item.path in files]
 
 
 @pytest.fixture(autouse=True)

@@ -4,15 +4,12 @@
     python -m tests.vm run [-m MIB] -- COMMAND   run a command in a new guest, in this folder
     python -m tests.vm pytest [-m MIB] -- ARGS   run a selection of tests in a new guest
 
-With `--guests N`, the tests are divided among N guests that run at the same time. Each guest uses one CPU.
-
 The exit status is that of the command; 125 if the kernel cannot be built or the guest has crashed; 124 if this machine
 cannot run guests.
 """
 
 import argparse
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
@@ -35,7 +32,6 @@ def main() -> int:
         one.add_argument("-m", "--memory-mib", type=int, default=MEMORY_MIB)
         one.add_argument("-t", "--timeout-s", type=float, default=TIMEOUT_S)
         one.add_argument("words", nargs="+", metavar="WORD")
-    verbs.choices["pytest"].add_argument("--guests", type=int, default=1)
     options = parser.parse_args()
     try:
         kernel = _kernel()
@@ -62,8 +58,6 @@ def _kernel() -> GuestKernel:
 def _run(options: argparse.Namespace, kernel: GuestKernel) -> int:
     if options.verb == "run":
         return _in_a_guest(options.words, options, kernel)
-    if options.guests > 1:
-        return _in_shards(options)
     pytest = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-o", f"timeout={TEST_TIMEOUT_S}"]
     # If the time limit does not end a test, faulthandler prints where it hangs.
     words = [*pytest, "-o", f"faulthandler_timeout={TEST_TIMEOUT_S + 30}", *options.words]
@@ -72,18 +66,6 @@ def _run(options: argparse.Namespace, kernel: GuestKernel) -> int:
     except GuestStopped as error:
         print(f"tests.vm: {error}\ntests.vm: starting again in a new guest", file=sys.stderr, flush=True)
         return _in_a_guest(words, options, kernel)
-
-
-def _in_shards(options: argparse.Namespace) -> int:
-    cpus = sorted(os.sched_getaffinity(0))
-    one_guest = [sys.executable, "-m", "tests.vm", "pytest", f"-m{options.memory_mib}", f"-t{options.timeout_s}", "--"]
-    runs = []
-    for index in range(options.guests):
-        on_its_cpu = ["taskset", "--cpu-list", str(cpus[index % len(cpus)])]
-        shard = ["--shard", str(index + 1), str(options.guests)]
-        runs.append(subprocess.Popen([*on_its_cpu, *one_guest, *shard, *options.words]))
-    statuses = [run.wait() for run in runs]
-    return next(filter(None, statuses), 0)
 
 
 def _in_a_guest(words: Sequence[str], options: argparse.Namespace, kernel: GuestKernel) -> int:

@@ -241,6 +241,7 @@ CHOOSE = Election._choose
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("place", "mutation", "run"),
     [

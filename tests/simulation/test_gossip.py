@@ -442,6 +442,7 @@ def test_fifty_peers_need_few_links_and_little_traffic():
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_hundred_peers_connect_within_seconds():
     """`tests/bench/gossip_scale.py` does the same with a thousand."""
     sim = GossipSimulator(seed=12, host_count=100, delay_s=(0.05, 0.05))
@@ -512,6 +513,7 @@ def never_repairs_documents(patch):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     "put_in",
     [

@@ -7,7 +7,7 @@
 # make test-system      all other tests for this machine's kernel: NATs, pods, failures, the image
 # make test-long        the simulations with all their seeds, and the largest ones
 # make test-platforms   installs in each way on fresh Debian 12 and 13, and with each Python; tries a release (30 minutes)
-# make test-kernel      the tests with a kernel, in a virtual machine with WireGuard (hours; the first run builds its kernel)
+# make test-kernel      the tests with a kernel, in virtual machines with WireGuard (hours; the first run builds its kernel)
 # make test-kernel-smoke  a few of them in one such machine: mesh, pods, a policy, a relay, restarts
 # make test-nat         agents behind all pairs of NAT types (10 minutes)
 # make test-kubernetes  the manifest on real clusters (the first run also builds Kubernetes' network tests)
@@ -56,10 +56,11 @@ check: lint
 test: check
 	@$(BIN)/pytest -q -m smoke tests/e2e tests/released
 
+# Tests with a kernel wait much of the time, so three of them share two CPUs.
 test-system: setup
 	@WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(PURE) -m 'slow and not long'
-	@$(BIN)/pytest -q tests/kernel tests/image
-	@$(BIN)/pytest -q -n auto --dist loadfile -m 'not smoke' tests/e2e tests/guides
+	@$(BIN)/pytest -q tests/image
+	@$(BIN)/pytest -q -n $$(($$(nproc) * 3 / 2)) --dist loadfile -m 'not smoke' tests/kernel tests/e2e tests/guides
 
 test-long: setup
 	@$(PURE) -m 'not smoke'

@@ -23,7 +23,7 @@ ip address add "$ADDRESS/24" dev eth0
 ip link set eth0 up
 ip route add default via "$GATEWAY"
 echo 1 >/proc/sys/net/ipv4/ip_forward
-# kube-proxy exits without this module. k3s loads it, too; with kubeadm, kube-proxy restarts until the kubelet has.
+# kube-proxy exits if this module is not loaded yet, and nothing restarts it here.
 modprobe nf_conntrack
 $CONTAINERD &
 until ctr version >/dev/null 2>&1; do sleep 1; done

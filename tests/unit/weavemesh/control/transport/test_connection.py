@@ -116,6 +116,7 @@ def test_link_to_a_peer_that_does_not_read_is_closed():
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_slow_reader_slows_the_sender_and_loses_nothing():
     async def scenario():
         async with linked() as (near, far):

@@ -1,4 +1,7 @@
-"""The images, built once: for this machine's processor, and for the other one if QEMU can run its programs."""
+"""The images, built once: for this machine's processor, and for the other one if QEMU can run its programs.
+
+WEAVEMESH_TEST_IMAGES=dist tests the image that `make image` has built instead.
+"""
 
 import json
 import os
@@ -17,6 +20,7 @@ from tests.toolkit.lab import PROJECT
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 VERSION, TAG = "9.8.7.dev6+test", "9.8.7-dev.6.test"
 REPOSITORY = "registry.example.org/net/weavemesh"
+GIVEN = os.environ.get("WEAVEMESH_TEST_IMAGES")
 
 
 @dataclass(frozen=True)
@@ -25,8 +29,11 @@ class Image:
 
     architecture: str
     version: str
+    """That of its label."""
     archive: Path
     name: str
+    names: list[str]
+    """All that the archive has. `make image` adds that of the manifest in the source."""
     digest: str
     id: str
     root: Path
@@ -53,6 +60,9 @@ def built():
     """The output folder of build.sh."""
     if os.geteuid() != 0:
         pytest.skip("needs root: the image is built in a chroot")
+    if GIVEN:
+        yield Path(GIVEN).resolve()
+        return
     with TemporaryDirectory(prefix="wm-image-") as folder:
         done = subprocess.run(
             ["sh", PROJECT / "deploy/image/build.sh", folder, *filter(_can_run, MACHINES)],
@@ -67,28 +77,36 @@ def built():
 @pytest.fixture(scope="session")
 def images(built):
     """By architecture."""
-    found = {}
-    for line in (built / "image-digests.txt").read_text().splitlines():
-        if line.startswith("#"):
-            continue
-        file, reference, image_id = line.split()
-        name, digest = reference.split("@")
-        assert name == f"{REPOSITORY}:{TAG}"
-        root = built / file.removesuffix(".tar")
-        with tarfile.open(built / file) as archive:
-            (manifest,) = json.load(archive.extractfile("manifest.json"))
-            config = json.load(archive.extractfile(manifest["Config"]))
-            for layer in manifest["Layers"]:
-                with tarfile.open(fileobj=archive.extractfile(layer)) as files:
-                    files.extractall(root, filter="fully_trusted")
-        architecture = config["architecture"]
-        assert file == f"weavemesh-image-{TAG}-{architecture}.tar"
-        found[architecture] = Image(architecture, VERSION, built / file, name, digest, image_id, root, config)
-    return found
+    lines = [line for line in (built / "image-digests.txt").read_text().splitlines() if not line.startswith("#")]
+    with TemporaryDirectory(prefix="wm-image-") as roots:
+        found = [_unpack(built, line, Path(roots, str(number))) for number, line in enumerate(lines)]
+        if not GIVEN:
+            for image in found:
+                assert image.names == [image.name] == [f"{REPOSITORY}:{TAG}"]
+                assert image.version == VERSION
+                assert image.archive.name == f"weavemesh-image-{TAG}-{image.architecture}.tar"
+        yield {image.architecture: image for image in found}
 
 
 @pytest.fixture(scope="session", params=MACHINES)
 def image(request, images):
     if not _can_run(request.param):
         pytest.skip("needs the package qemu-user")
+    if GIVEN and request.param not in images:
+        pytest.skip(f"{GIVEN} has no image for {request.param}")
     return images[request.param]
+
+
+def _unpack(built, line, root):
+    """The image that a line of image-digests.txt names."""
+    file, reference, image_id = line.split()
+    name, digest = reference.split("@")
+    with tarfile.open(built / file) as archive:
+        (manifest,) = json.load(archive.extractfile("manifest.json"))
+        config = json.load(archive.extractfile(manifest["Config"]))
+        for layer in manifest["Layers"]:
+            with tarfile.open(fileobj=archive.extractfile(layer)) as files:
+                files.extractall(root, filter="fully_trusted")
+    version = config["config"]["Labels"]["org.opencontainers.image.version"]
+    names = manifest["RepoTags"]
+    return Image(config["architecture"], version, built / file, name, names, digest, image_id, root, config)

@@ -62,8 +62,8 @@ def test_podman_loads_it_and_shows_its_digest(machine, own):
 def test_containerd_imports_it_and_shows_its_digest(machine, own):
     with containerd.containerd(machine, namespaces=()) as runtime:
         runtime.ctr("images", "import", "--snapshotter=native", str(own.archive))
-        (line,) = runtime.ctr("images", "list").stdout.splitlines()[1:]
-        assert (line.split()[0], line.split()[2]) == (own.name, own.digest)
+        rows = [line.split() for line in runtime.ctr("images", "list").stdout.splitlines()[1:]]
+        assert {row[0]: row[2] for row in rows} == dict.fromkeys([own.name, *own.names], own.digest)
 
 
 @needs("docker-registry", "podman", "skopeo")

@@ -126,7 +126,6 @@ def test_image_is_small_and_has_no_shell(image):
 
 
 def test_scanners_find_the_version_and_the_packages(image):
-    assert image.config["config"]["Labels"]["org.opencontainers.image.version"] == image.version
     assert "ID=debian" in (image.root / "etc/os-release").read_text()
     debian = [HeaderParser().parsestr(path.read_text()) for path in (image.root / "var/lib/dpkg/status.d").iterdir()]
     assert {package["Package"] for package in debian} >= {"libc6", "libssl3", "python3.11-minimal", "wireguard-go"}

@@ -19,6 +19,7 @@ from weavemesh.api.agent_process import is_alive
 from weavemesh.api.build import HEADER, RESTART_REMEDY, build
 from weavemesh.api.requests import WORK_HEADER, FailureAnswer
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.request import AnswerT, ContentT, Poll, Request
 
 ANSWER_BYTES_MAX = 128 * 1024 * 1024
@@ -34,13 +35,18 @@ NOT_RUNNING_STATUS = 3
 _RECEIVE_BYTES = 65536
 
 
+def _remedy(*, on_a_host: str) -> str:
+    """What to do about an agent that does not answer."""
+    return "the log of its pod says why (`kubectl logs`)" if is_in_pod() else on_a_host
+
+
 class AgentNotRunning(UserError):
     """No process listens on the socket."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(
             f"no weavemesh agent runs here (nobody listens on {path})",
-            remedy="start one with `weavemesh up`",
+            remedy=_remedy(on_a_host="start one with `weavemesh up`"),
             exit_status=NOT_RUNNING_STATUS,
         )
 
@@ -51,7 +57,8 @@ class AgentStarting(AgentNotRunning):
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         sentence = "the weavemesh agent is starting and does not answer yet"
-        self.problem = replace(self.problem, sentence=sentence, remedy="`weavemesh up` waits until it is ready")
+        remedy = _remedy(on_a_host="`weavemesh up` waits until it is ready")
+        self.problem = replace(self.problem, sentence=sentence, remedy=remedy)
 
 
 class Response(NamedTuple):
@@ -142,7 +149,7 @@ class ApiClient:
         except TimeoutError as error:
             raise UserError(
                 f"the agent does not answer within {timeout_s:.0f} s",
-                remedy="look into its log; `weavemesh stop` ends it and leaves the tunnels running",
+                remedy=_remedy(on_a_host="look into its log; `weavemesh stop` ends it and leaves the tunnels running"),
             ) from error
         except OSError as error:
             raise UserError(

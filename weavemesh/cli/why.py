@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from weavemesh.api.client import ApiClient
+from weavemesh.base.own_pod import is_in_pod
 from weavemesh.cli.shared.command import Command, port
 from weavemesh.cli.shared.output import agent_of, print_json, print_sentences
 from weavemesh.multicast import text as multicast
@@ -45,7 +46,7 @@ def run(arguments: argparse.Namespace, *, other: ApiClient | None = None) -> int
     question = (agent_of(arguments), arguments.source, arguments.destination, arguments.port)
     if group := multicast.asked_group(arguments.source, arguments.destination):
         sentences = multicast.explain(question[0], arguments.source, group, arguments.port)
-    elif arguments.destination and "KUBERNETES_SERVICE_HOST" in os.environ and "WEAVEMESH_NODE_NAME" in os.environ:
+    elif arguments.destination and "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
         from weavemesh.kube.why import explain_on_node
 
         sentences = explain_on_node(*question)

@@ -21,6 +21,7 @@ from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
 from weavemesh.base import logs
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import NODE_VARIABLE
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig, check
 from weavemesh.config.options import Options
@@ -35,7 +36,6 @@ from weavemesh.kube.founder_election import FounderWatch, elect_founder
 from weavemesh.kube.node import Node
 from weavemesh.kube.node_controller import NodeController, OwnNode, RestartReason
 
-NODE: Final = "WEAVEMESH_NODE_NAME"
 NAMESPACE: Final = "WEAVEMESH_POD_NAMESPACE"
 API_SERVER: Final = "KUBERNETES_SERVICE_HOST"
 LEASE: Final = "30m"
@@ -69,7 +69,7 @@ def run_on_node(
     say: Callable[[str], None],
 ) -> RestartReason | None:
     """Run the agent until it is stopped. Returns why it must be started again; None if it need not. UserError."""
-    node, namespace = _required(environment, NODE), _required(environment, NAMESPACE)
+    node, namespace = _required(environment, NODE_VARIABLE), _required(environment, NAMESPACE)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
     installer.executables()

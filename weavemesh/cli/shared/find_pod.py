@@ -7,6 +7,7 @@ from typing import Final
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.own_pod import is_in_pod
 from weavemesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.pods.model import short_container_id
 from weavemesh.pods.requests import PodStatus
@@ -61,7 +62,7 @@ def _elsewhere(report: StatusReport, named: list[NameStatus], text: str, command
         on_host = shlex.join(("weavemesh", "--on", host, *command))
         return UserError(f"{text!r} runs on {host}", remedy=f"run this there, or over ssh: `{on_host}`")
     remedy = f"run `kubectl {again}`"
-    if "WEAVEMESH_NODE_NAME" in os.environ:
+    if is_in_pod():
         remedy += f"; without that plugin, run this: {_on_node(there.node.rpartition('/')[2], again)}"
     return UserError(f"{text!r} runs on {host}", remedy=remedy)
 

@@ -16,6 +16,8 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base.own_pod import is_in_pod
+
 LOOK_INTERVAL_MS: Final = 2000
 """Between two looks at the connections of the node."""
 END_S: Final = 1.0
@@ -86,7 +88,7 @@ def run_while_read(command: Sequence[str]) -> int:
 def _wait_for_reader_end(streams: set[tuple[str, str]], *, output: int, unless: int) -> bool:
     """True when the reader is gone. False if the other end of the pipe `unless` is closed before that."""
     watched = select.poll()
-    for descriptor in (unless, output, *((_STDIN,) if _is_in_pod() else ())):
+    for descriptor in (unless, output, *((_STDIN,) if is_in_pod() else ())):
         watched.register(descriptor, 0)  # only errors: the other end is closed
     while not (closed := dict(watched.poll(LOOK_INTERVAL_MS if streams else None))):
         # Look twice: the kernel's list can skip a connection while others change.
@@ -95,14 +97,10 @@ def _wait_for_reader_end(streams: set[tuple[str, str]], *, output: int, unless: 
     return unless not in closed
 
 
-def _is_in_pod() -> bool:
-    return "WEAVEMESH_NODE_NAME" in os.environ
-
-
 def _exec_streams() -> set[tuple[str, str]]:
     """The connections of which one carries this `kubectl exec`. Empty if the process was started in another way."""
     has_parent_outside = os.getppid() == 0 and os.getpid() != 1
-    return _local_connections() if _is_in_pod() and has_parent_outside else set()
+    return _local_connections() if is_in_pod() and has_parent_outside else set()
 
 
 def _local_connections() -> set[tuple[str, str]]:

@@ -40,6 +40,14 @@ def test_an_error_is_one_line_with_the_remedy(tmp_path, capsys):
     )
 
 
+@pytest.mark.parametrize("words", ["status", "kubernetes ready", "kubernetes alive"])
+def test_in_a_pod_the_remedy_for_a_missing_agent_is_its_log(tmp_path, capsys, monkeypatch, words):
+    """The agent of a new node listens only after the API server has answered."""
+    monkeypatch.setenv("WEAVEMESH_NODE_NAME", "n1")
+    assert main([*words.split(), "--run-dir", str(tmp_path)]) == 3
+    assert capsys.readouterr().err.endswith("; the log of its pod says why (`kubectl logs`)\n")
+
+
 @pytest.mark.parametrize(
     "typed",
     ["check", "why n1", "netcheck", "rotate-key", "expose", "hide", "ps", "kubernetes alive", "kubernetes ready"],

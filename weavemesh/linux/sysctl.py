@@ -23,6 +23,8 @@ FORWARDING: Final = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"
 ACCOUNTING: Final = "net/netfilter/nf_conntrack_acct"
 """Whether the kernel counts the packets and bytes of connections that begin from now on."""
 _ACCEPT_REDIRECTS: Final = "net/ipv4/conf/all/accept_redirects"
+_SEND_REDIRECTS: Final = "net/ipv4/conf/all/send_redirects"
+"""The kernel clears it whenever one of its WireGuard devices comes up."""
 
 Recorder = Callable[[Mapping[str, str]], None]
 """Gets the values of the host's settings before they change."""
@@ -134,8 +136,8 @@ class Settings(Struct):
         return (self.root / "net/ipv6").is_dir()
 
     def _about_to_change(self) -> dict[str, str]:
-        """The values that `prepare_host` changes, and those that the kernel overwrites with a switch of forwarding."""
-        keys = []
+        """The values that `prepare_host` changes, and those that the kernel overwrites as a side effect."""
+        keys = [_SEND_REDIRECTS] if self.read(_SEND_REDIRECTS) == "1" else []
         for version, switch in FORWARDING.items():
             if self.read(switch) != "0":
                 continue

@@ -44,6 +44,13 @@ def pair(nats):
     return one, other
 
 
+def narrow(nats, *machines):
+    """Long packets to these hosts are lost: routers drop those of wireguard-go, and fragment those of the kernel."""
+    for machine in machines:
+        nats.internet.drop_fragments(machine)
+        nats.internet.set_mtu(machine, NARROW)
+
+
 def wait_for_mtu(one, other, packet_bytes):
     wait_until(
         lambda: mtu_of(one, other) == mtu_of(other, one) == (packet_bytes, True),
@@ -77,8 +84,7 @@ def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats):
     a, b = one.add_pod("a"), other.add_pod("b")
     with Transfer(a, b, str(b.ipv4), total_bytes=40_000_000, bytes_per_second=1e7) as transfer:
         transfer.wait_for(10_000_000, seconds=60)
-        for machine in (one, other):
-            nats.internet.set_mtu(machine, NARROW)
+        narrow(nats, one, other)
         transfer.wait_for(25_000_000, seconds=60)
         transfer.wait_for(39_000_000, seconds=60)
         assert transfer.segment_bytes() == PASSES - 40 - _TIMESTAMPS_BYTES
@@ -90,6 +96,17 @@ def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats):
     assert segment_bytes(a, b, str(b.ipv4)) == PASSES - 40
     assert segment_bytes(b, a, str(a.ipv6)) == PASSES - 60
     assert mtu_of(one, nats.hub) == (1420, True), "the MTU of the other path must not change"
+
+
+def test_a_transfer_continues_on_a_path_that_passes_fragments(nats):
+    """Only the kernel's WireGuard lets routers fragment its packets."""
+    one, other = pair(nats)
+    a, b = one.add_pod("a"), other.add_pod("b")
+    for machine in (one, other):
+        nats.internet.set_mtu(machine, NARROW)
+    with Transfer(a, b, str(b.ipv4), total_bytes=5_000_000) as transfer:
+        transfer.finish(seconds=60)
+    wait_for_mtu(one, other, 1420 if one.status()["encryption"]["datapath"] == "kernel" else PASSES)
 
 
 def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab):
@@ -113,8 +130,7 @@ def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab):
 
 def test_a_restarted_agent_keeps_the_path_mtu(nats):
     one, other = pair(nats)
-    for machine in (one, other):
-        nats.internet.set_mtu(machine, NARROW)
+    narrow(nats, one, other)
     wait_for_mtu(one, other, PASSES)
     wait_for_routes(one, other, PASSES)
     routes = one.ip("route", "show", "proto", "87"), one.ip("-6", "route", "show", "proto", "87")
@@ -135,6 +151,7 @@ def test_jumbo_frames_are_used_where_they_pass(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     for machine in (one, other):
         nats.internet.allow_jumbo_frames(machine, 9000)
+    nats.internet.drop_fragments(nats.hub)
     for machine in (nats.hub, nats.equip(one), nats.equip(other)):
         nats.up(machine)
     wait_for_mtu(one, other, 8920)
@@ -155,7 +172,7 @@ def test_jumbo_frames_are_used_where_they_pass(nats):
 
 def test_each_path_has_its_own_mtu(nats):
     one, other = pair(nats)
-    nats.internet.set_mtu(nats.hub, NARROW)
+    narrow(nats, nats.hub)
     ends = nats.internet.address(one), nats.internet.address(other)
     for source, destination in (ends, ends[::-1]):
         nats.internet.block(source, destination)

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from tests.toolkit.multicast_packets import BLOCKS, LARGE, GroupLab, Packet, frame, ipv6_of, new_tag
+from tests.toolkit.multicast_packets import BLOCKS, LARGE, TUNNEL, Capture, GroupLab, Packet, frame, ipv6_of, new_tag
 from tests.toolkit.policy_cases import POD_ADDRESSES, cases
 from tests.toolkit.policy_clusters import PORTS, ClusterGenerator
 from tests.toolkit.policy_evaluator import Connection, is_allowed
@@ -78,7 +78,7 @@ def test_each_case(groups):
         packets = [packet for packet in PACKETS if packet.group in GROUPS[::2]]
         if differences := groups.wrong(packets, partial(_receivers, EVERYBODY, partial(is_allowed, one.cluster))):
             wrong[one.name] = differences
-    assert wrong == {}
+    assert not wrong, "\n".join(f"{name}: {line}" for name, lines in wrong.items() for line in lines)
 
 
 @each_seed(2)
@@ -167,10 +167,11 @@ def test_the_wire_carries_one_copy_for_members_that_policies_treat_alike(groups,
     apps = {PODS[0]: "tx", LISTENERS[10]: "other"} | dict.fromkeys(LISTENERS[:10], "rx")
     members = {pod: (slot, GROUPS) for slot, pod in enumerate(LISTENERS[:11])}
     groups.enforce(Policies((Policy("out", _app("tx"), egress=egress),)), _entries(apps), members)
-    with groups.in_order():
-        tag = groups.send(Packet(PODS[0], GROUPS[0]))
+    with Capture(groups.hosts[0], TUNNEL) as wire:
+        with groups.in_order():
+            tag = groups.send(Packet(PODS[0], GROUPS[0]))
+        assert wire.read().left[tag] == 1
     assert groups.reached(tag) == dict.fromkeys(LISTENERS[: 10 if egress else 11], 1)
-    assert groups.wire.left[tag] == 1
 
 
 def test_many_ports_and_members_with_ports_of_their_own_need_no_product_of_rules(groups):

@@ -72,7 +72,10 @@ def frame(source: str, group: str, tag: bytes, *, protocol: int = 17, header: by
 
 
 class Capture:
-    """All frames of an interface; a context manager."""
+    """All frames of an interface; a context manager.
+
+    On the tunnel, it can reorder fragments: frames that it still holds take another queue through VXLAN.
+    """
 
     def __init__(self, place: NetworkNamespace, interface: str) -> None:
         self.socket = place.call(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK))
@@ -113,7 +116,6 @@ class GroupLab:
             self._vxlan[host] = host.call(partial(device.make, block[1], [block[1] for block in BLOCKS]))
             host.call(device.start)
         assert one.answers(str(BLOCKS[1][1]))
-        self.wire = stack.enter_context(Capture(one, TUNNEL))
         self._loopback = self.open(one, socket.AF_INET, socket.SOCK_DGRAM)
         self._loopback.bind(("127.0.0.1", 0))
         self._senders: dict[tuple[str, str], socket.socket] = {}
@@ -222,7 +224,7 @@ class GroupLab:
             self._settle()
         finally:
             os.sched_setaffinity(0, processors)
-        for capture in (*self.captures.values(), self.wire):
+        for capture in self.captures.values():
             capture.read()
 
     def _settle(self) -> None:

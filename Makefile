@@ -7,7 +7,7 @@
 # make test-system      all other tests for this machine's kernel: NATs, pods, failures, the image
 # make test-long        the simulations with all their seeds, and the largest ones
 # make test-platforms   installs in each way on fresh Debian 12 and 13, and with each Python; tries a release (30 minutes)
-# make test-kernel      the tests with a kernel, in virtual machines with WireGuard (hours; the first run builds its kernel)
+# make test-kernel      the tests with a kernel, in virtual machines with WireGuard (1 to 2 hours; the first run builds its kernel)
 # make test-kernel-smoke  a few of them in one such machine: mesh, pods, a policy, a relay, restarts
 # make test-nat         agents behind all pairs of NAT types (10 minutes)
 # make test-kubernetes  the manifest on real clusters (the first run also builds Kubernetes' network tests)

@@ -1,13 +1,15 @@
 """The kernel's WireGuard is configured and read through generic netlink, also if this needs many messages."""
 
 import asyncio
+import os
+import tracemalloc
 from ipaddress import IPv6Address, ip_network
 
 import pytest
 
 from tests.toolkit.tunnel import PRESHARED
 from tests.unit.weavemesh.tunnel.overlay_sample import endpoint, public_key
-from weavemesh.base.types import Endpoint
+from weavemesh.base.types import Endpoint, PublicKey
 from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, SetPeer
 from weavemesh.linux.wireguard.kernel import ALLOWED_IPS_MAX, KernelWireGuard
 from weavemesh.tunnel.diff import NO_PRESHARED_KEY
@@ -122,5 +124,20 @@ def test_an_error_has_the_message_of_the_kernel(host):
             await device.read()
         with pytest.raises(DeviceError, match="No such device"):
             await device.set_peers([change(1)])
+
+    play(host, scenario)
+
+
+def test_reading_a_thousand_peers_takes_little_memory(host):
+    async def scenario(device):
+        peers = [SetPeer(PublicKey(os.urandom(32)), False, None, None, (network,)) for network in networks(1000)]
+        await device.set_peers(peers)
+        tracemalloc.start()
+        try:
+            assert len((await device.read()).peers) == 1000
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert peak_bytes < 5 * 2**20, "pyroute2 needs more than 7 MiB"
 
     play(host, scenario)

@@ -7,18 +7,21 @@ makes a request fail, the caller must repeat it peer by peer.
 import asyncio
 import errno
 import socket
+import struct
+import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
+from msgspec.structs import replace
 from pyroute2.netlink import CTRL_CMD_GETFAMILY, GENL_ID_CTRL, NETLINK_GENERIC, ctrlmsg
 from pyroute2.netlink.generic import wireguard
 
 from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.linux import rtnetlink
-from weavemesh.linux.netlink import Message, NetlinkSocket, attributes, request
+from weavemesh.linux.netlink import Message, NetlinkSocket, RawMessage, attributes, raw_attributes, request
 from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, DeviceState, ObservedPeer, SetPeer, port_is_taken
 
 T = TypeVar("T")
@@ -31,6 +34,9 @@ PEERS_BYTES_MAX: Final = 32 << 10
 """In one request. An attribute has at most 64 KiB, and half of that leaves room for the last peer."""
 _PEER_BYTES, _ALLOWED_IP_BYTES = 160, 40
 """The largest sizes in a request."""
+_GENERIC_HEADER_BYTES = 4
+_PUBLIC_KEY, _PRESHARED_KEY, _ENDPOINT, _LAST_HANDSHAKE_TIME, _RX_BYTES, _TX_BYTES, _ALLOWED_IPS = 1, 2, 4, 6, 7, 8, 9
+"""From enum wgpeer_attribute."""
 
 
 class KernelWireGuard:
@@ -122,7 +128,7 @@ class KernelWireGuard:
 
     def _read(self, netlink: NetlinkSocket) -> DeviceState:
         question = self._message(netlink, wireguard.WG_CMD_GET_DEVICE, [])
-        return _decode(netlink.dump(request(f"read {self._interface}", question, self._family)))
+        return _decode(netlink.dump_raw(request(f"read {self._interface}", question, self._family)))
 
     def _message(self, netlink: NetlinkSocket, command: int, settings: Attributes) -> Message:
         if not self._family:  # the kernel chooses this number when it loads the module
@@ -220,35 +226,60 @@ def _split(peers: Iterable[Attributes]) -> Iterator[list[Attributes]]:
         yield waiting
 
 
-def _decode(messages: Iterable[Message]) -> DeviceState:
-    """Decode a dump. Peers, and the allowed IPs of one peer, may continue in later messages."""
+def _decode(messages: Iterable[RawMessage]) -> DeviceState:
+    """Decode a dump. Peers, and the allowed IPs of one peer, may continue in later messages.
+
+    pyroute2 needs 11 MiB to decode 1,000 peers, and only the garbage collector frees them: an agent grew by 23 MiB.
+    """
     private_key: PrivateKey | None = None
     listen_port = 0
-    parts: dict[str, list[dict[str, Any]]] = {}
+    peers: dict[bytes, ObservedPeer] = {}
     for message in messages:
-        device = attributes(message)
-        if "WGDEVICE_A_PRIVATE_KEY" in device:  # a new device has none
-            private_key = PrivateKey.from_text(device["WGDEVICE_A_PRIVATE_KEY"].decode())
-        listen_port = device.get("WGDEVICE_A_LISTEN_PORT", listen_port)
-        for peer in map(attributes, device.get("WGDEVICE_A_PEERS", ())):
-            parts.setdefault(peer["WGPEER_A_PUBLIC_KEY"].decode(), []).append(peer)
-    return DeviceState(private_key, listen_port, tuple(_observed(key, peer_parts) for key, peer_parts in parts.items()))
+        device = dict(raw_attributes(message.content[_GENERIC_HEADER_BYTES:]))
+        if wireguard.WGDEVICE_A_PRIVATE_KEY in device:  # a new device has none
+            private_key = PrivateKey(device[wireguard.WGDEVICE_A_PRIVATE_KEY])
+        if wireguard.WGDEVICE_A_LISTEN_PORT in device:
+            listen_port = _number(device[wireguard.WGDEVICE_A_LISTEN_PORT])
+        for part in _array(device.get(wireguard.WGDEVICE_A_PEERS, b"")):
+            key = part[_PUBLIC_KEY]
+            if earlier := peers.get(key):
+                peers[key] = replace(earlier, allowed_ips=earlier.allowed_ips + _allowed_ips(part))
+            else:
+                peers[key] = _observed(part)
+    return DeviceState(private_key, listen_port, tuple(peers.values()))
 
 
-def _observed(key: str, parts: Sequence[dict[str, Any]]) -> ObservedPeer:
-    """Decode one peer. The first part has everything but the rest of the allowed IPs."""
-    first = parts[0]
-    secret = PresharedKey.from_text(first["WGPEER_A_PRESHARED_KEY"].decode())
-    endpoint = first.get("WGPEER_A_ENDPOINT")
-    handshake = first["WGPEER_A_LAST_HANDSHAKE_TIME"]
+def _observed(part: dict[int, bytes]) -> ObservedPeer:
+    """Decode the first part of a peer, which has everything but the rest of the allowed IPs."""
+    seconds, nanoseconds = struct.unpack("=qq", part[_LAST_HANDSHAKE_TIME])
     return ObservedPeer(
-        public_key=PublicKey.from_text(key),
-        preshared_key=secret if any(bytes(secret)) else None,
-        endpoint=Endpoint(ip_address(endpoint["addr"]), endpoint["port"]) if endpoint else None,
-        allowed_ips=tuple(
-            ip_network(allowed["addr"]) for part in parts for allowed in part.get("WGPEER_A_ALLOWEDIPS", ())
-        ),
-        last_handshake=handshake["tv_sec"] + handshake["tv_nsec"] / 1e9 if handshake["tv_sec"] else None,
-        rx_bytes=first["WGPEER_A_RX_BYTES"],
-        tx_bytes=first["WGPEER_A_TX_BYTES"],
+        public_key=PublicKey(part[_PUBLIC_KEY]),
+        preshared_key=PresharedKey(part[_PRESHARED_KEY]) if any(part[_PRESHARED_KEY]) else None,
+        endpoint=_endpoint(part[_ENDPOINT]) if _ENDPOINT in part else None,
+        allowed_ips=_allowed_ips(part),
+        last_handshake=seconds + nanoseconds / 1e9 if seconds else None,
+        rx_bytes=_number(part[_RX_BYTES]),
+        tx_bytes=_number(part[_TX_BYTES]),
     )
+
+
+def _endpoint(sockaddr: bytes) -> Endpoint:
+    """Decode a sockaddr_in or a sockaddr_in6."""
+    address = sockaddr[4:8] if _number(sockaddr[:2]) == socket.AF_INET else sockaddr[8:24]
+    return Endpoint(ip_address(address), int.from_bytes(sockaddr[2:4], "big"))
+
+
+def _allowed_ips(part: dict[int, bytes]) -> tuple[IPNetwork, ...]:
+    return tuple(
+        ip_network((allowed[wireguard.WGALLOWEDIP_A_IPADDR], _number(allowed[wireguard.WGALLOWEDIP_A_CIDR_MASK])))
+        for allowed in _array(part.get(_ALLOWED_IPS, b""))
+    )
+
+
+def _array(content: bytes) -> Iterator[dict[int, bytes]]:
+    """The attributes of each element."""
+    return (dict(raw_attributes(element)) for _, element in raw_attributes(content))
+
+
+def _number(content: bytes) -> int:
+    return int.from_bytes(content, sys.byteorder)

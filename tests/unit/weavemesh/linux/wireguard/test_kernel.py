@@ -6,6 +6,7 @@ from pyroute2.netlink.generic.wireguard import wgmsg
 
 from tests.unit.weavemesh.tunnel.overlay_sample import public_key
 from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey
+from weavemesh.linux.netlink import raw_messages
 from weavemesh.linux.wireguard import kernel as wireguard_kernel
 from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.linux.wireguard.kernel import ALLOWED_IPS_MAX, PEERS_BYTES_MAX, Attributes
@@ -31,8 +32,7 @@ def packed(*settings):
 
 
 def unpacked(data):
-    message = wgmsg(data)
-    message.decode()
+    (message,) = raw_messages(data)
     return message
 
 

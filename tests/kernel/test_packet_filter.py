@@ -24,6 +24,7 @@ def test_rules_of_a_host(machine):
             iifname "wmv*" fib saddr . iif oif missing drop
             iifname "wmv*" accept
             iifname != "lo" iifname != "wm0" iifname != "cni0" ip saddr 10.32.0.0/12 drop
+            iifname "wm0" ip daddr != 10.32.0.0/12 drop
             iifname "cni0" ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop
         }
         chain tunnel_only {
@@ -77,6 +78,7 @@ def test_rules_of_an_exposed_host(machine):
             iifname "wmv*" fib saddr . iif oif missing drop
             iifname "wmv*" accept
             iifname != "lo" iifname != "wm0" ip6 saddr fd57::a20:0/108 drop
+            iifname "wm0" ip6 daddr != fd57::a20:0/108 drop
         }
         chain tunnel_only {
             type filter hook postrouting priority filter;

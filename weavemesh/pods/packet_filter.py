@@ -5,6 +5,8 @@
   packets with a forged source, and packets that use the default route because the mesh's routes were deleted.
 - `sources`: a pod can send only from its own addresses. Linux itself checks this only for IPv4. The rules ask
   the routes (`fib`), or on a kernel without that expression, sets of the pods' addresses.
+- `sources`: packets from the tunnel must be for an address of the mesh. WireGuard checks only their source, so a peer
+  could otherwise reach the networks behind this host, and the host's other addresses.
 - `from_outside`: new connections from outside to addresses of the mesh are rejected. Exceptions are destination NAT, as
   for a Service or a host port, and a host that is exposed.
 - `input` and `output`: the tunnel device's own packets never go to or come from addresses of the mesh. Otherwise a peer
@@ -105,6 +107,7 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         elsewhere = [nft.no(nft.iifname(name)) for name in ("lo", self.interface, *self.bridges)]
         for network in self.mesh:
             yield *elsewhere, nft.saddr(network), nft.DROP
+            yield nft.iifname(self.interface), nft.no(nft.daddr(network)), nft.DROP
             unlisted = nft.no(nft.is_in(_SOURCES[network.version][0], f"delegated{network.version}"))
             is_forged = unlisted if self.sources else nft.FIB_SADDR_IIF_OIF_MISSING
             for bridge in self.bridges:

@@ -13,6 +13,7 @@ cleans up after containers that ended without a DEL.
 import asyncio
 import logging
 import os
+import socket
 from contextlib import suppress
 from ipaddress import ip_interface
 from pathlib import Path
@@ -22,7 +23,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress, IPInterface
-from weavemesh.cni import result
+from weavemesh.cni import manual_attachment, result
 from weavemesh.cni.deferred_deletes import DeferredDelete, read_deferred_deletes
 from weavemesh.cni.frame import Answer, Call
 from weavemesh.cni.garbage_collector import GarbageCollector
@@ -130,6 +131,8 @@ class Plugin:
                 address = await self._allocate(request)
                 pod = await self._wiring.attach(self._spec(request, netns_fd), address)
                 self._addresses.set_has_ipv6(request.ident, has_ipv6=pod.address.ipv6 is not None)
+                if request.network in manual_attachment.NETWORKS:
+                    await self._remember_link(request.ident)
             except BaseException as error:
                 if before is not None:
                     self._addresses.restore(request.ident, before)  # network policies depend on its labels
@@ -157,6 +160,12 @@ class Plugin:
             self._addresses.publish(request.ident, options.label, options.labels, uid=options.uid)
         await self._addresses.ready(request.ident)
         return address
+
+    async def _remember_link(self, ident: str) -> None:
+        """The ident of a manual attachment can return with other labels. A restored backup must not mix them up."""
+        with suppress(OSError, NotDurable):  # the container has just ended, or the index is saved later
+            self._addresses.set_link_index(ident, socket.if_nametoindex(host_ifname(ident)))
+            await self._addresses.durable()
 
     async def _clean_up(self, request: Request, error: BaseException, *, is_new: bool) -> None:
         """Clean up after a failed ADD. Raises CniError with a reason for the runtime, if there is one."""

@@ -84,6 +84,8 @@ class Entry(Struct, frozen=True):
     """It was running, but missing in the state folder. Its name is published although its labels are not known."""
     has_ipv6: bool = True
     """False if it does not have the IPv6 address that follows from `address`."""
+    link_index: int = 0
+    """Only for containers that were attached by hand on this host: the index of the host's interface. 0 if unknown."""
 
     @property
     def title(self) -> str:

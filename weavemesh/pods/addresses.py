@@ -7,7 +7,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from ipam_crdt import Claim
+from ipam_crdt import Claim, Release
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool, AllocationRefused
@@ -78,6 +78,16 @@ class PodAddresses:
         """`ident` uses this address, but the state folder lacks its labels. Policies that could select it close it."""
         entry = container_entry(address, title or short_container_id(ident), {}, is_node=self._directory.is_node)
         self._directory.put(ident, replace(entry, is_described=False, is_recovered=entry.kind == "container"))
+
+    def set_link_index(self, ident: str, index: int) -> None:
+        """After `publish`: remember for which interface the name and the labels were given."""
+        if (entry := self._directory.own(ident)) is not None:
+            self._directory.put(ident, replace(entry, link_index=index))
+
+    def forget(self, ident: str) -> None:
+        """Like `release`, but without waiting for the disk."""
+        self._directory.withdraw(ident)
+        self._pool.feed(Release(ident))
 
     def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None:
         """After `publish`: tell the mesh whether the container has got its IPv6 address."""

@@ -1,17 +1,20 @@
 """Reconnects the containers that are already attached when the agent starts, with the addresses that they use.
 
 After `weavemesh down`, their interfaces exist but are down. If the agent's state was lost, only the kernel knows their
-addresses. The agent then claims these addresses before it gives out any.
+addresses. The agent then claims these addresses before it gives out any. Where a restored state contradicts the
+kernel, the kernel is right.
 """
 
 import asyncio
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
 from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.pods.addresses import InvalidAddress, PodAddresses
 from weavemesh.pods.codes import POD_ADDRESS_LOST
@@ -51,12 +54,13 @@ class PodRecovery:
     async def begin(self) -> None:
         """Restore interfaces and claim addresses. Call this before any address is allocated."""
         try:
-            links = await self._wiring.list_pod_links()
+            links = await self._wiring.links_by_index()
+            self._forget_outdated(links)
             await self._wiring.repair(self._addresses.address_of)
         except WiringFailed as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=error.reason)
             return
-        for link in links:
+        for link in links.values():
             if link.ident is None or link.ipv4 is None:
                 continue
             if self._addresses.address_of(link.ident) and self._addresses.entry_of(link.ident) is None:
@@ -65,6 +69,23 @@ class PodRecovery:
                 self._lost[link.ident] = link
                 self._addresses.expect(link.ident, link.label, link.ipv4)
                 self._addresses.start_claim(link.ident, link.ipv4, deadline_s=CLAIM_S)
+
+    def _forget_outdated(self, links: Mapping[int, PodLink]) -> None:
+        """Forget the stored addresses and labels that belong to earlier attachments."""
+        by_ident = {link.ident: (index, link) for index, link in links.items() if link.ident and link.ipv4}
+        in_use = {link.ipv4 for _, link in by_ident.values()}
+        for ident in filter(lambda ident: ident not in (HOST_IDENT, EXPOSED_IDENT), self._addresses.idents()):
+            address, entry = self._addresses.address_of(ident), self._addresses.entry_of(ident)
+            assert address is not None, "it is among the idents"
+            if ident not in by_ident:
+                if address.ipv4 in in_use:
+                    self._addresses.forget(ident)
+                continue
+            index, link = by_ident[ident]
+            if link.ipv4 != address.ipv4:
+                self._addresses.forget(ident)
+            elif entry is not None and entry.link_index not in (0, index):
+                self._addresses.expect(ident, link.label, address.ipv4)
 
     async def run(self) -> None:
         """Claim addresses until each container has its own or has ended."""

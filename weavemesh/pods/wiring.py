@@ -105,9 +105,10 @@ class PodWiring:
 
     async def list_pod_links(self) -> tuple[PodLink, ...]:
         """The host ends of all pods' veth pairs, as read from the kernel. Raises WiringFailed."""
-        return tuple((await self._list()).values())
+        return tuple((await self.links_by_index()).values())
 
-    async def _list(self) -> dict[int, PodLink]:
+    async def links_by_index(self) -> dict[int, PodLink]:
+        """The same by interface index."""
         if self._links or has_pod_links():  # a host without pods starts no thread
             self._links = await self._run(partial(list_pod_links, self._links))
         return self._links
@@ -119,7 +120,7 @@ class PodWiring:
         """
         pods = [
             route_repair.Pod(index, link.host_ifname, address)
-            for index, link in (await self._list()).items()
+            for index, link in (await self.links_by_index()).items()
             if link.is_complete and link.ident and (address := address_of(link.ident)) is not None
         ]
         return bool(pods) and await self._run(partial(route_repair.repair, pods, self._without_ipv6))

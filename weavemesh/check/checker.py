@@ -32,6 +32,8 @@ AT_ONCE_MAX: Final = 32
 """The number of peers tested concurrently."""
 DEADLINE_S: Final = 30.0
 """The limit for a large mesh with many failures. Usually a check takes a few seconds."""
+NEW_BLOCK_S: Final = 3.0
+"""A peer may have got a block for its test pod, and this host may learn of that after the reply."""
 
 
 class _Senders(Struct, frozen=True):
@@ -110,6 +112,8 @@ class Checker:
         if reply.ipv4 is None:
             return PeerResult(peer=peer, failure="it cannot attach a test pod", problems=problems)
         ipv4, ula = IPv4Address(reply.ipv4), self._pool.ula
+        if not await self._pool.wait_until(lambda: self._directory.owner(ipv4) == peer.name, deadline_s=NEW_BLOCK_S):
+            return PeerResult(peer=peer, failure=f"its test pod has {ipv4}, which it does not own", problems=problems)
         addresses = (ipv4, embedded_address(ula, ipv4)) if reply.has_ipv6 and ula else (ipv4,)
         probes = await asyncio.gather(
             *(

@@ -139,7 +139,7 @@ def _peer_status(
         rx_bytes=tunnel.rx_bytes if tunnel else 0,
         tx_bytes=tunnel.tx_bytes if tunnel else 0,
         owned=tuple(map(str, owned)) if has_details else (),
-        addresses=_overlay_addresses(known, view, summary),
+        addresses=_overlay_addresses(known, view, summary, owned),
         problem=known.clones.problem(view.name, known.now)
         or (_ipv6_problem(summary, known.summaries.get(known.peers[0].name)) if view.reachable else None),
         secrets=_shared_secrets(known, view),
@@ -202,9 +202,12 @@ def _endpoint_source(tunnel: ObservedPeer | None, view: PeerView, summary: Summa
     return "learned from its packets"
 
 
-def _overlay_addresses(known: StatusInputs, view: PeerView, summary: Summary | None) -> tuple[str, ...]:
+def _overlay_addresses(
+    known: StatusInputs, view: PeerView, summary: Summary | None, owned: tuple[IPv4Network, ...]
+) -> tuple[str, ...]:
+    """Commands send packets to these addresses, so a peer is believed only for one that it owns."""
     address = known.own_address if view.hops == 0 else summary.overlay_ipv4 if summary else None
-    if address is None:
+    if address is None or (view.hops != 0 and not any(IPv4Address(address) in block for block in owned)):
         return ()
     if known.ula is None or not known.has_details(view.name):
         return (str(address),)

@@ -38,6 +38,12 @@ class HostNames:
         named = self._by_name.get(name, ())
         return self._counting(self._peers.lineages.answered.intersection(named)) or self._counting(named)
 
+    def namesakes(self, name: str) -> set[PeerName]:
+        """The hosts that have chosen this nickname, but whose name it is not, because another host has it too."""
+        named = set(self._by_name.get(name, ()))
+        counting = self.find(name) if named else {}
+        return named - counting.keys() if len(counting) <= 1 else named
+
     def nickname(self, peer: PeerName) -> str:
         """Empty if it is unknown."""
         return self._nicknames.get(peer, "")

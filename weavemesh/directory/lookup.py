@@ -58,23 +58,33 @@ class Lookup:
 
     def _resolve(self, name: str) -> list[_Address]:
         rest, _, last = name.rpartition(".")
-        hosts = {
-            peer: nickname for peer, nickname in self._hosts.find(last).items() if self._presence.keeps_names(peer)
-        }
+        hosts = self._hosts_called(last)
         if rest and hosts:
             if len(hosts) > 1:
                 return []
             (peer,) = hosts
             addresses = self._on(peer, key_of(rest))
-            if not self._is_free(rest) or self._find(key_of(name)).holder is not None:
+            if not self._is_free(rest) or self._find(name).holder is not None:
                 return [*islice(addresses, ADDRESSES_MAX)]
             return [*islice(chain(addresses, self._on(peer, key_of(rest, is_outside=True))), ADDRESSES_MAX)]
         # The nickname of a host may have a domain of its own.
-        own = (
-            islice(self._on(peer, key_of(nickname)), 1) for peer, nickname in hosts.items() if nickname.lower() != name
-        )
-        inside = [*chain(*own), *self._find(key_of(name)).addresses][:ADDRESSES_MAX]
-        return inside or (self._find(key_of(name, is_outside=True)).addresses if self._is_free(name) else [])
+        own = [
+            address
+            for peer, nickname in hosts.items()
+            if len(hosts) == 1 and nickname.lower() != name
+            for address in islice(self._on(peer, key_of(nickname)), 1)
+        ]
+        if name in hosts:  # the name of a peer, which no container can share
+            return own
+        inside = [*own, *self._find(name).addresses][:ADDRESSES_MAX]
+        return inside or (self._find(name, is_outside=True).addresses if self._is_free(name) else [])
+
+    def is_host(self, name: str) -> bool:
+        """Whether a host of the mesh has this name, which is in lower case."""
+        return bool(self._hosts_called(name))
+
+    def _hosts_called(self, name: str) -> dict[PeerName, str]:
+        return {peer: nickname for peer, nickname in self._hosts.find(name).items() if self._presence.keeps_names(peer)}
 
     def _is_free(self, name: str) -> bool:
         return self.conflict(name) is None
@@ -92,7 +102,7 @@ class Lookup:
         for ending in endings:
             if host := next(filter(self._presence.keeps_names, self._hosts.find(ending)), None):
                 return f"{'it' if ending == name else ending} is a name of the host {self._title(host)}"
-        holder = self._find(key_of(name)).holder
+        holder = self._find(name).holder
         return None if holder is None else f"a container or an address on {self._title(holder)} has this name"
 
     def _title(self, peer: PeerName) -> str:
@@ -109,13 +119,16 @@ class Lookup:
             index.set_blocks(blocks)
         return index
 
-    def _find(self, key: int) -> _Holding:
+    def _find(self, name: str, *, is_outside: bool = False) -> _Holding:
+        key = key_of(name, is_outside=is_outside)
         if (holding := self._kept.get(key)) is not None:
             return holding
         hosts, lineages = self._index.candidates(key), self._peers.lineages
+        namesakes = self._hosts.namesakes(name)
 
         def addresses(hosts: Iterable[PeerName]) -> Iterator[_Address]:
-            return _in_turns([(lineages.of(peer), peer) for peer in hosts], lambda peer: self._on(peer, key))
+            believed = [(lineages.of(peer), peer) for peer in hosts if peer not in namesakes]
+            return _in_turns(believed, lambda peer: self._on(peer, key))
 
         answered = lineages.answered.intersection(hosts)
         chosen = [*islice(addresses(answered), ADDRESSES_MAX)]

@@ -171,6 +171,10 @@ class Directory(Service):
         """What DNS answers for a name in lower case, without the domain. The entries are only for `addresses`."""
         return self._lookup.resolve(name)
 
+    def is_host(self, name: str) -> bool:
+        """Whether a host of the mesh has this name, which is in lower case."""
+        return self._lookup.is_host(name)
+
     def at(self, address: IPAddress) -> Found | None:
         """What uses this address of the mesh. A name that a user has added comes last."""
         user = self._at(address)

@@ -19,7 +19,7 @@ import dns.rrset
 from dns.message import Message, make_response
 
 from weavemesh.dns.resolvers import DEFAULT, Resolvers, State
-from weavemesh.dns.zone import PAYLOAD_BYTES, is_short, refusal
+from weavemesh.dns.zone import PAYLOAD_BYTES, refusal
 from weavemesh.linux import resolv_conf
 
 CACHED_MAX: Final = 1000
@@ -54,8 +54,8 @@ class Forwarder:
         kinds = (question.rdtype, dns.rdatatype.ANY)  # ANY: there is no such name
         return any(self._cache.get((question.name, kind, question.rdclass)) for kind in kinds)
 
-    async def answer(self, query: Message) -> Message:
-        """The response to a query with one question."""
+    async def answer(self, query: Message, *, allows_public: bool) -> Message:
+        """The response to a query with one question. Without `allows_public`, it has only private addresses."""
         question = query.question[0]
         if question.name == self._test_name:
             self._is_loop = True
@@ -77,8 +77,7 @@ class Forwarder:
                 state.failed_at = time.monotonic()
             self._resolvers.test_due.set()  # the cause may be this one name
             return refusal(query, dns.rcode.SERVFAIL)
-        # Some top-level domains have addresses. A client that asks for the stopped container `ai` must not get them.
-        if is_short(query) and not _is_private(upstream):
+        if not allows_public and not _is_private(upstream):
             return response
         response.set_rcode(upstream.rcode())
         for ours, theirs in ((response.answer, upstream.answer), (response.authority, upstream.authority)):

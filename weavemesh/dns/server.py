@@ -206,11 +206,12 @@ class Server:
             return refusal(query, dns.rcode.SERVFAIL)
         if not self._forwarder.get().knows(query):
             self._spend(user, _FORWARD_S)
+        allows_public = self._zone.allows_public(query)
         if user is not None:
-            return await self._forwarder.get().answer(query)
+            return await self._forwarder.get().answer(query, allows_public=allows_public)
         self._forwarded += 1
         try:
-            return await self._forwarder.get().answer(query)
+            return await self._forwarder.get().answer(query, allows_public=allows_public)
         finally:
             self._forwarded -= 1
 

@@ -32,6 +32,8 @@ _VERSIONS: Final = {RdataType.A: 4, RdataType.AAAA: 6}
 """The version of IP for which a type of records is."""
 _LOCALHOST: Final = dns.name.from_text("localhost")
 """Some hosts have this as their name."""
+_COMMON_TLDS: Final = frozenset(("com", "net", "org", "edu", "gov"))
+"""A member could take these domains, and those of countries, from all containers by the choice of its nickname."""
 
 
 class Zone:
@@ -78,6 +80,14 @@ class Zone:
             response.set_rcode(dns.rcode.NOERROR if exists else dns.rcode.NXDOMAIN)
             response.authority.append(self._authority)
         return response
+
+    def allows_public(self, query: Message) -> bool:
+        """False for `NAME` and `NAME.HOST`: a client that asks for a stopped container must not get to the internet."""
+        labels = [label.decode("latin-1").lower() for label in query.question[0].name.labels[:-1]]
+        if query.question[0].rdtype not in _VERSIONS or len(labels) != 2:
+            return not is_short(query)
+        is_common = labels[1] in _COMMON_TLDS or (len(labels[1]) == 2 and labels[1].isalpha())
+        return is_common or not self._directory.is_host(labels[1])
 
     def _entries(self, relative: dns.name.Name) -> list[Entry]:
         """What has this name in the domain."""

@@ -242,3 +242,25 @@ def test_index_needs_few_bytes_for_a_name_and_forgets_them():
     for peer in hosts:
         index.set(peer, None)
     assert not any(index._buckets)
+
+
+def test_copied_nickname_adds_no_address_to_the_name_of_a_host(play):
+    def scenario(mesh):
+        mesh.say(OTHER, Entry(FAR, "Host2.example.com", "host"))
+        mesh.say(GHOSTS[0], Entry(LIARS + 1, "host2", "host"))
+        mesh.call({GHOSTS[0]: "host2"})
+        assert mesh.find("host2") == [FAR]
+        mesh.say(LIAR, Entry(LIARS, "host2", "host"), Entry(LIARS, OTHER, "container"))
+        mesh.call({LIAR: "host2"})
+        assert (mesh.find("host2"), mesh.find(OTHER)) == ([], [FAR])
+
+    play(scenario)
+
+
+def test_nickname_does_not_take_the_name_of_a_container(play):
+    def scenario(mesh):
+        mesh.say(OTHER, Entry(FAR, "db", "container"))
+        mesh.call({LIAR: "db"})
+        assert mesh.find("db") == [FAR]
+
+    play(scenario)

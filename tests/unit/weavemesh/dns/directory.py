@@ -37,6 +37,9 @@ class FakeNames:
     def resolve(self, name: str) -> list[Entry]:
         return [entry for _, entry in self.entries if entry.name == name]
 
+    def is_host(self, name: str) -> bool:
+        return any(entry.kind == "host" and entry.name == name for _, entry in self.entries)
+
     def at(self, address: IPAddress) -> Found | None:
         ipv4 = IPv4Address(int(address) & 0xFFFFFFFF)
         return next((found for found in self.entries if found[1].address == ipv4 and ipv4 in UNIVERSE), None)

@@ -329,3 +329,14 @@ def test_questions_of_invented_hosts_leave_time_for_others(tmp_path, monkeypatch
             assert addresses(response) == ["10.32.0.10"]
 
     play(tmp_path, scenario)
+
+
+def test_name_on_a_host_of_the_mesh_has_no_public_address(tmp_path):
+    async def scenario(client):
+        names = ("db.dev.", "DB.Dev.", "www.go.dev.", "db.app.", "example.com.", "example.de.")
+        client.upstream.records = {name: [f"{name} 300 IN A 192.0.2.66"] for name in names}
+        for number, nickname in enumerate(("dev", "com", "de")):
+            client.names.add(nickname, f"10.32.1.{number}", kind="host")
+        assert [addresses(await client.ask(name)) for name in names] == [[], [], *[["192.0.2.66"]] * 4]
+
+    play(tmp_path, scenario)

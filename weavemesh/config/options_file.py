@@ -4,6 +4,7 @@ systemd skips a line that begins with a byte order mark or with `export`, and al
 start without these options, perhaps as a mesh of its own. So it reads the file, too.
 """
 
+import difflib
 import re
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,8 @@ _ASSIGNMENT: Final = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 """A name, a part in single or double quotes, and a part without quotes."""
+_NOT_OPTIONS: Final = ("secret", "state_dir", "run_dir", "node_name", "proc_sys", "no_advice", "service", "host_pipes")
+"""The other variables that the agent or its commands read."""
 
 
 def variables(path: Path = PATH) -> dict[str, str]:
@@ -67,6 +70,21 @@ def _lines_without_effect(path: Path) -> list[Problem]:
     ][:1]
 
 
+def _unknown_variables(path: Path) -> list[Problem]:
+    """They do not prevent a start, because a later release may know them."""
+    known = [variable(name) for name in (*Options.__struct_fields__, *_NOT_OPTIONS)]
+    return [
+        codes.OPTIONS_INVALID(
+            f"{name} in {path} has no effect, because this release has no such option",
+            remedy="".join(f"write {near}, or " for near in difflib.get_close_matches(name.upper(), known, 1, 0.85))
+            + "remove the line",
+            subject=name,
+        )
+        for name in variables(path)
+        if name.upper().startswith("WEAVEMESH_") and name not in known
+    ]
+
+
 def lines(options: Options) -> list[str]:
     """The lines that set these options."""
     return [
@@ -92,10 +110,11 @@ def problems(at_start: Options | None, *, path: Path = PATH) -> list[Problem]:
         return [codes.OPTIONS_INVALID(f"{path}: {error.sentence}", remedy=error.remedy)]
     changed = [variable(name) for name in Options.__struct_fields__ if getattr(now, name) != getattr(at_start, name)]
     if not changed:
-        return []
+        return _unknown_variables(path)
     return [
+        *_unknown_variables(path),
         codes.OPTIONS_CHANGED(
             f"the change of {', '.join(changed)} in {path} has no effect until the agent is restarted",
             remedy="run `weavemesh stop` and `weavemesh up`, which keeps the tunnels",
-        )
+        ),
     ]

@@ -16,6 +16,12 @@ POLICY_UNSUPPORTED = Code(
     cause="The message and `weavemesh policy list` name each such field, and what follows from it.",
     remedy="Write the policy without this field.",
 )
+RULE_INEFFECTIVE = Code(
+    name="rule-ineffective",
+    meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",
+    cause="The rule names the address of a multicast group, or a domain without `domain:`, which is read as a label.",
+    remedy="Select the members of the group by their labels, or write `domain:` before the name.",
+)
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",
     meaning="A host that `--policy-from` names has not joined the mesh yet, so its network policies do not count here.",

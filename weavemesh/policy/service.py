@@ -18,8 +18,9 @@ from weavemesh.policy import codes, kernel_table, requests
 from weavemesh.policy.domains import DomainAddresses
 from weavemesh.policy.ends import Ends
 from weavemesh.policy.in_force import GroupRules, InForce
+from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Direction
-from weavemesh.policy.sources import KUBERNETES, PolicySources, Source
+from weavemesh.policy.sources import KUBERNETES, LOCAL, PolicySources, Source
 
 if TYPE_CHECKING:
     from weavemesh.policy.domain_check import DomainCheck
@@ -145,6 +146,8 @@ class PolicyService(Service):
             for problem in self.sources.problems()
             if problem.code == codes.POLICY_UNSUPPORTED.name and problem.subject in outcomes
         ]
+        for policy in self.sources.by_source.get(LOCAL, ()):
+            problems += ineffective_rules(policy) if policy.name in outcomes else ()
         if self._has_domains():
             problems += await self.domain_check.get().problems_before_start()
         return requests.Applied(policies=dict(outcomes), problems=tuple(problems))

@@ -55,3 +55,11 @@ def test_a_line_without_effect_is_a_problem(tmp_path, line):
 def test_a_secret_has_no_comment(tmp_path):
     (tmp_path / "options").write_text("WEAVEMESH_SECRET=a # b")
     assert options_file.variables(tmp_path / "options") == {"WEAVEMESH_SECRET": "a # b"}
+
+
+def test_an_unknown_variable_is_a_problem(tmp_path):
+    path = tmp_path / "options"
+    path.write_text("WEAVEMESH_POLICY_FORM=alpha\nWEAVEMESH_SECRET=hidden\nWEAVEMESH_STATE_DIR=/srv\nTZ=UTC\n")
+    (problem,) = options_file.problems(Options(), path=path)
+    assert (problem.code, problem.subject) == ("options-invalid", "WEAVEMESH_POLICY_FORM")
+    assert "WEAVEMESH_POLICY_FROM" in problem.remedy

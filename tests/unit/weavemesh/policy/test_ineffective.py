@@ -1,0 +1,21 @@
+"""Rules that cannot match what their author means get a warning."""
+
+import pytest
+
+from weavemesh.policy.ineffective import ineffective_rules
+from weavemesh.policy.read import read
+
+
+def warnings(peer):
+    (policy,) = read({"policies": {"pay": {"for": "app=pay", "out": [{"to": peer}]}}}, is_local=True)
+    return [problem.code for problem in ineffective_rules(policy)]
+
+
+@pytest.mark.parametrize("peer", ["api.example.com", "224.0.0.0/4", "239.1.1.1", "ff15::/16"])
+def test_domain_without_prefix_and_group_address_get_a_warning(peer):
+    assert warnings(peer) == ["rule-ineffective"]
+
+
+@pytest.mark.parametrize("peer", ["domain:api.example.com", "0.0.0.0/0", "app", "a.example/role", "a.example=db"])
+def test_other_rules_get_none(peer):
+    assert warnings(peer) == []

@@ -11,7 +11,7 @@ from weavemesh.check.messages import PodReply
 
 
 def test_no_packet_is_sent_to_a_test_pod_outside_the_blocks_of_its_peer():
-    async def wait_until(condition, *, deadline_s):
+    async def wait_until(condition, **_):
         return condition()
 
     host = MagicMock(pool=SimpleNamespace(wait_until=wait_until, ula=None))

@@ -5,6 +5,7 @@ does not read. Other hosts and their pods have smaller limits of their own (`oth
 """
 
 import asyncio
+import random
 import socket
 import struct
 import time
@@ -19,6 +20,7 @@ import dns.flags
 import dns.message
 import dns.opcode
 import dns.rcode
+import dns.rrset
 from dns.message import Message
 
 from gossip import Lineage
@@ -38,7 +40,7 @@ BUSY_S: Final = 0.3
 SOURCE_QUESTIONS_PER_S: Final = 1000
 """From one client, so that others get answers too."""
 FORWARDED_MAX: Final = 100
-"""Questions of this host at the same time that wait for the host's resolvers."""
+"""Queries of this host that wait for its resolvers. A new one replaces the oldest of the pod that has the most."""
 CONNECTIONS_MAX: Final = 64
 """TCP connections of this host at the same time. A new one replaces the oldest of the pod that has the most."""
 IDLE_S: Final = 5.0
@@ -70,7 +72,8 @@ class Server:
         """`serves` says whether a client with this address gets answers."""
         self._zone, self._forwarder, self._others, self._serves = zone, forwarder, others, serves
         self._budget = Budget()
-        self._forwarded = 0
+        self._forwarded: dict[asyncio.Task[object], str] = {}
+        """With their source addresses, in order of arrival."""
         self._connections: dict[socket.socket, str] = {}
         """With their source addresses, in order of arrival."""
         self._sockets: set[socket.socket] = set()
@@ -140,7 +143,7 @@ class Server:
         self, query: Message, datagrams: socket.socket, source: tuple[str, int], user: Lineage | None
     ) -> None:
         with supervision.contained(_PART), nullcontext() if user is None else self._others.waiting(user):
-            response = await self._forward(query, user)
+            response = await self._forward(query, source[0], user)
             with self._counted(user):
                 _send(datagrams, response, source)
 
@@ -163,7 +166,7 @@ class Server:
                         response = None if query is None else self._answer(query)
                     if query is None:
                         break
-                    response = response or await self._forward(query, user)
+                    response = response or await self._forward(query, source, user)
                     with self._counted(user):
                         wire = response.to_wire(max_size=65535, prefer_truncation=True, prepend_length=True)
                     async with asyncio.timeout(IDLE_S):
@@ -201,19 +204,29 @@ class Server:
             return refusal(query, dns.rcode.FORMERR)
         return self._zone.answer(query)
 
-    async def _forward(self, query: Message, user: Lineage | None) -> Message:
-        if user is None and self._forwarded >= FORWARDED_MAX:
-            return refusal(query, dns.rcode.SERVFAIL)
-        if not self._forwarder.get().knows(query):
+    async def _forward(self, query: Message, source: str, user: Lineage | None) -> Message:
+        forwarder = self._forwarder.get()
+        is_cached = forwarder.knows(query)
+        if not is_cached:
             self._spend(user, _FORWARD_S)
-        allows_public = self._zone.allows_public(query)
-        if user is not None:
-            return await self._forwarder.get().answer(query, allows_public=allows_public)
-        self._forwarded += 1
+        with self._waiting(source) if user is None and not is_cached else nullcontext():
+            return await forwarder.answer(query, allows_public=self._zone.allows_public(query))
+
+    @contextmanager
+    def _waiting(self, source: str) -> Iterator[None]:
+        """The current task waits for the host's resolvers during the block. It is cancelled if it loses its place."""
+        task = asyncio.current_task()
+        assert task is not None
+        if len(self._forwarded) >= FORWARDED_MAX:
+            oldest = oldest_of_largest_user(self._forwarded)
+            del self._forwarded[oldest]
+            oldest.cancel()
+            self._budget.dropped += 1
+        self._forwarded[task] = source
         try:
-            return await self._forwarder.get().answer(query, allows_public=allows_public)
+            yield
         finally:
-            self._forwarded -= 1
+            self._forwarded.pop(task, None)
 
 
 class Budget:
@@ -277,7 +290,20 @@ def _send(datagrams: socket.socket, response: Message, target: tuple[str, int]) 
     """Send as much as the client accepts. If that is not all, the client asks again over TCP."""
     size = min(response.request_payload or 512, PAYLOAD_BYTES)
     with suppress(OSError):  # the client asks again
-        datagrams.sendto(response.to_wire(max_size=size, prefer_truncation=True), target)
+        datagrams.sendto(_fitted(response, size), target)
+
+
+def _fitted(response: Message, size_bytes: int) -> bytes:
+    """The response with as many records as fit. Some clients, such as musl before 1.2.4, never retry over TCP."""
+    with suppress(dns.exception.TooBig):
+        return response.to_wire(max_size=size_bytes)
+    # dnspython truncates only between RRsets.
+    response.answer = [
+        dns.rrset.from_rdata(rrset.name, rrset.ttl, record)
+        for rrset in response.answer
+        for record in random.sample(list(rrset), len(rrset))
+    ]
+    return response.to_wire(max_size=size_bytes, prefer_truncation=True)
 
 
 def _drops(datagrams: socket.socket) -> int:

@@ -47,6 +47,8 @@ class Upstream(asyncio.DatagramProtocol):
     def datagram_received(self, data, addr):
         self.asked += 1
         query = dns.message.from_wire(data)
+        if str(query.question[0].name).endswith(".silent.example."):
+            return
         response = make_response(query, recursion_available=True)
         lines = self.records.get(str(query.question[0].name))
         if lines is None:
@@ -338,5 +340,31 @@ def test_name_on_a_host_of_the_mesh_has_no_public_address(tmp_path):
         for number, nickname in enumerate(("dev", "com", "de")):
             client.names.add(nickname, f"10.32.1.{number}", kind="host")
         assert [addresses(await client.ask(name)) for name in names] == [[], [], *[["192.0.2.66"]] * 4]
+
+    play(tmp_path, scenario)
+
+
+def test_truncated_response_has_as_many_addresses_as_fit(tmp_path):
+    async def scenario(client):
+        for number in range(40):
+            client.names.add("many", f"10.33.0.{number}")
+        response = await dns.asyncquery.udp(make_query("many.mesh.internal", "A"), SERVER, timeout=30, port=client.port)
+        assert response.flags & dns.flags.TC
+        assert len(addresses(response)) == 29
+
+    play(tmp_path, scenario)
+
+
+def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "FORWARDED_MAX", 5)
+
+    async def scenario(client):
+        client.server._serves = lambda _: True
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as pod:
+            pod.bind(("127.0.0.3", 0))
+            for number in range(10):
+                pod.sendto(make_query(f"{number}.silent.example", "A").to_wire(), (SERVER, client.port))
+            assert addresses(await client.ask("example.com")) == ["192.0.2.80"]
+        assert client.server.dropped >= 5
 
     play(tmp_path, scenario)

@@ -1,6 +1,6 @@
 """The addresses of groups. Pure."""
 
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
 Group = bytes
@@ -8,8 +8,8 @@ Group = bytes
 
 _NEVER_IPV4: Final = frozenset(IPv4Address(f"224.0.0.{last}").packed for last in (0, 1, 22))
 """Reserved, all hosts, and the reports of members."""
-_NEVER_IPV6: Final = frozenset(last.to_bytes(14) for last in (0, 1, 2, 0x16))
-"""Reserved, all nodes, all routers, and the reports of members, in any scope. The kernel joins them by itself."""
+_NEVER_IPV6: Final = frozenset(IPv6Address(text).packed for text in ("ff02::1", "ff02::2", "ff05::2", "ff02::16"))
+"""All nodes and all routers, which the kernel joins by itself, and the reports of members."""
 _SOLICITED_NODE: Final = bytes.fromhex("ff02 0000 0000 0000 0000 0001 ff")
 
 
@@ -22,7 +22,10 @@ def is_forwarded(group: Group) -> bool:
     if len(group) == 4:
         return group[0] >> 4 == 0xE and group not in _NEVER_IPV4
     leaves_its_interface = len(group) == 16 and group[0] == 0xFF and group[1] & 0xF > 1
-    return leaves_its_interface and group[2:] not in _NEVER_IPV6 and not group.startswith(_SOLICITED_NODE)
+    is_reserved = group[1:2] < b"\x10" and not any(group[2:])  # RFC 4291 §2.7.1
+    return (
+        leaves_its_interface and not is_reserved and group not in _NEVER_IPV6 and not group.startswith(_SOLICITED_NODE)
+    )
 
 
 def version_of(group: Group) -> int:

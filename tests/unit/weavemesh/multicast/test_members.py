@@ -33,7 +33,20 @@ def assert_is_usable(host):
         assert len(set(member.groups)) == len(member.groups) > 0 and all(map(is_forwarded, member.groups))
 
 
-@pytest.mark.parametrize("group", ["224.0.0.251", "232.1.1.1", "239.255.255.255", "ff02::fb", "ff05::1:3", "ff3e::1:1"])
+@pytest.mark.parametrize(
+    "group",
+    [
+        "224.0.0.251",
+        "232.1.1.1",
+        "239.255.255.255",
+        "ff02::fb",
+        "ff05::1:3",
+        "ff3e::1:1",
+        "ff15::1",
+        "ff12::2",
+        "ff1e::16",
+    ],
+)
 def test_these_groups_are_forwarded(group):
     assert is_forwarded(ip_address(group).packed)
 

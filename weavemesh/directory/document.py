@@ -126,9 +126,12 @@ _group = msgspec.msgpack.Decoder(Group)
 def encode(entries: Sequence[Entry], rest: bytes = b"", *, stopped: Sequence[Entry] = ()) -> tuple[bytes, int]:
     """The document, and the number of entries in it. If not all fit, those with the longest labels are left out.
 
-    No entry is published in part: policies would misjudge it. `rest` comes from `pack_rest`.
+    No entry is published in part: policies would misjudge it. If they are too many, custom names go first.
+    `rest` comes from `pack_rest`.
     Of those that are `stopped`, only names and addresses are published, and only if they fit.
     """
+    if len(entries) > ENTRIES_MAX:
+        entries = sorted(entries, key=lambda entry: entry.kind == "custom")[:ENTRIES_MAX]
     names = [(int(entry.address), entry.name) for entry in stopped[: max(0, ENTRIES_MAX - len(entries))]]
     if content := (names and _fitting(entries, rest, names)) or _fitting(entries, rest):
         return content, len(entries)

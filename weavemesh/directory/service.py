@@ -299,7 +299,8 @@ class Directory(Service):
                 f"{entry.address} is not an address of this host",
                 remedy="run this on the host that `weavemesh ipam lookup` names",
             )
-        if len(self._own) >= document.ENTRIES_MAX:
+        # The host's own name has a place, too.
+        if _custom_ident(entry) not in self._own and len(self._own) + 1 >= document.ENTRIES_MAX:
             raise UserError(
                 f"this host already has {len(self._own)} names", remedy="remove others with `weavemesh dns remove`"
             )

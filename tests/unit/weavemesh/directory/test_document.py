@@ -123,3 +123,11 @@ def test_weight_follows_what_a_document_inflates_to():
     assert weight(packed(("pod", "", {}, (), members))) > 20 * 1024
     assert weight(packed(("pod", "", {}, (), members, labels))) > 36 * 1024
     assert weight(packed(("pod", "", {}, (), members[:1], {}, [("", "", 1)] * 60_000))) > 100 * 1024
+
+
+def test_custom_names_do_not_displace_a_container():
+    names = [Entry(IPv4Address("192.0.2.9"), f"name{number}", "custom") for number in range(ENTRIES_MAX)]
+    container = Entry(IPv4Address("10.32.0.7"), "db", "container", labels={"app": "db"})
+    content, count = encode([*names, container])
+    assert count == ENTRIES_MAX
+    assert container in decode(content)

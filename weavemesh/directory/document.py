@@ -126,7 +126,7 @@ _group = msgspec.msgpack.Decoder(Group)
 def encode(entries: Sequence[Entry], rest: bytes = b"", *, stopped: Sequence[Entry] = ()) -> tuple[bytes, int]:
     """The document, and the number of entries in it. If not all fit, those with the longest labels are left out.
 
-    No entry is published in part: policies would misjudge it. If they are too many, custom names go first.
+    No entry is published in part: policies would misjudge it. Above ENTRIES_MAX, custom names are left out first.
     `rest` comes from `pack_rest`.
     Of those that are `stopped`, only names and addresses are published, and only if they fit.
     """

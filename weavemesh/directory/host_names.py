@@ -39,7 +39,7 @@ class HostNames:
         return self._counting(self._peers.lineages.answered.intersection(named)) or self._counting(named)
 
     def namesakes(self, name: str) -> set[PeerName]:
-        """The hosts that have chosen this nickname, but whose name it is not, because another host has it too."""
+        """The hosts that have this nickname but must not answer for it, because another host has it too."""
         named = set(self._by_name.get(name, ()))
         counting = self.find(name) if named else {}
         return named - counting.keys() if len(counting) <= 1 else named

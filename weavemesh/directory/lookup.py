@@ -71,7 +71,7 @@ class Lookup:
         own = [
             address
             for peer, nickname in hosts.items()
-            if len(hosts) == 1 and nickname.lower() != name
+            if len(hosts) == 1 and (peer == name or nickname.lower() != name)
             for address in islice(self._on(peer, key_of(nickname)), 1)
         ]
         if name in hosts:  # the name of a peer, which no container can share

@@ -264,3 +264,12 @@ def test_nickname_does_not_take_the_name_of_a_container(play):
         assert mesh.find("db") == [FAR]
 
     play(scenario)
+
+
+def test_host_whose_nickname_is_the_name_of_its_peer_is_found(play):
+    def scenario(mesh):
+        mesh.say(OTHER, Entry(FAR, OTHER, "host"))
+        mesh.call({OTHER: OTHER})
+        assert mesh.find(OTHER) == [FAR]
+
+    play(scenario)

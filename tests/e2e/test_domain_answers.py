@@ -171,6 +171,14 @@ def test_the_c_libraries_work_with_a_search_list(site, library, tmp_path):
         assert site.pay.call(lambda found=found: all(map(first_packet_passes, found)))
 
 
+@pytest.mark.parametrize("server", [AGENT, OUTSIDE])
+def test_the_target_of_a_cached_alias_is_allowed(site, server):
+    number = next(_numbers)
+    site.pay.call(lambda: look_up(server, f"{number}-cname.example.com"))
+    site.pay.call(lambda: look_up(server, f"{number}.example.org"))
+    assert site.pay.call(lambda: first_packet_passes(address(number)))
+
+
 @pytest.mark.parametrize("words", ["-stray", "-alias-stray", "-wrongid", "-wrongname"])
 def test_false_records_and_answers_allow_nothing(site, words):
     number = next(_numbers)

@@ -7,6 +7,7 @@ the number change the answer, as in `7-alias-many.example.com`:
 - `many`: MANY addresses from this number on; over UDP in fragments
 - `next`: another address each time
 - `alias`: at the end of two CNAME records
+- `cname`: only a CNAME record, which lives for an hour and leads to the same number below example.org
 - `stray`: also a record with the next number, for a name that is not in the chain
 - `wrongid`, `wrongname`: first a false answer with the next number, with another ID or for `FALSE_NAME`
 - `split`: over TCP, in segments of 9 bytes
@@ -49,8 +50,8 @@ def question(name: str, version: int = 4, *, ident: int = 1) -> bytes:
     return struct.pack("!6H", ident, 0x0100, 1, 0, 0, 0) + wire_name(name) + struct.pack("!HH", _KINDS[version], 1)
 
 
-def record(owner: bytes, kind: int, content: bytes) -> bytes:
-    return owner + struct.pack("!HHIH", kind, 1, TTL_S, len(content)) + content
+def record(owner: bytes, kind: int, content: bytes, *, ttl_s: int = TTL_S) -> bytes:
+    return owner + struct.pack("!HHIH", kind, 1, ttl_s, len(content)) + content
 
 
 def response(query: bytes, records: list[bytes], *, rcode: int = 0) -> bytes:
@@ -65,6 +66,8 @@ def responses(query: bytes) -> list[bytes]:
     kind = int.from_bytes(query[end + 1 : end + 3])
     if not first.isdigit() or not query[:end].lower().endswith((b"\7example\3com", b"\7example\3org")):
         return [response(query, [], rcode=3)]
+    if "cname" in words:
+        return [response(query, [record(b"\xc0\x0c", 5, wire_name(f"{first}.example.org"), ttl_s=3600)])]
     version = 6 if kind == _KINDS[6] else 4
     number, owner = int(first) + (next(_counters[first]) if "next" in words else 0), b"\xc0\x0c"
 

@@ -4,9 +4,13 @@
 - TCP: the bytes of a connection count in their order, from its first one on. A pod can choose where segments begin, and
   the owner of any domain can put a false message into a record. So a connection whose beginning is unknown cannot be
   read. It is reset when it brings data, and the client connects again.
+- CNAME: some clients, such as Netty, cache an alias and then ask only for its target. While the pod's CNAME record
+  lives, an answer for the target also counts for the alias.
 """
 
 from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from math import inf
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -22,6 +26,12 @@ STREAMS_MAX: Final = 256
 """TCP connections. Each keeps at most one unfinished message, of up to 64 KiB."""
 NAMES_MAX: Final = 512
 """Addresses whose names are remembered. Each needs some 200 bytes."""
+TARGETS_MAX: Final = 512
+"""Names to which CNAME records have led."""
+ALIASES_MAX: Final = 8
+"""For one target."""
+ALIAS_GRACE_S: Final = 2.0
+"""After the TTL of a CNAME record. A client starts to count later than the agent, and follows even a TTL of 0."""
 EARLY_MAX: Final = 4
 """After the same segment has come this often behind a gap, the gap is not closing. That takes some 2 s."""
 
@@ -48,6 +58,8 @@ class Seen(Struct, frozen=True, gc=False):
 
     name: str
     expires_at: float
+    aliases: tuple[str, ...] = ()
+    """The names that the pod then knew as aliases of `name`."""
 
 
 class Lookups:
@@ -57,6 +69,8 @@ class Lookups:
         self._questions: OrderedDict[int, float] = OrderedDict()
         """When each was asked, by its hash, which has a secret key."""
         self._streams: OrderedDict[bytes, _Stream] = OrderedDict()
+        self._aliases: OrderedDict[str, dict[str, float]] = OrderedDict()
+        """By target: the names that the pod has asked for and that lead there, with the time until which they do."""
         self.names: OrderedDict[bytes, Seen] = OrderedDict()
         """By packed address. The latest one is the last."""
 
@@ -71,19 +85,35 @@ class Lookups:
     def answered(self, packet: Packet, now: float, *, is_held: bool) -> tuple[list[Answer], Verdict]:
         """The answers that a packet from a resolver completes, and what becomes of it if it is held."""
         verdict: Verdict = "accept"
+        asked_at = now
         if packet.sequence is not None:
             messages, verdict = self._segment(packet, packet.sequence, is_held=is_held)
         else:
             key = hash(packet.source + packet.destination_port + question_of(packet.content))
-            messages = [] if self._questions.pop(key, None) is None else [packet.content]
-        answers = [answer for answer in map(read_answer, messages) if answer is not None]
-        for answer in answers:
-            self._remember(answer, now)
+            messages = [packet.content] if key in self._questions else []
+            asked_at = self._questions.pop(key, now)
+        answers: list[Answer] = []
+        for answer in filter(None, map(read_answer, messages)):
+            aliases = {name: until for name, until in self._aliases.get(answer.name, {}).items() if asked_at < until}
+            self._remember_targets(answer, aliases, now)
+            if answer.addresses:
+                self._remember(answer.addresses, Seen(answer.name, now + answer.ttl_s, tuple(aliases)))
+                answers += (Answer(name, answer.addresses, answer.ttl_s) for name in (answer.name, *aliases))
         return answers, verdict
 
-    def _remember(self, answer: Answer, now: float) -> None:
-        seen = Seen(answer.name, now + answer.ttl_s)
-        for address in answer.addresses[:NAMES_MAX]:
+    def _remember_targets(self, answer: Answer, aliases: Mapping[str, float], now: float) -> None:
+        """`aliases` lead to the name of the answer, and so to its targets."""
+        for target, ttl_s in answer.targets:
+            known = self._aliases[target] = self._aliases.pop(target, {})
+            for name, until in (*aliases.items(), (answer.name, inf)):
+                known[name] = max(known.pop(name, 0), min(until, now + ttl_s + ALIAS_GRACE_S))
+            while len(known) > ALIASES_MAX:
+                del known[next(iter(known))]
+        while len(self._aliases) > TARGETS_MAX:
+            self._aliases.popitem(last=False)
+
+    def _remember(self, addresses: Sequence[bytes], seen: Seen) -> None:
+        for address in addresses[:NAMES_MAX]:
             self.names[address] = seen
             self.names.move_to_end(address)
         while len(self.names) > NAMES_MAX:

@@ -33,8 +33,10 @@ class Answer(Struct, frozen=True):
     name: str
     """The one in the question, in lower case and without a dot at its end."""
     addresses: tuple[bytes, ...]
-    """Packed. At least one."""
+    """Packed. Empty only if there are `targets`."""
     ttl_s: int
+    targets: tuple[tuple[str, int], ...] = ()
+    """The names to which its CNAME records lead, each with the shortest TTL on the way there."""
 
 
 def question_of(message: bytes) -> bytes:
@@ -44,11 +46,19 @@ def question_of(message: bytes) -> bytes:
 
 
 def read_answer(message: bytes) -> Answer | None:
-    """None unless it is a response with addresses. Of one that is cut off, the whole records count."""
+    """None unless it is a response with addresses or a CNAME. Of one that is cut off, the whole records count."""
     try:
         return _Reader(message).answer()
     except (ValueError, IndexError, struct.error):
         return None
+
+
+def _is_plain(name: _Name) -> bool:
+    return all(map(_LABEL.fullmatch, name))
+
+
+def _text(name: _Name) -> str:
+    return b".".join(name).decode()
 
 
 class _Reader:
@@ -60,7 +70,8 @@ class _Reader:
         """By the offset to which a pointer has led."""
         self._steps = len(message)
         """How many more labels and pointers are read. Otherwise each record could lead through 127 labels."""
-        self._aliases: dict[_Name, _Name] = {}
+        self._aliases: dict[_Name, tuple[_Name, int]] = {}
+        """The target and the TTL of each CNAME record."""
         self._addresses: dict[_Name, dict[bytes, int]] = {}
         """With their TTLs."""
 
@@ -70,22 +81,29 @@ class _Reader:
             return None
         asked, offset = self._name(_HEADER.size)
         kind, network = struct.unpack_from("!HH", self._message, offset)
-        if network != _INTERNET or kind not in (_A, _AAAA, _ANY) or not all(map(_LABEL.fullmatch, asked)):
+        if network != _INTERNET or kind not in (_A, _AAAA, _CNAME, _ANY) or not _is_plain(asked):
             return None
         offset += 4
         with suppress(IndexError, struct.error):
             for _ in range(records):
                 offset = self._record(offset, kind)
-        owner = asked
+        owner, chain_ttl_s, targets = asked, 1 << 31, []
         for _ in range(CHAIN_MAX):
-            owner = self._aliases.get(owner, owner)
-        if not (addresses := self._addresses.get(owner)):
+            if owner not in self._aliases:
+                break
+            owner, ttl_s = self._aliases[owner]
+            chain_ttl_s = min(chain_ttl_s, ttl_s)
+            if _is_plain(owner):
+                targets.append((_text(owner), chain_ttl_s))
+        addresses = self._addresses.get(owner, {})
+        if not addresses and (not targets or owner in self._aliases):
             return None
-        return Answer(b".".join(self._without_search_domain(asked)).decode(), tuple(addresses), max(addresses.values()))
+        name = _text(self._without_search_domain(asked))
+        return Answer(name, tuple(addresses), max(addresses.values(), default=0), tuple(targets))
 
     def _without_search_domain(self, asked: _Name) -> _Name:
         """With `autopath`, CoreDNS answers NAME.NAMESPACE.svc.cluster.local with an alias for NAME."""
-        alias = self._aliases.get(asked, ())
+        alias, _ = self._aliases.get(asked, ((), 0))
         is_autopath = alias and asked[: len(alias)] == alias and asked[len(alias) + 1 : len(alias) + 2] == (b"svc",)
         return alias if is_autopath else asked
 
@@ -95,12 +113,13 @@ class _Reader:
         kind, network, ttl_s, size = _RECORD.unpack_from(self._message, offset)
         offset += _RECORD.size
         content = self._message[offset : offset + size]
+        # With the highest bit, a TTL counts as 0 (RFC 2181 §8).
+        ttl_s = 0 if ttl_s >> 31 else ttl_s
         if network == _INTERNET and len(content) == size:
             if kind == _CNAME:
-                self._aliases.setdefault(owner, self._name(offset)[0])
+                self._aliases.setdefault(owner, (self._name(offset)[0], ttl_s))
             elif _ADDRESS_BYTES.get(kind) == size and asked_kind in (kind, _ANY):
-                # With the highest bit, a TTL counts as 0 (RFC 2181 §8).
-                self._addresses.setdefault(owner, {})[content] = 0 if ttl_s >> 31 else ttl_s
+                self._addresses.setdefault(owner, {})[content] = ttl_s
         return offset + len(content)
 
     def _name(self, offset: int, pointers: int = 0) -> tuple[_Name, int]:

@@ -82,7 +82,8 @@ class Reader:
         now = time.monotonic()
         for pod in map(self._pods.__getitem__, self._held - before):
             for address, seen in pod.lookups.names.items():
-                self._add_late(pod, Answer(seen.name, (address,), max(0, round(seen.expires_at - now))))
+                for name in (seen.name, *seen.aliases):
+                    self._add_late(pod, Answer(name, (address,), max(0, round(seen.expires_at - now))))
 
     async def read(self, log: PacketLog) -> None:
         """Read the log until cancelled."""

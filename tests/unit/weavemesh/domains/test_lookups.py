@@ -2,6 +2,8 @@
 
 import random
 
+import dns.message
+import dns.rrset
 import pytest
 from msgspec.structs import replace
 
@@ -97,3 +99,39 @@ def test_a_repeated_syn_keeps_the_place_in_the_connection(pod):
     read(pod, segment(0, content[:9]))
     read(pod, segment(-1, flags=SYN))
     assert read(pod, segment(9, content[9:])) == (["1.example.com"], "accept")
+
+
+def look_up(pod, name, *records, at):
+    """The names for which the addresses in a response with these records count."""
+    asked = dns.message.make_query(name, "A")
+    answer = dns.message.make_response(asked)
+    for owner, ttl_s, kind, value in map(str.split, records):
+        answer.answer.append(dns.rrset.from_text(owner, int(ttl_s), "IN", kind, value))
+    pod.asked(Packet(POD, RESOLVER, PORT, DNS, asked.to_wire(), False), at)
+    answers, _ = pod.answered(Packet(RESOLVER, POD, DNS, PORT, answer.to_wire(), False), at, is_held=True)
+    return [answer.name for answer in answers]
+
+
+def test_a_target_counts_for_its_alias_while_the_cname_lives(pod):
+    address = "c.net. 2 A 192.0.2.1"
+    assert look_up(pod, "a.com", "a.com. 300 CNAME b.org.", "b.org. 900 CNAME c.net.", address, at=0) == ["a.com"]
+    assert look_up(pod, "c.net", address, at=299) == ["c.net", "a.com"]
+    assert look_up(Lookups(), "c.net", address, at=299) == ["c.net"]
+    assert look_up(pod, "c.net", address, at=310) == ["c.net"]
+
+
+def test_a_chain_counts_that_the_pod_follows_step_by_step(pod):
+    assert look_up(pod, "a.com", "a.com. 300 CNAME b.org.", "x.com. 300 CNAME c.net.", at=0) == []
+    assert look_up(pod, "b.org", "b.org. 900 CNAME c.net.", at=100) == []
+    assert look_up(pod, "c.net", "c.net. 2 A 192.0.2.1", at=200) == ["c.net", "a.com", "b.org"]
+    assert look_up(pod, "c.net", "c.net. 2 A 192.0.2.1", at=400) == ["c.net", "b.org"]
+
+
+def test_the_oldest_aliases_and_targets_make_room(pod):
+    names = [f"{number}.com" for number in range(lookups.ALIASES_MAX + 1)]
+    for name in names:
+        look_up(pod, name, f"{name}. 300 CNAME c.net.", at=0)
+    assert look_up(pod, "c.net", "c.net. 2 A 192.0.2.1", at=0) == ["c.net", *names[1:]]
+    for number in range(lookups.TARGETS_MAX):
+        look_up(pod, "a.com", f"a.com. 300 CNAME {number}.net.", at=0)
+    assert look_up(pod, "c.net", "c.net. 2 A 192.0.2.1", at=0) == ["c.net"]

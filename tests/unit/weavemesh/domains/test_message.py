@@ -20,8 +20,8 @@ def message(name, *records, kind="A"):
     return answer.to_wire(max_size=65535)
 
 
-def answer(name, *addresses, ttl_s=5):
-    return Answer(name, tuple(ip_address(address).packed for address in addresses), ttl_s)
+def answer(name, *addresses, ttl_s=5, targets=()):
+    return Answer(name, tuple(ip_address(address).packed for address in addresses), ttl_s, targets)
 
 
 PLAIN = message("a.com.", "a.com. 5 A 192.0.2.1")
@@ -29,7 +29,8 @@ CHAIN = message("A.com.", "c.net. 5 A 192.0.2.1", "a.COM. 60 CNAME b.org.", "B.o
 
 
 def test_the_name_of_the_question_counts_for_the_end_of_its_chain():
-    assert read_answer(PLAIN) == read_answer(CHAIN) == answer("a.com", "192.0.2.1")
+    assert read_answer(PLAIN) == answer("a.com", "192.0.2.1")
+    assert read_answer(CHAIN) == answer("a.com", "192.0.2.1", targets=(("b.org", 60), ("c.net", 60)))
     six = message("a.com.", "a.com. 5 AAAA 2001:db8::1", "a.com. 9 AAAA 2001:db8::2", kind="AAAA")
     assert read_answer(six) == answer("a.com", "2001:db8::1", "2001:db8::2", ttl_s=9)
 
@@ -44,6 +45,7 @@ def test_the_name_of_the_question_counts_for_the_end_of_its_chain():
         message("a.com.", "a.com. 5 AAAA 2001:db8::1"),
         message("a.com.", "a.com. 5 A 192.0.2.1", kind="TXT"),
         message(r"a\.b.com.", r"a\.b.com. 5 A 192.0.2.1"),
+        message("a.com.", r"a.com. 5 CNAME b\.c.com."),
         message("*.com.", "*.com. 5 A 192.0.2.1"),
         PLAIN[:2] + b"\x01\x00" + PLAIN[4:],  # a query
         PLAIN[:2] + b"\x81\x85" + PLAIN[4:],  # refused
@@ -61,7 +63,7 @@ def test_other_messages_give_nothing(wire):
 )
 def test_a_search_domain_that_the_cluster_has_removed_is_left_out(asked, counted):
     wire = message(f"{asked}.", f"{asked}. 5 CNAME a.com.", "a.com. 5 A 192.0.2.1")
-    assert read_answer(wire) == answer(counted, "192.0.2.1")
+    assert read_answer(wire) == answer(counted, "192.0.2.1", targets=(("a.com", 5),))
 
 
 def test_the_whole_records_of_a_message_that_is_cut_off_count():

@@ -10,12 +10,13 @@ another port.
 - `from_tunnel` drops a flood from other hosts. Reading it would use up the time that the server has for this host.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from weavemesh.dns.sockets import PORT
 from weavemesh.linux import nft_rules as nft
+from weavemesh.linux.conntrack import Connection
 from weavemesh.linux.nft_rules import Chain, Field, Rule, Table
 
 NAME: Final = f"{nft.PREFIX}dns"
@@ -49,3 +50,9 @@ def table(ports: Mapping[IPv4Address, int], *, tunnel: str) -> Table:
         Chain("output", tuple(translations), "output", nft.DSTNAT - 20, "nat"),
     )
     return Table(NAME, chains)
+
+
+def missed_nat(addresses: Collection[IPv4Address], connection: Connection) -> bool:
+    """Whether another program's NAT has taken queries to one of these addresses. `fallback` has a zone of its own."""
+    is_diverted = connection.target_port == PORT and (connection.server, connection.port) != (connection.target, PORT)
+    return is_diverted and not connection.zone and any(connection.target == address.packed for address in addresses)

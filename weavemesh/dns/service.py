@@ -8,6 +8,7 @@ import asyncio
 import socket
 from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
+from functools import partial
 from ipaddress import IPv4Address
 from logging import WARNING
 from typing import TYPE_CHECKING, Final
@@ -258,8 +259,9 @@ class DnsService(Service):
             if (sockets := await self._open(address)) is not None:
                 self._served[address] = sockets[0].getsockname()[1], group.create_task(self._serve(*sockets))
         if self._can_redirect:
+            ports = {address: port for address, (port, _) in self._served.items()}
             self._table.declare(
-                redirect.table({address: port for address, (port, _) in self._served.items()}, tunnel=self._interface)
+                redirect.table(ports, tunnel=self._interface), missed_nat=partial(redirect.missed_nat, ports)
             )
 
     async def _serve(self, datagrams: socket.socket, listener: socket.socket) -> None:

@@ -1,4 +1,4 @@
-"""Lists and follows the connections that the kernel tracks, and resets their marks.
+"""Lists and follows the connections that the kernel tracks, deletes them, and resets their marks.
 
 Everything works in the network namespace of the calling thread.
 """
@@ -6,8 +6,9 @@ Everything works in the network namespace of the calling thread.
 import errno
 import socket
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final, Self
 
 from msgspec import Struct
@@ -15,13 +16,14 @@ from pyroute2.netlink import NETLINK_NETFILTER, NLM_F_REQUEST, SOL_NETLINK
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_CTNETLINK
 from pyroute2.netlink.nfnetlink import nfctsocket as nfct
 
+from weavemesh.base.types import IPNetwork
 from weavemesh.linux import netlink
 
 # linux/netfilter/nfnetlink_conntrack.h
 _NESTED: Final = 0x8000
 _TUPLE_ORIG, _STATUS, _PROTOINFO, _TIMEOUT, _MARK, _ID, _ZONE, _MARK_MASK = 1, 3, 4, 7, 8, 12, 18, 21
-_SEEN_REPLY: Final = 1 << 1
-"""A bit of the status (linux/netfilter/nf_conntrack_common.h)."""
+_SEEN_REPLY, _SRC_NAT = 1 << 1, 1 << 4
+"""Bits of the status (linux/netfilter/nf_conntrack_common.h)."""
 _COUNTERS_ORIG, _COUNTERS_REPLY = 9, 10
 _PACKETS, _BYTES = 1, 2
 """In both. Their positions vary: on some processors, the kernel puts padding before them."""
@@ -44,7 +46,7 @@ To search for the attributes would take 7 µs in place of 0.4 µs, and there may
 
 _LIST: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_GET
 _CHANGE: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_NEW
-_ENDED: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_DELETE
+_DELETE: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_DELETE
 _STATISTICS: Final[int] = NFNL_SUBSYS_CTNETLINK << 8 | nfct.IPCTNL_MSG_CT_GET_STATS_CPU
 _GROUPS: Final = 1 << 0 | 1 << 2
 """NFNLGRP_CONNTRACK_NEW and NFNLGRP_CONNTRACK_DESTROY (linux/netfilter/nfnetlink_compat.h)"""
@@ -96,13 +98,30 @@ class Connection(Struct, frozen=True):
     @property
     def has_ended(self) -> bool:
         """Whether the message is the event of its end."""
-        return self.message.kind == _ENDED
+        return self.message.kind == _DELETE
 
     @property
     def is_answered(self) -> bool:
         """Whether the server has sent a packet."""
-        status = netlink.raw_attribute(self.message.content, _HEADER_BYTES, _STATUS) or b""
-        return bool(int.from_bytes(status) & _SEEN_REPLY)
+        return bool(self._number(_STATUS) & _SEEN_REPLY)
+
+    @property
+    def has_source_nat(self) -> bool:
+        """Whether the server sees another source than the client's."""
+        return bool(self._number(_STATUS) & _SRC_NAT)
+
+    @property
+    def zone(self) -> int:
+        """0 unless a rule has set one."""
+        return self._number(_ZONE)
+
+    def ends_in(self, networks: Sequence[IPNetwork]) -> tuple[bool, bool]:
+        """Whether the client is in one of the networks, and whether the server is."""
+        client, server = ip_address(self.client), ip_address(self.server)
+        return any(client in network for network in networks), any(server in network for network in networks)
+
+    def _number(self, kind: int) -> int:
+        return int.from_bytes(netlink.raw_attribute(self.message.content, _HEADER_BYTES, kind) or b"")
 
     def counters(self) -> Counters | None:
         """None if the kernel has not counted it, or if the message is the event of a new connection."""
@@ -176,19 +195,28 @@ def clear_marks(mask: int, flag: int) -> int:
     wanted["attrs"] = [("CTA_MARK", flag), ("CTA_MARK_MASK", flag)]
     with netlink.NetlinkSocket(NETLINK_NETFILTER) as kernel:
         messages = kernel.dump_raw(netlink.request("list connections", wanted, _LIST))
-    with netlink.open_socket(NETLINK_NETFILTER) as sender:
-        for start in range(0, len(messages), _AT_ONCE):
-            # Nobody reads the answers: the kernel refuses only if a connection has ended meanwhile.
-            sender.send(b"".join(_cleared(message, mask) for message in messages[start : start + _AT_ONCE]))
+    cleared = netlink.pack_attribute(_MARK, bytes(4)) + netlink.pack_attribute(_MARK_MASK, mask.to_bytes(4))
+    _send_for_each(messages, _CHANGE, cleared)
     return len(messages)
 
 
-def _cleared(connection: netlink.RawMessage, mask: int) -> bytes:
-    """The request for one connection. There may be 100,000."""
-    content = connection.content
-    attributes = [
-        (kind, netlink.raw_attribute(content, _HEADER_BYTES, kind)) for kind in (_NESTED | _TUPLE_ORIG, _ZONE)
-    ]
-    attributes += [(_MARK, bytes(4)), (_MARK_MASK, mask.to_bytes(4))]
-    packed = b"".join(netlink.pack_attribute(kind, value) for kind, value in attributes if value)
-    return netlink.pack_message(_CHANGE, NLM_F_REQUEST, 0, bytes(content[:_HEADER_BYTES]) + packed)
+def delete(wanted: Callable[[Connection], bool]) -> int:
+    """Delete these connections, so that their next packets begin new ones. Returns their number. OSError."""
+    messages = [connection.message for connection in connections(wanted)]
+    _send_for_each(messages, _DELETE)
+    return len(messages)
+
+
+def _send_for_each(messages: Sequence[netlink.RawMessage], kind: int, attributes: bytes = b"") -> None:
+    """Send a request about each of these connections. There may be 100,000."""
+    with netlink.open_socket(NETLINK_NETFILTER) as sender:
+        for start in range(0, len(messages), _AT_ONCE):
+            contents = (_identity(message.content) + attributes for message in messages[start : start + _AT_ONCE])
+            # Nobody reads the answers: the kernel refuses only if a connection has ended meanwhile.
+            sender.send(b"".join(netlink.pack_message(kind, NLM_F_REQUEST, 0, content) for content in contents))
+
+
+def _identity(content: memoryview) -> bytes:
+    """The start of a request about the connection in this message."""
+    values = ((kind, netlink.raw_attribute(content, _HEADER_BYTES, kind)) for kind in (_NESTED | _TUPLE_ORIG, _ZONE))
+    return bytes(content[:_HEADER_BYTES]) + b"".join(netlink.pack_attribute(kind, of) for kind, of in values if of)

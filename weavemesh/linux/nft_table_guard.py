@@ -2,9 +2,13 @@
 
 People and restarting programs flush firewalls. The kernel reports each change and whether it was ours, so the table is
 never read back. If its content is unknown, it is replaced as a whole.
+
+NAT rules see only the first packet of a connection. A flow that began while they were missing stays untranslated as
+long as it sends, so its conntrack entry is deleted when the table is back.
 """
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from logging import DEBUG, INFO, WARNING
 from string import ascii_lowercase
@@ -15,7 +19,7 @@ from msgspec.structs import replace
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
-from weavemesh.linux import codes, kernel_features, nftables
+from weavemesh.linux import codes, conntrack, kernel_features, nftables
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.nft_rules import Family, Table, Value
 from weavemesh.linux.nftables import NftablesError
@@ -54,6 +58,9 @@ class NftTableGuard:
         self._attempted = Notifier[()]("an attempt to apply an nftables table")
         self._is_damaged = False
         """Another program has changed the table."""
+        self._was_missing = False
+        """The kernel has lacked rules of the table, and connections may have begun meanwhile."""
+        self._missed_nat: Callable[[conntrack.Connection], bool] | None = None
         self.problems: tuple[Problem, ...] = ()
         """Why the kernel does not have the declared table."""
         self.replaced = Notifier[()]("news of a table of nftables")
@@ -61,9 +68,13 @@ class NftTableGuard:
         self.live: LiveSets | None = None
         """What has the elements of the live sets, if the table has such."""
 
-    def declare(self, table: Table | None) -> None:
-        """Set what the table should be; None: there should be none. Declaring the same again does nothing."""
+    def declare(self, table: Table | None, *, missed_nat: Callable[[conntrack.Connection], bool] | None = None) -> None:
+        """Set what the table should be; None: there should be none. Declaring the same again does nothing.
+
+        `missed_nat` recognises a connection that began without the table's NAT rules. It is called in another thread.
+        """
         assert table is None or table.name == self._name, "this guards another table"
+        self._missed_nat = missed_nat
         if table != self._declared or not (self._is_due.is_set() or self._is_applied.is_set()):
             self._declared = table
             self._is_applied.clear()
@@ -124,7 +135,7 @@ class NftTableGuard:
         await self._is_due.wait()
         self._is_due.clear()
         if is_damaged := self._is_damaged:
-            self._is_damaged, self._applied = False, None
+            self._is_damaged, self._applied, self._was_missing = False, None, True
         declared, before = self._declared, self._applied
         if self.live is None:
             self._applied = await self._apply(declared)
@@ -145,8 +156,21 @@ class NftTableGuard:
             self._attempted.notify()
         if before is None:
             self.replaced.notify()
+        if self._was_missing:
+            await self._delete_untranslated()
         if is_damaged:
             await asyncio.sleep(PAUSE_S)
+
+    async def _delete_untranslated(self) -> None:
+        self._was_missing = False
+        if self._missed_nat is None or not kernel_features.has(kernel_features.CT_NETLINK):
+            return
+        try:
+            if count := await asyncio.to_thread(conntrack.delete, self._missed_nat):
+                action = f"deleting {count} conntrack entries that were made without the table {self._name}"
+                log(INFO, Event.KERNEL_CHANGED, action=action)
+        except OSError as error:
+            log(WARNING, Event.KERNEL_FAILED, reason=f"flows that began without {self._name} may stay dead: {error}")
 
     async def _apply(self, table: Table | None) -> Table | None:
         """Make the table, and return it with the name that it has in the kernel."""
@@ -167,6 +191,7 @@ class NftTableGuard:
                 log(INFO, Event.KERNEL_CHANGED, action=f"removing the table {self._name} of nftables")
                 await self._clear_marks()
             return None
+        self._was_missing |= not present
         if not self._mark_mask:
             takes_over, self._takes_over = self._takes_over, False
             await (nftables.take_over if takes_over else nftables.apply)(table)
@@ -184,8 +209,6 @@ class NftTableGuard:
     async def _clear_marks(self) -> None:
         """Forget which connections the removed rules have accepted. It takes some 30 ms, even without connections."""
         if self._mark_mask and not self._has_cleared and kernel_features.has(kernel_features.CT_NETLINK):
-            from weavemesh.linux import conntrack  # only a host with policies needs it
-
             await asyncio.to_thread(conntrack.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
             self._has_cleared = True
 

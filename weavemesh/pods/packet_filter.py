@@ -28,6 +28,7 @@ from msgspec import Struct
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import nft_rules as nft
+from weavemesh.linux.conntrack import Connection
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.nft_rules import Chain, Rule, Table
 from weavemesh.pods.model import PodAddress
@@ -101,6 +102,13 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         if self.masquerade:
             chains.append(Chain("postrouting", tuple(self._source_nat()), "postrouting", nft.SRCNAT + 10, "nat"))
         return Table(NAME, tuple(chains), tuple(self.sources.sets()) if self.sources else ())
+
+    def missed_nat(self, connection: Connection) -> bool:
+        """Whether a connection leaves or enters the mesh without source NAT, and has got no answer."""
+        if not self.masquerade or connection.is_answered or connection.has_source_nat:
+            return False
+        from_mesh, to_mesh = connection.ends_in(self.mesh)
+        return from_mesh != to_mesh and (from_mesh or self.exposed is not None)
 
     def _sources(self) -> Iterator[Rule]:
         yield from self._sources_of_pods()

@@ -10,8 +10,9 @@ either. Only the first source NAT of a connection counts, so one chain runs befo
 """
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -22,6 +23,7 @@ from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.host import Host
 from weavemesh.linux import nft_rules as nft
+from weavemesh.linux.conntrack import Connection
 from weavemesh.linux.nft_rules import Chain, Map, Rule, Table, Value
 from weavemesh.linux.nft_table_guard import NftTableGuard
 from weavemesh.pods.model import AttachmentSpec, WiredPod
@@ -55,6 +57,14 @@ def table(mesh: Iterable[IPNetwork], pods: Collection[IPAddress], *, tunnel: str
     return Table(NAME, chains, tuple(hairpins))
 
 
+def missed_nat(mesh: Sequence[IPNetwork], connection: Connection) -> bool:
+    """Whether a connection through a Service has the wrong source, and has got no answer."""
+    if connection.target == connection.server or connection.is_answered:
+        return False
+    from_mesh, to_mesh = connection.ends_in(mesh)
+    return to_mesh and connection.has_source_nat == from_mesh
+
+
 class ServiceNat(Service):
     """Keeps the table on a Kubernetes node. On other hosts it does nothing."""
 
@@ -86,4 +96,5 @@ class ServiceNat(Service):
         """Deleted pods stay in the table until the next call, which does no harm."""
         pods = filter(None, map(self._addresses.address_of, self._addresses.idents()))
         addresses = [address for pod in pods for address in pod.all()]
-        self._table.declare(table(self._addresses.mesh(), addresses, tunnel=self._config.interface))
+        mesh = self._addresses.mesh()
+        self._table.declare(table(mesh, addresses, tunnel=self._config.interface), missed_nat=partial(missed_nat, mesh))

@@ -13,8 +13,8 @@ from weavemesh.status.report import StatusReport
 
 TIMEOUT_S: Final = 3.5
 """Linux repeats a SYN after 1 and 3 s."""
-OUTSIDE_TIMEOUT_S: Final = 6.0
-"""The server waits 4.5 s for the host's resolvers."""
+OUTSIDE_TIMEOUT_S: Final = 10.0
+"""The server waits 9 s for the host's resolvers."""
 _PORT: Final = 53
 _NOERROR, _NXDOMAIN = 0, 3
 

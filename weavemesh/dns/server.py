@@ -13,11 +13,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import dns.exception
 import dns.flags
-import dns.message
 import dns.opcode
 import dns.rcode
 import dns.rrset
@@ -30,6 +29,7 @@ from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.dns.other_hosts import OtherHosts
+from weavemesh.dns.wire import read_message, receive_message
 from weavemesh.dns.zone import PAYLOAD_BYTES, Zone, refusal
 
 if TYPE_CHECKING:
@@ -43,6 +43,8 @@ FORWARDED_MAX: Final = 100
 """Queries of this host that wait for its resolvers. A new one replaces the oldest of the pod that has the most."""
 CONNECTIONS_MAX: Final = 64
 """TCP connections of this host at the same time. A new one replaces the oldest of the pod that has the most."""
+PIPELINED_MAX: Final = 16
+"""Forwarded queries of one TCP connection at the same time. Later ones wait."""
 IDLE_S: Final = 5.0
 """For the next question on a TCP connection, and for reading its answer (RFC 7766, §6.2.3: a few seconds)."""
 
@@ -61,6 +63,17 @@ _DROPS: Final = 8
 """SK_MEMINFO_DROPS in linux/sock_diag.h."""
 
 _PART: Final = "a DNS question"
+
+
+class _Client(NamedTuple):
+    """A TCP connection."""
+
+    connection: socket.socket
+    source: str
+    user: Lineage | None
+    writing: asyncio.Lock
+    places: asyncio.Semaphore
+    """For its forwarded queries."""
 
 
 class Server:
@@ -148,29 +161,54 @@ class Server:
                 _send(datagrams, response, source)
 
     async def _converse(self, connection: socket.socket) -> None:
-        """Answer the questions of one connection, one after the other (RFC 7766)."""
-        loop = asyncio.get_running_loop()
-        with connection, supervision.contained(_PART), suppress(OSError, EOFError, TimeoutError):
+        """Answer the queries of one connection. None waits for an earlier one that is forwarded (RFC 7766 §6.2.1.1)."""
+        with connection, supervision.contained(_PART), suppress(OSError):
             source = connection.getpeername()[0]
             user = self._others.user(source)
+            client = _Client(connection, source, user, asyncio.Lock(), asyncio.Semaphore(PIPELINED_MAX))
             with self._place(connection, source) if user is None else self._others.waiting(user):
-                while True:
-                    await self._rest()
-                    await asyncio.sleep(0)  # one packet can hold many questions
-                    async with asyncio.timeout(IDLE_S):
-                        wire = await _receive(connection, int.from_bytes(await _receive(connection, 2)))
-                    if not self._admits(source, user):
-                        break
-                    with self._counted(user):
-                        query = _read(wire)
-                        response = None if query is None else self._answer(query)
-                    if query is None:
-                        break
-                    response = response or await self._forward(query, source, user)
-                    with self._counted(user):
-                        wire = response.to_wire(max_size=65535, prefer_truncation=True, prepend_length=True)
-                    async with asyncio.timeout(IDLE_S):
-                        await loop.sock_sendall(connection, wire)
+                async with asyncio.TaskGroup() as group:
+                    with supervision.contained(_PART), suppress(OSError, EOFError):
+                        await self._read_stream(client, group)
+
+    async def _read_stream(self, client: _Client, group: asyncio.TaskGroup) -> None:
+        """Until the client is idle, or sends something that gets no response. OSError, EOFError."""
+        while True:
+            await self._rest()
+            await asyncio.sleep(0)  # one packet can hold many questions
+            async with asyncio.timeout(IDLE_S):
+                wire = await receive_message(client.connection)
+            if not self._admits(client.source, client.user):
+                return
+            with self._counted(client.user):
+                query = _read(wire)
+                response = None if query is None else self._answer(query)
+            if query is None:
+                return
+            if response is not None:
+                await self._write(client, response)
+            else:
+                await client.places.acquire()
+                group.create_task(self._forward_stream(client, query))
+
+    async def _forward_stream(self, client: _Client, query: Message) -> None:
+        user = client.user
+        try:
+            with supervision.contained(_PART), nullcontext() if user is None else self._others.waiting(user):
+                await self._write(client, await self._forward(query, client.source, user))
+        finally:
+            client.places.release()
+
+    async def _write(self, client: _Client, response: Message) -> None:
+        """Send a response, or else end the connection."""
+        try:
+            async with asyncio.timeout(IDLE_S), client.writing:
+                with self._counted(client.user):
+                    wire = response.to_wire(max_size=65535, prefer_truncation=True, prepend_length=True)
+                await asyncio.get_running_loop().sock_sendall(client.connection, wire)
+        except OSError:
+            with suppress(OSError):
+                client.connection.shutdown(socket.SHUT_RDWR)
 
     @contextmanager
     def _place(self, connection: socket.socket, source: str) -> Iterator[None]:
@@ -268,22 +306,8 @@ def _read(wire: bytes) -> Message | None:
     # The header has four counts of records. Decoding hundreds of compressed names would take long.
     if sum(int.from_bytes(wire[at : at + 2]) for at in (4, 6, 8, 10)) > _RECORDS_MAX:
         return None
-    try:
-        query = dns.message.from_wire(wire[:_QUERY_BYTES_MAX], ignore_trailing=True)
-    except (dns.exception.DNSException, ValueError):
-        return None
-    return None if query.flags & dns.flags.QR else query
-
-
-async def _receive(connection: socket.socket, size: int) -> bytes:
-    """Exactly this many bytes. EOFError if the client closes the connection before."""
-    received = b""
-    while len(received) < size:
-        chunk = await asyncio.get_running_loop().sock_recv(connection, size - len(received))
-        if not chunk:
-            raise EOFError
-        received += chunk
-    return received
+    query = read_message(wire[:_QUERY_BYTES_MAX])
+    return None if query is None or query.flags & dns.flags.QR else query
 
 
 def _send(datagrams: socket.socket, response: Message, target: tuple[str, int]) -> None:

@@ -8,6 +8,7 @@ from ipaddress import IPv4Address
 from itertools import count
 
 import dns.asyncquery
+import dns.edns
 import dns.exception
 import dns.flags
 import dns.message
@@ -366,5 +367,26 @@ def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, mo
                 pod.sendto(make_query(f"{number}.silent.example", "A").to_wire(), (SERVER, client.port))
             assert addresses(await client.ask("example.com")) == ["192.0.2.80"]
         assert client.server.dropped >= 5
+
+    play(tmp_path, scenario)
+
+
+def test_slow_query_does_not_delay_later_ones_of_its_connection(tmp_path):
+    async def scenario(client):
+        reader, writer = await asyncio.open_connection(SERVER, client.port)
+        names = ("a.silent.example", "example.com", "db.mesh.internal")
+        writer.write(b"".join(make_query(name, "A").to_wire(prepend_length=True) for name in names))
+        writer.write_eof()
+        wires = [await reader.readexactly(int.from_bytes(await reader.readexactly(2))) for _ in range(2)]
+        assert sorted(addresses(dns.message.from_wire(wire)) for wire in wires) == [["10.32.0.10"], ["192.0.2.80"]]
+        writer.close()
+
+    play(tmp_path, scenario)
+
+
+def test_query_with_an_invalid_edns_option_is_answered(tmp_path):
+    async def scenario(client):
+        query = make_query("example.com", "A", options=[dns.edns.GenericOption(dns.edns.OptionType.COOKIE, b"short")])
+        assert addresses(await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port)) == ["192.0.2.80"]
 
     play(tmp_path, scenario)

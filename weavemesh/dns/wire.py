@@ -1,0 +1,82 @@
+"""Reads DNS messages without judging their records.
+
+dnspython refuses a whole message for one record or EDNS option that it finds invalid, where resolvers pass it on.
+"""
+
+import asyncio
+import socket
+from contextlib import suppress
+from typing import Final
+
+import dns.exception
+import dns.flags
+import dns.message
+import dns.name
+import dns.rdata
+import dns.wire
+from dns.message import Message
+from dns.rdataclass import RdataClass
+from dns.rdatatype import RdataType
+
+_HEADER: Final = "!4x4H"
+_ERRORS: Final = (dns.exception.DNSException, ValueError)
+
+
+def read_message(wire: bytes) -> Message | None:
+    """The message without its EDNS options and TSIG. None if it cannot be split into records.
+
+    Of a truncated one, the whole records count.
+    """
+    try:
+        message = dns.message.from_wire(wire, question_only=True)
+    except _ERRORS:
+        return None
+    parser = dns.wire.Parser(wire)
+    questions, *counts = parser.get_struct(_HEADER)
+    try:
+        for _ in range(questions):
+            _read_name(parser)
+            parser.get_bytes(4)
+        for section, count in enumerate(counts, start=1):
+            for _ in range(count):
+                _read_record(parser, message, section)
+    except _ERRORS:
+        return message if message.flags & dns.flags.TC else None
+    return message
+
+
+def _read_name(parser: dns.wire.Parser) -> dns.name.Name:
+    name, size = dns.name.from_wire(parser.wire, parser.current)
+    parser.get_bytes(size)
+    return name
+
+
+def _read_record(parser: dns.wire.Parser, message: Message, section: int) -> None:
+    name = _read_name(parser)
+    kind, network, ttl_s, size = parser.get_struct("!HHIH")
+    start, content = parser.current, parser.get_bytes(size)
+    if kind == RdataType.OPT:
+        message.use_edns(ttl_s >> 16 & 0xFF, ttl_s, payload=network)
+    elif kind != RdataType.TSIG:
+        rdclass, rdtype = RdataClass.make(network), RdataType.make(kind)
+        record: dns.rdata.Rdata = dns.rdata.GenericRdata(rdclass, rdtype, content)
+        with suppress(*_ERRORS):
+            record = dns.rdata.from_wire(rdclass, rdtype, parser.wire, start, size)
+        rrset = message.find_rrset(section, name, rdclass, rdtype, record.covers(), create=True)
+        # With the highest bit, a TTL counts as 0 (RFC 2181 §8).
+        rrset.add(record, 0 if ttl_s >> 31 else ttl_s)
+
+
+async def receive_message(connection: socket.socket) -> bytes:
+    """The next message of a TCP connection. EOFError if the other end closes it before."""
+    return await _receive(connection, int.from_bytes(await _receive(connection, 2)))
+
+
+async def _receive(connection: socket.socket, size: int) -> bytes:
+    received = b""
+    while len(received) < size:
+        chunk = await asyncio.get_running_loop().sock_recv(connection, size - len(received))
+        if not chunk:
+            raise EOFError
+        received += chunk
+    return received

@@ -5,7 +5,7 @@
 
 import socket
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -57,6 +57,8 @@ def site():
     with Lab() as lab, ExitStack() as stack:
         host, internet = lab.lan("host", "internet")
         resolvers = dns.connect_to_internet(internet, host)
+        # Responses to untranslated queries get lost. Without a route, the resolver would end with an error.
+        internet.ip("route", "add", "10.32.0.0/12", "dev", "eth0")
         stack.enter_context(dns.resolver(internet, *resolvers))
         listen = partial(socket.create_server, ("::", PORT), family=socket.AF_INET6, dualstack_ipv6=True)
         server = stack.enter_context(internet.call(listen))
@@ -111,7 +113,6 @@ def test_addresses_survive_a_kill_right_after_the_look_up_and_a_flush(site):
 
     site.host.nft("flush ruleset")
     wait_until(lambda: "weavemesh-policy" in site.host.nft("list tables"), what="the rules")
-    # Each table returns by itself. A connection that begins without source NAT never gets it.
     wait_until(lambda: "weavemesh-pods" in site.host.nft("list tables"), what="the source NAT")
     talk([*pool, *map(site.connect, targets)])
     assert site.is_denied(address(3002))
@@ -126,3 +127,35 @@ def test_an_address_that_no_agent_has_seen_is_denied_until_the_next_look_up(site
     wait_until(lambda: site.denied() > before, what="the denial")
     site.look_up("4000.example.com")
     assert server.recv(1) == b"x", "the connection goes on"
+
+
+def test_a_flow_that_begins_without_the_tables_works_when_they_are_back(site):
+    site.host.weavemesh("policy", "delete", "pay", check=False)
+    kill_agent(site.host)
+    site.host.nft("flush ruleset; table inet wm-firewall { chain input { ct state invalid drop; }; }")
+    with site.pay.call(lambda: dns.connected(site.resolver, seconds=0.2)) as flow:
+
+        def is_answered():
+            with suppress(TimeoutError):
+                return dns.exchange(flow, dns.question("1.example.com"))
+
+        assert not is_answered()
+        site.host.weavemesh("up")
+        wait_until(is_answered, what="a response", seconds=30)
+
+
+def test_an_address_of_the_mesh_is_denied_when_another_container_gets_it(site):
+    site.allow("db.mesh.internal")
+    _, addresses = site.host.add_container("db")
+    for version in (4, 6):
+        site.pay.call(partial(look_up, "169.254.1.1", "db.mesh.internal", version))
+    assert site.pay.call(lambda: all(map(first_packet_passes, addresses)))
+    site.host.weavemesh("detach", "db")
+    site.host.add_netns("stranger")
+    site.host.weavemesh("attach", "stranger", "--address", addresses[0])
+    assert site.host.answers(addresses[0])
+    wait_until(lambda: all(map(site.is_denied, addresses)), what="the denial", seconds=10)
+    kill_agent(site.host)
+    site.host.weavemesh("up")
+    site.allow("db.mesh.internal", "example.org")
+    assert all(map(site.is_denied, addresses))

@@ -12,6 +12,7 @@ from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress
+from weavemesh.domains.reuse import AddressReuse
 from weavemesh.host import Host
 from weavemesh.linux import resolv_conf
 from weavemesh.pods.model import GATEWAY_IPV4
@@ -34,6 +35,7 @@ class DomainService(Service):
         self._host, self._policy = host, host.service(PolicyService)
         self._domains = self._policy.domains
         self._domains.holder = self
+        self._reuse = AddressReuse(host.directory, self._policy.ends, self._domains)
         self._follower = OnDemand(self._build_follower)
         self._of_host = _resolvers_of_host()
         self._resolvers = self.resolvers()

@@ -24,7 +24,7 @@ BYTES_MAX: Final = 1 << 29
 """More than the limits of `weavemesh.policy.learned` allow, even with the longest names."""
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _LINE: Final = msgspec.json.Decoder(tuple[bytes, bytes, tuple[str, ...], float])
-"""The pod, the address, its names, and the rest of the TTL."""
+"""The pod, the address, its names, and the rest of the TTL. A line without names revokes the address."""
 
 
 class DomainFile:
@@ -51,17 +51,26 @@ class DomainFile:
             content = read_private(self._path, what="the addresses of domains", bytes_max=BYTES_MAX) or b""
         self._is_ours = content.startswith(self._head)
         records = []
+        revoked_before: dict[bytes, int] = {}
         for line in content[len(self._head) :].splitlines() if self._is_ours else ():
             with suppress(ValueError, msgspec.DecodeError):
                 pod, address, names, ttl_s = _LINE.decode(line)
                 if names and len(address) in (4, 16):
                     records.append((pod, address, Record(names, now, now + ttl_s, now)))
+                elif not names:
+                    revoked_before[address] = len(records)
         self.lines = len(records)
-        return records
+        return [line for number, line in enumerate(records) if number >= revoked_before.get(line[1], 0)]
 
     def add(self, records: Records, *, now: float) -> None:
         """Add lines. It takes some 20 µs."""
-        lines = [*_lines(records, now)]
+        self._add([*_lines(records, now)])
+
+    def revoke(self, address: bytes) -> None:
+        """Make the earlier lines with this address void."""
+        self._add([b"\n" + msgspec.json.encode((b"", address, (), 0))])
+
+    def _add(self, lines: list[bytes]) -> None:
         if not lines:
             return
         self.lines += len(lines)

@@ -83,6 +83,11 @@ class DomainSets:
         # Another answer with these addresses may be on its way to the kernel.
         await self._wait_for(self._elements_of((name, address) for address in addresses))
 
+    def revoke(self, address: bytes) -> None:
+        """The address no longer belongs to the names for which pods have got it."""
+        self._file.revoke(address)
+        self._mark(self._learned.revoke(address))
+
     def problems(self) -> Iterator[Problem]:
         """What is wrong now."""
         if self._problem:

@@ -5,7 +5,7 @@ it with a name that matches. Addresses are packed, and a pod is its IPv4 address
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -63,6 +63,8 @@ class Learned:
         """The others, the oldest first."""
         self.count = 0
         """Of the former."""
+        self.on_allowed: Callable[[bytes], None] = lambda _: None
+        """Called with each address that is new for a pod."""
         self.refused: dict[bytes, tuple[str, float]] = {}
         """For the pods that have lately met a limit: the last name, and when that was."""
 
@@ -78,6 +80,9 @@ class Learned:
         """Whether some pod has got the address for a name that matches."""
         records = (records[address] for records in self._allowed.values() if address in records)
         return any(pattern in patterns_of(name) for record in records for name in record.names)
+
+    def __contains__(self, address: bytes) -> bool:
+        return any(address in records for records in self._allowed.values())
 
     def names_at(self, address: bytes) -> tuple[str, ...]:
         """The names for which pods have got the address. The latest one is the first."""
@@ -106,6 +111,7 @@ class Learned:
             return False
         records[address] = record
         self.count += 1
+        self.on_allowed(address)
         return True
 
     def set_patterns(self, patterns: frozenset[str], *, now: float) -> Records:
@@ -156,6 +162,14 @@ class Learned:
         if pod in self.refused and now - self.refused[pod][1] > 2 * CROWDED_IDLE_S:
             del self.refused[pod]
         return over
+
+    def revoke(self, address: bytes) -> list[Pair]:
+        """Remove all records of an address. Returns the names for which it was allowed."""
+        for records in self._unmatched.values():
+            records.pop(address, None)
+        removed = [records.pop(address) for records in self._allowed.values() if address in records]
+        self.count -= len(removed)
+        return [(name, address) for record in removed for name in record.names]
 
     def _add_unmatched(self, pod: bytes, addresses: Iterable[bytes], record: Record) -> None:
         records = self._unmatched[pod] = self._unmatched.pop(pod, {})

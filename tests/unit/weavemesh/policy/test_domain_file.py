@@ -65,3 +65,12 @@ def test_a_failure_is_known_until_the_file_is_rewritten(tmp_path):
     folder.mkdir()
     asyncio.run(file.rewrite(records(ONE), now=10))
     assert (file.error, read(folder)) == (None, [ONE])
+
+
+def test_a_revoked_address_counts_only_if_it_is_added_again(tmp_path):
+    file = DomainFile(tmp_path)
+    file.add(records(ONE, TWO), now=10)
+    file.revoke(ONE)
+    assert read(tmp_path) == [TWO]
+    file.add(records(ONE), now=10)
+    assert read(tmp_path) == [TWO, ONE]

@@ -1,0 +1,40 @@
+"""Revokes an address of the mesh that was allowed for a name when another pod gets it."""
+
+from ipaddress import IPv4Address, ip_address
+
+from gossip import PeerName
+from weavemesh.directory.service import Directory
+from weavemesh.policy.domains import DomainAddresses
+from weavemesh.policy.ends import Ends
+
+
+class AddressReuse:
+    """An address stays allowed while nothing uses it, because a stopped container may come back with it."""
+
+    def __init__(self, directory: Directory, ends: Ends, domains: DomainAddresses) -> None:
+        self._directory, self._ends, self._domains = directory, ends, domains
+        self._titles: dict[bytes, str | None] = {}
+        """Of the users of the allowed addresses of the mesh. None until one is known."""
+        domains.learned.on_allowed = self._note
+        directory.host_changed.watch(self._review)
+
+    def _note(self, packed: bytes) -> None:
+        address = ip_address(packed)
+        if packed not in self._titles and any(address in network for network in self._ends.networks()):
+            self._titles[packed] = self._title(packed)
+
+    def _review(self, host: PeerName) -> None:
+        for packed, before in [*self._titles.items()]:
+            if self._directory.owner(IPv4Address(packed[-4:])) != host:
+                continue
+            if packed not in self._domains.learned:
+                del self._titles[packed]
+            elif before is None:
+                self._titles[packed] = self._title(packed)
+            elif self._title(packed) not in (None, before) and self._domains.sets is not None:
+                del self._titles[packed]
+                self._domains.sets.revoke(packed)
+
+    def _title(self, packed: bytes) -> str | None:
+        user = self._directory.user(ip_address(packed))
+        return None if user is None else user[1].title

@@ -100,12 +100,16 @@ class Forwarder:
         forwarded = make_query(question.name, question.rdtype, question.rdclass, flags=query.flags & _QUERY_FLAGS)
         if query.edns >= 0:
             forwarded.use_edns(0, query.ednsflags & dns.flags.DO, PAYLOAD_BYTES)
-        reply = await upstream.ask(forwarded, deadline_s=DEADLINE_S)
-        if reply is None or not reply.is_final:
-            if not question.name.is_subdomain(_TESTS):
-                state.failed_at = time.monotonic()
-            self._resolvers.test_due.set()  # the cause may be this one name
-        elif state is self._state:
+        reply = None
+        try:
+            reply = await upstream.ask(forwarded, deadline_s=DEADLINE_S)
+        finally:
+            # Also if it is cancelled: on a busy host, each query to a silent resolver is displaced before its deadline.
+            if reply is None or not reply.is_final:
+                if not question.name.is_subdomain(_TESTS):
+                    state.failed_at = time.monotonic()
+                self._resolvers.test_due.set()  # the cause may be this one name
+        if reply is not None and reply.is_final and state is self._state:
             self._resolvers.note_answer(reply.server)
             self._remember(_key(query), reply.response)
         return None if reply is None else reply.response

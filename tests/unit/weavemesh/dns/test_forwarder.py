@@ -101,14 +101,13 @@ def test_response_counts_that_comes_after_the_query_was_repeated(tmp_path):
     play(tmp_path, scenario, late)
 
 
-def test_silent_resolver_delays_only_the_first_query(tmp_path):
+def test_silent_resolver_delays_only_the_first_query(tmp_path, monkeypatch):
     async def scenario(scene):
         assert (await scene.ask("one.example.com")).answer
-        upstream = scene.forwarder._upstream
-        upstream._head_start_s = 600
-        scene.first.asked.clear()
-        assert (await scene.ask("two.example.com")).answer
-        assert len(scene.first.asked) == 1
+        monkeypatch.setattr("weavemesh.dns.forwarder.DEADLINE_S", 600)
+        scene.forwarder._upstream._head_start_s = 600
+        async with asyncio.timeout(25):
+            assert (await scene.ask("two.example.com")).answer
 
     play(tmp_path, scenario, lambda _: None, servers=(FIRST, SECOND))
 

@@ -367,6 +367,8 @@ def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, mo
                 pod.sendto(make_query(f"{number}.silent.example", "A").to_wire(), (SERVER, client.port))
             assert addresses(await client.ask("example.com")) == ["192.0.2.80"]
         assert client.server.dropped >= 5
+        resolvers = client.server._forwarder.get()._resolvers
+        assert resolvers.test_due.is_set() and resolvers.current().failed_at, "displaced queries have failed, too"
 
     play(tmp_path, scenario)
 

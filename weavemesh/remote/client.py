@@ -1,9 +1,11 @@
 """The client of the local API of another host."""
 
+import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,6 +27,33 @@ _USAGE_STATUS: Final = 2
 _EXIT_STATUSES: Final = range(4)
 _SSH_STATUS: Final = 255
 """ssh has not logged in."""
+THROTTLED_MAX: Final = 8
+"""Concurrent logins. By default, sshd begins to drop connections when 10 have not authenticated yet (MaxStartups)."""
+RETRY_PAUSES_S: Final = (0.5, 1.0, 2.0, 4.0)
+"""Before each new attempt after a dropped login."""
+_DROPPED: Final = re.compile(r"Connection (closed|reset) by |Broken pipe")
+"""ssh has one exit status for all failures, and a refused key must not be offered again and again."""
+
+
+class LoginThrottle:
+    """Limits concurrent logins once a server has dropped one. The server may be a jump host that all of them pass."""
+
+    def __init__(self) -> None:
+        self._slots = threading.Semaphore(THROTTLED_MAX)
+        self._is_on = False
+
+    def run(self, log_in: Callable[[], Session], closed: threading.Event) -> Session:
+        """Call `log_in`, and again if its connection is dropped. Raises what the last call raises."""
+        pauses_s = list(RETRY_PAUSES_S)
+        while True:
+            try:
+                with self._slots if self._is_on else nullcontext():
+                    return log_in()
+            except SessionFailed as failure:
+                if not pauses_s or failure.status != _SSH_STATUS or not _DROPPED.search(str(failure)):
+                    raise
+            self._is_on = True
+            closed.wait(pauses_s.pop(0))
 
 
 class Login(NamedTuple):
@@ -39,6 +68,8 @@ class Login(NamedTuple):
     start_s: float = START_S
     remedy_there: str = ""
     """For ssh: if it has logged in, and then weavemesh does not start."""
+    throttle: LoginThrottle | None = None
+    """For ssh: shared by the logins to all hosts."""
 
 
 class _Agent(msgspec.Struct):
@@ -121,8 +152,9 @@ class RemoteClient(ApiClient):
         unreached: list[UserError] = []
         reached: list[UserError] = []
         for login in self._logins:
+            log_in = partial(self._log_in, login)
             try:
-                session = self._log_in(login)
+                session = login.throttle.run(log_in, self._closed) if login.throttle else log_in()
             except SessionFailed as failure:
                 is_there = failure.status not in (None, _SSH_STATUS)
                 (reached if is_there else unreached).append(_error(failure, login, is_there=is_there))

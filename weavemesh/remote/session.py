@@ -21,6 +21,13 @@ _BEFORE_GREETING_BYTES_MAX: Final = 65536
 """For each line that a login script prints."""
 _RECEIVE_BYTES: Final = 1 << 18
 _REASON_CHARACTERS_MAX: Final = 300
+_CONSEQUENCES: Final = (
+    "command terminated with exit code",
+    "stdio forwarding failed",
+    "kex_exchange_identification: Connection closed by remote host",
+    "Connection closed by UNKNOWN",
+)
+"""Lines that follow the cause: kubectl's after the last words of the command, and ssh's after those of a jump host."""
 
 
 class SessionFailed(Exception):
@@ -122,9 +129,8 @@ class Session:
         status, said = self._process.returncode, b""
         with suppress(OSError):
             said = self._errors.recv(_RECEIVE_BYTES, socket.MSG_DONTWAIT)
-        lines = [line.strip() for line in said.decode(errors="replace").splitlines()]
-        # kubectl adds a line of its own to the last words of the command.
-        lines = [line for line in lines if line and not line.startswith("command terminated with exit code")]
+        lines = [line.strip() for line in said.decode(errors="replace").splitlines() if line.strip()]
+        lines = [line for line in lines if not line.startswith(_CONSEQUENCES)] or lines
         return self._failure(lines[-1] if lines else f"{self._program} has ended without an answer", status=status)
 
     def _failure(self, reason: str, *, status: int | None = None) -> SessionFailed:

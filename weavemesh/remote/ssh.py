@@ -11,7 +11,7 @@ from typing import Final
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.remote.client import START_S, Login, RemoteClient
+from weavemesh.remote.client import START_S, Login, LoginThrottle, RemoteClient
 from weavemesh.remote.hosts import ALL, AskedHost, Hosts, naming
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import distinct_names, peers_called
@@ -24,9 +24,17 @@ PERSON_S: Final = 120.0
 """To type a password."""
 _OPTIONS: Final = ("-T", "-a", "-x", "-oClearAllForwardings=yes", "-oConnectTimeout=10", "-oServerAliveInterval=20")
 """The host may be compromised, so it gets neither the user's ssh agent nor any port."""
+_OVERRIDES: Final = ("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oControlMaster=no", "-oLogLevel=ERROR")
+"""For settings that are meant for interactive logins. An open master connection is still used. Ours would end the
+sessions that share it, and would forward nothing for them. At other log levels, ssh's last line is not the error."""
 _REMEDY: Final = "`ssh HOST` must log in without a question; set its user, key and address in ~/.ssh/config"
 _REMEDY_THERE: Final = "weavemesh must be installed there, and the user must be root or may run `sudo -n weavemesh`"
-_AS_ROOT: Final = ("sh", "-c", 'if [ "$(id -u)" = 0 ]; then exec "$@"; fi; exec sudo -n "$@"', "sh")
+_AS_ROOT: Final = (
+    'PATH=$PATH:/usr/local/bin:/opt/bin; if [ "$(id -u)" = 0 ]; then exec weavemesh "$@"; fi; '
+    'exec sudo -n "$(PATH=/usr/local/bin:/usr/bin:$PATH; command -v weavemesh || echo weavemesh)" "$@"'
+)
+"""RHEL's sudo does not search /usr/local/bin, so it gets the full path. The system's installation comes before the
+user's own, because sudoers names it. The login shell may be fish or csh: use no single quote, backslash or `!`."""
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*")
 """A nickname is given to ssh only if it has this form. ssh puts it into the commands of the user's configuration."""
 
@@ -64,6 +72,7 @@ class _Ssh:
     def __init__(self, options: Sequence[str], *, may_ask: bool) -> None:
         """`may_ask`: ssh can ask for a password. Otherwise it fails instead."""
         self._options, self._may_ask = options, may_ask
+        self._throttle = LoginThrottle()
         try:
             self._program = shlex.split(os.environ.get(VARIABLE, "")) or ["ssh"]
         except ValueError as error:
@@ -104,11 +113,11 @@ class _Ssh:
 
     def _login(self, destination: str, peer: str | None = None) -> Login:
         def command(words: Sequence[str]) -> list[str]:
-            there = shlex.join([*_AS_ROOT, "weavemesh", *words, *self._options])
+            there = shlex.join(["sh", "-c", _AS_ROOT, "weavemesh", *words, *self._options])
             batch = () if self._may_ask else ("-oBatchMode=yes",)
-            return [*self._program, *_OPTIONS, *batch, "--", destination, there]
+            return [*self._program, *_OPTIONS, *_OVERRIDES, *batch, "--", destination, there]
 
-        return Login(command, _REMEDY, peer, PERSON_S if self._may_ask else START_S, _REMEDY_THERE)
+        return Login(command, _REMEDY, peer, PERSON_S if self._may_ask else START_S, _REMEDY_THERE, self._throttle)
 
 
 def _destinations(peer: PeerStatus, user: str) -> list[str]:

@@ -54,6 +54,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
     """Several hosts get a row each."""
     from weavemesh.cli.shared import on_hosts
+    from weavemesh.remote.codes import NO_ACCESS
     from weavemesh.remote.hosts import AT_ONCE_MAX, GATHER_S
     from weavemesh.status.mesh_text import HostRow, MeshStatus
 
@@ -64,10 +65,11 @@ def _on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
     def ask(host: "AskedHost", tell: Callable[[HostRow], None]) -> None:
         tell(HostRow.of(settled_status(host.agent, brief=True)))
 
+    def failed(host: "AskedHost", error: UserError) -> HostRow:
+        return HostRow.without_answer(error, peer=host.peer, has_access=error.problem.code != NO_ACCESS.name)
+
     for gathered in hosts.news(ask, at_once=AT_ONCE_MAX, gather_s=GATHER_S):
-        rows = [
-            (host.name, HostRow.without_answer(row) if isinstance(row, UserError) else row) for host, row in gathered
-        ]
+        rows = [(host.name, failed(host, row) if isinstance(row, UserError) else row) for host, row in gathered]
         print(mesh.add(rows), end="", flush=True)
         statuses += [row.exit_status for _, row in rows]
     print(mesh.end(), end="")

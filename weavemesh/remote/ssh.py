@@ -28,6 +28,7 @@ _OVERRIDES: Final = ("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oContr
 """For settings that are meant for interactive logins. An open master connection is still used. Ours would end the
 sessions that share it, and would forward nothing for them. At other log levels, ssh's last line is not the error."""
 _REMEDY: Final = "`ssh HOST` must log in without a question; set its user, key and address in ~/.ssh/config"
+_REMEDY_DOWN: Final = "the mesh cannot reach it either, so check first that the host is up"
 _REMEDY_THERE: Final = "weavemesh must be installed there, and the user must be root or may run `sudo -n weavemesh`"
 _AS_ROOT: Final = (
     'PATH=$PATH:/usr/local/bin:/opt/bin; if [ "$(id -u)" = 0 ]; then exec weavemesh "$@"; fi; '
@@ -88,7 +89,7 @@ class _Ssh:
         peers = peers_called(report, bare) if report else []
         if any(peer.ourselves for peer in peers):
             return AskedHost(name, local, next(peer.name for peer in peers if peer.ourselves))
-        logins = [self._login(name)]
+        logins = [self._login(name, is_down=len(peers) == 1 and not peers[0].reachable)]
         if len(peers) == 1:
             logins += [self._login(at, peers[0].name) for at in _destinations(peers[0], user) if at != name]
         return AskedHost(name, RemoteClient(logins))
@@ -107,17 +108,19 @@ class _Ssh:
         hosts = []
         for peer in sorted(peers, key=lambda peer: (not peer.reachable, names[peer.name])):
             # Without any other destination, only the user's configuration can help.
-            logins = [self._login(at, peer.name) for at in _destinations(peer, user) or [re.sub(r"\W", "", peer.name)]]
+            destinations = _destinations(peer, user) or [re.sub(r"\W", "", peer.name)]
+            logins = [self._login(at, peer.name, is_down=not peer.reachable) for at in destinations]
             hosts.append(AskedHost(names[peer.name], RemoteClient(logins), peer.name))
         return hosts
 
-    def _login(self, destination: str, peer: str | None = None) -> Login:
+    def _login(self, destination: str, peer: str | None = None, *, is_down: bool = False) -> Login:
         def command(words: Sequence[str]) -> list[str]:
             there = shlex.join(["sh", "-c", _AS_ROOT, "weavemesh", *words, *self._options])
             batch = () if self._may_ask else ("-oBatchMode=yes",)
             return [*self._program, *_OPTIONS, *_OVERRIDES, *batch, "--", destination, there]
 
-        return Login(command, _REMEDY, peer, PERSON_S if self._may_ask else START_S, _REMEDY_THERE, self._throttle)
+        remedy = _REMEDY_DOWN if is_down else _REMEDY
+        return Login(command, remedy, peer, PERSON_S if self._may_ask else START_S, _REMEDY_THERE, self._throttle)
 
 
 def _destinations(peer: PeerStatus, user: str) -> list[str]:

@@ -1,6 +1,6 @@
 """Prints the status of many hosts for people (`weavemesh --on all status`): a row for each, and then all problems."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from weavemesh.base.codes import REFUSED
@@ -9,6 +9,7 @@ from weavemesh.base.formatting import duration, printable
 from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.base.table import Brief, Cell, Column, Drop, Shorten, Table, host_column
 from weavemesh.base.terminal import Styled, wrap
+from weavemesh.status.codes import PEER_UNREACHABLE
 from weavemesh.status.report import StatusReport
 
 NAMED_MAX: Final = 3
@@ -24,6 +25,12 @@ class HostRow(NamedTuple):
     problems: Sequence[Problem]
     exit_status: int
     has_answered: bool = True
+    unreachable: Mapping[str, str] = {}
+    """The peers that it reports as unreachable, by each name that a host may have here."""
+    peer: str | None = None
+    """Of a host without an answer, if it is known."""
+    has_access: bool = True
+    """False if ssh or kubectl has failed."""
 
     @staticmethod
     def of(report: StatusReport) -> "HostRow":
@@ -38,11 +45,19 @@ class HostRow(NamedTuple):
             duration(report.agent.uptime_s),
             report.agent.version,
         ]
-        return HostRow(cells, report.problems, int(not report.ok))
+        named = {name for problem in report.problems if problem.code == PEER_UNREACHABLE.name for name in problem.peers}
+        unreachable = {
+            text: peer.name
+            for peer in report.peers
+            if peer.name in named
+            for text in (peer.name, peer.nickname, (peer.node or "").rpartition("/")[2])
+        }
+        return HostRow(cells, report.problems, int(not report.ok), unreachable=unreachable)
 
     @staticmethod
-    def without_answer(error: UserError) -> "HostRow":
-        return HostRow([Styled("no answer", "bad"), *6 * [""]], [error.problem], error.exit_status, has_answered=False)
+    def without_answer(error: UserError, *, peer: str | None, has_access: bool) -> "HostRow":
+        cells: list[Cell] = [Styled("no answer", "bad"), *6 * [""]]
+        return HostRow(cells, [error.problem], error.exit_status, has_answered=False, peer=peer, has_access=has_access)
 
 
 class MeshStatus:
@@ -70,11 +85,12 @@ class MeshStatus:
 
     def end(self) -> str:
         """What follows the last row."""
-        groups = self._same_problems()
+        down = self._down()
+        groups = self._same_problems(down)
         lines = [line for group in groups[:PROBLEMS_MAX] for line in _lines(group)]
         if len(groups) > PROBLEMS_MAX:
             lines += ["", wrap(f"{len(groups) - PROBLEMS_MAX} more problems are left out; ask one host with --on.")]
-        count, well = len(self._rows), sum(not row.exit_status for _, row in self._rows)
+        count, well = len(self._rows), self._count_well(set(down.values()))
         if well == count:
             verdict = Styled(f"All is well on {count} {'host' if count == 1 else 'hosts'}.", "good")
         else:
@@ -83,12 +99,37 @@ class MeshStatus:
             )
         return self._table.note() + "".join(f"{line}\n" for line in (*lines, "", verdict))
 
-    def _same_problems(self) -> list[dict[str, Problem]]:
-        """For each problem, how its hosts have it. Those of hosts without an answer come first."""
+    def _down(self) -> dict[str, str]:
+        """The peers of the hosts that have not answered, and that no host with an answer reaches. By host name."""
+        answers = [row for _, row in self._rows if row.has_answered]
+        down = {}
+        for host, row in self._rows:
+            if not row.has_answered:
+                peers = {answer.unreachable.get(row.peer or host.rpartition("@")[2]) for answer in answers}
+                if len(peers) == 1 and (peer := peers.pop()):
+                    down[host] = peer
+        return down
+
+    def _count_well(self, down: set[str]) -> int:
+        """A host is well if it only misses those that are down. If it misses the majority, it may be cut off itself."""
+        answers = [row for _, row in self._rows if row.has_answered]
+        excused = down if len(down) <= len(answers) else set()
+        return sum(
+            not row.exit_status
+            or (bool(row.problems) and all(problem.peers and excused >= {*problem.peers} for problem in row.problems))
+            for row in answers
+        )
+
+    def _same_problems(self, down: Mapping[str, str]) -> list[dict[str, Problem]]:
+        """For each problem, how its hosts have it. Those of hosts without an answer come first.
+
+        That ssh or kubectl does not reach a host that is `down` says nothing new.
+        """
         entries = [
             (row.has_answered, position, host, problem)
             for host, row in self._rows
             for position, problem in enumerate(row.problems)
+            if host not in down or row.has_access
         ]
         groups: dict[object, dict[str, Problem]] = {}
         for has_answered, _, host, problem in sorted(entries, key=lambda entry: entry[:3]):

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample import B, C
+from weavemesh.status.codes import PEER_UNREACHABLE, TUNNEL_DEVICE_DOWN
 
 
 def rename(mesh, **nicknames):
@@ -13,6 +14,16 @@ def rename(mesh, **nicknames):
     state = mesh.agents["n1"].state
     peers = tuple(replace(peer, nickname=nicknames.get(peer.nickname, peer.nickname)) for peer in state.peers)
     mesh.agents["n1"].state = replace(state, peers=peers)
+
+
+def lose(mesh, host, *lost, more=()):
+    """This host cannot reach these peers."""
+    state = mesh.agents[host].state
+    peers = tuple(
+        replace(peer, reachable=False, tunnel="silent") if peer.name in lost else peer for peer in state.peers
+    )
+    problems = (PEER_UNREACHABLE("it is down", remedy="start it", peers=lost), *more)
+    mesh.agents[host].state = replace(state, peers=peers, ok=False, problems=problems)
 
 
 def test_a_member_asks_itself_without_ssh_and_forwards_nothing(mesh):
@@ -73,3 +84,42 @@ def test_a_login_script_does_not_spoil_the_output(mesh):
     mesh.login_script("n2", "echo Welcome; printf 'no line end'; echo warning >&2")
     status, output, notes = mesh.run("--on n2 version --json")
     assert (status, list(json.loads(output)["answer"]), notes) == (0, ["version", "python"], "")
+
+
+TIMED_OUT = "echo 'ssh: Connection timed out' >&2; exit 255"
+
+
+@pytest.mark.parametrize(("hosts", "on"), [("all", "n1"), ("n1,root@n2,n3", "laptop")])
+def test_a_dead_host_is_one_problem_and_not_that_of_ssh(mesh, hosts, on):
+    mesh.login_script("n2", TIMED_OUT)
+    lose(mesh, "n1", B)
+    lose(mesh, "n3", B)
+    status, output, _ = mesh.run(f"--on {hosts} status", on=on)
+    assert (status, output.count("Problem:"), "help peer-unreachable" in output) == (1, 1, True)
+    assert output.endswith("1 of 3 hosts needs attention.\n")
+
+    lose(mesh, "n3", B, more=[TUNNEL_DEVICE_DOWN("no device", remedy="wait")])
+    assert mesh.run(f"--on {hosts} status", on=on)[1].endswith("2 of 3 hosts need attention.\n")
+
+
+@pytest.mark.parametrize("hosts", ["all", "n2"])
+def test_other_commands_do_not_blame_ssh_for_a_dead_host(mesh, hosts):
+    mesh.login_script("n2", TIMED_OUT)
+    lose(mesh, "n1", B)
+    status, _, notes = mesh.run(f"--on {hosts} ps", on="n1")
+    assert (status, "timed out" in notes, "~/.ssh/config" in notes) == (1, True, False)
+
+
+def test_a_host_that_another_one_reaches_is_not_dead(mesh):
+    mesh.login_script("n2", TIMED_OUT)
+    lose(mesh, "n1", B)
+    output = mesh.run("--on all status", on="n3")[1]
+    assert "help no-access" in output
+    assert output.endswith("2 of 3 hosts need attention.\n")
+
+
+def test_a_host_that_reaches_no_other_needs_attention_itself(mesh):
+    for host in ("n2", "n3"):
+        mesh.login_script(host, TIMED_OUT)
+    lose(mesh, "n1", B, C)
+    assert mesh.run("--on all status", on="n1")[1].endswith("3 of 3 hosts need attention.\n")

@@ -17,5 +17,5 @@ command -v apt-get >/dev/null 2>&1 || {
 }
 [ "$(id -u)" = 0 ] || { echo "set-up: these packages are missing; run: sudo apt-get install$missing" >&2; exit 1; }
 echo "set-up: installing$missing"
-apt-get update -qq
-DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
+sh "$(dirname "$0")/wait-for-apt.sh" apt-get update -qq
+sh "$(dirname "$0")/wait-for-apt.sh" apt-get install -y -qq --no-install-recommends $missing >/dev/null

@@ -33,10 +33,20 @@ serve() {
 }
 
 [ "$(id -u)" = 0 ] || fail "on this host, only root can run this command; try: sudo weavemesh …"
-engine=docker
-if [ -e /etc/containers/systemd/weavemesh.container ] || ! command -v docker >/dev/null; then engine=podman; fi
-id=$($engine image inspect -f '{{.Id}}' $image 2>&1) ||
-    fail "$(echo "$id" | tail -n 1); this command needs $engine with the image $image: see docs/guides/container-hosts.md"
+# Fedora CoreOS has both engines. Docker comes first only if it runs, because a call of docker starts its daemon.
+engines="podman docker" id= errors=
+if [ -e /etc/containers/systemd/weavemesh.container ]; then
+    engines=podman
+elif [ -e /run/docker.pid ]; then
+    engines="docker podman"
+fi
+for engine in $engines; do
+    command -v $engine >/dev/null || continue
+    id=$($engine image inspect -f '{{.Id}}' $image 2>&1) && break
+    errors="$errors$engine: $(echo "$id" | tail -n 1); " id=
+done
+[ -n "$id" ] || fail "${errors}this command needs $(echo "$engines" | sed 's/ / or /') with the image $image:" \
+    "see docs/guides/container-hosts.md"
 
 (umask 077; mkdir -p /etc/weavemesh /var/lib/weavemesh /var/lib/cni)
 if [ "${1-} ${2-}" = "cni install" ]; then mkdir -p /opt/cni/bin /etc/cni/net.d; fi

@@ -45,7 +45,8 @@ run_buildah commit --quiet --rm "$base" debian:bookworm-slim >/dev/null
 
 cat >"$work/image-digests.txt" <<END
 # NAME@DIGEST: of the manifest. containerd and Podman show it, and it stays with skopeo copy --preserve-digests.
-# ID: of the configuration. docker images --no-trunc shows it, and it stays with every way to push.
+# ID: of the configuration. podman images --no-trunc shows it, and it stays with every way to push.
+# docker images --no-trunc shows DIGEST with containerd's image store (the default since Docker 29), and otherwise ID.
 # ARCHIVE NAME@DIGEST ID
 END
 for architecture; do

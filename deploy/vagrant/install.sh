@@ -7,6 +7,7 @@ set -eu
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 project=$1
 fail() { echo "install.sh: $*" >&2; exit 1; }
+waiting() { sh "$project/scripts/wait-for-apt.sh" "$@"; }
 newest_package() { ls -t "$1"/weavemesh_*_"$(dpkg --print-architecture)".deb 2>/dev/null | head -n 1; }
 
 missing=""
@@ -14,8 +15,8 @@ for pair in python3:python3 ping:iputils-ping; do
     command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 if [ -n "$missing" ]; then
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
+    waiting apt-get update -qq
+    waiting apt-get install -y -qq --no-install-recommends $missing >/dev/null
 fi
 python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
     fail "this box has $(python3 -V), but 3.11 is needed; set WEAVEMESH_BOX to Debian 12, Ubuntu 24.04 or later"
@@ -33,5 +34,5 @@ if [ -z "$package" ]; then
     package=$(newest_package "$work")
 fi
 echo "Installing ${package##*/}"
-WEAVEMESH_NO_ADVICE=1 dpkg --install "$package" >/dev/null
+waiting env WEAVEMESH_NO_ADVICE=1 dpkg --install "$package" >/dev/null
 weavemesh cni install

@@ -5,9 +5,18 @@
 set -eu
 internet=198.51.100.0/24
 cloud_b=10.77.0.0/24
+# Like scripts/wait-for-apt.sh, which the router does not have. At the first boot, apt's daily job may hold a lock.
+apt_get() {
+    tries=0
+    until errors=$(LC_ALL=C DEBIAN_FRONTEND=noninteractive apt-get -qq "$@" 2>&1 >/dev/null); do
+        tries=$((tries + 1))
+        if [ $tries = 300 ] || ! echo "$errors" | grep -q 'Could not get lock'; then echo "$errors" >&2; return 1; fi
+        sleep 2
+    done
+}
 command -v nft >/dev/null && command -v ip >/dev/null && command -v tcpdump >/dev/null || {
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends nftables iproute2 tcpdump >/dev/null
+    apt_get update
+    apt_get install -y --no-install-recommends nftables iproute2 tcpdump
 }
 case $1 in
     nat)

@@ -8,6 +8,7 @@ output=$(readlink -m "$1")
 here=$(dirname "$(readlink -f "$0")")
 work=$output.build
 say() { printf 'guest kernel: %s\n' "$*" >&2; }
+apt_get() { sh "$here/../../../scripts/wait-for-apt.sh" apt-get "$@"; }
 
 [ "$(uname -m)" = x86_64 ] || { say "User-Mode Linux needs an x86_64 machine, this is $(uname -m)"; exit 3; }
 command -v apt-get >/dev/null || {
@@ -21,8 +22,8 @@ done
 if [ -n "$missing" ]; then
     [ "$(id -u)" = 0 ] || { say "missing:$missing; install them first (sudo apt-get install$missing)"; exit 3; }
     say "installing$missing"
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
+    apt_get update -qq
+    apt_get install -y -qq --no-install-recommends $missing >/dev/null
 fi
 
 mkdir -p "$work"
@@ -32,7 +33,7 @@ source_package=${source_package:-linux-source}
 if [ ! -e unpacked ]; then
     ls ./*.deb >/dev/null 2>&1 || {
         say "fetching $source_package (about 140 MB)"
-        apt-get -qq download "$source_package" 2>/dev/null || { apt-get update -qq; apt-get -qq download "$source_package"; }
+        apt-get -qq download "$source_package" 2>/dev/null || { apt_get update -qq; apt-get -qq download "$source_package"; }
     }
     say "unpacking the source"
     rm -rf package source

@@ -114,6 +114,26 @@ def test_the_page_says_when_the_selected_pod_is_gone_and_keeps_the_focus(page):
         assert page.texts("#path a") == ["Whole mesh", "web"] and page.text(":focus strong") == "web-2"
 
 
+def test_applications_keep_their_colours_when_one_is_added(page):
+    mesh = shop()
+    script = "return [...document.querySelectorAll('.host .app')].map((app) => [app.innerText, app.className])"
+    with showing(page, mesh.hosts()):
+        before = dict(page.script(script))
+        mesh.add_pod("shop/accounts-1", 3)
+        wait_until(lambda: "accounts" in page.texts(".host .app"), what="the new application")
+        after = dict(page.script(script))
+        assert after.pop("accounts") not in before.values()
+        assert after == before
+
+
+def test_the_pods_of_a_silent_host_are_counted_apart(page):
+    mesh = shop()
+    mesh.silent = {1}
+    with showing(page, mesh.hosts()):
+        assert page.text(".counts") == "4 hosts · 6 pods, 2 unreachable"
+        assert page.text(".box[title=web] small") == "shop · 2 pods, 1 unreachable"
+
+
 def test_a_narrow_window_scrolls_to_what_is_selected(page):
     with showing(page, shop().hosts(), width=800, height=650):
         page.click(".label.denied")

@@ -4,7 +4,7 @@ import { h, name } from "./dom.js";
 import { layers, place } from "./layout.js";
 import { isDenied } from "./mesh.js";
 import { pictureOf } from "./picture.js";
-import { count, hostName, order, shortened, some, traffic } from "./words.js";
+import { count, hostName, order, podCount, shortened, some, traffic } from "./words.js";
 
 // The first one with which the picture fits. `ranks` are layers of boxes.
 const LIMITS = [
@@ -157,7 +157,7 @@ export const stateClass = (state) => (isDenied(state) ? "denied" : state);
 export function detailOf(scope, group) {
   const inside = group.ends.filter((end) => scope.has(end)).length;
   const isPart = inside > 0 && inside < group.ends.length;
-  const pods = isPart ? `${inside} of ${group.ends.length} pods` : count(group.ends.length, "pod");
+  const pods = isPart ? `${inside} of ${group.ends.length} pods` : podCount(group.ends);
   const [end] = group.ends;
   if (group.kind === "application") return [group.namespace, pods].filter(Boolean);
   if (group.kind === "namespace")

@@ -6,6 +6,21 @@ import { order } from "./words.js";
 
 const COLOURS = 8; // in map.css
 
+const colours = new Map(); // by the key of the group, while the page is open
+
+// A group keeps its colour. A new one gets the colour that the fewest others have.
+function paint(groups) {
+  const uses = Array(COLOURS).fill(0);
+  for (const { key } of groups) if (colours.has(key)) uses[colours.get(key)]++;
+  for (const group of groups) {
+    if (!colours.has(group.key)) {
+      colours.set(group.key, uses.indexOf(Math.min(...uses)));
+      uses[colours.get(group.key)]++;
+    }
+    group.colour = `colour-${colours.get(group.key)}`;
+  }
+}
+
 export function meshOf(view) {
   const hosts = view.hosts.map((host) => ({ ...host, pods: [], paths: [] }));
   for (const [first, second, relay] of view.indirect) {
@@ -34,7 +49,7 @@ export function meshOf(view) {
     const coloured = [...groups.values()]
       .filter((group) => group.kind === kind)
       .sort((one, other) => order(one.key, other.key));
-    coloured.forEach((group, at) => (group.colour = `colour-${at % COLOURS}`));
+    paint(coloured);
   }
   const pods = ends.filter((end) => end.kind === "pod");
   for (const pod of pods) pod.groups.pod.colour = pod.groups.app.colour;

@@ -5,7 +5,7 @@ import { detailOf, dotted, portsOf, stateClass, verdictOf } from "./graph.js";
 import { byUrgency, isDenied, linksOf } from "./mesh.js";
 import { STATES } from "./places.js";
 import { keyOf } from "./scope.js";
-import { ago, count, order, roundTrip, some, traffic } from "./words.js";
+import { ago, count, order, podCount, roundTrip, some, traffic } from "./words.js";
 
 const CARDS_MAX = 5; // of problems, and of denied links
 const ROWS_MAX = 8; // in a list, until the user asks for more
@@ -130,7 +130,7 @@ function heading(scope) {
       h("h2", { class: [group?.colour] }, group?.colour && h("i.dot"), name(title)),
       h("p", null, ...facts),
     );
-  const pods = count(scope.pods.length, "pod");
+  const pods = podCount(scope.pods);
   if (level === "place") return top("Place", scope.levels.place, dotted([count(scope.hosts().length, "host"), pods]));
   if (level === "host")
     return top(

@@ -1,7 +1,7 @@
 // Draws where it runs: a frame for each place, and in it a tile for each host. More hosts get smaller tiles.
 
 import { h, name } from "./dom.js";
-import { count, hostName, order, roundTrip, shortened } from "./words.js";
+import { count, hostName, order, podCount, roundTrip, shortened } from "./words.js";
 
 const LARGE_MAX = 12; // hosts
 const SMALL_MAX = 60; // in the whole mesh; those of one place always have their names
@@ -65,7 +65,7 @@ function tile(scope, host, classes) {
   const relayed = host.paths.filter(({ relay }) => relay !== null).length;
   const own = host.id === scope.mesh.seen_from ? "this host" : host.rtt_ms !== null && roundTrip(host.rtt_ms);
   const state = STATES[host.state] || [own, relayed > 0 && `${relayed} relayed`].filter(Boolean).join(" · ");
-  const text = [host.name, count(host.pods.length, "pod"), state].filter(Boolean).join(", ");
+  const text = [host.name, podCount(host.pods), state].filter(Boolean).join(", ");
   const attributes = {
     key: host.id,
     href: scope.toHost(host),

@@ -5,6 +5,14 @@ export const order = new Intl.Collator("en", { numeric: true }).compare;
 export const count = (number, one, several = `${one}s`) =>
   `${number.toLocaleString("en")} ${number === 1 ? one : several}`;
 
+// The pods of a silent host stay on the map, but do not count as running.
+export function podCount(pods) {
+  const lost = pods.filter((pod) => pod.host?.state === "silent").length;
+  if (lost === 0) return count(pods.length, "pod");
+  if (lost === pods.length) return count(lost, "unreachable pod");
+  return `${count(pods.length - lost, "pod")}, ${lost.toLocaleString("en")} unreachable`;
+}
+
 export function rate(bytesPerSecond) {
   if (bytesPerSecond < 1) return "idle";
   const step = Math.min(Math.floor(Math.log10(bytesPerSecond * 1.0005) / 3), 3);

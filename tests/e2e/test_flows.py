@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.toolkit.agent import wait_until_well
 from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -87,10 +88,37 @@ def test_flows_have_names_and_verdicts(pair):
     for command in (["flows", "--follow"], ["policy", "watch"]):
         reader = machine.start("sh", "-c", f"{BIN}/weavemesh {' '.join(command)} | head -n 0")
         assert reader.wait(timeout=30) == 0, "a command ends with its reader, also if there is no news"
-    assert (held["state"], held["source_name"], held["destination_name"]) == ("open", "web", "db")
+    assert (held["state"], held["source_name"], held["destination_name"]) == ("ended", "web", "db")
     assert held["packets"] >= 6 and held["bytes"] >= 300
     assert (lost["state"], lost["destination"]) == ("unanswered", "198.51.100.9")
     assert (denied["source_name"], denied["verdict"], denied["policies"]) == ("tool", "denied", ["database"])
+
+
+def test_the_next_pod_with_an_address_does_not_inherit_its_connections(pair):
+    one, other = pair
+    one.weavemesh("up")
+    other.weavemesh("up", "192.0.2.1")
+    wait_until_well(one, other)
+    for machine in pair:
+        machine.run("sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=600")
+    (first, (address, _)), (_, servers) = one.add_container("first"), other.add_container("db")
+
+    def send(pod, name):
+        wait_until(lambda: f"\n{name} " in other.weavemesh("ps", "--all").stdout, what=f"{name} on the other host")
+        for server in servers:
+            wait_until(lambda: pod.answers(server), what="a path")  # noqa: B023
+            pod.run("bash", "-c", f"echo >/dev/udp/{server}/7")
+
+    def clients(machine):
+        return sorted((flow["source_name"], flow["connections"]) for flow in flows(machine) if flow["port"] == 7)
+
+    send(first, "first")
+    one.weavemesh("detach", "first")
+    second = one.add_netns("second")
+    one.weavemesh("attach", "second", "--default-route", "--address", address)
+    send(second, "second")
+    assert clients(one) == clients(other) == 2 * [("first", 1)] + 2 * [("second", 1)]
+    assert "first" not in one.weavemesh("flows", "--pod", "second").stdout
 
 
 def test_a_host_that_cannot_count_bytes_is_well_and_says_so_with_its_flows(pair):

@@ -10,11 +10,12 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 FORWARDS = "net.ipv4.ip_forward = 1"
 ACCOUNTING = "net.netfilter.nf_conntrack_acct"
+TIMESTAMPS = "net.netfilter.nf_conntrack_timestamp"
 COUNTS = f"{ACCOUNTING} = 1"
 
 
 def settings(machine):
-    return set(machine.run("sysctl", "net.ipv4", "net.ipv6", ACCOUNTING, check=False).stdout.splitlines())
+    return set(machine.run("sysctl", "net.ipv4", "net.ipv6", ACCOUNTING, TIMESTAMPS, check=False).stdout.splitlines())
 
 
 @pytest.mark.parametrize(

@@ -56,6 +56,9 @@ MISSED_INTERVAL_S: Final = 1.0
 NAMES_INTERVAL_S: Final = 2.0
 """With --follow, the addresses of a name are looked up again after this time."""
 
+_Addresses = Mapping[str, Mapping[str, str | None]]
+"""For the names in --pod and --to: their addresses, each with the title of its pod. None if the name is no pod's."""
+
 
 def declare(command: Command) -> None:
     command.runs(
@@ -90,7 +93,7 @@ def run(arguments: argparse.Namespace) -> int:
         print_note("the pods of this host have no such connections")
     if not wanted:
         _note_other_host(client, arguments)
-    lost = next((flow for flow in wanted if flow.state == "unanswered" and not flow.protocol.isdigit()), None)
+    lost = next((flow for flow in wanted if _is_unanswered(flow) and not flow.protocol.isdigit()), None)
     if lost is not None and not arguments.json:
         question = f"{lost.source} {lost.destination} {protocol_and_port(lost.protocol, lost.port)}"
         print_note(f"for unanswered connections, ask why, for example `weavemesh why {question}`")
@@ -119,7 +122,7 @@ def _on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
 
     def listings(client: ApiClient) -> Iterator[Listing[Flow]]:
         for listing in _news(client, arguments) if arguments.follow else [_held(client, arguments)]:
-            is_lost = any(flow.state == "unanswered" or flow.verdict == "denied" for flow in listing.items)
+            is_lost = any(_is_unanswered(flow) or flow.verdict == "denied" for flow in listing.items)
             yield listing._replace(common_notes=[*listing.common_notes, both_ends]) if is_lost else listing
 
     none = "the pods of these hosts have no such connections"
@@ -139,7 +142,7 @@ def _news(client: ApiClient, arguments: argparse.Namespace) -> Iterator[Listing[
     """The wanted events from now on, without end."""
     said: set[str] = set()
     missed, next_line_at, next_names_at = 0, 0.0, 0.0
-    addresses: Mapping[str, set[str]] = {}
+    addresses: _Addresses = {}
     for number, answer in enumerate(news(client, FLOW_NEWS)):
         if number == 0 or (answer.flows and time.monotonic() >= next_names_at):
             addresses = _addresses(client, arguments)
@@ -154,19 +157,22 @@ def _news(client: ApiClient, arguments: argparse.Namespace) -> Iterator[Listing[
         yield Listing(wanted, notes, () if number else _unknown_names(arguments, addresses))
 
 
-def _addresses(client: ApiClient, arguments: argparse.Namespace) -> Mapping[str, set[str]]:
-    """The addresses of the names in --pod and --to."""
+def _addresses(client: ApiClient, arguments: argparse.Namespace) -> _Addresses:
     texts = [text for text in (arguments.pod, arguments.to) if text]
     if not texts:
         return {}
     names, domain = ask_names(client, *texts), domain_of(client.ask(STATUS, BRIEF))
     return {
-        text: {address for name in names_called(names, text, domain=domain) for address in name.addresses}
+        text: {
+            address: f"{name.namespace}/{name.name}".removeprefix("/") if name.kind in ("pod", "container") else None
+            for name in names_called(names, text, domain=domain)
+            for address in name.addresses
+        }
         for text in texts
     }
 
 
-def _unknown_names(arguments: argparse.Namespace, addresses: Mapping[str, set[str]]) -> Sequence[str]:
+def _unknown_names(arguments: argparse.Namespace, addresses: _Addresses) -> Sequence[str]:
     """A note for each name that nothing has."""
     notes = []
     for name in addresses:
@@ -188,13 +194,16 @@ def _note_other_host(client: ApiClient, arguments: argparse.Namespace) -> None:
             print_note(str(error))
 
 
-def _is_wanted(flow: Flow, arguments: argparse.Namespace, addresses: Mapping[str, set[str]]) -> bool:
+def _is_wanted(flow: Flow, arguments: argparse.Namespace, addresses: _Addresses) -> bool:
     def is_called(name: str, address: str, title: str | None) -> bool:
         has_title = title is not None and name in (title, title.rpartition("/")[2])
-        return has_title or name == address or address in addresses.get(name, ())
+        users = addresses.get(name, {})
+        # With another title, it is a connection of an earlier pod with this address.
+        has_address = address in users and (title is None or users[address] in (None, title))
+        return has_title or name == address or has_address
 
     is_source = arguments.pod is None or is_called(arguments.pod, flow.source, flow.source_name)
-    if arguments.dropped and flow.verdict == "allowed" and flow.state != "unanswered":
+    if arguments.dropped and flow.verdict == "allowed" and not _is_unanswered(flow):
         return False
     is_domain = flow.domain is not None and flow.domain == (arguments.to or "").lower().removesuffix(".")
     if (
@@ -204,6 +213,14 @@ def _is_wanted(flow: Flow, arguments: argparse.Namespace, addresses: Mapping[str
     ):
         return False
     return is_source or is_called(arguments.pod, flow.destination, flow.destination_name)
+
+
+def _is_unanswered(flow: Flow) -> bool:
+    """A multicast group never answers."""
+    with suppress(ValueError):
+        if ip_address(flow.destination).is_multicast:
+            return False
+    return flow.state == "unanswered"
 
 
 def row(flow: Flow) -> tuple[Cell, ...]:
@@ -216,7 +233,7 @@ def row(flow: Flow) -> tuple[Cell, ...]:
         time.strftime("%H:%M:%S" if is_today else "%Y-%m-%d %H:%M:%S", at),
         f"{flow.state or ''}{several}",
         end(flow.source, flow.source_name),
-        f"{destination} via {flow.service}" if flow.service else destination,
+        f"{destination} via {flow.service}" if flow.service not in (None, flow.destination) else destination,
         protocol_and_port(flow.protocol, flow.port),
         "" if flow.packets is None else str(flow.packets),
         "" if flow.bytes_ is None else size(flow.bytes_),
@@ -225,7 +242,7 @@ def row(flow: Flow) -> tuple[Cell, ...]:
 
 
 def _verdict(flow: Flow) -> Styled:
-    if flow.state == "unanswered" and flow.verdict == "allowed":
+    if _is_unanswered(flow) and flow.verdict == "allowed":
         return Styled("allowed here, no answer", "warning")
     why = f" by {', '.join(flow.policies)}" if flow.policies else f": {flow.reason}" if flow.reason else ""
     return Styled(flow.verdict + why, _STYLES[flow.verdict])

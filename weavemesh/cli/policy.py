@@ -209,7 +209,7 @@ def denial_line(denial: requests.Denial) -> str:
     count = f"  \N{MULTIPLICATION SIGN}{denial.count}" if denial.count > 1 else ""
     client = end(denial.client.address, denial.client.name or None)
     server = end(denial.server.address, denial.server.name or denial.domain)
-    server = server if denial.group is None else f"{denial.group} → {server}"
+    server = server if denial.group in (None, denial.server.address) else f"{denial.group} → {server}"
     return printable(f"{at}  {client} → {server}  {what}  {verb}: {why}{count}")
 
 

@@ -24,6 +24,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.request import Poll
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.directory.service import Directory
+from weavemesh.flows.former_pods import Departures
 from weavemesh.flows.rates import History
 from weavemesh.flows.requests import Flow, Flows, State
 from weavemesh.linux.conntrack import Connection, ConnectionEvents, Counters, connections
@@ -53,6 +54,8 @@ _Traffic = tuple[int, int]
 """Packets and bytes of both directions."""
 _Ends = tuple[IPAddress, IPAddress]
 """A client, and the address to which it sends its packets."""
+_Former = tuple[str | None, str | None]
+"""The titles of the client and the server of a connection, each only if that pod is gone."""
 
 
 class _Names(dict[bytes, tuple[IPAddress, str | None]]):
@@ -75,8 +78,10 @@ class _Names(dict[bytes, tuple[IPAddress, str | None]]):
 class Collector:
     """Answers what the pods of this host are doing."""
 
-    def __init__(self, directory: Directory, policy: PolicyService) -> None:
-        self._directory, self._policy = directory, policy
+    def __init__(
+        self, directory: Directory, policy: PolicyService, departures: Callable[[], Departures] = dict
+    ) -> None:
+        self._directory, self._policy, self._departures = directory, policy, departures
         self._events: ConnectionEvents | None = None
         """None while nobody watches."""
         self._is_watched = asyncio.Event()
@@ -107,18 +112,27 @@ class Collector:
         flows: list[Flow] = []
         for total in shown:
             example = total.example
-            state: State = "open" if example.is_answered else "unanswered"
-            flow = _flow(example, names, at=now, state=state, connections=total.connections, traffic=total.traffic())
+            state: State = "unanswered" if not example.is_answered else "ended" if example.is_closed else "open"
+            flow = _flow(
+                example,
+                names,
+                former=total.former,
+                at=now,
+                state=state,
+                connections=total.connections,
+                traffic=total.traffic(),
+            )
             flow = replace(flow, bytes_per_s=total.bytes_per_s)
             flow = self._with_domain(flow, names.ends(example))
             judged = denied.get(_key(flow))
             if judged is not None and judged.policies:  # they still deny it
-                del denied[_key(flow)]
                 flow = replace(flow, verdict=judged.verdict, policies=judged.policies, reason=judged.reason)
             flows.append(flow)
             if len(flows) % NAMED_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return Flows(flows=(*flows, *denied.values()), missed=len(totals) - len(shown), notes=_notes())
+        merged = {_key(flow) for flow in flows if flow.policies}
+        flows += (flow for key, flow in denied.items() if key not in merged)
+        return Flows(flows=tuple(flows), missed=len(totals) - len(shown), notes=_notes())
 
     async def news(self, poll: Poll) -> Flows:
         """New and ended connections, and denied packets, after the first `known` ones. Waits up to `wait_s` for one.
@@ -157,7 +171,7 @@ class Collector:
             if self._forgetting is not None:
                 self._forgetting.cancel()
             try:
-                return await asyncio.to_thread(_totals, self._pods(), self._history)
+                return await asyncio.to_thread(_totals, self._pods(), self._history, self._departures())
             finally:
                 self._forgetting = asyncio.get_running_loop().call_later(REMEMBERED_S, self._history.clear)
 
@@ -176,12 +190,14 @@ class Collector:
         """Read events as long as the budget allows. The kernel drops those that do not fit into its buffer."""
         until = time.thread_time() + BUDGET_S
         pods, names, now = self._pods(), _Names(self._directory), time.time()
+        departures = self._departures()
         while time.thread_time() < until and (event := events.receive()):
             if event.client in pods or event.server in pods:
                 state: State = "new" if not event.has_ended else "ended" if event.is_answered else "unanswered"
                 counters = event.counters() if event.has_ended else None
                 traffic = None if counters is None else (counters.packets, counters.bytes_)
-                self._add(_flow(event, names, at=now, state=state, traffic=traffic), names.ends(event))
+                former = _former(event, departures)
+                self._add(_flow(event, names, former=former, at=now, state=state, traffic=traffic), names.ends(event))
         lost = events.lost()
         self._count += lost - self._lost
         self._lost = lost
@@ -212,6 +228,7 @@ class _Total(Struct):
     """Connections that differ only in the port of the client."""
 
     example: Connection
+    former: _Former
     connections: int = 0
     counted: list[Counters] = field(default_factory=list)
     """Of those that began while the kernel counted."""
@@ -223,13 +240,14 @@ class _Total(Struct):
         return sum(counters.packets for counters in self.counted), sum(counters.bytes_ for counters in self.counted)
 
 
-def _totals(pods: frozenset[bytes], history: History) -> list[_Total]:
+def _totals(pods: frozenset[bytes], history: History, departures: Departures) -> list[_Total]:
     """The connections of these pods that the kernel holds now, those with the most traffic first. OSError."""
     totals: dict[tuple[object, ...], _Total] = {}
-    key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol", "is_answered")
+    key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol", "is_answered", "is_closed")
     now = time.monotonic()
     for connection in connections(lambda connection: connection.client in pods or connection.server in pods):
-        total = totals.setdefault(key_of(connection), _Total(connection))
+        former = _former(connection, departures)
+        total = totals.setdefault((key_of(connection), former), _Total(connection, former))
         total.connections += 1
         if counters := connection.counters():
             total.counted.append(counters)
@@ -237,6 +255,18 @@ def _totals(pods: frozenset[bytes], history: History) -> list[_Total]:
         for total in totals.values():
             total.bytes_per_s = before.bytes_per_s(total.counted, now) if total.counted else None
     return sorted(totals.values(), key=lambda total: (total.traffic() or (0, 0), total.connections), reverse=True)
+
+
+def _former(connection: Connection, departures: Departures) -> _Former:
+    """A pod's IPv6 address ends with its IPv4 address."""
+
+    def title(address: bytes) -> str | None:
+        gone = departures.get(int.from_bytes(address[-4:]))
+        if not gone or (started_at := connection.started_at) is None:
+            return None
+        return next((title for at, title in gone if started_at < at), None)
+
+    return title(connection.client), title(connection.server)
 
 
 def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage]) -> list[_Total]:
@@ -265,6 +295,7 @@ def _flow(
     connection: Connection,
     names: _Names,
     *,
+    former: _Former,
     at: float,
     state: State,
     connections: int = 1,
@@ -283,9 +314,9 @@ def _flow(
         at=at,
         state=state,
         source=str(source),
-        source_name=source_name,
+        source_name=source_name and (former[0] or source_name),
         destination=str(destination),
-        destination_name=destination_name,
+        destination_name=destination_name and (former[1] or destination_name),
         protocol=protocol,
         port=port,
         service=service,
@@ -319,7 +350,7 @@ def _denied_flow(denial: Denial) -> Flow:
 
 def _key(flow: Flow) -> tuple[object, ...]:
     group = flow.service if flow.state is None else None  # a denied packet has no other service
-    return flow.source, flow.destination, flow.protocol, flow.port, group
+    return flow.source, flow.source_name, flow.destination, flow.destination_name, flow.protocol, flow.port, group
 
 
 def _notes() -> tuple[str, ...]:

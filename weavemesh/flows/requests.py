@@ -11,7 +11,8 @@ Verdict = Literal["allowed", "denied", "would be denied"]
 
 
 State = Literal["open", "new", "ended", "unanswered"]
-"""open: the kernel holds it now. unanswered: the server has sent nothing. Perhaps policies of its host deny it."""
+"""open: the kernel holds it now. ended: TCP has closed it, or the kernel has forgotten it. unanswered: the server has
+sent nothing. Perhaps policies of its host deny it."""
 
 
 class Flow(Struct, frozen=True, kw_only=True):
@@ -24,7 +25,7 @@ class Flow(Struct, frozen=True, kw_only=True):
     source: str
     """The address of the client."""
     source_name: str | None
-    """What has the address: "namespace/name" of a pod, or the name of a container or host. None if it is unknown."""
+    """Of the client: "namespace/name" of a pod, or the name of a container or host. None if it is unknown."""
     destination: str
     """The address of the server that answers."""
     destination_name: str | None

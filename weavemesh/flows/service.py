@@ -8,6 +8,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.service import Answers, Service
 from weavemesh.flows import requests
+from weavemesh.flows.former_pods import FormerPods
 from weavemesh.host import Host
 from weavemesh.linux import original_settings
 from weavemesh.linux.sysctl import ACCOUNTING, Settings
@@ -24,12 +25,15 @@ class FlowService(Service):
     def __init__(self, host: Host) -> None:
         self._directory, self._policy = host.directory, host.service(PolicyService)
         self._config, self._pods = host.config, host.service(PodService)
+        self._former = FormerPods(host.directory, host.peers.own_name, host.mesh.core.document)
+        host.directory.own_changed.watch(self._former.note_own)
+        host.mesh.watch_documents(self._former.note_document)
         self._collector = OnDemand(self._build_collector)
 
     def _build_collector(self) -> "Collector":
         from weavemesh.flows.collector import Collector  # not at the top: few agents are asked
 
-        return Collector(self._directory, self._policy)
+        return Collector(self._directory, self._policy, self._former.departures)
 
     async def run(self) -> None:
         await self._enable_accounting()

@@ -27,6 +27,9 @@ _SEEN_REPLY, _SRC_NAT = 1 << 1, 1 << 4
 _COUNTERS_ORIG, _COUNTERS_REPLY = 9, 10
 _PACKETS, _BYTES = 1, 2
 """In both. Their positions vary: on some processors, the kernel puts padding before them."""
+_TIMESTAMP: Final = 20
+_START: Final = 1
+"""In `_TIMESTAMP`."""
 _TCP_STATE: Final = slice(8, 9)
 """In `_PROTOINFO`."""
 _CLOSED: Final = (b"\7", b"\10")
@@ -122,6 +125,18 @@ class Connection(Struct, frozen=True):
 
     def _number(self, kind: int) -> int:
         return int.from_bytes(netlink.raw_attribute(self.message.content, _HEADER_BYTES, kind) or b"")
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether it is TCP, and has ended. The kernel holds it for some more time."""
+        details = netlink.raw_attribute(self.message.content, _HEADER_BYTES, _NESTED | _PROTOINFO) or b""
+        return self.protocol == socket.IPPROTO_TCP and details[_TCP_STATE] in _CLOSED
+
+    @property
+    def started_at(self) -> float | None:
+        """Unix time of its first packet. None if the kernel has not recorded it, or in the event of its start."""
+        times = netlink.raw_attribute(self.message.content, _HEADER_BYTES, _NESTED | _TIMESTAMP) or b""
+        return int.from_bytes(dict(netlink.raw_attributes(times)).get(_START, b"")) / 1e9 or None
 
     def counters(self) -> Counters | None:
         """None if the kernel has not counted it, or if the message is the event of a new connection."""

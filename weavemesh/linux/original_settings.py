@@ -19,7 +19,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.rtnetlink import RouteSocket
-from weavemesh.linux.sysctl import ACCOUNTING, FORWARDING, Settings
+from weavemesh.linux.sysctl import ACCOUNTING, FORWARDING, TIMESTAMPS, Settings
 
 FILE: Final = "original-settings"
 """In the run folder."""
@@ -77,10 +77,9 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
             sentences.append(f"left {name} on because of {user}; if nothing needs it, run `sysctl -w {name}=0`")
         elif settings.restore(switch, values):
             stored.values = {key: value for key, value in stored.values.items() if key not in values}
-    if ACCOUNTING in stored.values and (
-        _enabling_file("net.netfilter.nf_conntrack_acct") or settings.ensure(ACCOUNTING, stored.values[ACCOUNTING])
-    ):
-        del stored.values[ACCOUNTING]
+    for key in (ACCOUNTING, TIMESTAMPS):
+        if key in stored.values and (_enabling_file(key.replace("/", ".")) or settings.ensure(key, stored.values[key])):
+            del stored.values[key]
     if stored.values:
         _write(run_dir, stored)
     else:

@@ -22,6 +22,8 @@ FORWARDING: Final = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"
 """The switch for all interfaces, by version of IP."""
 ACCOUNTING: Final = "net/netfilter/nf_conntrack_acct"
 """Whether the kernel counts the packets and bytes of connections that begin from now on."""
+TIMESTAMPS: Final = "net/netfilter/nf_conntrack_timestamp"
+"""Whether the kernel records when they begin."""
 _ACCEPT_REDIRECTS: Final = "net/ipv4/conf/all/accept_redirects"
 _SEND_REDIRECTS: Final = "net/ipv4/conf/all/send_redirects"
 """The kernel clears it whenever one of its WireGuard devices comes up."""
@@ -92,11 +94,12 @@ class Settings(Struct):
             self.ensure(FORWARDING[6], "1")
 
     def enable_accounting(self) -> None:
-        """Let the kernel count the bytes of new connections, if it tracks any."""
-        if self.read(ACCOUNTING) == "0":
-            if self.record is not None:
-                self.record({ACCOUNTING: "0"})
-            self.ensure(ACCOUNTING, "1")
+        """Let the kernel count the bytes of new connections and record their start, if it tracks any."""
+        for key in (ACCOUNTING, TIMESTAMPS):
+            if self.read(key) == "0":
+                if self.record is not None:
+                    self.record({key: "0"})
+                self.ensure(key, "1")
 
     def restore(self, switch: str, values: Mapping[str, str]) -> bool:
         """Set a switch of forwarding, and then the other recorded values. False if one of them cannot be set."""

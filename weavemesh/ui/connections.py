@@ -33,7 +33,7 @@ class End(Struct, frozen=True, array_like=True):
     """A pod, or something else that has a connection with one."""
 
     kind: Literal["pod", "host", "domain", "outside", "unknown"]
-    """unknown: an address of the mesh that nothing has now."""
+    """unknown: an address of the mesh that nothing has now, or an earlier pod with an address that is used again."""
     address: str
     name: str
     namespace: str = ""
@@ -52,6 +52,7 @@ class Connection(Struct, array_like=True):
     """With its protocol."""
     state: State
     count: int
+    """Without those that have ended."""
     bytes_per_s: float | None
     policies: tuple[str, ...]
     """Those that deny it."""
@@ -68,6 +69,8 @@ class Connections:
         self.left_out = 0
         self._numbers: dict[str, int] = {}
         """Of the ends in the mesh, by each of their addresses."""
+        self._titles: dict[str, str] = {}
+        """Of the pods, in the same way."""
         self._strangers: dict[object, int] = {}
         self._ranges: list[IPv4Network | IPv6Network] = []
         with suppress(ValueError):
@@ -98,6 +101,7 @@ class Connections:
             else:
                 texts = map(printable, (name.name, *application_of(name)))
                 end = End("pod", address, next(texts), next(texts), next(texts), name.peer)
+                self._titles |= dict.fromkeys(name.addresses, f"{name.namespace}/{name.name}".removeprefix("/"))
             self._numbers |= dict.fromkeys(name.addresses, len(self.ends))
             self.ends.append(end)
 
@@ -115,19 +119,19 @@ class Connections:
             ):
                 continue  # a host speaks only for its own pods, of which the newest may be unknown
             port, policies = printable(protocol_and_port(flow.protocol, flow.port)), map(printable, flow.policies)
-            connection = Connection(
-                client, server, port, _state(flow), flow.connections or 0, flow.bytes_per_s, tuple(policies), ago_s
-            )
+            count = 0 if flow.state == "ended" else flow.connections or 0
+            connection = Connection(client, server, port, _state(flow), count, flow.bytes_per_s, tuple(policies), ago_s)
             key = client, server, port
             connections[key] = _joined(connections.get(key), connection, is_same=False)
         return connections
 
     def _number(self, host: HostAnswer, address: str, name: str | None, domain: str | None, *, is_client: bool) -> int:
         """An address outside the mesh is one end as a client, and another one as a server."""
-        if address in self._numbers:
+        is_other_pod = name is not None and name != self._titles.get(address, name)
+        if address in self._numbers and not is_other_pod:
             return self._numbers[address]
         end = self._stranger(host, printable(address), name, domain)
-        key = address if end.kind == "unknown" else (end, end.kind == "outside" and is_client)
+        key = address if end.kind == "unknown" and not is_other_pod else (end, end.kind == "outside" and is_client)
         if key not in self._strangers:
             self._strangers[key] = len(self.ends)
             self.ends.append(end)

@@ -129,3 +129,20 @@ def test_news_are_printed_until_the_agent_ends(tmp_path, capsys):
 )
 def test_cells(flow, cell, text):
     assert table(COLUMNS[cell : cell + 1], [row(flow)[cell : cell + 1]]).splitlines()[1] == text
+
+
+def test_a_multicast_group_is_named_once_and_need_not_answer(tmp_path, capsys):
+    sent = replace(UNANSWERED, destination="239.1.1.1", destination_name=None)
+    denied = replace(DENIED, destination="239.1.1.1", destination_name=None, service="239.1.1.1")
+    assert (row(denied)[3], row(replace(DENIED, service="239.1.1.1"))[3].endswith(" via 239.1.1.1")) == (
+        "239.1.1.1",
+        True,
+    )
+    assert run(tmp_path, "--json", "--dropped", held=Flows(flows=(sent, denied))) == 0
+    assert [flow["verdict"] for flow in json.loads(capsys.readouterr().out)] == ["denied"]
+
+
+def test_a_pod_is_not_chosen_by_the_address_that_it_had_before_another(tmp_path, capsys):
+    held = Flows(flows=(FLOW, replace(FLOW, source_name="shop/earlier"), replace(FLOW, source_name=None)))
+    assert run(tmp_path, "--json", "--pod", "web", held=held) == 0
+    assert [flow["source_name"] for flow in json.loads(capsys.readouterr().out)] == ["shop/web", None]

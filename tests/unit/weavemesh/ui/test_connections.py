@@ -142,3 +142,16 @@ def test_odd_values_of_one_host_do_no_harm(mesh):
     report = replace(answers.mesh.report, ipam=replace(answers.mesh.report.ipam, range=""))
     hosts = (replace(answers.hosts[0], at=1e308), *answers.hosts[1:])
     assert len(view(replace(answers, mesh=replace(answers.mesh, report=report), hosts=hosts)).connections) == 1
+
+
+def test_the_connections_of_an_earlier_pod_are_not_those_of_the_next_one_with_its_address(mesh):
+    mesh.deny(replace(mesh.web, name="earlier"), mesh.db, 5432, "closed")
+    mesh.connect(mesh.web, mesh.db, 5432)
+    states = {ends: row.state for ends, row in shown(mesh).items()}
+    assert states == {("shop/earlier", "db"): "denied", ("web", "db"): "allowed"}
+
+
+def test_ended_connections_have_traffic_but_are_not_open(mesh):
+    mesh.connect(mesh.web, mesh.db, 5432, 100.0, connections=2)
+    mesh.connect(mesh.web, mesh.db, 5432, 50.0, connections=30, state="ended")
+    assert (shown(mesh)["web", "db"].count, shown(mesh)["web", "db"].bytes_per_s) == (2, 150.0)

@@ -1,6 +1,5 @@
 """The client of the local API of another host."""
 
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -31,8 +30,6 @@ THROTTLED_MAX: Final = 8
 """Concurrent logins. By default, sshd begins to drop connections when 10 have not authenticated yet (MaxStartups)."""
 RETRY_PAUSES_S: Final = (0.5, 1.0, 2.0, 4.0)
 """Before each new attempt after a dropped login."""
-_DROPPED: Final = re.compile(r"Connection (closed|reset) by |Broken pipe")
-"""ssh has one exit status for all failures, and a refused key must not be offered again and again."""
 
 
 class LoginThrottle:
@@ -50,7 +47,7 @@ class LoginThrottle:
                 with self._slots if self._is_on else nullcontext():
                     return log_in()
             except SessionFailed as failure:
-                if not pauses_s or failure.status != _SSH_STATUS or not _DROPPED.search(str(failure)):
+                if not pauses_s or failure.status != _SSH_STATUS or not failure.is_dropped:
                     raise
             self._is_on = True
             closed.wait(pauses_s.pop(0))

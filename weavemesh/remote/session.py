@@ -1,5 +1,6 @@
 """One run of `weavemesh stdio` on another host. All that it sends may be hostile."""
 
+import re
 import socket
 import subprocess
 import time
@@ -28,15 +29,19 @@ _CONSEQUENCES: Final = (
     "Connection closed by UNKNOWN",
 )
 """Lines that follow the cause: kubectl's after the last words of the command, and ssh's after those of a jump host."""
+_DROPPED: Final = re.compile(r"Connection (closed|reset) by |Broken pipe")
+"""ssh has one exit status for all failures, and a refused key must not be offered again and again."""
 
 
 class SessionFailed(Exception):
     """The text is the reason. The session is closed."""
 
-    def __init__(self, reason: str, *, status: int | None = None) -> None:
+    def __init__(self, reason: str, *, status: int | None = None, is_dropped: bool = False) -> None:
         super().__init__(reason)
         self.status = status
         """That with which the program has ended by itself."""
+        self.is_dropped = is_dropped
+        """The program says that the other end has closed the connection."""
 
 
 class Session:
@@ -131,9 +136,11 @@ class Session:
             said = self._errors.recv(_RECEIVE_BYTES, socket.MSG_DONTWAIT)
         lines = [line.strip() for line in said.decode(errors="replace").splitlines() if line.strip()]
         lines = [line for line in lines if not line.startswith(_CONSEQUENCES)] or lines
-        return self._failure(lines[-1] if lines else f"{self._program} has ended without an answer", status=status)
+        last = lines[-1] if lines else f"{self._program} has ended without an answer"
+        return self._failure(last, status=status, is_dropped=bool(_DROPPED.search(last)))
 
-    def _failure(self, reason: str, *, status: int | None = None) -> SessionFailed:
+    def _failure(self, reason: str, *, status: int | None = None, is_dropped: bool = False) -> SessionFailed:
         self._process.terminate()
         self.wait()
-        return SessionFailed(printable(reason[:_REASON_CHARACTERS_MAX].removesuffix(".")), status=status)
+        reason = printable(reason[:_REASON_CHARACTERS_MAX].removesuffix("."))
+        return SessionFailed(reason, status=status, is_dropped=is_dropped)

@@ -85,7 +85,7 @@ def test_after_a_dropped_login_the_others_stay_below_the_limit_of_sshd():
             attempts.append(host)
             if len(attempts) == 1:
                 first_attempts.wait()
-                raise SessionFailed(DROPPED, status=255)
+                raise SessionFailed(DROPPED, status=255, is_dropped=True)
             unauthenticated.add(host)
             counts.append(len(unauthenticated))
             may_end.wait()

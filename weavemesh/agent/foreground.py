@@ -8,6 +8,7 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -18,9 +19,19 @@ from weavemesh.api.agent_process import AgentLock
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.problem import UNKNOWN
 from weavemesh.base.state_folder import LOCK_FILE, LOST, StateFolder, set_aside, write_file
-from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig
+from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, differing
 from weavemesh.config.folders import keep_state_dir
-from weavemesh.config.options import OPTIONS_FILE, LastStart, Options, confirm_start, last_start, save_start
+from weavemesh.config.kept import KEPT
+from weavemesh.config.options import (
+    OPTIONS_FILE,
+    LastStart,
+    Options,
+    confirm_start,
+    flag_of,
+    last_start,
+    save_late,
+    save_start,
+)
 
 REPORT_ENV = "WEAVEMESH_REPORT_FD"
 """Number of the file descriptor for the `StartReport`."""
@@ -31,6 +42,9 @@ NOTIFY_ENV = "NOTIFY_SOCKET"
 BOOT_DELAY_S_MAX = 30.0
 """Docker and the rest of the boot wait for the service. They continue after this time if the agent still waits for
 another host."""
+
+SAVE_RETRY_S = 1.0
+"""A full disk may have room for the options later."""
 
 
 class StartReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,13 +95,18 @@ def _run(
     try:
         with _SavedOptions(config.state_dir, options) as saved:
 
-            def on_ready(sentence: str) -> None:
+            def remember(*, is_retry: bool = False) -> None:
                 try:
                     saved.confirm()
                     if config.node is None:
                         keep_state_dir(config.run_dir, state_dir=config.state_dir)
                 except UserError as error:
-                    say(f"the next start needs all options again: {error}")
+                    if not is_retry:
+                        say(f"the options are not saved for the next start yet: {error}")
+                    asyncio.get_running_loop().call_later(SAVE_RETRY_S, partial(remember, is_retry=True))
+
+            def on_ready(sentence: str) -> None:
+                remember()
                 systemd_service.forget_start(config.run_dir)
                 reporter.report(StartReport(sentence=sentence))
                 reporter.notify(f"READY=1\nSTATUS={sentence}")
@@ -136,13 +155,15 @@ class _SavedOptions:
     """Saves the options during the start, and restores the old ones if the start fails.
 
     Until the agent is ready, the file contains the old options, too. So they also count after the agent was killed.
-    UserError if another agent uses the state folder.
+    On a full disk, a host that was ready before starts anyway. UserError if another agent uses the state folder.
     """
 
     def __init__(self, state_dir: Path, options: Options) -> None:
         self._state_dir = state_dir
         self._options = options
         self._was_ready = False
+        self._outdated: Options | None = None
+        """The options that are still in the file because the disk was full."""
         self.last: LastStart | None = None
 
     def __enter__(self) -> "_SavedOptions":
@@ -159,15 +180,25 @@ class _SavedOptions:
             before = None if self.last is None else self.last.succeeded
             try:
                 save_start(self._state_dir, LastStart(options=self._options, was_ready=False, before=before))
-            except UserError:
-                self._remove_if_empty()
-                raise
+            except UserError as error:
+                if self.last is None or before is None or not error.is_disk_full:
+                    self._remove_if_empty()
+                    raise
+                self._outdated = self.last.options
+                # Other commands find the device and the secret by the saved options.
+                if names := sorted(KEPT.intersection(differing(self._outdated, wanted=self._options)) - {"targets"}):
+                    error.extend_remedy(f", or start with the same {' and '.join(map(flag_of, names))} as last time")
+                    raise
         return self
 
     def confirm(self) -> None:
         """The agent is ready. UserError."""
         self._was_ready = True
-        confirm_start(self._state_dir)
+        if self._outdated is None:
+            confirm_start(self._state_dir)
+        else:
+            save_late(self._state_dir, self._options, instead_of=self._outdated)
+            self._outdated = None
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
         if self._was_ready or failure is None:

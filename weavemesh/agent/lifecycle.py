@@ -76,6 +76,8 @@ class Lifecycle(Service):
         self._news = Notifier[()]("news of a peer or a tunnel")
         self._ring_changed = asyncio.Event()
         host.pool.changed.watch(self._ring_changed.set)
+        self._stored_address = host.pool.address_of(HOST_IDENT)
+        """The address that was on disk at the start."""
         self.has_started = False
         """The agent was ready once. From then on, no error ends it."""
         host.peers.watch(self._on_change)
@@ -137,9 +139,18 @@ class Lifecycle(Service):
             try:
                 return await self._pool.allocate(HOST_IDENT, deadline_s=HOST_ADDRESS_TRY_S)
             except AllocationRefused as refusal:
+                if self._pool.problem is not None and self._has_stored_address():
+                    return self._stored_address
                 self._report_delay(refusal.problem)
                 await asyncio.sleep(REFUSAL_PAUSE_S)
         return None
+
+    def _has_stored_address(self) -> bool:
+        """The pool answers nobody while it cannot write. But this address needs no write."""
+        address = self._pool.address_of(HOST_IDENT)
+        if address is None or address != self._stored_address:
+            return False
+        return any(address in network for network in self._pool.allocator.usable())
 
     def _report_delay(self, refusal: Problem) -> None:
         """Report why there is no address yet. UserError if there will never be one."""

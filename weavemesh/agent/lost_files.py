@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base import codes
+from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.directory import document
@@ -68,13 +69,14 @@ class LostFiles(Service):
         return problems
 
     async def _close_if_policies_are_lost(self) -> None:
-        """A node of Kubernetes keeps its rules until the API server has answered. UserError."""
+        """A node of Kubernetes keeps its rules until the API server has answered."""
         if self._sources.is_node or (self._folder.path / policy_sources.FILE).exists():
             return
         is_lost = self._had_policies or bool(self._folder.lost(policy_sources.FILE))
         if is_lost or await asyncio.to_thread(kernel_table.is_present):
             self._sources.apply([{"policies": {CLOSING_POLICY: {"for": "any", "in": "none", "out": "none"}}}])
-            await self._sources.save()
+            with suppress(UserError):  # it is tried again, and the status reports it
+                await self._sources.save()
 
 
 def _has_published_policies(content: bytes | None) -> bool:

@@ -63,8 +63,7 @@ class AgentLock:
                     remedy="stop it with `weavemesh stop`, or choose other folders with --run-dir and --state-dir",
                 )
             record = _Record(pid=os.getpid(), started_ticks=_started_ticks(os.getpid()) or 0, boot=_boot())
-            os.ftruncate(descriptor, 0)
-            os.pwrite(descriptor, msgspec.json.encode(record), 0)
+            _write(descriptor, msgspec.json.encode(record))
         except OSError as error:
             raise unwritable(path, error) from error
         return cls(descriptor)
@@ -72,7 +71,7 @@ class AgentLock:
     def release(self) -> None:
         """Release the lock. The file stays: without it, two agents could lock two different files of the same name."""
         with suppress(OSError):
-            os.ftruncate(self._descriptor, 0)
+            _write(self._descriptor, b"\n")
         os.close(self._descriptor)
 
 
@@ -165,6 +164,12 @@ def _lock(descriptor: int) -> bool:
     except BlockingIOError:
         return False
     return True
+
+
+def _write(descriptor: int, content: bytes) -> None:
+    """The file is never empty, so it keeps its block, and the next agent can start in a full run folder."""
+    os.pwrite(descriptor, content, 0)
+    os.ftruncate(descriptor, len(content))
 
 
 def _read(descriptor: int) -> _Record | None:

@@ -54,6 +54,10 @@ class UserError(Exception):
     def remedy(self) -> str:
         return self.problem.remedy
 
+    @property
+    def is_disk_full(self) -> bool:
+        return self.problem.code == codes.DISK_FULL.name
+
     def __str__(self) -> str:
         return str(self.problem)
 

@@ -11,11 +11,14 @@ from pathlib import Path
 
 from weavemesh.base import codes
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.problem import Problem
 
 PRIVATE_MODE = 0o600
 PRIVATE_FOLDER_MODE = 0o700
 TEMPORARY_SUFFIX = ".wm-tmp"
 """Marks unfinished files, so that `sweep` can remove what a `kill -9` has left."""
+FREE_BYTES_MIN = 64 * 1024
+"""Needed on the disk with the agent's state, which is written before a pod gets an address."""
 
 _PART_BYTES = 64 * 1024
 _FULL = (errno.ENOSPC, errno.EDQUOT)
@@ -90,6 +93,34 @@ def write_private(path: Path, content: bytes, *, overwrite: bool) -> None:
         if temporary is not None:
             with suppress(OSError):
                 os.unlink(temporary)
+
+
+def overwrite_in_place(path: Path, content: bytes) -> None:
+    """Overwrite a small existing file. It is on disk when this returns, but a crash may damage it. UserError.
+
+    This needs no free space, except on a copy-on-write file system.
+    """
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK), "wb") as file:
+            file.write(content)
+            file.truncate()
+            os.fsync(file)
+    except OSError as error:
+        raise unwritable(path, error) from error
+
+
+def full_disk(folder: Path) -> Problem | None:
+    """The problem if the disk of this folder has no blocks or no inodes left for the agent's state."""
+    try:
+        disk = os.statvfs(folder)
+    except OSError:
+        return None
+    blocks, inodes = (disk.f_bfree, disk.f_ffree) if os.geteuid() == 0 else (disk.f_bavail, disk.f_favail)
+    # A file system without a limit on inodes reports that it has none.
+    if blocks * disk.f_frsize >= FREE_BYTES_MIN and (inodes > 0 or disk.f_files == 0):
+        return None
+    sentence = f"the disk that holds {folder} is full, so pods get no addresses"
+    return codes.DISK_FULL(sentence, remedy="free some space there")
 
 
 def sweep(folder: Path) -> None:

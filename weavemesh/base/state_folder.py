@@ -281,13 +281,20 @@ class StateFolder:
         """The number of this run of the agent, larger than those of all runs before. It is on disk when returned.
 
         It is the Unix time, so that it grows even if the folder is restored from a backup. If the clock was set back,
-        it is one more than the last one.
+        it is one more than the last one. UserError if it cannot be stored.
         """
         last = self.read(EPOCH_FILE)
         if last is not None and not last.isdigit():
             raise UserError(f"{self.path / EPOCH_FILE} does not contain a number", remedy="remove it and its copy")
         epoch = max(int(last or b"0") + 1, int(unix_now))
-        self.write(EPOCH_FILE, b"%d" % epoch)
+        try:
+            self.write(EPOCH_FILE, b"%d" % epoch)
+        except UserError as error:
+            if last is None or not error.is_disk_full:
+                raise
+            # If a crash damages one of the two, the other has an epoch that is not below any that was used.
+            for path in filter(Path.exists, (self.path / EPOCH_FILE, copy_of(self.path / EPOCH_FILE))):
+                private_file.overwrite_in_place(path, seal(b"%d" % epoch))
         return epoch
 
 

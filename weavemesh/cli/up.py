@@ -26,12 +26,13 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import STARTING_S, ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
 from weavemesh.base.state_folder import DEFAULT_FOLDER
 from weavemesh.cli.parser import parser
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, print_to_log, run_dir, state_dir
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.config import options, options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing
@@ -158,9 +159,7 @@ def _foreground(config: AgentConfig) -> int:
 
     kept_code.keep()
     os.chdir("/")  # otherwise the file system of the current folder could not be unmounted
-    run_in_foreground(
-        config, config.options, run_agent, environment=os.environ, say=lambda text: print(text, flush=True)
-    )
+    run_in_foreground(config, config.options, run_agent, environment=os.environ, say=print_to_log)
     return 0
 
 
@@ -187,8 +186,7 @@ def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
         raise UserError.of(outcome)
     if isinstance(outcome, NotYet):
         return _not_ready(arguments, starting.pid, outcome.sentence)
-    print_sentences([outcome.sentence], as_json=arguments.json)
-    return 0
+    return _ready(arguments, [outcome.sentence])
 
 
 def _interrupted(config: AgentConfig) -> None:
@@ -359,12 +357,18 @@ def _await_running(
         if readiness.refusal is not None:
             raise UserError.of(readiness.refusal)
         if readiness.ready:
-            print_sentences([*sentences, last], as_json=arguments.json)
-            return 0
+            return _ready(arguments, [*sentences, last])
         if left == 0.0:
             if sentences:
                 print_sentences(sentences, as_json=arguments.json)
             return _not_ready(arguments, pid, last)
+
+
+def _ready(arguments: argparse.Namespace, sentences: list[str]) -> int:
+    print_sentences(sentences, as_json=arguments.json)
+    if problem := full_disk(state_dir(arguments)):
+        print_note(str(problem))
+    return 0
 
 
 def _not_ready(arguments: argparse.Namespace, pid: int, waiting_for: str) -> int:

@@ -36,7 +36,8 @@ def kept_state_dir(run_dir: Path) -> Path:
 def keep_state_dir(run_dir: Path, *, state_dir: Path) -> None:
     """Let later commands find this state folder. UserError."""
     path = _state_dir_file(run_dir)
-    if state_folder.read_or_give_up(path, state_folder.unseal) is not None or state_dir != DEFAULT_FOLDER:
+    kept = state_folder.read_or_give_up(path, state_folder.unseal)
+    if (kept or os.fsencode(DEFAULT_FOLDER)) != os.fsencode(state_dir):
         make_folder(path.parent, mode=PRIVATE_FOLDER_MODE)
         state_folder.write_file(path, state_folder.seal(os.fsencode(state_dir)))
 

@@ -331,6 +331,16 @@ def confirm_start(state_dir: Path) -> None:
             save_options(state_dir, last.options)
 
 
+def save_late(state_dir: Path, options: Options, *, instead_of: Options) -> None:
+    """Save the options of a ready agent that has started on a full disk. Targets saved meanwhile stay. UserError."""
+    with _CHANGING:
+        last = last_start(state_dir)
+        if last is not None and last.options.targets != instead_of.targets:
+            options = msgspec.structs.replace(options, targets=last.options.targets)
+        if last != LastStart(options=options):
+            save_options(state_dir, options)
+
+
 def discard_start(state_dir: Path) -> None:
     """Forget the last start, unless its agent was ready. UserError."""
     if (last := last_start(state_dir)) is not None and not last.was_ready:

@@ -298,6 +298,7 @@ class AddressPool(Service):
             self.allocator.receive(ipam_crdt.ClockChanged(offset), now)
 
     async def _make_durable(self, snapshot: bytes) -> None:
+        reported: bytes | None = None
         while True:
             try:
                 await asyncio.to_thread(self._save, snapshot)
@@ -306,6 +307,9 @@ class AddressPool(Service):
                     log(ERROR, Event.STATE_WRITE_FAILED, reason=error)
                 self.problem = error
                 self._refuse_all(error.problem)
+                # Routes promise nothing, and running pods must reach the blocks that other hosts get meanwhile.
+                if reported != (reported := self.allocator.state()):
+                    self._report_ranges()
             except Exception as error:  # noqa: BLE001 - nothing may rely on the snapshot before it is on disk
                 supervision.errors.add("the address pool", error)
             else:

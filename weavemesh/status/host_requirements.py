@@ -5,23 +5,19 @@ restore.
 """
 
 import asyncio
-import os
 import socket
 import time
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from weavemesh.base.codes import DISK_FULL
+from weavemesh.base import private_file
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
 from weavemesh.linux.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
 from weavemesh.status import codes
-
-FREE_BYTES_MIN: Final = 64 * 1024
-"""Needed on the disk with the agent's state, which is written before a pod gets an address."""
 
 SETTLE_S: Final = 0.3
 
@@ -37,9 +33,7 @@ async def unmet(mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str]) ->
 
 async def full_disk(folder: Path) -> Problem | None:
     """The problem if there is no room for the agent's state."""
-    if not await asyncio.to_thread(_is_full, folder):
-        return None
-    return DISK_FULL(f"the disk that holds {folder} is full, so pods get no addresses", remedy="free some space there")
+    return await asyncio.to_thread(private_file.full_disk, folder)
 
 
 def unmet_settings(settings: Settings, *, stat: Path = _PROC_NET_STAT) -> Iterator[Problem]:
@@ -140,12 +134,3 @@ def _overflows(statistics: Path, limit: int) -> bool:
         return columns[0]["entries"] >= limit and any(column["table_fulls"] for column in columns)
     except (OSError, ValueError, LookupError):  # this kernel does not have the statistics
         return False
-
-
-def _is_full(folder: Path) -> bool:
-    try:
-        disk = os.statvfs(folder)
-    except OSError:
-        return False
-    free = disk.f_bfree if os.geteuid() == 0 else disk.f_bavail
-    return free * disk.f_frsize < FREE_BYTES_MIN

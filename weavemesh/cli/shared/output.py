@@ -4,6 +4,7 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Generic, NamedTuple, TextIO, TypeVar, cast
@@ -87,7 +88,14 @@ def print_sentences(sentences: Sequence[str], *, as_json: bool) -> None:
 
 def print_note(sentence: str) -> None:
     """Print a line to standard error, for people and not for programs that read the output."""
-    print(_wrapped(sentence, sys.stderr), file=sys.stderr, flush=True)
+    with suppress(OSError):  # a log on a full disk must not stop the command
+        print(_wrapped(sentence, sys.stderr), file=sys.stderr, flush=True)
+
+
+def print_to_log(sentence: str) -> None:
+    """Print a line of the agent, whose standard output is its log. The line is lost if that cannot be written."""
+    with suppress(OSError):
+        os.write(sys.stdout.fileno(), f"{sentence}\n".encode(errors="backslashreplace"))
 
 
 def _wrapped(sentence: str, stream: TextIO) -> str:

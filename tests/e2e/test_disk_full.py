@@ -1,0 +1,64 @@
+"""A host whose disk is full starts again and stays connected. Its commands say what they could not store."""
+
+import json
+
+import pytest
+
+from tests.toolkit.agent import leftovers, logged_internal_errors, wait_until_connected, wait_until_well
+from tests.toolkit.lab import wait_until
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+STATE, RUN = "/var/lib/weavemesh", "/run/weavemesh"
+
+
+def mount_small_disks(machine):
+    for folder in (STATE, RUN):
+        machine.run("sh", "-c", f"mkdir -p {folder} && mount -t tmpfs -o size=512k,mode=700 wm {folder}")
+
+
+def fill(machine):
+    """Also the last block of the log, and whatever was freed since the last call."""
+    machine.run("sh", "-c", f"for file in {STATE}/fill {RUN}/agent.log; do yes '' >>$file; done", check=False)
+
+
+def codes(machine):
+    return [problem["code"] for problem in machine.status()["problems"]]
+
+
+def saved_options(machine):
+    return json.loads(machine.run("cat", f"{STATE}/last-options.json").stdout)["options"]
+
+
+def assert_not_stored(machine, *arguments):
+    result = machine.weavemesh(*arguments, check=False)
+    assert (result.returncode, result.stdout) == (1, ""), arguments
+    assert "`weavemesh help disk-full`" in result.stderr, result.stderr
+
+
+def test_a_host_with_a_full_disk(trio):
+    one, two, three = trio
+    mount_small_disks(two)
+    one.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    pods = [one.add_pod("pod1"), two.add_pod("pod1")]
+    two.weavemesh("down")
+    fill(two)
+
+    assert_not_stored(two, "up", "--interface", "wm1")
+    # The new lease must be stored, so the address pool waits for the disk from the start.
+    assert "is full" in two.weavemesh("up", "--lease", "2d").stderr
+    three.weavemesh("up", "192.0.2.1")
+    wait_until_connected(*pods, three.add_pod("pod1"))
+    assert "disk-full" in codes(two)
+
+    two.run("rm", f"{STATE}/fill")
+    two.run("truncate", "-s0", f"{RUN}/agent.log")
+    wait_until(lambda: saved_options(two).get("lease") == "2d", what="the options to be saved")
+    wait_until_well(two)
+    two.add_pod("pod2")
+    assert logged_internal_errors(two) == []
+
+    fill(two)
+    two.weavemesh("uninstall")
+    assert leftovers(two) == []

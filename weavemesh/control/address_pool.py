@@ -14,6 +14,7 @@ from math import inf
 from typing import Final, assert_never
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 import gossip
 import ipam_crdt
@@ -81,6 +82,11 @@ class AllocationRefused(PoolError):
 
 class NotDurable(PoolError):
     """A change was made but is not on disk yet, so a crash would undo it. The write is retried."""
+
+    def user_error(self) -> UserError:
+        """The error for the command that has made the change. It keeps the code and the remedy of the cause."""
+        sentence = f"the change is in effect but not on disk yet, so a restart would undo it: {self.problem.sentence}"
+        return UserError.of(replace(self.problem, sentence=sentence))
 
 
 class Published(Struct, frozen=True):
@@ -340,7 +346,8 @@ class AddressPool(Service):
             case ipam_crdt.Send(destination=destination, payload=payload):
                 self._feed(gossip.SendUnicast(RING_CHANNEL, PeerName(destination), payload))
             case ipam_crdt.Allocated(ident=ident, address=address):
-                for answer in self._answers(ident):
+                # It may have been released during the write. A caller that has asked again gets its own answer.
+                for answer in self._answers(ident) if self.address_of(ident) == address else ():
                     answer.set_result(address)
             case ipam_crdt.Refused(ident=ident, reason=reason):
                 for answer in self._answers(ident):

@@ -115,6 +115,22 @@ def test_no_address_is_given_away_while_the_disk_is_full(monkeypatch):
     asyncio.run(scenario())
 
 
+def test_address_that_was_released_on_a_full_disk_does_not_answer_the_next_request(monkeypatch):
+    monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
+
+    async def scenario():
+        disk = Disk()
+        async with running(open_pool(disk)) as pool:
+            disk.is_full = True
+            with pytest.raises(AllocationRefused):
+                await pool.allocate("net/pod/eth0", deadline_s=5)
+            pool.feed(Release("net/pod/eth0"))
+            disk.is_full = False
+            assert await pool.allocate("net/pod/eth0", deadline_s=60) == pool.address_of("net/pod/eth0")
+
+    asyncio.run(scenario())
+
+
 def test_start_on_a_full_disk_is_refused():
     async def scenario():
         disk = Disk()

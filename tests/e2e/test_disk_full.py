@@ -9,17 +9,18 @@ from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
-STATE, RUN = "/var/lib/weavemesh", "/run/weavemesh"
+STATE, RUN, DISK = "/var/lib/weavemesh", "/run/weavemesh", "/run/wm-disk"
 
 
 def mount_small_disks(machine):
-    for folder in (STATE, RUN):
+    for folder in (DISK, RUN):
         machine.run("sh", "-c", f"mkdir -p {folder} && mount -t tmpfs -o size=512k,mode=700 wm {folder}")
+    machine.run("sh", "-c", f"mkdir -p {DISK}/state {STATE} && mount --bind {DISK}/state {STATE}")
 
 
 def fill(machine):
     """Also the last block of the log, and whatever was freed since the last call."""
-    machine.run("sh", "-c", f"for file in {STATE}/fill {RUN}/agent.log; do yes '' >>$file; done", check=False)
+    machine.run("sh", "-c", f"for file in {DISK}/fill {RUN}/agent.log; do yes '' >>$file; done", check=False)
 
 
 def codes(machine):
@@ -52,7 +53,7 @@ def test_a_host_with_a_full_disk(trio):
     wait_until_connected(*pods, three.add_pod("pod1"))
     assert "disk-full" in codes(two)
 
-    two.run("rm", f"{STATE}/fill")
+    two.run("rm", f"{DISK}/fill")
     two.run("truncate", "-s0", f"{RUN}/agent.log")
     wait_until(lambda: saved_options(two).get("lease") == "2d", what="the options to be saved")
     wait_until_well(two)
@@ -62,3 +63,36 @@ def test_a_host_with_a_full_disk(trio):
     fill(two)
     two.weavemesh("uninstall")
     assert leftovers(two) == []
+
+
+def test_commands_on_a_full_disk(pair):
+    one, _ = pair
+    mount_small_disks(one)
+    one.weavemesh("up")
+    containers = {name: one.add_container(name)[0] for name in ("web", "db", "collector")}
+    for name in ("web", "db"):
+        one.weavemesh("mirror", name, "--to", "collector")
+    fill(one)
+
+    for command in ("connect 192.0.2.2", "connect 192.0.2.2", "dns add printer 192.168.1.9", "down --leave"):
+        assert_not_stored(one, *command.split())
+    # These have no effect, also not later.
+    for command in ("expose", "ipam allocate spare"):
+        assert_not_stored(one, *command.split())
+
+    assert_not_stored(one, "mirror", "web", "--stop")
+    assert [mirror["pod"] for mirror in one.status()["mirrors"]] == ["db"]
+    one.weavemesh("mirror", "db", "--stop")
+    fill(one)
+    assert "is full" in one.weavemesh("detach", "web", check=False).stderr
+    assert "mesh0" not in containers["web"].run("ip", "link").stdout
+
+    one.run("rm", f"{DISK}/fill")
+    wait_until(lambda: saved_options(one).get("targets") == ["192.0.2.2:6783"], what="the host to be saved")
+    wait_until(lambda: "disk-full" not in codes(one), what="the ring to be saved")
+    assert one.weavemesh("ipam", "lookup", "spare", check=False).returncode == 1
+    assert one.weavemesh("hide").stdout == "this host was not exposed\n"
+
+    one.weavemesh("expose")
+    fill(one)
+    assert_not_stored(one, "hide")

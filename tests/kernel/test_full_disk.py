@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import full_disk
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity
@@ -48,6 +49,25 @@ def test_a_failed_write_keeps_the_old_state(small_disk):
         (small_disk / "filler").unlink()
         folder.write("ring", b"new")
         assert folder.read("ring") == b"new"
+
+
+def test_the_epoch_grows_on_a_full_disk_although_the_clock_goes_back(small_disk):
+    epochs = []
+    for unix_now in (2000, 3000, 1000, 1000):
+        with StateFolder.open(small_disk) as folder:
+            epochs.append(folder.next_epoch(unix_now))
+            folder.complete_copies()
+        if unix_now == 2000:
+            fill(small_disk)
+    assert epochs == [2000, 3000, 3001, 3002]
+    assert (small_disk / "epoch.copy").read_bytes() == (small_disk / "epoch").read_bytes()
+
+
+def test_a_disk_without_inodes_is_full(small_disk):
+    subprocess.run(["mount", "-o", "remount,size=1m,nr_inodes=2", small_disk], check=True)
+    assert full_disk(small_disk) is None
+    (small_disk / "filler").touch()
+    assert full_disk(small_disk).code == "disk-full"
 
 
 def test_no_incomplete_identity_or_secret_is_left(small_disk):

@@ -115,7 +115,8 @@ class Service:
         self.unit.stop()
         forget_start(self._run_dir)
         if self.unit.name != UNIT or not self.unit.is_enabled:
-            _write(self._run_dir / STOPPED_FILE, self.unit.name)
+            with suppress(UserError):  # `down` and `uninstall` must continue in a full run folder
+                _write(self._run_dir / STOPPED_FILE, self.unit.name)
 
     def failure(self) -> UserError | None:
         """Why the agent has ended since `start`. None if it has not."""

@@ -263,8 +263,11 @@ class StateFolder:
         write_file(self.path / name, seal(content))
 
     def remove(self, name: str) -> None:
-        """Delete what is stored under this name, if anything."""
-        remove_file(self.path / name)
+        """Delete what is stored under this name, if anything. UserError."""
+        try:
+            remove_file(self.path / name)
+        except OSError as error:
+            raise unwritable(self.path / name, error) from error
 
     def lost(self, name: str) -> list[Path]:
         """The damaged files of this name that had no usable copy, until a person removes them."""

@@ -5,6 +5,7 @@ Group: containers
 
 import argparse
 import asyncio
+from contextlib import ExitStack
 
 from weavemesh.cli.shared.attaching import container_id, docker_container, opened, send
 from weavemesh.cli.shared.command import Command
@@ -31,7 +32,9 @@ def run(arguments: argparse.Namespace) -> int:
     else:
         with opened(arguments.netns) as netns:
             ident = container_id(asyncio.run(docker_container(arguments.netns, netns)), netns)
-    for network in NETWORKS:
-        send(arguments, Attachment(network, ident, arguments.ifname).call("DEL"))
+    # On a full disk, each request removes its interface and then fails.
+    with ExitStack() as each:
+        for network in NETWORKS:
+            each.callback(send, arguments, Attachment(network, ident, arguments.ifname).call("DEL"))
     print_sentences([f"{arguments.netns} is detached"], as_json=arguments.json)
     return 0

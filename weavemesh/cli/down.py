@@ -5,6 +5,9 @@ Group: removal
 
 import argparse
 
+from weavemesh.base.codes import DISK_FULL
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import full_disk
 from weavemesh.cli.shared import removal
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.output import agent_of, print_sentences, state_dir
@@ -41,6 +44,13 @@ def run(arguments: argparse.Namespace) -> int:
 def _leave(arguments: argparse.Namespace) -> int:
     """Give the addresses to other peers, then do the same as `reset`. UserError, with nothing removed."""
     removal.refuse_foreign_files(state_dir(arguments))
+    if full_disk(state_dir(arguments)):
+        # The agent would give up its tunnels, but could not tell the others.
+        raise UserError(
+            f"the disk that holds {state_dir(arguments)} is full, so this host cannot give its addresses away",
+            remedy="free some space there; or run `weavemesh reset` here, and `weavemesh rmpeer` on another host",
+            code=DISK_FULL,
+        )
     left = agent_of(arguments).ask(LEAVE)
     print_sentences([*left.sentences, *removal.remove_from_host(arguments)], as_json=arguments.json)
     return 0

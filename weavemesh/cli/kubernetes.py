@@ -17,7 +17,7 @@ from typing import NoReturn
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.command import Command, Run
-from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, run_dir, state_dir
+from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, print_to_log, run_dir, state_dir
 from weavemesh.cni import installation
 from weavemesh.config.options import environment_options
 
@@ -76,7 +76,7 @@ def _agent(arguments: argparse.Namespace) -> int:
         environment=os.environ,
         installer=installer,
         run_agent=run_agent,
-        say=lambda text: print(text, flush=True),
+        say=print_to_log,
     )
     if restart is not None:
         _restart(arguments, environment, has_left=restart == "left")

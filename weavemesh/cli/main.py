@@ -7,7 +7,7 @@ import io
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 from weavemesh.base import codes
@@ -40,26 +40,39 @@ def main(argv: Sequence[str] | None = None, *, program: Program = WEAVEMESH) -> 
         sys.stdout.flush()
     except UserError as error:
         first = Styled("weavemesh:", "bad").on(sys.stderr)
-        print(wrap(str(error), first=f"{first} ", indent=2, stream=sys.stderr), file=sys.stderr)
+        _complain(wrap(str(error), first=f"{first} ", indent=2, stream=sys.stderr))
         if error.problem.code not in _WITHOUT_HELP:
-            print(f"see also `{program.name} help {error.problem.code}`", file=sys.stderr)
+            _complain(f"see also `{program.name} help {error.problem.code}`")
         return error.exit_status
     except KeyboardInterrupt:
-        print("weavemesh: interrupted", file=sys.stderr)
+        _complain("weavemesh: interrupted")
         return INTERRUPTED_STATUS
     except PermissionError as error:
-        print(f"weavemesh: no permission for {error.filename or 'this'}; {permission_remedy()}", file=sys.stderr)
+        _complain(f"weavemesh: no permission for {error.filename or 'this'}; {permission_remedy()}")
         return 1
     except OSError as error:
-        if error.errno == errno.ENOSPC:
-            print("weavemesh: no space left for the output", file=sys.stderr)
-        elif not isinstance(error, BrokenPipeError):
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            _complain(f"weavemesh: no space left for {error.filename or 'the output'}; free some space on that disk")
+        elif not isinstance(error, BrokenPipeError):  # the reader has ended, as in `weavemesh status | head`
             raise
-        # If the pipe is broken, the program that reads our output has ended (`weavemesh status | head`). Python would
-        # fail when it flushes at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
+    finally:
+        _drop_unwritable_output()
     return status
+
+
+def _complain(line: str) -> None:
+    with suppress(OSError):  # the exit status still tells
+        print(line, file=sys.stderr)
+
+
+def _drop_unwritable_output() -> None:
+    """Otherwise Python fails when it flushes at exit, and replaces the exit status."""
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        try:
+            stream.flush()
+        except OSError:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def _run(arguments: argparse.Namespace, options: Mapping[str, str]) -> int:
@@ -86,6 +99,9 @@ def _prepare() -> None:
     folders = os.environ.get("PATH", os.defpath).split(os.pathsep)
     os.environ["PATH"] = os.pathsep.join([*folders, *(path for path in _SYSTEM_FOLDERS if path not in folders)])
     sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - None if the caller has closed it
+    if sys.stdout is sys.__stdout__ and isinstance(sys.stdout.buffer, io.RawIOBase):
+        # With PYTHONUNBUFFERED, Python ignores that a full disk has taken only a part of a write.
+        sys.stdout = open(sys.stdout.fileno(), "w", 1, sys.stdout.encoding, closefd=False)  # noqa: SIM115
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack characters of a nickname
 
@@ -95,11 +111,14 @@ def _parse(argv: Sequence[str], program: Program) -> argparse.Namespace:
     command = [word for word in argv if not word.startswith("-")][:1]
     try:
         return parser(command, program=program).parse_args(argv or ["--help"])
+    except SystemExit:
+        sys.stdout.flush()  # the help text may not fit on its disk
+        raise
     except UsageError as error:
         from weavemesh.cli.shared.weavenet import counterpart
 
         if program is WEAVEMESH and (answer := counterpart(argv)):
             replacement, reason = answer
             raise UserError(reason, remedy=f"type `{replacement}`", exit_status=2) from error
-        sys.stderr.write(error.usage)
+        _complain(error.usage.removesuffix("\n"))
         raise

@@ -29,7 +29,7 @@ from pathlib import Path
 import weavemesh
 from weavemesh.base.codes import DISK_UNWRITABLE
 from weavemesh.base.errors import UserError
-from weavemesh.base.private_file import unwritable
+from weavemesh.base.private_file import full_disk, unwritable
 
 PACKAGE = Path(weavemesh.__file__).parent
 EXECUTABLES = (PACKAGE / "share" / "cni" / "weavemesh", PACKAGE.parent / "build" / "cni" / "weavemesh")
@@ -117,6 +117,8 @@ def _build(bin_dir: Path) -> bytes:
     with tempfile.TemporaryDirectory(prefix=".weavemesh-build-", dir=bin_dir) as folder:
         command = ("sh", _first(BUILD_SCRIPTS), folder, PACKAGE / "cni" / "shim.c")
         if subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode != 0:
+            if full_disk(bin_dir):
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             raise UserError(
                 "the CNI executable must be built, and this host has no C compiler that can do it",
                 remedy="run `apt-get install gcc libc6-dev` (on Fedora: `dnf install gcc glibc-static`), then this "

@@ -12,6 +12,8 @@ from typing import Final
 
 from gossip import ConnectTargets, ForgetTargets, Target, TargetPhase, TargetResolved
 from ipam_crdt import ElectorateChanged
+from weavemesh.base import supervision
+from weavemesh.base.autosave import Autosave
 from weavemesh.base.host_port import CONTROL_PORT, join_address, split_address
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
@@ -19,7 +21,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import INITIAL_PEERS_MAX, AgentConfig, parse_target
 from weavemesh.config.options import save_targets
 from weavemesh.control import initial_peers, requests
-from weavemesh.control.address_pool import AddressPool
+from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.peers.table import PeerTable
@@ -48,6 +50,10 @@ class Targets(Service):
         self._targets: tuple[Target, ...] = ()
         self._counted: initial_peers.Resolved = {}
         self._changed = asyncio.Event()
+        self._file = Autosave(
+            lambda: " ".join(sorted(view.target for view in mesh.core.targets())).encode(),
+            lambda content: save_targets(config.state_dir, content.decode().split()),
+        )
         peers.watch(self._note_targets)
 
     def answers(self) -> Answers:
@@ -77,7 +83,11 @@ class Targets(Service):
         self._mesh.feed(event)
         after = {view.target for view in self._mesh.core.targets()}
         if after != before:
-            await asyncio.to_thread(save_targets, self._config.state_dir, tuple(sorted(after)))
+            self._file.changed()
+        await self._file.save_now()
+        # A node gets its targets from the API server again, and an error would hold up its controller.
+        if self._file.problem is not None and self._config.node is None:
+            raise NotDurable(self._file.problem.problem).user_error()
         return sorted(after - before), sorted(before - after)
 
     def _parse(self, texts: tuple[str, ...]) -> tuple[Target, ...]:
@@ -87,6 +97,9 @@ class Targets(Service):
         self._mesh.feed(ConnectTargets(tuple(map(Target, self._config.targets)), replace=True))
 
     async def run(self) -> None:
+        await supervision.supervise(self._follow_names, self._file.run)
+
+    async def _follow_names(self) -> None:
         """Follow the names until cancelled. A name that is not resolved keeps its last addresses."""
         while True:
             self._note_targets()

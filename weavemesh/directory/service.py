@@ -377,12 +377,12 @@ class Directory(Service):
         return self._pods.get((pod.namespace, pod.name))
 
     async def set_pods(self, pods: Iterable[PodDetails]) -> None:
-        """Set what Kubernetes knows of the pods of this host. On disk when it returns. UserError."""
+        """Set what Kubernetes knows of the pods of this host. On disk when it returns, if the disk has room."""
         self._pods = {(pod.namespace, pod.name): pod for pod in pods}
         for ident, entry in tuple(self._own.items()):
             if ident not in self._hidden:
                 self._put(ident, entry)
-        await self._durable_change()
+        await self._file.save_now()  # an error would hold back the network policies, which are sent next
 
     async def problems(self) -> Iterable[Problem]:
         if not self._left_out:
@@ -410,9 +410,7 @@ class Directory(Service):
         try:
             await self.durable()
         except NotDurable as error:
-            raise UserError(
-                f"the change is not on disk, so a restart may undo it: {error}", remedy="try again"
-            ) from error
+            raise error.user_error() from error
 
     def _own_changed(self) -> None:
         self._file.changed()

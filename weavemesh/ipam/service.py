@@ -167,9 +167,12 @@ class IpamService(Service):
         return Changed(sentences=(f"{self._title(others[0])} now owns the addresses of this host in {network}",))
 
     async def _allocated(self, ident: str, address: IPv4Address | None) -> requests.Holder:
+        is_new = self._pool.address_of(ident) is None
         try:
             held = await self._pool.allocate(ident, address, deadline_s=ALLOCATION_DEADLINE_S)
         except AllocationRefused as refused:
+            if is_new and self._pool.problem is not None:
+                self._pool.feed(ipam_crdt.Release(ident))  # otherwise it is stored when the disk has room
             problem = in_use(address, self._pool, self._directory, wanted_by=ident) or refused.problem
             raise UserError.of(problem) from refused
         return self._holder(held, ident)
@@ -178,10 +181,7 @@ class IpamService(Service):
         try:
             await self._pool.change(event)
         except NotDurable as error:
-            raise UserError(
-                f"the change is not on disk yet, so a crash would undo it: {error}",
-                remedy="the agent keeps trying; `weavemesh status` shows when it has succeeded",
-            ) from error
+            raise error.user_error() from error
 
     async def _attached(self) -> Mapping[str, str]:
         """The names of this host's pods, by ident."""

@@ -20,6 +20,7 @@ from weavemesh.base.formatting import duration
 from weavemesh.base.logs import log
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.control.address_pool import NotDurable
 from weavemesh.host import Host
 from weavemesh.linux import kernel_features as features
 from weavemesh.linux import nftables
@@ -55,6 +56,7 @@ class Mirrors:
         """By pod: when the pod or its collector was first missing."""
         self._guard = NftTableGuard(rules.NAME, family="netdev")
         self._changing = asyncio.Lock()
+        self._is_saved = True
         self._is_due = asyncio.Event()
         self._is_due.set()
         self.has_egress: bool | None = None
@@ -105,14 +107,28 @@ class Mirrors:
                 raise UserError(problem.sentence, remedy=f"{problem.remedy}; nothing was changed")
 
     async def remove(self, pod: str) -> None:
-        """End the mirror of a pod. UserError if it has none."""
+        """End the mirror of a pod. UserError if it has none, or if it has ended but is still on disk."""
         async with self._changing:
             if pod not in self._mirrors:
                 raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
-            await self._set({name: mirror for name, mirror in self._mirrors.items() if name != pod})
+            self._mirrors = {name: mirror for name, mirror in self._mirrors.items() if name != pod}
+            await self._apply()
+            self._wake()
+            self._is_saved = False
+            try:
+                await self._save(self._mirrors)
+            except UserError as error:
+                raise NotDurable(error.problem).user_error() from error
+
+    async def _save(self, mirrors: Mapping[str, Mirror]) -> None:
+        if mirrors:
+            await asyncio.to_thread(saved.write, self._host.folder, mirrors.values())
+        else:
+            await asyncio.to_thread(self._host.folder.remove, saved.FILE)  # this works on a full disk
+        self._is_saved = True
 
     async def _set(self, mirrors: Mapping[str, Mirror]) -> None:
-        await asyncio.to_thread(saved.write, self._host.folder, mirrors.values())
+        await self._save(mirrors)
         self._mirrors = dict(mirrors)
         await self._apply()
         self._wake()  # from now on, they are checked regularly
@@ -130,6 +146,9 @@ class Mirrors:
             self._is_due.clear()
             async with self._changing:
                 await self._end_old()
+                if not self._is_saved:
+                    with suppress(UserError):  # it is tried again
+                        await self._save(self._mirrors)
                 if clock() >= self._informed_at or not self._gone_since:
                     await self._apply()
 

@@ -173,14 +173,14 @@ class PodService(Service):
             wanted = () if request.address is None else (ip_interface(request.address).ip,)
         except ValueError as error:
             raise UserError(str(error), remedy="write an address like 10.32.0.7", exit_status=2) from error
+        is_new = self.addresses.address_of(EXPOSED_IDENT) is None
         try:
             address = await self.addresses.allocate(EXPOSED_IDENT, wanted, deadline_s=ALLOCATION_DEADLINE_S)
             await self.addresses.durable()
-        except AllocationRefused as refused:
-            raise UserError.of(refused.problem) from refused
-        except NotDurable as error:
-            sentence = f"the address cannot be stored: {error.problem.sentence}"
-            raise UserError(sentence, remedy=error.problem.remedy) from error
+        except (AllocationRefused, NotDurable) as error:
+            if is_new:  # otherwise this host would be exposed when the disk has room
+                self.addresses.forget(EXPOSED_IDENT)
+            raise UserError.of(error.problem) from error
         await self._refresh_and_wait()
         return requests.Exposed(addresses=tuple(map(str, address.all())))
 
@@ -192,8 +192,11 @@ class PodService(Service):
         try:
             await asyncio.to_thread(exposed_address.hide, address)
             await self.addresses.release(EXPOSED_IDENT)
-        except (NotDurable, WiringFailed) as error:
+        except WiringFailed as error:
             raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
+        except NotDurable as error:
+            await self._refresh_and_wait()
+            raise error.user_error() from error
         await self._refresh_and_wait()
         return Changed(sentences=(f"this host no longer has {' and '.join(map(str, address.all()))}",))
 

@@ -96,12 +96,26 @@ def test_a_closed_output_is_not_reported():
     assert done.returncode == 1
 
 
-def test_a_full_disk_is_one_line():
+def with_full(stream, *words, unbuffered=""):
+    """Run a command whose stdout or stderr is on a full disk."""
+    command = [sys.executable, "-P", "-m", "weavemesh", *words]
+    environment = {**os.environ, "PYTHONPATH": str(PROJECT), "PYTHONUNBUFFERED": unbuffered}
     with open("/dev/full", "w") as full:
-        command = [sys.executable, "-P", "-m", "weavemesh", "version"]
-        environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
-        done = subprocess.run(command, env=environment, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
-    assert (done.returncode, done.stderr) == (1, "weavemesh: no space left for the output\n")
+        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, stream: full}
+        return subprocess.run(command, env=environment, text=True, check=False, **streams)
+
+
+@pytest.mark.parametrize(("word", "unbuffered"), [("version", ""), ("--help", ""), ("--help", "1")])
+def test_a_full_disk_is_one_line(word, unbuffered):
+    done = with_full("stdout", word, unbuffered=unbuffered)
+    assert (done.returncode, done.stderr) == (
+        1,
+        "weavemesh: no space left for the output; free some space on that disk\n",
+    )
+
+
+def test_the_exit_status_stays_if_the_error_cannot_be_written():
+    assert with_full("stderr", "stauts").returncode == 2
 
 
 def test_a_closed_output_is_no_error(monkeypatch):

@@ -22,16 +22,7 @@ from weavemesh.base.state_folder import LOCK_FILE, LOST, StateFolder, set_aside,
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, differing
 from weavemesh.config.folders import keep_state_dir
 from weavemesh.config.kept import KEPT
-from weavemesh.config.options import (
-    OPTIONS_FILE,
-    LastStart,
-    Options,
-    confirm_start,
-    flag_of,
-    last_start,
-    save_late,
-    save_start,
-)
+from weavemesh.config.options import OPTIONS_FILE, LastStart, Options, confirm_start, last_start, save_late, save_start
 
 REPORT_ENV = "WEAVEMESH_REPORT_FD"
 """Number of the file descriptor for the `StartReport`."""
@@ -186,8 +177,10 @@ class _SavedOptions:
                     raise
                 self._outdated = self.last.options
                 # Other commands find the device and the secret by the saved options.
-                if names := sorted(KEPT.intersection(differing(self._outdated, wanted=self._options)) - {"targets"}):
-                    error.extend_remedy(f", or start with the same {' and '.join(map(flag_of, names))} as last time")
+                if KEPT.intersection(differing(self._outdated, wanted=self._options)) - {"targets"}:
+                    error.extend_remedy(
+                        ", or keep the address ranges, port, interface and secret file of the last start"
+                    )
                     raise
         return self
 

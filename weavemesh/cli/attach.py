@@ -14,9 +14,10 @@ from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.attaching import container_id, docker_container, opened, send
 from weavemesh.cli.shared.command import Command, address
-from weavemesh.cli.shared.output import agent_of, print_json
+from weavemesh.cli.shared.output import agent_of, print_json, print_note
 from weavemesh.cni.manual_attachment import NETWORK, NETWORK_WITH_DEFAULT_ROUTE, Attachment
 from weavemesh.directory.model import usable_labels
+from weavemesh.directory.names import is_dns_name
 
 
 def declare(command: Command) -> None:
@@ -47,6 +48,8 @@ def declare(command: Command) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Create an interface to the mesh in a network namespace, and print its addresses."""
+    if arguments.name and not is_dns_name(arguments.name.lower()):
+        print_note("DNS cannot find this name: each part between its dots needs 1 to 63 characters")
     network = NETWORK_WITH_DEFAULT_ROUTE if arguments.default_route else NETWORK
     with opened(arguments.netns) as netns:
         container = asyncio.run(docker_container(arguments.netns, netns))

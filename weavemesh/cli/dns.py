@@ -4,8 +4,10 @@ Group: containers
 """
 
 import argparse
+from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
+from weavemesh.base.errors import UserError
 from weavemesh.base.table import Below, Column, Shorten, host_column, table
 from weavemesh.base.terminal import Styled
 from weavemesh.cli.shared.command import Command, address
@@ -49,6 +51,11 @@ def declare(command: Command) -> None:
 
 def _add(arguments: argparse.Namespace) -> int:
     """Add a name for each address."""
+    for text in arguments.addresses:  # all of them, before the first one is added
+        try:
+            IPv4Address(text)
+        except ValueError as error:
+            raise UserError(f"{text!r} is not an IPv4 address", remedy="write it like 10.32.0.7") from error
     client = agent_of(arguments)
     sentences = [
         sentence

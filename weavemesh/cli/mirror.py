@@ -56,6 +56,8 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.to or arguments.stop or arguments.port:
             raise UserError("the pod is missing", remedy="write its name after `weavemesh mirror`", exit_status=2)
         return _list(client, as_json=arguments.json)
+    if arguments.stop and arguments.port:
+        raise UserError("--stop ends the whole mirror of a pod", remedy="leave out --port", exit_status=2)
     if arguments.stop:
         report = client.ask(STATUS)
         mirrors = [mirror.pod for mirror in client.ask(LIST).mirrors]

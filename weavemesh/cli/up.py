@@ -29,13 +29,13 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
-from weavemesh.base.state_folder import DEFAULT_FOLDER
+from weavemesh.base.state_folder import DEFAULT_FOLDER, LOCK_FILE
 from weavemesh.cli.parser import parser
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, print_to_log, run_dir, state_dir
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.config import options, options_file
-from weavemesh.config.agent_config import AgentConfig, check, differing
+from weavemesh.config.agent_config import AgentConfig, check, differing, without_effect
 from weavemesh.config.kept import KEPT, kept_options, last_options
 from weavemesh.config.options import Options, environment_options, merge, parsed_options
 from weavemesh.control.requests import CONNECT, ConnectRequest
@@ -101,7 +101,7 @@ def run(arguments: argparse.Namespace) -> int:
     if running is not None and not (service and service.is_failing):
         runs_it = service is not None and service.unit.main_pid == running.pid
         _compare_with_running(arguments, written, running.pid, service if runs_it else None)
-        return _connect_running(arguments, parsed_options(arguments), running.pid)
+        return _connect_running(arguments, written, running.pid)
     if service is not None:
         return _start_service(arguments, written, service)
     if options_file.variables():
@@ -122,6 +122,8 @@ def _configure(arguments: argparse.Namespace, written: Options, environment: Map
     if dropped := last.only(last.given().keys() - written.given().keys() - KEPT).arguments():
         print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
     config = check(merge(written, kept), state_dir=state, run_dir=run_dir(arguments), environment=environment)
+    for sentence in without_effect(config):
+        print_note(sentence)
     return replace(config, written=written, kept=kept, is_state_dir_kept=is_state_dir_kept)
 
 
@@ -319,6 +321,13 @@ def _be_service(arguments: argparse.Namespace, written: Options) -> int:
 def _compare_with_running(arguments: argparse.Namespace, written: Options, pid: int, service: Service | None) -> None:
     """UserError if an option needs a restart. One that is only left out is no error, because `up HOST` adds a host."""
     wanted = written if service is None else _service_options(written, service)
+    if arguments.state_dir and not (state_dir(arguments) / LOCK_FILE).exists():
+        raise UserError(
+            f"an agent already runs (process {pid}), with another --state-dir",
+            remedy="stop it first with `weavemesh stop`, or choose another --run-dir for a second agent",
+        )
+    if arguments.no_resume:
+        print_note("--no-resume has no effect on a running agent; stop it first with `weavemesh stop`")
     running = last_options(state_dir(arguments))
     names = [name for name in differing(running, wanted=merge(wanted, running.only(KEPT))) if name != "targets"]
     if changed := [options.flag_of(name) for name in names if name in wanted.given()]:

@@ -65,7 +65,7 @@ def decode_ip(text: str) -> IPAddress:
 
 
 def _addresses(value: object) -> tuple[IPAddress, ...]:
-    texts = [value] if isinstance(value, str) else value if isinstance(value, list) else []
+    texts = value if isinstance(value, list) else [value] if value else []
     try:
         addresses = tuple(dict.fromkeys(decode_ip(str(text)) for text in texts))
     except ValueError as error:

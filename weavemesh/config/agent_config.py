@@ -29,6 +29,8 @@ PolicyMode = Literal["enforce", "observe"]
 
 DEFAULT_INTERFACE = "wm0"
 DEFAULT_PORT = 6783
+PROBE_PORT = 6784
+"""That of `weavemesh.connectivity.probe_service`. WireGuard listens on all addresses, so it cannot share it."""
 DEFAULT_IPALLOC_RANGE = "10.32.0.0/12"
 DEFAULT_DNS_DOMAIN = "mesh.internal"
 """`internal` is reserved for private networks (ICANN, 2024). `local` is for multicast DNS (RFC 6762)."""
@@ -37,6 +39,9 @@ DNS_DOMAIN_CHARACTERS_MAX = 127
 
 TARGETS_MAX = 1000
 """More hosts on one command line are a mistake. Discovery finds the other hosts."""
+
+ADVERTISED_USED_MAX = 10
+"""Other hosts try no more of the advertised addresses (`weavemesh.peers.table`)."""
 
 NICKNAME_CHARACTERS_MAX = 64
 """Linux host names have at most 64 characters (HOST_NAME_MAX)."""
@@ -150,6 +155,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
 def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapping[str, str]) -> AgentConfig:
     """The configuration that follows from the options. UserError for the first option that is wrong."""
     port = _number("port", options.port or str(DEFAULT_PORT), 1, 65535)
+    if port == PROBE_PORT:
+        raise _refused("port", f"the agent probes its tunnels at UDP port {port}", "choose another port")
     targets = tuple(dict.fromkeys(parse_target(text, default_port=port) for text in options.targets or ()))
     if len(targets) > TARGETS_MAX:
         raise _refused(
@@ -190,6 +197,18 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         forward_kubelets=not options.no_kubelet_forwarding,
         written=options,
     )
+
+
+def without_effect(config: AgentConfig) -> list[str]:
+    """Sentences about valid options that have no effect. They do not prevent a start."""
+    sentences = []
+    if config.options.dns_domain and config.dns_domain is None:
+        sentences.append("--dns-domain has no effect together with --no-dns")
+    if unused := config.advertise[ADVERTISED_USED_MAX:]:
+        sentences.append(
+            f"--advertise has no effect from {unused[0].text()} on: other hosts try the first {ADVERTISED_USED_MAX}"
+        )
+    return sentences
 
 
 def differing(running: Options, *, wanted: Options) -> list[str]:
@@ -289,6 +308,8 @@ def _interface(name: str) -> str:
             f"{name!r} cannot be the name of the device",
             'begin it with "wm", but not with "wmv", and use at most 15 letters, digits, "_", "." and "-"',
         )
+    if name == "wmcast":
+        raise _refused("interface", f"{name!r} is the name of the device for multicast", "choose another name")
     return name
 
 

@@ -14,12 +14,14 @@ from gossip import ConnectTargets, ForgetTargets, Target, TargetPhase, TargetRes
 from ipam_crdt import ElectorateChanged
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
+from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import CONTROL_PORT, join_address, split_address
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
-from weavemesh.config.agent_config import INITIAL_PEERS_MAX, AgentConfig, parse_target
-from weavemesh.config.options import save_targets
+from weavemesh.config.agent_config import INITIAL_PEERS_MAX, TARGETS_MAX, AgentConfig, parse_target
+from weavemesh.config.options import save_targets, variable
+from weavemesh.config.options_file import PATH as OPTIONS_PATH
 from weavemesh.control import initial_peers, requests
 from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.membership import Membership
@@ -62,6 +64,12 @@ class Targets(Service):
     async def connect(self, request: requests.ConnectRequest) -> Changed:
         """Dial these targets as well, or only these. Do it now, even after failed attempts. On disk when it returns."""
         targets = self._parse(request.targets)
+        kept = () if request.replace else (view.target for view in self._mesh.core.targets())
+        if (count := len({*targets, *kept})) > TARGETS_MAX:  # the next start would refuse them
+            raise UserError(
+                f"{count} hosts are more than {TARGETS_MAX}",
+                remedy="name a few with `weavemesh connect --replace`; the others are found automatically",
+            )
         added, forgotten = await self._change_targets(ConnectTargets(targets, request.replace))
         if request.peers is not None:
             self._membership.name_peers(request.peers)
@@ -69,13 +77,21 @@ class Targets(Service):
             sentences=(
                 *(f"connecting to {target}" for target in added),
                 *(f"{target} is forgotten" for target in forgotten),
+                *(self._until_restart() if added or forgotten else ()),
             )
         )
 
     async def forget(self, request: requests.ForgetRequest) -> Changed:
         """Do not dial these targets any more. On disk when it returns."""
         _, forgotten = await self._change_targets(ForgetTargets(self._parse(request.targets)))
-        return Changed(sentences=tuple(f"{target} is forgotten" for target in forgotten))
+        sentences = tuple(f"{target} is forgotten" for target in forgotten)
+        return Changed(sentences=(*sentences, *self._until_restart()) if forgotten else ())
+
+    def _until_restart(self) -> tuple[str, ...]:
+        """The hosts in the options file of the service replace the saved ones at each start."""
+        if self._config.options_file is None or not self._config.options_file.targets:
+            return ()
+        return (f"this lasts until the agent restarts; to keep it, change {variable('targets')} in {OPTIONS_PATH}",)
 
     async def _change_targets(self, event: ConnectTargets | ForgetTargets) -> tuple[list[Target], list[Target]]:
         """Change the targets and save them for the next start. Returns the added ones and the removed ones."""

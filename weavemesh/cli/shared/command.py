@@ -182,4 +182,6 @@ def port(text: str) -> tuple[str, int | None]:
 
 def address(text: str) -> str:
     """The type of an address. It drops the prefix length, which Weave Net requires and weavemesh knows."""
-    return text.partition("/")[0]
+    if not (host := text.partition("/")[0]):
+        raise argparse.ArgumentTypeError("write it like 10.32.0.7")
+    return host

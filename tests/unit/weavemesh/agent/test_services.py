@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from msgspec.structs import force_setattr
 
 import gossip
 from ipam_crdt import Allocator, Electorate, Owner
@@ -235,6 +236,25 @@ def test_changed_targets_are_saved_and_reported(play, tmp_path):
         assert (await ask(FORGET, ForgetRequest(targets=("host4",)))).sentences == ("host4:6783 is forgotten",)
         assert (await ask(FORGET, ForgetRequest(targets=("host9",)))).sentences == ()
         assert not saved_options(tmp_path).targets
+
+    play(scenario)
+
+
+def test_connect_accepts_no_more_hosts_than_the_next_start(play, tmp_path):
+    async def scenario(_, ask):
+        await ask(CONNECT, ConnectRequest(targets=("host0",)))
+        with pytest.raises(UserError, match="1001 hosts are more than 1000"):
+            await ask(CONNECT, ConnectRequest(targets=tuple(f"host{number}" for number in range(1, 1001))))
+        assert saved_options(tmp_path).targets == ("host0:6783",)
+
+    play(scenario)
+
+
+def test_connect_and_forget_say_that_the_options_file_wins_at_a_restart(play):
+    async def scenario(host, ask):
+        force_setattr(host.config, "options_file", Options(targets=("host1",)))
+        assert "WEAVEMESH_TARGETS" in (await ask(CONNECT, ConnectRequest(targets=("host2",)))).sentences[-1]
+        assert "WEAVEMESH_TARGETS" in (await ask(FORGET, ForgetRequest(targets=("host2",)))).sentences[-1]
 
     play(scenario)
 

@@ -19,6 +19,10 @@ def test_without_a_pod_nothing_can_be_changed(tmp_path, words, capsys):
     assert "the pod is missing" in capsys.readouterr().err
 
 
+def test_a_mirror_cannot_be_stopped_for_one_port(tmp_path):
+    assert run(tmp_path, SampleAgent(), "mirror", "db", "--stop", "--port", "tcp/80") == 2
+
+
 def test_the_command_for_the_other_host_copies_the_same_packets(tmp_path, capsys):
     agent = SampleAgent(named=(replace(DB, peer=THERE.name),))
     assert run(tmp_path, agent, "mirror", "db", "--to", "suricata", "--port", "tcp/80") == 1

@@ -100,6 +100,26 @@ def test_up_with_a_running_agent_connects_it_to_more_hosts(where, tmp_path, caps
         assert "with another --port; stop it first" in capsys.readouterr().err
 
 
+def test_up_with_a_running_agent_ignores_no_input(where, tmp_path, capsys, monkeypatch):
+    with program.running(tmp_path):
+        monkeypatch.setenv("WEAVEMESH_TARGETS", "host2")
+        assert main(["up", "--no-resume", *where]) == 0
+        printed = capsys.readouterr()
+        assert "connecting to host2:6783" in printed.out
+        assert "--no-resume has no effect" in printed.err
+        assert main(["up", *where, "--state-dir", str(tmp_path / "other")]) == 1
+        assert "with another --state-dir" in capsys.readouterr().err
+
+
+def test_up_names_options_without_effect(where, tmp_path, capsys):
+    (tmp_path / "secret").unlink()  # so that no agent starts
+    advertised = [f"--advertise=192.0.2.{number}" for number in range(1, 12)]
+    assert main(["up", "--no-dns", "--dns-domain=example.internal", *advertised, *where]) == 1
+    notes = capsys.readouterr().err
+    assert "--dns-domain has no effect" in notes
+    assert "--advertise has no effect from 192.0.2.11:6783 on" in notes
+
+
 def test_up_says_what_a_running_agent_waits_for(where, tmp_path, capsys):
     with program.starting("waits", tmp_path) as agent:
         steps = []

@@ -38,6 +38,7 @@ def test_dns_keys_are_renamed_for_the_result():
     "capabilities",
     [
         {"ips": ["10.32.0.256"]},
+        {"ips": {"address": "10.32.0.7"}},
         {"ips": ["10.32.0.1", "10.32.0.2"]},
         {"ips": ["10.32.0.1", "fd57::1", "fd57::2"]},
         {"mac": "02:00:00:00:00"},

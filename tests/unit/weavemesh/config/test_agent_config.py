@@ -13,6 +13,8 @@ from weavemesh.base.types import Endpoint
 from weavemesh.config import agent_config
 from weavemesh.config.agent_config import check, parse_target
 from weavemesh.config.options import Options
+from weavemesh.connectivity import probe_service
+from weavemesh.multicast import device as multicast_device
 
 STATE, RUN = Path("/var/lib/weavemesh"), Path("/run/weavemesh")
 
@@ -79,6 +81,8 @@ def test_all_given_options_are_in_the_configuration():
         Options(mtu="-1"),
         Options(interface="eth0"),
         Options(interface="wmv0"),
+        Options(interface=multicast_device.NAME),
+        Options(port=str(probe_service.PROBE_PORT)),
         Options(interface="wm"),
         Options(interface="wm0123456789abcd"),
         Options(interface="wm/0"),

@@ -47,7 +47,7 @@ def test_a_host_with_a_full_disk(trio):
     fill(two)
 
     assert_not_stored(two, "up", "--interface", "wm1")
-    # The new lease must be stored, so the address pool waits for the disk from the start.
+    # The new lease must be stored, so the address pool waits for the disk from the first link on.
     assert "is full" in two.weavemesh("up", "--lease", "2d").stderr
     three.weavemesh("up", "192.0.2.1")
     wait_until_connected(*pods, three.add_pod("pod1"))

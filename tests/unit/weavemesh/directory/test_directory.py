@@ -1,7 +1,9 @@
 """The directory believes each host for its own addresses, while its tunnel answers, and survives restarts."""
 
 import asyncio
+import errno
 from ipaddress import IPv4Address
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -9,6 +11,8 @@ import pytest
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, ULA, Host
 from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import unwritable
+from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.directory import document, presence
@@ -137,6 +141,25 @@ def test_labels_and_ports_come_from_kubernetes(host):
         for address, name in ((early, "early"), (late, "late")):
             found = directory.at(address)
             assert found is not None and found[1] == Entry(address, name, "pod", "shop", {"app": name}, (port,))
+
+    asyncio.run(host.run(scenario))
+
+
+def test_a_full_disk_refuses_a_custom_name_but_not_the_details_of_pods(host, monkeypatch):
+    """The network policies of a node are sent only after the details."""
+
+    def write(_folder, name, _content):
+        raise unwritable(Path(name), OSError(errno.ENOSPC, "full"))
+
+    async def scenario(directory, pool):
+        address = await pool.allocate("net/a/eth0", deadline_s=5)
+        monkeypatch.setattr(StateFolder, "write", write)
+        directory.put("net/a/eth0", container_entry(address, "shop/web", {}))
+        await directory.set_pods([PodDetails("shop", "web", {"app": "web"}, ())])
+        assert directory.own("net/a/eth0").labels == {"app": "web"}
+        with pytest.raises(UserError) as refused:
+            await directory.add(Entry(address, "www", "custom"))
+        assert refused.value.is_disk_full
 
     asyncio.run(host.run(scenario))
 

@@ -22,8 +22,9 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tabulate import tabulate
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.throughput import ratio
-from tests.toolkit.lab import BIN, CNI_CONFIG, CNI_PLUGIN, PROJECT, Lab, Machine, running, wait_until
+from tests.toolkit.lab import BIN, CNI_CONFIG, CNI_PLUGIN, PROJECT, Machine, running, wait_until
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
@@ -215,7 +216,7 @@ def print_packet_rates(found: dict[str, tuple[list[float], list[float]]]) -> lis
 
 
 def main(pods: int, bursts: int) -> int:
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         machine, switch = lab.machine("one"), lab.machine("switch")
         lab.wire(machine, "eth0=192.0.2.1/24", switch, "eth0=192.0.2.2/24")
         machine.write_file("/etc/weavemesh/secret", ClusterSecret.generate().text())

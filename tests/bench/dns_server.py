@@ -16,8 +16,9 @@ from dns.message import make_query
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit.agent import SECRET_FILE, file_of
-from tests.toolkit.lab import Lab, Machine, resident_mib
+from tests.toolkit.lab import Machine, resident_mib
 from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -70,7 +71,7 @@ def processor_s(machine: Machine) -> float:
 
 def main() -> None:
     """Print a line for each rate."""
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         machine = lab.machine("one")
         machine.write_file(SECRET_FILE, ClusterSecret.generate().text())
         machine.weavemesh("up")

@@ -13,9 +13,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit import changing_dns as dns
 from tests.toolkit.agent import file_of, share_secret
-from tests.toolkit.lab import PROJECT, Lab, Machine, Pod, running, wait_until
+from tests.toolkit.lab import PROJECT, Machine, Pod, running, wait_until
 
 RESOLVER, DIRECT = "192.0.2.2", "192.0.2.99"
 POLICY = f'policies: {{pay: {{for: app=pay, out: [{{to: "domain:*.example.com"}}, {{to: {DIRECT}/32}}]}}}}'
@@ -96,7 +97,7 @@ def measure(host: Machine, pay: Pod, free: Pod) -> None:
 
 
 def main() -> None:
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         host, internet = lab.lan("one", "internet")
         share_secret(host)
         dns.connect_to_internet(internet, host)

@@ -14,9 +14,10 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit.agent import addresses_of, file_of, path_of, resolve, share_secret, wait_until_well
 from tests.toolkit.inventor import inventor
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.toolkit.lab import Machine, wait_until
 
 ATTACK_S, LATER_S, IDLE_S = 60, 60, 20
 LONG_NAMES = "names 1024 {random}"
@@ -106,7 +107,7 @@ def naming(machines: list[Machine]) -> int:
 
 
 def run(name: str) -> None:
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         *machines, hostile = lab.lan("one", "two", "three", "hostile")
         share_secret(*machines, hostile)
         for machine in machines:

@@ -21,7 +21,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from msgspec import Struct
 from tabulate import tabulate
 
-from tests.toolkit.lab import BIN, Lab, Machine, Pod, running, wait_until
+from tests.bench.agent_logs import lab_keeping_logs
+from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
 from weavemesh.flows.collector import WATCHED_S
 from weavemesh.linux.conntrack import ConnectionEvents
 
@@ -89,7 +90,7 @@ def main() -> None:
     rounds = int(sys.argv[1]) if len(sys.argv) > 1 else ROUNDS
     watched, alone = [], []
     shown = missed = 0
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         machine = lab.machine("host", forwarding=True)
         machine.weavemesh("secret", "--write")
         machine.weavemesh("up")

@@ -13,7 +13,6 @@ import os
 import random
 import socket
 import sys
-import tempfile
 import time
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Callable
@@ -24,8 +23,9 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from gossip import wire
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import AgentHost, Scene, reaches
-from tests.toolkit.lab import PROJECT, Lab
+from tests.toolkit.lab import PROJECT
 from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.dialer import StreamTransport
 from weavemesh.control.transport.failure import LinkFailed
@@ -135,8 +135,8 @@ def main() -> None:
         asyncio.run(globals()[name.replace(" ", "_")](address, count))
         return
     count, attacks = int(sys.argv[1]) if len(sys.argv) > 1 else 10_000, sys.argv[2:] or ATTACKS
-    with Lab() as lab, tempfile.TemporaryDirectory(prefix="wmg-hostile-") as logs:
-        scene = Scene(lab, 4, Path(logs))
+    with lab_keeping_logs() as lab:
+        scene = Scene(lab, 4)
         *members, hostile = scene.sites
         for site in members:
             site.start(*([] if site is members[0] else [members[0].address]))

@@ -32,6 +32,7 @@ from tabulate import tabulate
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit.lab import Lab, Machine, NetworkNamespace, wait_until
 from tests.toolkit.tunnel import tunnel_hosts
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -228,7 +229,7 @@ def knows(machine: Machine, key: str) -> bool:
 
 def rotate_keys(rounds: int) -> list[list[object]]:
     """Rotate the keys of two agents in turns."""
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         machines = lab.machine("one"), lab.machine("other")
         lab.wire(machines[0], "eth0=192.0.2.1/24", machines[1], "eth0=192.0.2.2/24")
         secret = ClusterSecret.generate().text()

@@ -19,7 +19,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from datetime import datetime
@@ -30,6 +29,7 @@ from dns.message import from_wire, make_query
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.bench.agent_logs import foreground_log, lab_keeping_logs
 from tests.toolkit.lab import PROJECT, Lab, Machine
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
@@ -52,11 +52,11 @@ idle tunnels are probed every 98 s.
 class AgentHost:
     """One machine with an agent."""
 
-    def __init__(self, number: int, machine: Machine, logs: Path) -> None:
+    def __init__(self, number: int, machine: Machine) -> None:
         self.number = number
         self.machine = machine
         self.address = f"10.201.{number // 100}.{number % 100 * 2 + 1}"
-        self.log = logs / f"agent{number}.log"
+        self.log = foreground_log(machine)
         self.name = ""
         self.started_at = 0.0
         """When the agent last began to listen, in Unix time."""
@@ -138,14 +138,14 @@ def time_of(fields: dict[str, str]) -> float:
 class Scene:
     """All machines, and the router between them."""
 
-    def __init__(self, lab: Lab, count: int, logs: Path) -> None:
+    def __init__(self, lab: Lab, count: int) -> None:
         secret = ClusterSecret.generate().text()
         self.router = lab.machine("router", forwarding=True)
         self.sites: list[AgentHost] = []
         for number in range(count):
             machine = lab.machine(f"host{number}")
             machine.environment = {"PYTHONPATH": str(PROJECT)}
-            site = AgentHost(number, machine, logs)
+            site = AgentHost(number, machine)
             block = f"10.201.{number // 100}.{number % 100 * 2}"
             lab.wire(self.router, f"wmg{number}={block}/31", machine, f"eth0={site.address}/31")
             machine.ip("route", "add", "default", "via", block)
@@ -161,6 +161,8 @@ class Scene:
         while True:
             for site in self.sites:
                 site.read_log()
+                if site.process is not None and site.process.poll() is not None:
+                    raise SystemExit(f"FAILED: the agent of host{site.number} ended with {site.process.returncode}")
             if holds():
                 return
             if time.monotonic() > end:
@@ -347,8 +349,8 @@ def main() -> None:
     given = [float(text) for text in sys.argv[1:]]
     count = int(given[0]) if given else 50
     steady_s, busy_s, faults_s = [*given[1:], *(60.0, 300.0, 180.0)[len(given[1:]) :]]
-    with Lab() as lab, tempfile.TemporaryDirectory(prefix="wmg-agents-") as logs:
-        scene = Scene(lab, count, Path(logs))
+    with lab_keeping_logs() as lab:
+        scene = Scene(lab, count)
         print(f"{count} agents", flush=True)
         form(scene)
         # Tunnels are still being set up then, and the first question loads the DNS server of each agent.

@@ -26,9 +26,10 @@ from itertools import cycle, islice, product
 from statistics import mean, median
 from timeit import timeit
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit.agent import file_of, share_secret
 from tests.toolkit.inventor import inventor
-from tests.toolkit.lab import BIN, Lab, Machine, Pod, running, wait_until
+from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
 from weavemesh.api.client import ApiClient
 from weavemesh.connectivity.tunnel_prober import WATCHED_FOR_S
 from weavemesh.directory.requests import NAMES
@@ -68,7 +69,7 @@ def main() -> None:
 def cost_of_counting() -> float:
     """The whole way to the other pod is part of `send`. A connection stays counted or not, as it has begun."""
     udp = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
-    with Lab() as lab, ExitStack() as stack:
+    with lab_keeping_logs() as lab, ExitStack() as stack:
         (host,) = lab.lan("one")
         share_secret(host)
         host.weavemesh("up")
@@ -92,7 +93,7 @@ def cost_of_counting() -> float:
 def mesh(connections: int) -> Iterator[Machine]:
     """Its first host."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with Lab() as lab, ExitStack() as stack:
+    with lab_keeping_logs() as lab, ExitStack() as stack:
         host, *others, player = lab.lan("one", "two", "three", "four", "player")
         share_secret(host, *others, player)
         host.weavemesh("up")

@@ -27,6 +27,7 @@ from pathlib import Path
 from statistics import mean, median
 
 from tests.bench import many_agents
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import AgentHost, Scene
 from tests.bench.throughput import Connection, SmallPackets, TcpStream, namespace_of, ratio
 from tests.toolkit.agent import bring_up, file_of, share_secret, wait_until_connected
@@ -226,27 +227,26 @@ def on_one_host(lab: Lab, *, pods: int) -> Goals:
 
 
 def many_hosts(lab: Lab, *, hosts: int = 50) -> Goals:
-    with tempfile.TemporaryDirectory(prefix="wm-agents-") as logs:
-        scene = Scene(lab, hosts, Path(logs))
-        many_agents.form(scene)
-        pods, pids = [site.machine.add_pod("pod") for site in scene.sites], [site.pid for site in scene.sites]
-        for pod in pods[1:]:
-            wait_until(partial(pod.answers, str(pods[0].ipv4), seconds=1), what=f"unicast from {pod.machine.name}")
-        time.sleep(IDLE_S)  # until the searches for paths have ended
-        print_idle(pids, "without groups")
-        with Member(pods[0], GROUP) as first:
-            print(f"  the first join in the mesh is served after {max(served_after_s(pods[1:], first)):.2f} s")
-            time.sleep(JOIN_PAUSE_S)
-            few = measure_joins(pods, pods, pids)
-            with many_memberships(pods, pods[0]):
-                time.sleep(20)
-                idle = print_idle(pids, f"with {MEMBERSHIPS:,} memberships")
-                many = measure_joins(pods, pods, pids)
-        yield f"{hosts} hosts: the busiest idle agent uses {idle:.2f} % of a core < 1 %", idle < 1
-        for what, took in ("one group", few), (f"{GROUPS:,} groups", many):
-            sentence = f"{hosts} hosts, {what}: a join is served after {median(took):.2f} s ≤ 0.5 s"
-            yield f"{sentence}, at most {max(took):.2f} s ≤ 3 s", median(took) <= 0.5 and max(took) <= 3
-        yield "no agent has logged a traceback", not any(map(has_traceback, scene.sites))
+    scene = Scene(lab, hosts)
+    many_agents.form(scene)
+    pods, pids = [site.machine.add_pod("pod") for site in scene.sites], [site.pid for site in scene.sites]
+    for pod in pods[1:]:
+        wait_until(partial(pod.answers, str(pods[0].ipv4), seconds=1), what=f"unicast from {pod.machine.name}")
+    time.sleep(IDLE_S)  # until the searches for paths have ended
+    print_idle(pids, "without groups")
+    with Member(pods[0], GROUP) as first:
+        print(f"  the first join in the mesh is served after {max(served_after_s(pods[1:], first)):.2f} s")
+        time.sleep(JOIN_PAUSE_S)
+        few = measure_joins(pods, pods, pids)
+        with many_memberships(pods, pods[0]):
+            time.sleep(20)
+            idle = print_idle(pids, f"with {MEMBERSHIPS:,} memberships")
+            many = measure_joins(pods, pods, pids)
+    yield f"{hosts} hosts: the busiest idle agent uses {idle:.2f} % of a core < 1 %", idle < 1
+    for what, took in ("one group", few), (f"{GROUPS:,} groups", many):
+        sentence = f"{hosts} hosts, {what}: a join is served after {median(took):.2f} s ≤ 0.5 s"
+        yield f"{sentence}, at most {max(took):.2f} s ≤ 3 s", median(took) <= 0.5 and max(took) <= 3
+    yield "no agent has logged a traceback", not any(map(has_traceback, scene.sites))
 
 
 def has_traceback(site: AgentHost) -> bool:
@@ -344,7 +344,7 @@ def main(names: Sequence[str]) -> int:
     goals = []
     for name in names or PARTS:
         print(name, flush=True)
-        with Lab() as lab:
+        with lab_keeping_logs() as lab:
             goals += PARTS[name](lab)
     for sentence, is_reached in goals:
         print(f"{'reached' if is_reached else 'MISSED'}: {sentence}")

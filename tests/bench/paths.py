@@ -13,9 +13,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import pairwise
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.probe_count import PEERS, USED, checks_per_second, probes_per_second
 from tests.toolkit.agent import mtu_of, path_of
-from tests.toolkit.lab import Lab, Machine, running, wait_until
+from tests.toolkit.lab import Machine, running, wait_until
 from tests.toolkit.nat import KINDS, NatKind, NatLab, is_direct_possible
 from tests.toolkit.pings import Pings
 from tests.toolkit.transfer import Transfer
@@ -26,7 +27,7 @@ Rows = list[tuple[str, str, str]]
 
 @contextmanager
 def scene() -> Iterator[NatLab]:
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         yield NatLab(lab)
 
 

@@ -12,8 +12,8 @@ from tabulate import tabulate
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit.agent import SECRET_FILE, bring_up
-from tests.toolkit.lab import Lab
 from tests.toolkit.pings import Pings
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -35,7 +35,7 @@ CHANGES = {
 
 def measure_interruptions(before: str, change: str, *, rounds: int) -> list[float]:
     """The interruption after each repetition of one change."""
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         one, other = lab.machine("one"), lab.machine("other")
         lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
         secret = ClusterSecret.generate().text()

@@ -24,7 +24,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tabulate import tabulate
 
-from tests.toolkit.lab import Lab, Machine, wait_until
+from tests.bench.agent_logs import lab_keeping_logs
+from tests.toolkit.lab import Machine, wait_until
 from weavemesh.linux.netns import call_in
 
 ROUNDS, SECONDS = 150, 0.1
@@ -218,7 +219,7 @@ def main() -> None:
     """Print the table."""
     rounds = int(sys.argv[1]) if len(sys.argv) > 1 else ROUNDS
     seconds = float(sys.argv[2]) if len(sys.argv) > 2 else SECONDS
-    with Lab() as lab:
+    with lab_keeping_logs() as lab:
         machines = lab.machine("one", forwarding=True), lab.machine("other", forwarding=True)
         lab.wire(machines[0], "eth0=192.0.2.1/24", machines[1], "eth0=192.0.2.2/24")
         ours = set_up_weavemesh(machines)

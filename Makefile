@@ -152,6 +152,7 @@ bench: setup
 	@$(BIN)/python tests/bench/cni.py
 	@$(BIN)/python tests/bench/policy.py 1000
 	@$(BIN)/python -m tests.bench.domains
+	@$(BIN)/python -m tests.bench.turnover
 	@$(BIN)/python -m tests.bench.other_hosts
 	@sh scripts/packages.sh chromium:chromium chromedriver:chromium-driver
 	@$(BIN)/python -m tests.bench.map_page

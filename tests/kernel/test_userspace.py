@@ -1,6 +1,7 @@
 """wireguard-go outlives the agent, is used again by the next one, and is started again after it was killed."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -145,6 +146,29 @@ def test_a_failed_start_is_reported_with_the_reason(ends, tmp_path):
         report = one.apply(one.plan({two: "10.34.0.0/24"}))
     (problem,) = report.problems
     assert problem.code == "tunnel-device-failed" and "no tun for you" in problem.sentence
+
+
+def test_a_process_that_always_starts_too_slowly_gets_more_time(ends, tmp_path, monkeypatch):
+    one, two = ends
+    two.join(one)
+    program = tmp_path / "wireguard-go"
+    program.write_text(f'#!/bin/sh\nsleep 0.5 >/dev/null 2>&1\nexec {shutil.which("wireguard-go")} "$@"\n')
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr("weavemesh.linux.wireguard.userspace._START_TIMEOUT_S", 0.1)
+    desired = one.plan({two: "10.34.0.0/24"})
+
+    async def apply_until_it_works():
+        kernel = await Kernel.open(interface=one.interface, datapath="userspace")
+        codes = []
+        while len(codes) < 12 and (problems := (await kernel.apply(desired)).problems):
+            codes.append(problems[0].code)
+        await kernel.close()
+        return codes
+
+    codes = one.call_async(apply_until_it_works)
+    assert set(codes) == {"tunnel-device-failed"} and len(codes) < 12
+    assert one.answers("10.34.0.1")
 
 
 def test_without_any_wireguard_the_remedy_is_reported(ends, tmp_path):

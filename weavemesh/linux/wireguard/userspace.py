@@ -20,6 +20,7 @@ import os
 import shutil
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
@@ -38,6 +39,8 @@ _ANSWER_BYTES_MAX: Final = 64 << 20
 _ANSWER_TIMEOUT_S: Final = 10.0
 """Even a busy host with thousands of peers answers within a second."""
 _START_TIMEOUT_S: Final = 10.0
+_START_TIMEOUT_S_MAX: Final = 160.0
+"""Each start that times out doubles the time for the next one. Otherwise none might succeed on an overloaded host."""
 _END_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.01
 _LISTENING: Final = 0x10000
@@ -55,6 +58,7 @@ class Userspace:
         self._interface = interface
         self._held = held
         self._was_served = False
+        self._start_timeout_s = _START_TIMEOUT_S
         self._path = SOCKET_FOLDER / f"{interface}.sock"
         self._socket_lock = asyncio.Lock()
         self._reader = uapi.StateReader()
@@ -94,13 +98,19 @@ class Userspace:
             start_new_session=True,
             env={"PATH": os.defpath},
         )
+        timeout_s = self._start_timeout_s
         try:
-            async with asyncio.timeout(_START_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 output, _ = await process.communicate()
         except TimeoutError:
-            process.kill()
+            self._start_timeout_s = min(2 * timeout_s, _START_TIMEOUT_S_MAX)
+            with suppress(ProcessLookupError):  # it has just ended
+                process.kill()
             await process.wait()
-            raise DeviceError(f"{PROGRAM} did not start within {_START_TIMEOUT_S:.0f} s") from None
+            raise DeviceError(
+                f"{PROGRAM} did not start within {timeout_s:.0f} s",
+                remedy="check whether this host is overloaded; the agent tries again and waits longer",
+            ) from None
         if process.returncode != 0:
             # It begins with a banner if the kernel has WireGuard, too.
             last_line = output.decode(errors="replace").strip().rpartition("\n")[2]

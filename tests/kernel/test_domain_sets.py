@@ -82,7 +82,7 @@ class Agent:
         self._rules.set_own({site.entry.address: site.entry})
 
     def follow(self, *domains):
-        self.sets.follow(frozenset(domains), {self._site.entry.address: "pay"})
+        self.sets.follow(frozenset(domains), {self._site.entry.address: "pay"}, applied_sets=self.guard.applied_sets())
 
     async def allow(self, *domains):
         self.follow(*domains)
@@ -131,6 +131,19 @@ def talk(client, server):
     for sender, receiver in ((client, server), (server, client)):
         sender.sendall(b"x")
         assert receiver.recv(1) == b"x"
+
+
+def test_domains_of_former_policies_are_forgotten_once_the_kernel_has_no_set_for_them(site):
+    async def scenario(agent):
+        await agent.allow(API)
+        await agent.learn(SERVERS[1])
+        for number in range(10):
+            await agent.allow(f"{number}.example.org")
+        assert agent.sets._patterns == {"8.example.org", "9.example.org"}
+        await agent.allow(API)
+        assert await agent.elements() == {SERVERS[1]}
+
+    play(site, scenario)
 
 
 def test_a_pool_lives_for_hours_on_a_ttl_of_5_s(site):

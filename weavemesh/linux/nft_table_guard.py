@@ -89,6 +89,12 @@ class NftTableGuard:
         await self._attempted.wait_until(lambda: self._is_applied.is_set() or self.problems)
         return self._is_applied.is_set()
 
+    def applied_sets(self) -> set[str] | None:
+        """The names of the sets and maps in the kernel. None until it has the table that was declared last."""
+        if not self._is_applied.is_set():
+            return None
+        return {nft_map.name for nft_map in self._declared.maps} if self._declared else set()
+
     async def counted(self, chain: str) -> int:
         """The packets that the counters in this chain have counted since the table was made. 0 if there is none."""
         with suppress(NftablesError):  # another program has just removed it

@@ -49,7 +49,7 @@ class DomainSets:
         self.live = LiveSets(kernel_table.NAME, self._keys)
         self._is_loaded = False
         self._patterns: set[str] = set()
-        """All that policies have had, because the kernel may still have earlier rules."""
+        """Those of the policies, and earlier ones whose sets the kernel may still have."""
         self._titles: Mapping[bytes, str] = {}
         """Of all pods of this host."""
         self._due: set[Pair] = set()
@@ -67,9 +67,20 @@ class DomainSets:
                 self._learned.put(pod, address, record)
             self._is_loaded = True
 
-    def follow(self, patterns: frozenset[str], pods: Mapping[IPv4Address, str]) -> None:
-        """Set the patterns of the policies, and the titles of all pods of this host. Before a table has their sets."""
+    def follow(
+        self, patterns: frozenset[str], pods: Mapping[IPv4Address, str], *, applied_sets: Collection[str] | None = None
+    ) -> None:
+        """Set the patterns of the policies, and the titles of all pods of this host. Before a table has their sets.
+
+        `applied_sets` is that of the guard. Earlier patterns that have no set among these are forgotten.
+        """
         self._titles = {address.packed: title for address, title in pods.items()}
+        if applied_sets is not None:
+            self._patterns = {
+                pattern
+                for pattern in self._patterns - patterns
+                if any(address_set(pattern, version) in applied_sets for version in (4, 6))
+            }
         self._patterns |= patterns
         self._learned.keep_pods(self._titles)
         self._allow(self._learned.set_patterns(patterns, now=self._clock()))

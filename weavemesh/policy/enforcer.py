@@ -254,7 +254,8 @@ class Enforcer:
                 if id(policy) in named:
                     patterns.update(named[id(policy)])
                     held.update((pod.address, self._ends.of_version(6, pod.address)))
-        self._domain_sets.follow(frozenset(patterns), {pod.address: pod.title for pod in pods})
+        titles = {pod.address: pod.title for pod in pods}
+        self._domain_sets.follow(frozenset(patterns), titles, applied_sets=self._guard.applied_sets())
         self._domains.set_pods(frozenset(held))
 
     def _set_noisy(self, senders: Iterable[str]) -> None:

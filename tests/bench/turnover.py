@@ -104,7 +104,7 @@ class Generation:
         assert applied.policies == dict.fromkeys(self._policies, "created"), applied
 
     def work(self) -> None:
-        """Each pod joins two groups and gets a datagram of each, looks up three names, and has connections."""
+        """Each pod joins two groups and gets a datagram of each, makes three look-ups, and has connections."""
         members = [
             self._sockets.enter_context(Member(pod, str(ip_address(first) + number)))
             for pod, number in zip(self._pods, self._numbers, strict=True)

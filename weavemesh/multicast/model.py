@@ -1,7 +1,7 @@
 """The members of groups on one host, and the bytes with which it tells the other hosts. Pure."""
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address
 from typing import Annotated, Final
 
@@ -43,7 +43,7 @@ class Members(Struct, frozen=True):
         return sum(len(member.groups) for member in self.members)
 
 
-class _Encoded(Struct, frozen=True, array_like=True):
+class _Encoded(Struct, frozen=True, array_like=True, omit_defaults=True):
     """Later releases may append fields."""
 
     mtu: int
@@ -51,11 +51,13 @@ class _Encoded(Struct, frozen=True, array_like=True):
     """By slot."""
     groups: Annotated[tuple[tuple[Group, bytes], ...], Meta(max_length=GROUPS_MAX)]
     """Each with the slots of its members."""
+    resting: Annotated[dict[Annotated[int, Meta(ge=0, lt=SLOTS)], bytes], Meta(max_length=SLOTS)] = {}
+    """Only in the state folder: `Slots.resting`."""
 
 
-def encode(host: Members) -> bytes:
-    """Empty if there are no members."""
-    if not host.members:
+def encode(host: Members, resting: Mapping[int, IPv4Address] = {}) -> bytes:
+    """Empty if there are neither members nor resting slots."""
+    if not host.members and not resting:
         return b""
     slots: dict[Group, list[int]] = {}
     for member in host.members:
@@ -63,7 +65,17 @@ def encode(host: Members) -> bytes:
             slots.setdefault(group, []).append(member.slot)
     addresses = {member.slot: member.address.packed for member in host.members}
     groups = tuple((group, bytes(slots[group])) for group in sorted(slots))
-    return msgspec.msgpack.encode(_Encoded(host.mtu, addresses, groups))
+    last_members = {slot: address.packed for slot, address in resting.items()}
+    return msgspec.msgpack.encode(_Encoded(host.mtu, addresses, groups, last_members))
+
+
+def decode_resting(content: bytes) -> dict[int, IPv4Address]:
+    """The resting slots in what `encode` has made. Accepts any bytes."""
+    try:
+        resting = msgspec.msgpack.decode(content, type=_Encoded).resting
+        return {slot: IPv4Address(packed) for slot, packed in resting.items()}
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return {}
 
 
 def decode(content: bytes) -> Members:

@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
-from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,6 +28,7 @@ from weavemesh.multicast import codes, model, reports
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.model import Member, Members
 from weavemesh.multicast.own_pods import OwnPods
+from weavemesh.multicast.slots import Slots
 
 QUERY_INTERVAL_S: Final = 60.0
 """While this host has members."""
@@ -44,23 +44,19 @@ SAVE_S: Final = 0.2
 """A slow disk delays a join by this time at most."""
 LOG_DELAY_S: Final = 0.01
 RETRY_S: Final = 10.0
-SLOT_REST_S: Final = 600.0
-"""A slot stays unused for this time if others are free: senders may still name it for its last member."""
 
 
 class OwnMembers:
     """The members on this host."""
 
-    def __init__(self, host: Host, pods: OwnPods, saved: Members) -> None:
-        """`saved` is what an earlier agent has published. It counts until the pods have answered."""
+    def __init__(self, host: Host, pods: OwnPods, saved: bytes) -> None:
+        """`saved` is what an earlier agent has stored. Its members count until the pods have answered."""
         self._host, self._pods = host, pods
-        self.members = saved
+        self.members = model.decode(saved)
         self.changed = Notifier[()]("news of a multicast group")
         self._joined: dict[int, dict[Group, bool]] | None = None
         """By the index of the interface: each group, and whether a report has confirmed it since the last query."""
-        self._slots = {member.address: member.slot for member in saved.members}
-        self._freed: dict[int, tuple[float, IPv4Address]] = {}
-        """By slot: when, and who had it."""
+        self._slots = Slots(self.members, model.decode_resting(saved), asyncio.get_running_loop().time())
         self._doubted: set[int] = set()
         """The interfaces that are to be asked."""
         self._is_due, self._is_listening, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -69,7 +65,9 @@ class OwnMembers:
         self._log_problem: Problem | None = None
         self._guard = NftTableGuard(reports.NAME)
         self._guard.replaced.watch(self._on_reports_lost)
-        self._file = Autosave(lambda: model.encode(self.members), partial(host.folder.write, model.ATTACHMENT))
+        self._file = Autosave(
+            lambda: model.encode(self.members, self._slots.resting), partial(host.folder.write, model.ATTACHMENT)
+        )
         pods.changed.watch(self._on_pods_changed)
 
     def problems(self) -> Iterator[Problem]:
@@ -224,23 +222,15 @@ class OwnMembers:
         """The members within the limits. Notes which pods exceed them."""
         pods = self._pods.by_index
         joined = {pods[index]: tuple(groups) for index, groups in (self._joined or {}).items() if groups}
-        self._assign_slots([pod.address.ipv4 for pod in joined])
+        self._slots.assign(
+            [pod.address.ipv4 for pod in joined],
+            asyncio.get_running_loop().time(),
+            all_hosts_listen=not self._host.peers.ranges.keys()
+            - {self._host.peers.own_name, *self._host.mesh.core.reachable()},
+        )
         wanted = {pod.address.ipv4: groups for pod, groups in joined.items()}
-        members = (Member(address, slot, wanted[address]) for address, slot in self._slots.items())
+        members = (Member(address, slot, wanted[address]) for address, slot in self._slots.used.items())
         allowed = model.within_limits(members, mtu=min((pod.mtu for pod in joined), default=0))
         served = {member.address: member.groups for member in allowed.members}
         self._refused = [address for address, groups in wanted.items() if served.get(address) != groups]
         return allowed
-
-    def _assign_slots(self, addresses: Collection[IPv4Address]) -> None:
-        now = asyncio.get_running_loop().time()
-        for address in self._slots.keys() - addresses:
-            self._freed[self._slots.pop(address)] = now, address
-
-        def preference(address: IPv4Address, slot: int) -> tuple[float, int]:
-            freed_at, last = self._freed.get(slot, (-inf, None))
-            return (-inf if last == address or now >= freed_at + SLOT_REST_S else freed_at), slot
-
-        for address in [address for address in addresses if address not in self._slots]:
-            if free := set(range(model.SLOTS)).difference(self._slots.values()):
-                self._slots[address] = min(free, key=partial(preference, address))

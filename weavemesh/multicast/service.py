@@ -47,11 +47,10 @@ class MulticastService(Service):
         saved = b""
         with suppress(UserError):  # the pods tell their groups again
             saved = host.folder.read(model.ATTACHMENT) or b""
-        members = model.decode(saved)
-        # Already in the first document, so that no other host stops sending.
-        host.directory.attach(model.ATTACHMENT, model.encode(members))
         self._pods = OwnPods(host)
-        self._own = OwnMembers(host, self._pods, members)
+        self._own = OwnMembers(host, self._pods, saved)
+        # Already in the first document, so that no other host stops sending.
+        host.directory.attach(model.ATTACHMENT, model.encode(self._own.members))
         self._all = OnDemand(lambda: AllMembers(host))
         self._forwarder = OnDemand(self._build_forwarder)
         self._losses = OnDemand(self._build_losses)

@@ -19,7 +19,8 @@ source of the last packet. Late packets from the old path would change it back, 
 
 *Failure.* A search starts when the tunnel no longer answers probes, or when the peer signals that it has no path or
 uses a relay. A relay is then chosen, unless the direct path answers a check. A relay that failed is avoided for a
-while if there is another one, and until the peer or the relay is back.
+while if there is another one, and until the peer or the relay is back. If another direct path has replaced the failed
+one, such as a VPN beside a LAN, the failed one is still checked, and is used again when it answers.
 
 *Limits.* Checks of searches, signals and new allocations each have a rate that all peers share fairly. A peer that has
 never answered gets a relay only after it has signalled, and is not searched for while the mesh does not reach it.
@@ -245,8 +246,9 @@ class PathFinder:
             return
         has_nat = endpoint not in path.peer.own or event.observed_endpoint.address not in self._own_addresses
         path.note_answer(endpoint, has_nat=has_nat)
-        if path.is_direct and path.endpoint != endpoint and now - path.proven_at < timing.REFRESH_INTERVAL_S * 2:
-            return  # the path in use works
+        is_proven = path.is_direct and now - path.proven_at < timing.REFRESH_INTERVAL_S * 2
+        if is_proven and path.endpoint != endpoint and not path.is_worth_a_return(endpoint, rtt_s):
+            return
         self._use(event.peer, path, DIRECT, endpoint, now)
         path.rtt_s = rtt_s
 
@@ -304,6 +306,7 @@ class PathFinder:
             path.refresh_at = now + path.refresh_interval_s
             if path.via == DIRECT:
                 self._outbox.send_check(peer, path.endpoint, now)
+        self._check_former_path(peer, path, now)
         if path.reapply_at and path.reapply_at[0] <= now:
             path.reapply_at = path.reapply_at[1:]
             if path.endpoint is not None and path.works:
@@ -311,6 +314,13 @@ class PathFinder:
         for relay, allocation in list(path.relays.allocations.items()):
             if allocation.next_at <= now:
                 self._refresh_allocation(peer, path, relay, allocation, now)
+
+    def _check_former_path(self, peer: PeerName, path: PeerPath, now: float) -> None:
+        if (former := path.former) is not None and path.is_direct and former.check_at <= now:
+            former.backoff_s = min(timing.SEARCH_INTERVAL_MAX_S, 2 * former.backoff_s)
+            former.check_at = now + former.backoff_s
+            if path.return_endpoint is not None:
+                self._outbox.send_check(peer, former.endpoint, now)
 
     def _next_round(self, peer: PeerName, path: PeerPath, now: float) -> None:
         if self._is_given_up(peer, path):

@@ -10,7 +10,13 @@ from msgspec import Struct, field
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity.events import DIRECT, PathView
-from weavemesh.connectivity.timing import REFRESH_INTERVAL_S, REFRESH_WITHOUT_NAT_S, URGENT_S
+from weavemesh.connectivity.timing import (
+    REFRESH_INTERVAL_S,
+    REFRESH_WITHOUT_NAT_S,
+    RETURN_RTT_MARGIN_S,
+    SEARCH_INTERVAL_S,
+    URGENT_S,
+)
 from weavemesh.peers.peer import PathPeer
 
 CANDIDATES_MAX = 10
@@ -110,6 +116,14 @@ class Search(Struct):
             self.round, self.next_at, self.since = 0, now, min(self.since, now)
 
 
+class FormerPath(Struct):
+    """A direct path that has failed. It was the first to answer once, so it may be better than its replacement."""
+
+    endpoint: Endpoint
+    check_at: float
+    backoff_s: float = SEARCH_INTERVAL_S
+
+
 class RelayAllocation(Struct):
     """Our allocation at a relay, for packets to and from one peer."""
 
@@ -185,6 +199,7 @@ class PeerPath(Struct):
     """When to check the endpoint in use again, so that NATs keep their mappings."""
     reapply_at: tuple[float, ...] = ()
     """When to set the endpoint again: late packets from the old path may have changed it."""
+    former: FormerPath | None = None
     contact: Contact = field(default_factory=Contact)
     search: Search = field(default_factory=Search)
     relays: Relays = field(default_factory=Relays)
@@ -199,6 +214,10 @@ class PeerPath(Struct):
         """Send over this path from now on. A direct one ends the search."""
         self.phase = TRANSITIONS[self.phase][trigger]
         if (self.via, self.endpoint) != (via, endpoint):
+            if self.via == DIRECT and self.endpoint is not None and self.return_endpoint is None:
+                self.former = FormerPath(self.endpoint, check_at=now + SEARCH_INTERVAL_S)
+            if via == DIRECT and self.former is not None and self.former.endpoint.address == endpoint.address:
+                self.former = None
             self.via, self.endpoint, self.since, self.rtt_s = via, endpoint, now, None
         if via == DIRECT:
             self.search = Search()
@@ -243,6 +262,15 @@ class PeerPath(Struct):
         """The relay in use, also if it is in doubt."""
         return None if self.via is None or self.via == DIRECT else PeerName(self.via)
 
+    @property
+    def return_endpoint(self) -> Endpoint | None:
+        """That of the former path, while the peer still has it."""
+        return self.former.endpoint if self.former and self.former.endpoint in self.peer.endpoints else None
+
+    def is_worth_a_return(self, endpoint: Endpoint, rtt_s: float) -> bool:
+        """Whether this answer to a check shows that the former path works again, and is not slower."""
+        return endpoint == self.return_endpoint and (self.rtt_s is None or rtt_s <= self.rtt_s + RETURN_RTT_MARGIN_S)
+
     # -- timers ---------------------------------------------------------------------------------------
 
     @property
@@ -273,6 +301,8 @@ class PeerPath(Struct):
         soonest = min(self.refresh_at, inf if search.is_waiting else search.next_at)
         if not self.is_held:
             soonest = min(soonest, search.relay_at, search.signal_at)
+        if self.former is not None and self.is_direct:
+            soonest = min(soonest, self.former.check_at)
         if self.reapply_at:
             soonest = min(soonest, self.reapply_at[0])
         for allocation in self.relays.allocations.values():

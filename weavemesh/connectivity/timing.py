@@ -21,6 +21,10 @@ SEARCH_INTERVAL_S = 2.0
 SEARCH_INTERVAL_MAX_S = 30.0
 SEARCH_INTERVAL_URGENT_MAX_S = 4.0
 """The same for a peer that the mesh reaches and to which there is no path, not even over a relay."""
+RETURN_RTT_MARGIN_S = 0.002
+"""A direct path that failed is used again when it answers, unless it is slower than the present one by more than this.
+It is checked at the intervals of searches.
+"""
 ANSWER_TIMEOUT_S = 5.0
 """Later answers to a check do not count. Hosts that are short of processor time wait longer."""
 TRIGGERED_CHECK_INTERVAL_S = 0.05

@@ -43,4 +43,5 @@ def test_hosts_know_names_and_labels_of_all_containers(pair):
     far.cni("DEL")
     wait_until(lambda: "web" not in names(one), what="the end of the name")
     kill_agent(other)
+    other.ip("link", "set", "eth0", "down")
     wait_until(lambda: names(one).keys() == {"pod1", "one"}, what="the end of the names of a dead host")

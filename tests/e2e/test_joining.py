@@ -128,6 +128,14 @@ def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
     assert_connected(near, far)
 
     copy.weavemesh("reset")
+    original.weavemesh("stop")
+    subprocess.run(copy.command("tar", "-C", "/var/lib", "-x"), input=archive(), check=True)
+    copy.weavemesh("up", "192.0.2.1")
+    original.weavemesh("up", "192.0.2.1", check=False)
+    assert "on this host" in told(copy, "this host is a copy of another machine"), "also if it starts first"
+    assert_connected(near, far)
+
+    copy.weavemesh("reset")
     copy.weavemesh("up", "192.0.2.1")
     assert_connected(near, copy.add_pod("pod1"))
 

@@ -7,6 +7,8 @@ from contextlib import AsyncExitStack
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing
 from weavemesh.api.readiness import ReadinessLog
@@ -16,6 +18,7 @@ from weavemesh.connectivity.answered_peers import AnsweredPeers, read_answered
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.connectivity.tunnel_prober import Prober
 from weavemesh.connectivity.udp_socket import refuse_taken_port
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
@@ -31,9 +34,11 @@ from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.directory.name_list import NameList
+from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.host import Host
 from weavemesh.linux import kernel_features, original_settings
+from weavemesh.peers import machine
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods.delegated import stored_gateways
 from weavemesh.tunnel.apply import Kernel
@@ -65,18 +70,19 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
 
     clock, started_at = asyncio.get_running_loop().time, time.time()
     epoch = folder.next_epoch(started_at)
-    core = startup.open_mesh(config, identity, secrets, folder, epoch=epoch, now=clock())
+    core = startup.open_mesh(config, identity, secrets, folder, host_addresses, epoch=epoch, now=clock())
     allocator = (
         lost_ring.allocator() if lost_ring else startup.open_allocator(config, identity, founders, saved_ring, clock())
     )
     relay, relay_autosave = startup.open_relay(config, folder)
 
     peers = PeerTable(core, identity, secrets, answered=read_answered(folder))
+    own = startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at)
     mesh = MeshService(
         core,
         StreamTransport(secrets.issuer(identity), LinkBudget(peers.sends_too_much)),
         peers,
-        own=startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at),
+        own=replace(own, moved_at=machine.note_start(folder, host_addresses, started_at)),
         secrets=secrets,
         save=partial(folder.write, startup.MESH_FILE),
     )
@@ -98,6 +104,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
 
     probes = TunnelProbes(Prober(rng=random.Random()), mtus)
     answered = AnsweredPeers(probes, peers, folder)
+    stopped = StoppedAgents(core, peers, probes, interface=config.interface)
     paths = ConnectivityService(
         mesh,
         peers,
@@ -110,25 +117,27 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         interface=config.interface,
     )
     tunnels = TunnelService(config, identity, peers, pool, paths=paths, kernel=kernel)
-    rotation = KeyRotation(
-        identity,
-        folder.path,
-        every_s=config.rotate_key_every_s,
-        settle=tunnels.reconciler.settle,
-        announce=mesh.publish_key,
-    )
+    rotation = KeyRotation(identity, folder.path, settle=tunnels.reconciler.settle, announce=mesh.publish_key)
     directory = Directory(
         mesh,
         peers,
         pool,
-        probes,
+        Presence(core, peers, probes, stopped),
         folder,
         nickname=identity.nickname,
         is_node=config.node is not None,
         domain=config.dns_domain,
     )
     readiness = ReadinessLog()
-    keys = KeyService(mesh, membership, rotation, readiness)
+    keys = KeyService(
+        mesh,
+        peers,
+        membership,
+        rotation,
+        readiness,
+        every_s=config.rotate_key_every_s,
+        without_gossip=stopped.without_gossip,
+    )
     targets = Targets(config, mesh, peers, pool, membership, kernel.host_addresses)
     host = Host(
         config=config,
@@ -140,7 +149,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         pool=pool,
         membership=membership,
         directory=directory,
-        services=[mesh, keys, targets, pool, tunnels, paths, answered, directory, NameList(directory, peers)],
+        services=[mesh, keys, targets, pool, tunnels, paths, answered, stopped, directory, NameList(directory, peers)],
     )
     return Assembly(host, epoch, lost_ring)
 

@@ -263,7 +263,7 @@ class Lifecycle(Service):
 
     def _leave_if_needed(self) -> None:
         clone = self._mesh.core.clone()
-        if clone is not None and clones.is_copy(clone, started_at=self._mesh.own.started_at, epoch=self._epoch):
+        if clone is not None and clones.is_copy(clone, own=self._mesh.own, epoch=self._epoch):
             # We are the copy. We leave without a message to the others, because the original has the same name.
             self._mesh.links.close_all("this host is a copy of another machine")
             self._pool.replace_allocator(self._new_allocator(None))

@@ -8,6 +8,7 @@ import random
 import time
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from logging import WARNING
 
@@ -133,13 +134,22 @@ def ready_sentence(identity: Identity, address: IPv4Address, *, others: int, dat
 
 
 def open_mesh(
-    config: AgentConfig, identity: Identity, secrets: AcceptedSecrets, folder: StateFolder, *, epoch: int, now: float
+    config: AgentConfig,
+    identity: Identity,
+    secrets: AcceptedSecrets,
+    folder: StateFolder,
+    host_addresses: Iterable[IPAddress],
+    *,
+    epoch: int,
+    now: float,
 ) -> Mesh:
     """The gossip core for this run of the agent.
 
     Its file only saves time, because other peers send its content again. So an unusable file is ignored,
     also one of a newer release.
     """
+
+    own = frozenset(Endpoint(address, config.port) for address in host_addresses)
 
     def mesh(snapshot: bytes | None) -> Mesh:
         return Mesh(
@@ -148,7 +158,7 @@ def open_mesh(
             is_member=secrets.is_member,
             epoch=epoch,
             options=MeshOptions(
-                dial_addresses=dial_addresses,
+                dial_addresses=partial(dial_addresses, own=own),
                 stated_time=stated_time,
                 document_weight=document.weight,
                 discovery=config.discovery,

@@ -44,3 +44,8 @@ class IpPacket(Struct, frozen=True):
         if protocol not in WITH_PORTS or len(rest) < 4:
             return cls(source, destination, protocol)
         return cls(source, destination, protocol, int.from_bytes(rest[:2]), int.from_bytes(rest[2:4]))
+
+
+def checksum(content: bytes) -> bytes:
+    """The internet checksum (RFC 1071), for an even length."""
+    return (-int.from_bytes(content) % 0xFFFF).to_bytes(2)

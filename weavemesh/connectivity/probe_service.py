@@ -124,6 +124,10 @@ class TunnelProbes:
         self._mtu_runner.feed(path_mtu.PathChanged(peer))
         self._runner.feed(tunnel_prober.ProbeAtOnce(peer))
 
+    def address(self, peer: ProbeName) -> IPv4Address | None:
+        """Its address in the mesh; None if it is not probed."""
+        return self._addresses.get(peer)
+
     def health(self, name: str) -> TunnelHealth | None:
         """State of the tunnel to this peer; None if it is not probed."""
         return self._prober.health(ProbeName(name))

@@ -20,8 +20,15 @@ class ForgetRequest(Struct, frozen=True, kw_only=True):
     targets: tuple[str, ...]
 
 
+class RotateKeyRequest(Struct, frozen=True, kw_only=True):
+    """Replace the WireGuard key."""
+
+    force: bool = False
+    """Also if that cuts the tunnel to a host whose agent is stopped."""
+
+
 CONNECT = Request("POST", "/v1/connect", ConnectRequest, Changed)
 FORGET = Request("POST", "/v1/forget", ForgetRequest, Changed)
 RELOAD_SECRETS = Request("POST", "/v1/secrets", Nothing, Changed)
-# The agent itself gives up after 10 s.
-ROTATE_KEY = Request("POST", "/v1/rotate-key", Nothing, Changed, timeout_s=15.0)
+# The agent pings silent hosts first, a hundred a second. Then it gives up after 10 s.
+ROTATE_KEY = Request("POST", "/v1/rotate-key", RotateKeyRequest, Changed, timeout_s=25.0)

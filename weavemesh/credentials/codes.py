@@ -17,3 +17,10 @@ KEY_DAMAGED = Code(
     remedy="Restore the file from a backup. Or run `weavemesh reset`, join again, and remove the old peer with "
     "`weavemesh rmpeer`.",
 )
+ROTATION_POSTPONED = Code(
+    name="rotation-postponed",
+    meaning="The WireGuard key was not replaced, because a host would lose its tunnel: it works, but its agent is "
+    "stopped or unreachable and would not learn the new key. `--rotate-key-every` waits for one day at most.",
+    cause="The message names the host. Run `weavemesh status` there.",
+    remedy="Start the agent there. If the key must change now, run `weavemesh rotate-key --force`.",
+)

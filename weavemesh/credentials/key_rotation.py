@@ -17,7 +17,7 @@ Handshakes that this host starts between steps 2 and 3 fail, but those of the ot
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from logging import INFO, WARNING
+from logging import INFO
 from pathlib import Path
 
 from weavemesh.base.errors import UserError
@@ -27,75 +27,67 @@ from weavemesh.credentials.identity import WIREGUARD_FILE, Identity
 
 DEVICE_S = 10.0
 """How long a caller waits until the device has the key. After that, the rotation continues without it."""
-LOOK_S = 60.0
-"""Between two looks at the clock, because it may be set. A rotation is late by at most this time."""
 
 
 class KeyRotation:
-    """Replaces the key on request, and when it is older than `every_s`."""
+    """Replaces the key on request."""
 
     def __init__(
         self,
         identity: Identity,
         folder: Path,
         *,
-        every_s: float | None,
         settle: Callable[[], Awaitable[None]],
         announce: Callable[[bytes], None],
     ) -> None:
         """`settle` returns when the device has the key of `identity`. `announce` publishes the proof of the key."""
         self._identity = identity
         self._folder = folder
-        self._every_s = every_s
         self._settle = settle
         self._announce = announce
-        self._requested = asyncio.Event()
-        self._rotated = asyncio.Event()
+        self._requests: asyncio.Queue[asyncio.Future[PublicKey | UserError]] = asyncio.Queue()
 
     async def run(self) -> None:
-        """Replace the key whenever it is due, until cancelled."""
+        """Replace the key for each request, until cancelled. A rotation is completed even if its caller has left."""
         while True:
-            await self._until_due()
-            self._requested.clear()
-            try:
-                await asyncio.to_thread(self._identity.renew_wireguard_key, self._folder)
-            except UserError as error:
-                log(WARNING, Event.KEY_NOT_ROTATED, reason=error)
-                await asyncio.sleep(LOOK_S)
+            outcome = await self._requests.get()
+            if outcome.cancelled():
                 continue
-            await self._settle()
-            self._announce(self._identity.wireguard_proof)
-            log(INFO, Event.KEY_ROTATED, key=self._identity.wireguard_public_key.text())
-            self._rotated.set()
+            result = await self._replace_key()
+            if not outcome.cancelled():
+                outcome.set_result(result)
 
     async def rotate(self) -> PublicKey:
-        """Replace the key now. Returns the new public key when it is published. UserError if that takes too long."""
-        self._rotated.clear()
-        self._requested.set()
+        """Replace the key now. Returns the new public key when it is published.
+
+        Raises UserError if the key cannot be stored, or if the device takes too long.
+        """
+        outcome: asyncio.Future[PublicKey | UserError] = asyncio.get_running_loop().create_future()
+        self._requests.put_nowait(outcome)
         try:
-            async with asyncio.timeout(DEVICE_S):
-                await self._rotated.wait()
+            result = await asyncio.wait_for(outcome, DEVICE_S)
         except TimeoutError as error:
             raise UserError(
                 f"the tunnel device did not accept the new key within {DEVICE_S:.0f} s, so it is not published yet",
                 remedy="the agent keeps trying; `weavemesh status` shows what is wrong",
             ) from error
-        return self._identity.wireguard_public_key
+        if isinstance(result, UserError):
+            raise result
+        return result
 
-    async def _until_due(self) -> None:
-        while not self._requested.is_set():
-            left = LOOK_S if self._every_s is None else self._made_at() + self._every_s - time.time()
-            if left <= 0:
-                return
-            try:
-                async with asyncio.timeout(min(left, LOOK_S)):
-                    await self._requested.wait()
-            except TimeoutError:
-                continue
-
-    def _made_at(self) -> float:
-        """When the key was created, as Unix time. Its file is written only once."""
+    def age_s(self) -> float:
+        """The age of the key, by the clock. Its file is written only once."""
         try:
-            return (self._folder / WIREGUARD_FILE).stat().st_mtime
+            return time.time() - (self._folder / WIREGUARD_FILE).stat().st_mtime
         except OSError:
-            return time.time()  # the file is missing: treat the key in use as new
+            return 0.0  # the file is missing: treat the key in use as new
+
+    async def _replace_key(self) -> PublicKey | UserError:
+        try:
+            await asyncio.to_thread(self._identity.renew_wireguard_key, self._folder)
+        except UserError as error:
+            return error
+        await self._settle()
+        self._announce(self._identity.wireguard_proof)
+        log(INFO, Event.KEY_ROTATED, key=self._identity.wireguard_public_key.text())
+        return self._identity.wireguard_public_key

@@ -1,37 +1,42 @@
 """Which hosts are there, so that their names count."""
 
 import asyncio
-from collections.abc import Callable
 from typing import Final
 
 from gossip import Mesh, PeerName
+from weavemesh.base.notifier import Notifier
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
+from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.table import PeerTable
 
 SILENT_S: Final = 5.0
-"""The names of a host still count for this time after its tunnel was silent: its agent may be restarting."""
+"""The names of a host still count for this time after its tunnel was silent: the path may be changing."""
 
 
 class Presence:
     """Follows the tunnels and the control links."""
 
-    def __init__(self, mesh: Mesh, peers: PeerTable, probes: TunnelProbes, *, on_change: Callable[[], None]) -> None:
-        self._mesh, self._peers, self._probes, self._on_change = mesh, peers, probes, on_change
+    def __init__(self, mesh: Mesh, peers: PeerTable, probes: TunnelProbes, stopped: StoppedAgents) -> None:
+        self._mesh, self._peers, self._probes, self._stopped = mesh, peers, probes, stopped
+        self.changed = Notifier[()]("news of a name")
         self._silent_since: dict[PeerName, float] = {}
         """The hosts whose tunnels have stopped answering."""
         self._reachable: frozenset[PeerName] = frozenset()
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         probes.news.watch(self._on_tunnel_news)
+        stopped.changed.watch(self.changed.notify)
         peers.watch(self._on_peers_changed)
 
     def is_there(self, peer: PeerName) -> bool:
-        """Whether the tunnel to a host answers, or has answered shortly before.
+        """Whether the tunnel to a host answers, or has answered shortly before. Its agent may be stopped.
 
         In a large mesh, the first probe may take minutes. Until then, it is enough that gossip reaches the host.
         """
+        if peer in self._stopped:
+            return True
         silent_since = self._silent_since.get(peer)
         if silent_since is not None:
             return self._loop.time() - silent_since < SILENT_S
@@ -52,10 +57,10 @@ class Presence:
         match news:
             case TunnelDead(peer=peer):
                 self._silent_since.setdefault(PeerName(peer), self._loop.time())
-                self._loop.call_later(SILENT_S, self._on_change)
+                self._loop.call_later(SILENT_S, self.changed.notify)
             case TunnelAlive(peer=peer, is_first=True):
                 self._silent_since.pop(PeerName(peer), None)
-                self._on_change()
+                self.changed.notify()
 
     def _on_peers_changed(self) -> None:
         reachable, ranges = frozenset(self._mesh.reachable()), self._peers.ranges

@@ -26,7 +26,6 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT, IPAddress
-from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.directory import codes, document, saved
@@ -59,7 +58,7 @@ class Directory(Service):
         mesh: MeshService,
         peers: PeerTable,
         pool: AddressPool,
-        probes: TunnelProbes,
+        presence: Presence,
         folder: StateFolder,
         *,
         nickname: str,
@@ -107,7 +106,8 @@ class Directory(Service):
         self.host_changed = Notifier[PeerName]("news of a name")
         """`users`, `pods`, `policies` or an `attachment` may have changed for this host."""
         self._publication = Debounce(self._publish_document, interval_s=PUBLISH_INTERVAL_S)
-        self._presence = Presence(mesh.core, peers, probes, on_change=self.changed.notify)
+        self._presence = presence
+        presence.changed.watch(self.changed.notify)
         self.host_names = HostNames(mesh.core, peers)
         self._lookup = Lookup(self._index, self.host_names, self._presence, peers, domain=domain)
         peers.watch(self._on_peers_changed)

@@ -8,6 +8,8 @@ from typing import Final, Self
 
 from msgspec import Struct
 
+from weavemesh.base.ip_packet import checksum
+
 _TCP, _UDP = 6, 17
 SYN, RST = 0x02, 0x04
 _TCP_HEADER: Final = struct.Struct("!4sI4xBB6x")
@@ -52,13 +54,8 @@ class Packet(Struct, frozen=True):
         """A packet in place of this TCP segment that resets its connection."""
         addresses, size = self.source + self.destination, _TCP_HEADER.size
         segment = _TCP_HEADER.pack(self.source_port + self.destination_port, self.sequence, size // 4 << 4, RST)
-        segment = segment[:16] + _checksum(addresses + struct.pack("!HH", _TCP, size) + segment) + segment[18:]
+        segment = segment[:16] + checksum(addresses + struct.pack("!HH", _TCP, size) + segment) + segment[18:]
         if len(self.source) == 16:
             return struct.pack("!IHBB", 6 << 28, size, _TCP, 64) + addresses + segment
         header = struct.pack("!BxH4xBB", 0x45, 20 + size, 64, _TCP)
-        return header + _checksum(header + addresses) + addresses + segment
-
-
-def _checksum(content: bytes) -> bytes:
-    """RFC 1071, for an even length."""
-    return (-int.from_bytes(content) % 0xFFFF).to_bytes(2)
+        return header + checksum(header + addresses) + addresses + segment

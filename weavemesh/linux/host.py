@@ -4,6 +4,7 @@ All functions block, and work in the network namespace of the calling thread. Th
 because that takes 1 ms for each and a host may have hundreds of pods.
 """
 
+import re
 import socket
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
@@ -23,6 +24,8 @@ _ADDRESSES_OF_INTERFACE: Final = 4
 """In each address family."""
 _IPVS: Final = "kube-ipvs0"
 """The interface on which kube-proxy has the addresses of all Services."""
+_LOCAL_BRIDGES: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|podman\d+|cni-podman\d+|nerdctl0")
+"""Those of container engines, which give them the same addresses on every host."""
 _ELSEWHERE: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """Addresses outside all local networks (RFC 5737, RFC 3849)."""
 
@@ -80,7 +83,7 @@ def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...
     Addresses of interfaces with a default route come first, then IPv4 before IPv6, then those that the host sends from.
 
     A Kubernetes node may have an address for each Service, and a load balancer may have thousands. Other hosts may have
-    these addresses, too, so they are left out.
+    these addresses, too, so they are left out, like those of the bridges of container engines.
     """
     names = dict(socket.if_nameindex())
     defaults = {route.index for route in netlink.default_routes()}
@@ -89,6 +92,8 @@ def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...
 
     def is_wanted(raw: RawAddress) -> bool:
         if raw.scope != _GLOBAL_SCOPE or raw.is_transient or _is_ours(names.get(raw.index, ""), interface):
+            return False
+        if raw.index not in defaults and _LOCAL_BRIDGES.fullmatch(names.get(raw.index, "")):
             return False
         counts[raw.index, raw.message[0]] += 1
         return counts[raw.index, raw.message[0]] <= _ADDRESSES_OF_INTERFACE or raw.packed in sources

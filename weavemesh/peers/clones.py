@@ -1,9 +1,9 @@
 """Detects copied machines: two machines with the same identity, because a state folder or a disk was copied.
 
 Each agent publishes when it was started (`Summary.started_at`). If a peer publishes one start time, then another, and
-then the first one again, there are two machines: after a restart, the old time never returns. The machine that was
-started later is the copy. It leaves the mesh, so that the pods of the other one stay reachable. How a host learns that
-it has a copy itself is in `gossip.clone_watch`.
+then the first one again, there are two machines: after a restart, the old time never returns. The machine to which
+the state came later is the copy (`machine`), or else the one that was started later. It leaves the mesh, so that the
+pods of the other one stay reachable. How a host learns that it has a copy itself is in `gossip.clone_watch`.
 """
 
 from msgspec import Struct
@@ -55,7 +55,9 @@ class Clones:
         known = self._runs.get(peer)
         if known is None or known.former is None or known.copied_at is None or now - known.copied_at > SHOWN_S:
             return None
-        original, copy = sorted((known.last, known.former), key=lambda summary: summary.started_at)
+        original, copy = (
+            (known.former, known.last) if _is_later(known.last, known.former) else (known.last, known.former)
+        )
         return codes.DUPLICATE_IDENTITY(
             f"two machines use this peer's identity, {_place(original)} and {_place(copy)}",
             # The peer may lie about both places, to make a person reset an honest host.
@@ -66,20 +68,29 @@ class Clones:
         )
 
 
-def is_copy(clone: CloneView, *, started_at: float, epoch: int) -> bool:
-    """Whether this host, and not the other machine, is the copy. `started_at` and `epoch` are those of this agent."""
+def is_copy(clone: CloneView, *, own: Summary, epoch: int) -> bool:
+    """Whether this host, and not the other machine, is the copy. `own` and `epoch` are those of this agent."""
     summary = None if clone.summary is None else summary_in(clone.summary)
     if summary is not None:
-        return summary.started_at < started_at
-    return clone.epoch is not None and clone.epoch < epoch
+        return _is_later(own, summary)
+    return own.moved_at != 0 and clone.epoch is not None and clone.epoch < epoch
 
 
-def problem_of_original(clone: CloneView, now: float) -> Problem:
-    """What the original reports about its copy."""
+def _is_later(one: Summary, other: Summary) -> bool:
+    if one.moved_at is None or other.moved_at is None:
+        return one.started_at > other.started_at
+    return (one.moved_at, one.started_at) > (other.moved_at, other.started_at)
+
+
+def problem_of_original(clone: CloneView, now: float, *, has_moved: bool = False) -> Problem:
+    """What the host that stays reports. `has_moved`: its own state was on another machine before."""
+    is_open = has_moved and clone.summary is None
     return codes.DUPLICATE_IDENTITY(
         f"another machine{_where(clone)} uses this peer's identity, last seen "
         f"{duration(max(0.0, now - clone.last_at))} ago",
-        remedy=f"it is a copy of this host: {RESET.format('there')}",
+        remedy=RESET.format("on the one that is the copy")
+        if is_open
+        else f"it is a copy of this host: {RESET.format('there')}",
     )
 
 

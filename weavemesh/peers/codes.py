@@ -48,7 +48,7 @@ SENDS_TOO_MUCH = Code(
 DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",
     meaning="Two machines have the identity of one peer, because a disk or a state folder was copied.",
-    cause="Run `weavemesh status` on both machines. The one that was started later says that it is a copy.",
+    cause="Run `weavemesh status` on both machines. The copy says that it is a copy.",
     remedy="Run `weavemesh reset` on the copy. If neither says so, the peer is compromised: change the cluster secret.",
 )
 COPIED_HOST = Code(

@@ -84,6 +84,11 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     place: Annotated[str, msgspec.Meta(max_length=PLACE_CHARACTERS_MAX, pattern=r"^[A-Za-z0-9_./-]+$")] | None = None
     """Its region and zone in a cloud: `region/zone`; None if it does not know them."""
 
+    moved_at: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    """When its agent last started with its state on a machine with other addresses, as Unix time in seconds. 0 if it
+    never did; None if that is unknown.
+    """
+
     @classmethod
     def decode(cls, content: bytes) -> Self:
         """Read what `encode` wrote, in this release or another one. SummaryInvalid if that fails."""

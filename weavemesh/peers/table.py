@@ -5,7 +5,7 @@ when its peer has changed: otherwise each piece of news would cost a pass over t
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from msgspec import Struct
@@ -292,12 +292,17 @@ def path_peer(view: PeerView, summary: Summary) -> PathPeer:
     return PathPeer(endpoints, summary.relaying(), reachable=view.reachable, own=own)
 
 
-def dial_addresses(_: PeerName, encoded: bytes) -> tuple[Target, ...]:
-    """Where to dial a peer with this summary (`gossip.MeshOptions.dial_addresses`). Empty if that is unknown."""
+def dial_addresses(_: PeerName, encoded: bytes, *, own: Collection[Endpoint] = ()) -> tuple[Target, ...]:
+    """Where to dial a peer with this summary (`gossip.MeshOptions.dial_addresses`). Empty if that is unknown.
+
+    `own` are the endpoints of this host. Many hosts have the same further address, which leads each to itself. But if
+    a peer's first address is ours, this host has replaced it, and the dial shows that.
+    """
     summary = summary_in(encoded)
     if summary is None:
         return ()
-    endpoints = (*summary.advertised_endpoints(), *summary.own_endpoints())
+    endpoints = [*summary.advertised_endpoints(), *summary.own_endpoints()]
+    endpoints[1:] = [endpoint for endpoint in endpoints[1:] if endpoint not in own]
     return tuple(dict.fromkeys(Target(endpoint.text()) for endpoint in endpoints))[:DIAL_ADDRESSES_MAX]
 
 

@@ -3,7 +3,7 @@
 `weavemesh.status.diagnose` then finds the problems.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from msgspec import Struct
@@ -75,6 +75,8 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     """Nicknames by name, also of some removed peers."""
     clones: Clones
     secrets: AcceptedSecrets
+    stopped: Container[str] = ()
+    """The peers whose tunnels work without their agents."""
     is_brief: bool = False
     """See `weavemesh.status.report`."""
 
@@ -146,6 +148,7 @@ def _peer_status(
         dial_failure=str(view.dial_failure) if view.dial_failure else None,
         dial_problem=_link_problem(view.dial_failure),
         ring_id=ring_id.hex() if ring_id else None,
+        agent_is_stopped=not view.reachable and view.name in known.stopped,
         found_instead=view.found_instead,
         node=summary.node if summary else None,
         place=places.of(view.name, summary) if places and summary else None,

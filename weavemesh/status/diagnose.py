@@ -13,7 +13,7 @@ from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.dns.requests import DnsStatus
-from weavemesh.peers.codes import WRONG_SECRET
+from weavemesh.peers.codes import NO_ROUTE_TO_HOST, WRONG_SECRET
 from weavemesh.pods.requests import PodStatus
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import codes
@@ -29,6 +29,8 @@ CONNTRACK_SHARE_MAX = 0.9
 """A larger share of tracked connections is a problem: at 1, the kernel drops new connections."""
 TARGET_GRACE_S = 10.0
 """A target that is still being dialled is a problem only after this time."""
+_NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
+"""A silent host with such a dial failure is down, provided that the tunnel to another host works."""
 
 
 def diagnose(
@@ -242,7 +244,9 @@ def _unreachable_remedy(peer: PeerStatus, *, port: int) -> str:
     """The remedy for an unreachable peer."""
     if peer.found_instead is not None:
         return f"if that host was reset or replaced, run `weavemesh rmpeer {peer.name}`"
-    remedy = peer.dial_problem.remedy if peer.dial_problem else ""
+    # A host that is switched off also causes "no route to host", on its own network.
+    is_silent = peer.tunnel == "silent" and peer.dial_problem and peer.dial_problem.code == NO_ROUTE_TO_HOST.name
+    remedy = peer.dial_problem.remedy if peer.dial_problem and not is_silent else ""
     return remedy or f"check that weavemesh runs there and that TCP port {port} is open between the hosts"
 
 
@@ -264,6 +268,14 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
     if peer.found_instead is not None:
         successor = by_name.get(peer.found_instead)
         cause = f"{_title(successor) if successor else peer.found_instead} now has its address"
+    elif peer.agent_is_stopped:
+        cause = "its agent does not answer, but its tunnel works"
+    elif (
+        peer.tunnel == "silent"
+        and (peer.dial_problem is None or peer.dial_problem.code in _NO_ANSWER)
+        and any(other.tunnel == "live" for other in by_name.values())
+    ):
+        return f"{_title(peer)} is down, {_last_seen(peer)}"
     return f"{_title(peer)} is unreachable, {_last_seen(peer)}" + (f": {cause}" if cause else "")
 
 

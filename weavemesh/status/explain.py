@@ -101,6 +101,8 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
         ]
     if peer.why_not_direct:
         sentences.append(f"there is no direct path: {peer.why_not_direct}")
+    if peer.agent_is_stopped:
+        return [f"the tunnel to {name} works, but its agent does not answer, so it learns of no change in the mesh"]
     if peer.tunnel != "live":
         sentences.append("the tunnel does not answer, so packets are lost")
     if not peer.reachable:

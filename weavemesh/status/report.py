@@ -238,6 +238,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether the agent has measured that packets of this size arrive. Otherwise `mtu` is an assumption."""
     ring_id: str | None = None
     """The address ring to which it belongs, if it says so."""
+    agent_is_stopped: bool = False
+    """Its agent does not answer, but its kernel answers pings through the tunnel, so its pods still work."""
     found_instead: str | None = None
     """The name of the peer that now has its address, because a host was reset or replaced."""
     dial_failure: str | None = None

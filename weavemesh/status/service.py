@@ -19,6 +19,7 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.config import options_file
 from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.host import Host
 from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.linux.nftables import NftablesError
@@ -58,6 +59,7 @@ class StatusService(Service):
         self._config, self._mesh, self._peers, self._pool = host.config, host.mesh, host.peers, host.pool
         self._paths, self._pods = host.service(ConnectivityService), host.service(PodService)
         self._kernel = host.service(TunnelService).kernel
+        self._stopped = host.service(StoppedAgents)
         self._connecting, self._log = Connecting(), ProblemLog()
 
     async def run(self) -> None:
@@ -129,7 +131,8 @@ class StatusService(Service):
         """What the parts of the agent know to be wrong."""
         problems = [*supervision.errors.problems(), *options_file.problems(self._config.options_file)]
         if (clone := self._mesh.core.clone()) is not None and self._host.readiness.refusal is None:
-            problems.insert(0, problem_of_original(clone, asyncio.get_running_loop().time()))
+            now = asyncio.get_running_loop().time()
+            problems.insert(0, problem_of_original(clone, now, has_moved=bool(self._mesh.own.moved_at)))
         for service in self._host.services:
             problems += await service.problems()
         return problems
@@ -211,6 +214,7 @@ class StatusService(Service):
             nicknames={name: summary.nickname for name, summary in summaries.items()},
             clones=self._peers.clones,
             secrets=self._mesh.secrets,
+            stopped=self._stopped,
             is_brief=is_brief,
         )
 

@@ -18,11 +18,13 @@ from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.probe_service import TunnelProbes
+from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.connectivity.tunnel_prober import Prober, TunnelHealth
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.directory import document
 from weavemesh.directory.model import Entry
+from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.summary import Summary
@@ -119,13 +121,14 @@ class Host:
         peer = LinkedPeer(MemoryNetwork(), "host1")
         self.table = table = PeerTable(peer.mesh, peer.identity, SECRETS)
         table.set_ranges({peer.identity.name: (OWN_BLOCK,), OTHER: (OTHER_BLOCK,), LIAR: (LIARS_BLOCK,)})
+        stopped = StoppedAgents(self.documents.core, table, self.probes, interface="wm0")
         with StateFolder.open(self.folder) as self.state:
             async with running(open_pool(self.disk, ipv6_range=ULA)) as pool:
                 directory = Directory(
                     self.documents,
                     table,
                     pool,
-                    self.probes,
+                    Presence(self.documents.core, table, self.probes, stopped),
                     self.state,
                     nickname="host1",
                     is_node=self.is_node,

@@ -39,6 +39,7 @@ from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.connectivity.relay import Relay
 from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.connectivity.tunnel_prober import Prober
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.keys import KeyService
@@ -129,8 +130,17 @@ def play(tmp_path, monkeypatch):
         host.readiness.finish("ready")
         membership = Membership(peer.mesh, pool, peers.lineages, targets=(), feed=mesh.feed, clock=lambda: 0.0)
         host.services += [
-            KeyService(mesh, membership, Mock(rotate=AsyncMock(return_value=NEW_KEY)), host.readiness),
+            KeyService(
+                mesh,
+                peers,
+                membership,
+                Mock(rotate=AsyncMock(return_value=NEW_KEY)),
+                host.readiness,
+                every_s=None,
+                without_gossip=AsyncMock(return_value=[]),
+            ),
             Targets(host.config, mesh, peers, pool, membership, AsyncMock(return_value=())),
+            StoppedAgents(peer.mesh, peers, Mock(), interface="wm0"),
             troubled,
             StatusService(host),
             AgentProcess(host),

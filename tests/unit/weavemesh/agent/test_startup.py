@@ -109,7 +109,7 @@ def test_unusable_mesh_file_is_ignored(tmp_path, content):
         if content is not None:
             write_private(tmp_path / MESH_FILE, content, overwrite=True)
         mesh = startup.open_mesh(
-            config(), IDENTITY, AcceptedSecrets(ClusterSecret.generate()), folder, epoch=1, now=0.0
+            config(), IDENTITY, AcceptedSecrets(ClusterSecret.generate()), folder, (), epoch=1, now=0.0
         )
         assert [peer.name for peer in mesh.peers()] == [IDENTITY.name]
         folder.write(MESH_FILE, mesh.snapshot())

@@ -2,10 +2,12 @@
 
 import asyncio
 import os
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from weavemesh.base.errors import UserError
+from weavemesh.control import keys
 from weavemesh.credentials import key_rotation
 from weavemesh.credentials.identity import WIREGUARD_FILE, Identity, wireguard_key_of
 from weavemesh.credentials.key_rotation import KeyRotation
@@ -14,7 +16,7 @@ from weavemesh.credentials.key_rotation import KeyRotation
 class Surroundings:
     """The device and the mesh around a rotation. Records each step and the key that was visible in it."""
 
-    def __init__(self, folder, *, every_s=None):
+    def __init__(self, folder):
         self.folder = folder
         self.identity = Identity.load_or_create(folder)
         self.steps = []
@@ -22,9 +24,7 @@ class Surroundings:
         self.device_takes.set()
         self.published = asyncio.Event()
         self.announced = self.identity.wireguard_proof
-        self.rotation = KeyRotation(
-            self.identity, folder, every_s=every_s, settle=self._settle, announce=self._announce
-        )
+        self.rotation = KeyRotation(self.identity, folder, settle=self._settle, announce=self._announce)
 
     async def _settle(self):
         await self.device_takes.wait()
@@ -88,25 +88,7 @@ def test_key_is_not_published_until_the_device_has_it(tmp_path, monkeypatch):
     play(scenario)
 
 
-def test_old_key_is_replaced_automatically(tmp_path):
-    async def scenario():
-        world = Surroundings(tmp_path, every_s=3600)
-        former = world.announced
-        os.utime(tmp_path / WIREGUARD_FILE, (1, 1))
-
-        async def work():
-            await world.published.wait()
-            assert world.announced != former
-            assert [step for step, _ in world.steps] == ["device", "mesh"], "the new key is not replaced again"
-
-        await while_running(world, work())
-
-    play(scenario)
-
-
-def test_key_that_cannot_be_stored_is_not_used(tmp_path, monkeypatch):
-    monkeypatch.setattr(key_rotation, "DEVICE_S", 0.05)
-
+def test_key_that_cannot_be_stored_is_not_used(tmp_path):
     async def scenario():
         world = Surroundings(tmp_path)
         former = world.identity.wireguard_key
@@ -115,10 +97,43 @@ def test_key_that_cannot_be_stored_is_not_used(tmp_path, monkeypatch):
         (tmp_path / WIREGUARD_FILE).mkdir()
 
         async def work():
-            with pytest.raises(UserError):
+            with pytest.raises(UserError, match=WIREGUARD_FILE):
                 await world.rotation.rotate()
             assert world.identity.wireguard_key == former and world.steps == []
 
         await while_running(world, work())
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("ending", ["the agent starts", "a day passes"])
+def test_old_key_is_replaced_automatically_but_waits_for_a_stopped_agent(tmp_path, monkeypatch, ending):
+    monkeypatch.setattr(keys, "RETRY_S", 0.01)
+
+    async def scenario():
+        world, stopped, problems = Surroundings(tmp_path), ["b" * 16], []
+        os.utime(tmp_path / WIREGUARD_FILE, (1, 1))
+
+        async def without_gossip():
+            if reported := list(await service.problems()):
+                problems.extend(reported)
+                assert world.steps == []
+                if ending == "the agent starts":
+                    stopped.clear()
+            return stopped
+
+        if ending == "a day passes":
+            monkeypatch.setattr(keys, "POSTPONED_S_MAX", 0)
+        mesh = Mock(secrets=Mock(problem=None, follow=AsyncMock()), core=Mock(reachable=list))
+        peers, membership = Mock(ranges={}), Mock(nicknames=dict)
+        service = keys.KeyService(
+            mesh, peers, membership, world.rotation, Mock(), every_s=3600, without_gossip=without_gossip
+        )
+        async with asyncio.TaskGroup() as group:
+            running = group.create_task(service.run())
+            await asyncio.wait_for(world.published.wait(), 60)
+            running.cancel()
+        assert [step for step, _ in world.steps] == ["device", "mesh"]
+        assert [problem.code for problem in problems] == ["rotation-postponed"] * (ending == "the agent starts")
 
     play(scenario)

@@ -1,10 +1,12 @@
-"""Two machines with one identity are not a restarted one. The one that was started later is the copy."""
+"""Two machines with one identity are not a restarted one. The one that got the state later is the copy."""
 
 from msgspec.structs import replace
 
 from gossip import CloneView, PeerName
 from tests.unit.weavemesh.sample_views import summary
+from weavemesh.base.state_folder import StateFolder
 from weavemesh.peers.clones import SHOWN_S, Clones, is_copy, problem_of_copy, problem_of_original
+from weavemesh.peers.machine import note_start
 
 PEER = PeerName("aaaaaaaaaaaaaaaa")
 
@@ -32,12 +34,12 @@ def test_machine_that_was_started_later_is_the_copy():
         summary = published.encode() if published else None
         return CloneView(times=2, last_at=0.0, summary=summary, address="192.0.2.7:1", epoch=epoch)
 
-    assert is_copy(clone(run(1)), started_at=2, epoch=9)
-    assert not is_copy(clone(run(2)), started_at=1, epoch=9)
-    assert not is_copy(clone(run(1)), started_at=1, epoch=9), "a virtual machine that was restored from a snapshot"
-    assert is_copy(clone(epoch=8), started_at=1, epoch=9)
-    assert not is_copy(clone(epoch=9), started_at=1, epoch=8)
-    assert not is_copy(clone(), started_at=1, epoch=1)
+    assert is_copy(clone(run(1)), own=run(2), epoch=9)
+    assert not is_copy(clone(run(2)), own=run(1), epoch=9)
+    assert not is_copy(clone(run(1)), own=run(1), epoch=9), "a virtual machine that was restored from a snapshot"
+    assert is_copy(clone(epoch=8), own=run(1), epoch=9)
+    assert not is_copy(clone(epoch=9), own=run(1), epoch=8)
+    assert not is_copy(clone(), own=run(1), epoch=1)
 
 
 def test_other_machine_is_named_if_it_is_known():
@@ -45,3 +47,24 @@ def test_other_machine_is_named_if_it_is_known():
     assert problem_of_original(unknown, 10.0).sentence == "another machine uses this peer's identity, last seen 3 s ago"
     known = CloneView(times=2, last_at=7.0, summary=run(1).encode(), address=None)
     assert "another machine (host at 192.0.2.1:6783)" in problem_of_copy(known).sentence
+
+
+def test_copy_that_starts_first_is_still_the_copy():
+    def seen(other):
+        return CloneView(times=2, last_at=0.0, summary=other.encode(), address=None)
+
+    copy, original = replace(run(1), moved_at=1.0), replace(run(2), moved_at=0.0)
+    assert is_copy(seen(original), own=copy, epoch=1)
+    assert not is_copy(seen(copy), own=original, epoch=2)
+    link = CloneView(times=2, last_at=0.0, summary=None, address="192.0.2.7:1", epoch=1)
+    assert not is_copy(link, own=original, epoch=2)
+    assert is_copy(seen(run(1)), own=original, epoch=2), "an earlier release decides by the start alone"
+
+
+def test_state_has_moved_when_addresses_were_replaced(tmp_path):
+    with StateFolder.open(tmp_path) as folder:
+        assert note_start(folder, ["192.0.2.1", "10.0.2.15"], 1) is None
+        assert note_start(folder, [], 2) == 0
+        assert note_start(folder, ["192.0.2.1", "10.0.2.15", "2001:db8::1"], 3) == 0
+        assert note_start(folder, ["192.0.2.2", "10.0.2.15"], 4) == 4
+        assert note_start(folder, ["192.0.2.2", "10.0.2.15"], 5) == 4

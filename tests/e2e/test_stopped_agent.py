@@ -1,0 +1,53 @@
+"""One host's agent is stopped and its pods go on. The others tell that from a host that is down."""
+
+import time
+
+import pytest
+
+from tests.toolkit.agent import bring_up, resolve, wait_until_well, without_ids
+from tests.toolkit.lab import wait_until
+from weavemesh.directory.presence import SILENT_S
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+def peer_of(machine, other):
+    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
+    return peer
+
+
+def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
+    one, two, three = trio
+    for machine in trio:
+        machine.run("sh", "-c", "ip link add docker0 up type bridge && ip address add 172.17.0.1/16 dev docker0")
+    near, _ = bring_up(one, two)
+    three.weavemesh("up", "192.0.2.1")
+    web = two.add_pod("web")
+    wait_until_well(*trio)
+    wait_until(lambda: resolve(near, "web"), what="the name")
+    assert one.status()["router"]["own_endpoints"] == ["192.0.2.1:6783"]
+
+    two.weavemesh("stop")
+    wait_until(lambda: peer_of(one, two)["agent_is_stopped"], what="the stop to be noticed")
+    time.sleep(SILENT_S + 1)
+    assert resolve(near, "web") == [str(web.ipv4)]
+    assert "packets are lost" not in one.weavemesh("why", "two").stdout
+    key = peer_of(one, one)["public_key"]
+    refusal = one.weavemesh("rotate-key", check=False)
+    assert refusal.returncode == 1 and "tunnel to two," in without_ids(refusal.stderr)
+    assert peer_of(one, one)["public_key"] == key
+    assert near.answers(str(web.ipv4))
+    assert "no tunnel to two " in three.weavemesh("rotate-key", "--force").stdout
+
+    one.weavemesh("stop")
+    one.weavemesh("up")
+    wait_until(lambda: peer_of(one, two)["agent_is_stopped"], what="the next agent to find the tunnel")
+    assert resolve(near, "web") == [str(web.ipv4)]
+    two.weavemesh("up", "192.0.2.1")
+    wait_until_well(*trio)
+
+    two.ip("link", "set", "eth0", "down")
+    wait_until(lambda: not resolve(near, "web"), what="the end of the name")
+    wait_until(lambda: "two is down, last seen" in without_ids(str(one.status()["problems"])), what="the diagnosis")
+    assert [problem["code"] for problem in one.status()["problems"]] == ["peer-unreachable"]
+    assert "no tunnel to two " in one.weavemesh("rotate-key").stdout

@@ -78,7 +78,7 @@ def test_nor_while_agents_are_dead_and_then_they_find_joins_and_leaves(mesh):
         wait_until_served(mesh.sender, leaves, latest)
         with every_datagram_once(mesh.sender, latest, *mesh.members):
             kill_agent(mesh.two)
-            wait_until(lambda: "239.2.0.1" not in listed(mesh.one), what="host two to count as silent")
+            wait_until(lambda: mesh.one.status()["peers"][1]["agent_is_stopped"], what="host two to count as silent")
             kill_agent(mesh.one)
             leaves.leave()
             with Member(mesh.far, "239.2.0.3") as joins, Member(mesh.far, "ff05::2:3") as joins_too:

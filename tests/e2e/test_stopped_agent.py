@@ -6,9 +6,12 @@ import pytest
 
 from tests.toolkit.agent import bring_up, resolve, wait_until_well, without_ids
 from tests.toolkit.lab import wait_until
+from tests.toolkit.multicast import Member, listed, send, wait_until_served
 from weavemesh.directory.presence import SILENT_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+GROUP = "239.1.1.1"
 
 
 def peer_of(machine, other):
@@ -51,3 +54,27 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
     wait_until(lambda: "two is down, last seen" in without_ids(str(one.status()["problems"])), what="the diagnosis")
     assert [problem["code"] for problem in one.status()["problems"]] == ["peer-unreachable"]
     assert "no tunnel to two " in one.weavemesh("rotate-key").stdout
+
+
+def test_its_multicast_does_not_reach_the_successor_of_a_member(pair):
+    one, two = pair
+    one.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    one.write_file("/etc/policy.yaml", "policies: {sender: {for: app=sender, out: [{to: role=allowed}]}}")
+    one.weavemesh("policy", "apply", "/etc/policy.yaml")
+    sender, _ = one.add_container("sender")
+    first, second = (two.add_container(name, {"role": "allowed"})[0] for name in ("first", "second"))
+    stranger, _ = two.add_container("stranger")
+    with Member(first, GROUP) as leaves, Member(second, GROUP) as stays, Member(two.add_pod("denied"), GROUP):
+        wait_until(lambda: len(listed(one).get(GROUP, ())) == 3, what="the members")
+        wait_until_served(sender, leaves, stays)
+        one.weavemesh("stop")
+        leaves.leave()
+        wait_until(lambda: "first" not in listed(two)[GROUP], what="the leave")
+        two.weavemesh("stop")
+        two.weavemesh("up", "192.0.2.1")
+        with Member(stranger, GROUP) as joins:
+            wait_until_served(second, joins)
+            datagram = send(sender, GROUP)
+            wait_until_served(sender, stays)
+            assert datagram in stays.received() and datagram not in joins.received()

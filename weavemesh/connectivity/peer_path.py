@@ -9,14 +9,8 @@ from msgspec import Struct, field
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.connectivity import timing
 from weavemesh.connectivity.events import DIRECT, PathView
-from weavemesh.connectivity.timing import (
-    REFRESH_INTERVAL_S,
-    REFRESH_WITHOUT_NAT_S,
-    RETURN_RTT_MARGIN_S,
-    SEARCH_INTERVAL_S,
-    URGENT_S,
-)
 from weavemesh.peers.peer import PathPeer
 
 CANDIDATES_MAX = 10
@@ -121,7 +115,7 @@ class FormerPath(Struct):
 
     endpoint: Endpoint
     check_at: float
-    backoff_s: float = SEARCH_INTERVAL_S
+    backoff_s: float = timing.SEARCH_INTERVAL_S
 
 
 class RelayAllocation(Struct):
@@ -215,7 +209,7 @@ class PeerPath(Struct):
         self.phase = TRANSITIONS[self.phase][trigger]
         if (self.via, self.endpoint) != (via, endpoint):
             if self.via == DIRECT and self.endpoint is not None and self.return_endpoint is None:
-                self.former = FormerPath(self.endpoint, check_at=now + SEARCH_INTERVAL_S)
+                self.former = FormerPath(self.endpoint, check_at=now + timing.SEARCH_INTERVAL_S)
             if via == DIRECT and self.former is not None and self.former.endpoint.address == endpoint.address:
                 self.former = None
             self.via, self.endpoint, self.since, self.rtt_s = via, endpoint, now, None
@@ -269,7 +263,9 @@ class PeerPath(Struct):
 
     def is_worth_a_return(self, endpoint: Endpoint, rtt_s: float) -> bool:
         """Whether this answer to a check shows that the former path works again, and is not slower."""
-        return endpoint == self.return_endpoint and (self.rtt_s is None or rtt_s <= self.rtt_s + RETURN_RTT_MARGIN_S)
+        return endpoint == self.return_endpoint and (
+            self.rtt_s is None or rtt_s <= self.rtt_s + timing.RETURN_RTT_MARGIN_S
+        )
 
     # -- timers ---------------------------------------------------------------------------------------
 
@@ -280,12 +276,12 @@ class PeerPath(Struct):
 
     def is_urgent(self, now: float) -> bool:
         """A path is in use, or failed a moment ago."""
-        return self.works or (self.via is not None and now - self.suspected_at < URGENT_S)
+        return self.works or (self.via is not None and now - self.suspected_at < timing.URGENT_S)
 
     @property
     def refresh_interval_s(self) -> float:
         """Between two checks of the direct path in use."""
-        return REFRESH_INTERVAL_S if self.contact.has_nat else REFRESH_WITHOUT_NAT_S
+        return timing.REFRESH_INTERVAL_S if self.contact.has_nat else timing.REFRESH_WITHOUT_NAT_S
 
     def postpone_refresh(self, endpoint: Endpoint | None, now: float) -> None:
         """Packets went both ways, so firewalls keep the flow of the path in use without a check.
@@ -293,7 +289,7 @@ class PeerPath(Struct):
         Behind a NAT the check is still needed: it shows whether the NAT still gives us the same address.
         """
         if self.is_direct and endpoint == self.endpoint and not self.contact.has_nat:
-            self.refresh_at = max(self.refresh_at, now + REFRESH_WITHOUT_NAT_S)
+            self.refresh_at = max(self.refresh_at, now + timing.REFRESH_WITHOUT_NAT_S)
 
     def deadline(self) -> float:
         """When to act next."""

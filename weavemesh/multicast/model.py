@@ -43,7 +43,7 @@ class Members(Struct, frozen=True):
         return sum(len(member.groups) for member in self.members)
 
 
-class _Encoded(Struct, frozen=True, array_like=True, omit_defaults=True):
+class _Encoded(Struct, frozen=True, array_like=True):
     """Later releases may append fields."""
 
     mtu: int
@@ -51,12 +51,17 @@ class _Encoded(Struct, frozen=True, array_like=True, omit_defaults=True):
     """By slot."""
     groups: Annotated[tuple[tuple[Group, bytes], ...], Meta(max_length=GROUPS_MAX)]
     """Each with the slots of its members."""
+
+
+class _Stored(_Encoded, frozen=True, array_like=True):
+    """In the state folder. `decode` reads it, too."""
+
     resting: Annotated[dict[Annotated[int, Meta(ge=0, lt=SLOTS)], bytes], Meta(max_length=SLOTS)] = {}
-    """Only in the state folder: `Slots.resting`."""
+    """See `Slots.resting`."""
 
 
 def encode(host: Members, resting: Mapping[int, IPv4Address] = {}) -> bytes:
-    """Empty if there are neither members nor resting slots."""
+    """Empty if there are neither members nor resting slots. The latter are only for the state folder."""
     if not host.members and not resting:
         return b""
     slots: dict[Group, list[int]] = {}
@@ -65,14 +70,16 @@ def encode(host: Members, resting: Mapping[int, IPv4Address] = {}) -> bytes:
             slots.setdefault(group, []).append(member.slot)
     addresses = {member.slot: member.address.packed for member in host.members}
     groups = tuple((group, bytes(slots[group])) for group in sorted(slots))
+    if not resting:
+        return msgspec.msgpack.encode(_Encoded(host.mtu, addresses, groups))
     last_members = {slot: address.packed for slot, address in resting.items()}
-    return msgspec.msgpack.encode(_Encoded(host.mtu, addresses, groups, last_members))
+    return msgspec.msgpack.encode(_Stored(host.mtu, addresses, groups, last_members))
 
 
 def decode_resting(content: bytes) -> dict[int, IPv4Address]:
     """The resting slots in what `encode` has made. Accepts any bytes."""
     try:
-        resting = msgspec.msgpack.decode(content, type=_Encoded).resting
+        resting = msgspec.msgpack.decode(content, type=_Stored).resting
         return {slot: IPv4Address(packed) for slot, packed in resting.items()}
     except (msgspec.DecodeError, ValueError, RecursionError):
         return {}

@@ -272,7 +272,8 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
         cause = "its agent does not answer, but its tunnel works"
     elif (
         peer.tunnel == "silent"
-        and (peer.dial_problem is None or peer.dial_problem.code in _NO_ANSWER)
+        and peer.dial_problem is not None
+        and peer.dial_problem.code in _NO_ANSWER
         and any(other.tunnel == "live" for other in by_name.values())
     ):
         return f"{_title(peer)} is down, {_last_seen(peer)}"

@@ -114,6 +114,7 @@ def play(tmp_path, monkeypatch):
         host = host_with(
             {
                 ConnectivityService: paths,
+                StoppedAgents: StoppedAgents(peer.mesh, peers, paths.probes, interface="wmnone"),
                 PodService: (pods := pod_service(pool)),
                 TunnelService: SimpleNamespace(kernel=RecordingTunnel()),
                 Lifecycle: lifecycle,
@@ -140,7 +141,6 @@ def play(tmp_path, monkeypatch):
                 without_gossip=AsyncMock(return_value=[]),
             ),
             Targets(host.config, mesh, peers, pool, membership, AsyncMock(return_value=())),
-            StoppedAgents(peer.mesh, peers, Mock(), interface="wm0"),
             troubled,
             StatusService(host),
             AgentProcess(host),

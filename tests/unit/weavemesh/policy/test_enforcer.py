@@ -80,6 +80,9 @@ class Guard(NftTableGuard):
     async def wait_applied(self):
         await self.answers.wait()
 
+    def applied_sets(self):
+        return None
+
     async def counted(self, _):
         return 0
 

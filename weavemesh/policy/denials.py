@@ -121,6 +121,8 @@ class Denials:
         sender = self._ends.senders()(packet.source)
         if self._lookups.take(sender, time.monotonic()):
             ends = self._kept(client), self._kept(server)
+            if before is not None and any(map(_has_changed_hands, (before.client, before.server), ends)):
+                before = None
         else:
             ends = (client, server) if before is None else (before.client, before.server)
             self._note_noisy(sender[-1])
@@ -217,6 +219,13 @@ class Denials:
             group=None if denied.group is None else str(denied.group),
             domain=domain,
         )
+
+
+def _has_changed_hands(before: End | IPAddress, now: End | IPAddress) -> bool:
+    """Whether the pod that had an address no longer has it."""
+    if not isinstance(before, End) or not isinstance(now, End) or before.entry is None:
+        return False
+    return now.entry is None or (now.entry.title, now.entry.uid) != (before.entry.title, before.entry.uid)
 
 
 def _named(end: End) -> DeniedEnd:

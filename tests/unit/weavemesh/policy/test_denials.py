@@ -142,3 +142,19 @@ def test_packets_of_other_rules_are_ignored():
         assert (await seen.recent(known=0, wait_s=0)).denials == ()
 
     run(scenario)
+
+
+def test_the_next_pod_with_an_address_does_not_inherit_the_count(monkeypatch):
+    async def scenario(seen):
+        async def counts():
+            return [(denial.client.name, denial.count) for denial in (await seen.recent(known=0, wait_s=0)).denials]
+
+        seen.add(SYN)
+        monkeypatch.setitem(globals(), "WEB", Entry(WEB.address, "web", "pod", "shop", {"app": "relabelled"}))
+        seen.add(SYN)
+        assert await counts() == [("shop/web", 2)]
+        monkeypatch.setitem(globals(), "WEB", Entry(WEB.address, "next", "pod", "shop"))
+        seen.add(SYN)
+        assert await counts() == [("shop/next", 1)]
+
+    run(scenario)

@@ -16,6 +16,7 @@ from weavemesh.directory.names import is_dns_name
 from weavemesh.directory.search import address_of, entries_called
 from weavemesh.host import Host
 from weavemesh.linux import conntrack
+from weavemesh.linux.resolv_conf import has_route
 from weavemesh.policy import learned
 from weavemesh.policy.advice import advised, node_at
 from weavemesh.policy.domain_check import WITHOUT_DEFAULT_ROUTE, bypassed
@@ -54,13 +55,17 @@ class Explanation:
         notes = (
             [f"{client.title} has got {server.address} for {name}"] if name else self._of_node(client, server, egress)
         )
-        if self._policy.sources.is_node and server.address.is_private and not (server.is_mesh or notes):
+        may_be_service = self._policy.sources.is_node and server.address.is_private and not (server.is_mesh or notes)
+        if may_be_service:
             service = "if this is the address of a Service, ask about one of its pods instead"
             egress = replace(egress, remedy="; ".join(filter(None, (egress.remedy, service))))
         if egress.allowed is False and not server.is_mesh and self._naming(client):
             notes += await self._of_resolvers(client)
         notes += self._of_route(client, server, egress)
-        ingress = self._decide(client, server, "ingress")
+        if not may_be_service:
+            notes += self._of_outside(client, server)
+        ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(server.title)
+        egress = egress if client.is_mesh else _outside(client.title)
         return Judgement(egress=egress, ingress=ingress, in_mesh=client.is_mesh and server.is_mesh, notes=tuple(notes))
 
     async def ingress_on(self, host: PeerName) -> Decision:
@@ -134,6 +139,26 @@ class Explanation:
         )
         return [] if is_judged or not egress.policies else [f"but {bypassed([client.title])}"]
 
+    def _of_outside(self, client: End, server: End) -> list[str]:
+        """What becomes of the packets if an end is outside the mesh, whatever the policies allow."""
+        if not client.is_mesh:
+            if not server.is_mesh:
+                return ["both ends are outside the mesh, so it does not carry their packets"]
+            ways = "a published port, a Kubernetes Service, or a host that has run `weavemesh expose`"
+            return [f"packets from outside the mesh do not arrive, except through {ways}"]
+        if server.is_mesh:
+            return []
+        no_tunnel = f"no tunnel carries packets to {server.address}, even if it is behind another host"
+        if (host := self._host_of(client)) != self._host.identity.name:
+            return [f"{no_tunnel}; they follow the routes of {self._title(host) if host else 'their host'}"]
+        if has_route([str(server.address)]):
+            return [f"{no_tunnel}; they follow the routes of this host"]
+        return [f"{no_tunnel}, and this host has no route to it, so they do not arrive"]
+
+    def _host_of(self, end: End) -> PeerName | None:
+        user = self._directory.user(end.address)
+        return None if user is None else user[0]
+
     # Domains
 
     async def _domain(self) -> str | None:
@@ -169,11 +194,11 @@ class Explanation:
         if naming and egress.allowed:
             notes = await self._of_look_ups(client, name, known=listed if known else None, notes=notes)
         notes += self._of_route(client, server, egress)
-        ingress = (
-            self._decide(client, server, "ingress")
-            if server.is_mesh
-            else Decision(True, (), f"{name} is outside the mesh")
-        )
+        is_own = self._host_of(client) == self._host.identity.name
+        if addresses and is_own and not has_route([str(address) for address in addresses]):
+            notes.append(f"this host has no route to {name}, so packets do not arrive")
+        ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(name)
+        egress = egress if client.is_mesh else _outside(client.title)
         return Judgement(egress=egress, ingress=ingress, in_mesh=False, notes=tuple(notes))
 
     async def _of_look_ups(self, client: End, name: str, *, known: str | None, notes: list[str]) -> list[str]:
@@ -211,6 +236,11 @@ class Explanation:
                 f"{client.title} has asked the resolver {others[0]}, whose answers do not count; let it ask {better}"
             )
         return notes
+
+
+def _outside(name: str) -> Decision:
+    """Firewalls that the mesh does not know decide for such an end."""
+    return Decision(None, (), f"{name} is outside the mesh")
 
 
 def _addresses_of(records: learned.Records, name: str) -> list[IPAddress]:

@@ -16,7 +16,7 @@ class Decision(Struct, frozen=True):
     """Whether one direction of the policies allows a connection."""
 
     allowed: bool | None
-    """None if the policies that decide are not known on this host. `judge` always knows them."""
+    """None if the policies that decide are not known on this host, or the end is outside the mesh. Never in `judge`."""
     policies: tuple[str, ...]
     """The policy that decided. If no rule matched: the policies that isolate the pod."""
     sentence: str
@@ -164,7 +164,7 @@ class Judgement(Struct, frozen=True, kw_only=True):
     in_mesh: bool
     """Whether both ends are in the mesh."""
     notes: tuple[str, ...] = ()
-    """Sentences about a server that is a domain or a node."""
+    """Sentences about an end that is outside the mesh, such as a domain or a node."""
 
 
 class PolicyStatus(Struct, frozen=True, kw_only=True):

@@ -23,8 +23,10 @@ def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[
     start, end = find_peer(report, start_text), find_peer(report, end_text)
     sentences = [_location(start_text, start, names), _location(end_text, end, names)]
     if start.name == end.name:
-        return [*filter(None, sentences), f"both are on {_title(start)}, so their packets do not leave that host"]
-    if start.ourselves or end.ourselves:
+        sentences.append(f"both are on {_title(start)}, so their packets do not leave that host")
+        if not start.ourselves and not start.reachable:
+            sentences.append(f"{_title(start)} is unreachable; if it is down, packets do not arrive")
+    elif start.ourselves or end.ourselves:
         sentences += _own_path(report, end if start.ourselves else start)
     else:
         sentences += _reported_path(report, start, end)
@@ -114,12 +116,20 @@ def _reported_path(report: StatusReport, start: PeerStatus, end: PeerStatus) -> 
     names = {peer.name: _title(peer) for peer in report.peers}
     paths = [path for path in report.router.indirect if {path.origin, path.peer} == {start.name, end.name}]
     if lost := [peer for peer in (start, end) if not peer.reachable]:
-        return [f"the path between them is unknown, because {_title(peer)} is unreachable" for peer in lost]
+        return [
+            f"the path between them is unknown, because {_title(peer)} is unreachable; "
+            "if it is down or cut off, packets do not arrive"
+            for peer in lost
+        ]
     if not paths:
         return [f"packets go directly, because neither {_title(start)} nor {_title(end)} reports another path"]
     return [
         f"{names[path.origin]} reports: packets to {names[path.peer]} "
-        + ("have no path" if path.relay is None else f"go through the relay {names.get(path.relay, path.relay)}")
+        + (
+            "have no path, so they do not arrive"
+            if path.relay is None
+            else f"go through the relay {names.get(path.relay, path.relay)}"
+        )
         + f"; there is no direct path: {path.reason}"
         for path in paths
     ]

@@ -1,17 +1,18 @@
 """Explains a path, and what the network policies say of a connection, by questions to the agent (`weavemesh why`)."""
 
 from collections.abc import Sequence
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv4Address, ip_address, ip_network
 
 from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import printable
+from weavemesh.base.formatting import printable, title
+from weavemesh.base.types import EXPOSED_IDENT
 from weavemesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.ipam.requests import LOOKUP, LookupRequest
 from weavemesh.policy.requests import JUDGE, ConnectionRequest
-from weavemesh.status.explain import domain_of, peers_called, why
+from weavemesh.status.explain import domain_of, find_peer, peers_called, why
 from weavemesh.status.report import StatusReport
 from weavemesh.status.settled_status import settled_status
 
@@ -61,7 +62,41 @@ def explain(
     outside = [end for end in ends if end in titles and ip_address(end) not in ip_network(report.ipam.range)]
     if outside:
         return [printable(f"{end} ({titles[end]}) is outside the mesh, so no tunnel leads there") for end in outside]
-    return [*sentences, *why(report, *ends, names=titles)]
+    sentences += why(report, *ends, names=titles)
+    is_ipv6 = any(":" in end for end in ends)
+    missing = (_missing(client, report, end, is_ipv6=is_ipv6) for end in dict.fromkeys(ends))
+    return [*sentences, *map(printable, filter(None, missing))]
+
+
+def _missing(client: ApiClient, report: StatusReport, end: str, *, is_ipv6: bool) -> str | None:
+    """Says so if nothing runs at an end, or it lacks IPv6. `end` is a peer or an address of the mesh."""
+    peer = find_peer(report, end)
+    if not peer.ourselves and peer.tunnel != "live":
+        return None  # its names are not listed, and the path says that it does not answer
+    text = _address(report, end)
+    try:
+        address = str(IPv4Address(ip_address(text).packed[-4:]))
+    except ValueError:
+        return None  # a peer without an address
+    users = [name for name in ask_names(client, address) if name.kind != "custom" and address in name.addresses]
+    if users:
+        has_ipv6 = text in users[0].addresses if ":" in text else len(users[0].addresses) > 1
+        lacking = text if ":" in text else "an IPv6 address"
+        return (
+            f"{users[0].name} does not have {lacking}, so packets do not arrive" if is_ipv6 and not has_ipv6 else None
+        )
+    if address in peer.addresses:
+        return None
+    if peer.ourselves:
+        ident = client.ask(LOOKUP, LookupRequest(subject=address)).ident
+        if ident == EXPOSED_IDENT:
+            return None
+        if ident is None:
+            return f"nothing has the address {text}, so packets do not arrive"
+    return (
+        f"{title(nickname=peer.nickname, name=peer.name)} reports no running pod or container at {text}, so packets "
+        "do not arrive, unless the address is from `weavemesh expose` or `weavemesh ipam allocate`"
+    )
 
 
 def _peer_or_text(report: StatusReport, names: Sequence[NameStatus], text: str) -> str:

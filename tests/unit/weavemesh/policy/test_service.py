@@ -81,7 +81,7 @@ def test_a_host_can_always_connect_to_its_own_pods(tmp_path):
 def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path):
     async def check(service):
         found = await judged(service, "db", "198.51.100.7")
-        assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (False, True, False)
+        assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (False, None, False)
         assert found.egress.sentence.endswith("no rule allows it, but with `--policy observe` nothing is dropped")
 
     asked(tmp_path, check, policy="observe")
@@ -202,7 +202,8 @@ def test_a_pod_with_its_own_nameservers_needs_one_whose_answers_count(tmp_path, 
     asked_on_node(tmp_path, check, spec=with_nameservers(nameserver))
 
 
-def test_a_node_is_judged_with_each_of_its_addresses(tmp_path):
+def test_a_node_is_judged_with_each_of_its_addresses(tmp_path, monkeypatch):
+    monkeypatch.setattr(explanation, "has_route", lambda _: True)
     policy = cluster_policy(
         {"action": "Accept", "to": [{"networks": ["198.51.100.0/24"]}]}, {"action": "Deny", "to": [{"nodes": {}}]}
     )
@@ -217,6 +218,10 @@ def test_a_node_is_judged_with_each_of_its_addresses(tmp_path):
         assert found.notes == (
             "192.168.0.2 is an address of the node n2.example.com",
             "to its address 198.51.100.2, egress is allowed: rule 1 of outside accepts it",
+            (
+                "no tunnel carries packets to 192.168.0.2, even if it is behind another host; "
+                "they follow the routes of this host"
+            ),
         )
 
     asked_on_node(tmp_path, check)

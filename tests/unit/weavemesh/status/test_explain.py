@@ -95,5 +95,8 @@ def test_netcheck_counts_only_peers_that_answer():
 
 def test_path_to_an_unreachable_peer_is_not_called_direct():
     assert why(changed(reachable=False), "n3", "n2") == [
-        f"the path between them is unknown, because n2 ({B}) is unreachable"
+        (
+            f"the path between them is unknown, because n2 ({B}) is unreachable; "
+            "if it is down or cut off, packets do not arrive"
+        )
     ]

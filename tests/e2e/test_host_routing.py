@@ -149,3 +149,22 @@ def test_a_virtual_address_moves_to_another_host(trio):
     wait_until_connected(pods[2], active.add_pod("later"))
     wait_until(lambda: "later" in client.weavemesh("ps", "--all").stdout, what="news of the host that had the address")
     wait_until_well(*trio)
+
+
+def test_status_names_what_drops_the_packets_of_pods(routed):
+    one, _, other = routed
+    one.ip("route", "add", "default", "via", "198.51.100.1")
+    near, far = join(one, other)
+    wait_until_connected(near, far)
+    forwarding = f"sysctl -w net.ipv4.conf.{one.status()['pods'][0]['host_interface']}.forwarding="
+    cases = (
+        (f"ip route add blackhole {far.ipv4}", f"ip route delete blackhole {far.ipv4}", "route-overridden"),
+        ("ip rule add pref 5 to 10.32.0.0/12 prohibit", "ip rule delete pref 5", "route-overridden"),
+        (f"{forwarding}0", f"{forwarding}1", "forwarding-off"),
+    )
+    for damage, repair, code in cases:
+        wait_until_well(one)
+        one.run(*damage.split())
+        assert not near.answers(str(far.ipv4), seconds=1)
+        assert code in [problem["code"] for problem in one.status()["problems"]], damage
+        one.run(*repair.split())

@@ -25,7 +25,7 @@ from weavemesh.linux import netlink
 from weavemesh.linux.netlink import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
 
 T = TypeVar("T")
-RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "other"]
+RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "prohibit", "other"]
 
 PROTOCOL: Final = 87
 """The routing protocol number (rtm_protocol) of all our routes. User programs may choose from 5 to 255."""
@@ -41,6 +41,7 @@ _KINDS: Final[dict[int, RouteKind]] = {
     5: "multicast",
     6: "blackhole",
     7: "unreachable",
+    8: "prohibit",
 }
 _NUMBERS: Final = {name: number for number, name in _KINDS.items()}
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY = 0, 253, 254, 255
@@ -272,7 +273,7 @@ class RouteSocket(NetlinkSocket):
         return tuple(route for route in self._routes(0, is_unicast=True, wanted=_is_default) if route.kind == "unicast")
 
     def foreign_routes(self, wanted: Callable[[bytes], bool]) -> tuple[KernelRoute, ...]:
-        """The routes of other programs through interfaces, in all tables.
+        """The routes of other programs that lead through an interface or drop packets, in all tables.
 
         `wanted` selects them by the packed address of their destination.
         """
@@ -280,7 +281,8 @@ class RouteSocket(NetlinkSocket):
         def choose(message: memoryview) -> bool:
             return message[5] != PROTOCOL and wanted(raw_attribute(message, _RTMSG.size, _RTA_DST) or b"")
 
-        return tuple(route for route in self._routes(0, is_unicast=True, wanted=choose) if route.kind == "unicast")
+        kinds = ("unicast", "blackhole", "unreachable", "prohibit")
+        return tuple(route for route in self._routes(0, wanted=choose) if route.kind in kinds)
 
     def _routes(
         self, protocol: int, *, is_unicast: bool = False, wanted: Callable[[memoryview], bool] = lambda _: True

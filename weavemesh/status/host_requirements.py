@@ -15,6 +15,7 @@ from weavemesh.base import private_file
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
+from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
 from weavemesh.status import codes
@@ -28,7 +29,9 @@ _PROC_NET_STAT: Final = Path("/proc/net/stat")
 
 async def unmet(mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str]) -> list[Problem]:
     """Problems with settings and routes. `routes` maps networks of the mesh to the interfaces that lead to them."""
-    return await asyncio.to_thread(lambda: [*unmet_settings(Settings()), *_unmet_routes(mesh, routes)])
+    return await asyncio.to_thread(
+        lambda: [*unmet_settings(Settings(), interfaces=set(routes.values())), *_unmet_routes(mesh, routes)]
+    )
 
 
 async def full_disk(folder: Path) -> Problem | None:
@@ -36,7 +39,9 @@ async def full_disk(folder: Path) -> Problem | None:
     return await asyncio.to_thread(private_file.full_disk, folder)
 
 
-def unmet_settings(settings: Settings, *, stat: Path = _PROC_NET_STAT) -> Iterator[Problem]:
+def unmet_settings(
+    settings: Settings, *, interfaces: Collection[str] = (), stat: Path = _PROC_NET_STAT
+) -> Iterator[Problem]:
     """Problems with the kernel's settings. The name of the setting is the subject."""
     for version, key in _FORWARDING.items():
         if settings.read(key) == "0":
@@ -45,6 +50,17 @@ def unmet_settings(settings: Settings, *, stat: Path = _PROC_NET_STAT) -> Iterat
                 f"{name} is 0, so this host does not forward IPv{version} packets of pods",
                 remedy=f"run `sysctl -w {name}=1` on the host",
                 subject=name,
+            )
+    if settings.read(_FORWARDING[4]) != "0":
+        keys = (
+            f"net/ipv4/conf/{interface}/forwarding" for interface in sorted(interfaces) if POD_LINK.fullmatch(interface)
+        )
+        if names := [key.replace("/", ".") for key in keys if settings.read(key) == "0"]:
+            more = f" and {len(names) - 1} more" if names[1:] else ""
+            yield codes.FORWARDING_OFF(
+                f"{names[0]} is 0, so this host does not forward the IPv4 packets of that pod{more}",
+                remedy=f"run `sysctl -w {names[0]}=1` on the host",
+                subject=names[0],
             )
     for version, (table, folder) in _NEIGHBOURS.items():
         key = f"{folder}/default/gc_thresh3"
@@ -103,16 +119,26 @@ def _overriding_route(mesh: Collection[IPNetwork], wanted: Mapping[IPNetwork, st
             # Routing rules cover the whole mesh, so testing one network of each IP version is enough.
             asked += {network.version: (network, name) for network, name in wanted.items()}.values()
             for network, name in asked:
-                actual = names.get(netlink.index_towards(network.network_address) or 0, name)
-                if actual != name and name in names.values():
+                index = netlink.index_towards(network.network_address)
+                actual = None if index is None else names.get(index, name)
+                # Our own route may have gone just now.
+                if actual != name and name in names.values() and (actual or _has_route(wanted, network)):
                     return _misrouted(network, actual, mesh, is_route=network in foreign)
     except OSError:
         pass
     return None
 
 
-def _misrouted(network: IPNetwork, interface: str, mesh: Collection[IPNetwork], *, is_route: bool) -> Problem:
-    where = f"on this host sends packets for {network} to {interface}, so they do not reach the pods"
+def _has_route(wanted: Mapping[IPNetwork, str], part: IPNetwork) -> bool:
+    """Whether the kernel has our route to these addresses."""
+    ours = {network: name for network, name in wanted.items() if overlap(network, part)}
+    return set(ours.values()) <= {name for _, name in socket.if_nameindex()} and not _missing(ours)
+
+
+def _misrouted(network: IPNetwork, interface: str | None, mesh: Collection[IPNetwork], *, is_route: bool) -> Problem:
+    """Without `interface`, the packets are dropped."""
+    effect = f"sends packets for {network} to {interface}" if interface else f"drops packets for {network}"
+    where = f"on this host {effect}, so they do not reach the pods"
     if is_route:
         return codes.ROUTE_OVERRIDDEN(
             f"another route {where}",

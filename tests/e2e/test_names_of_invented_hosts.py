@@ -96,9 +96,11 @@ def test_users_are_told_why_their_name_does_not_answer(mesh):
     reason = "a container or an address on two has this name"
     assert f"does not answer now: {reason}" in mesh.one.weavemesh("dns", "add", "db", OUTSIDE).stdout
     mesh.two.weavemesh("stop")
+    mesh.two.ip("link", "set", "eth0", "down")
     wait_until(lambda: resolve(mesh.one, "db") != [str(mesh.db.ipv4)], what="the end of the name")
     assert resolve(mesh.one, "db") == []
     assert reason in mesh.one.weavemesh("dns", "list").stdout
+    mesh.two.ip("link", "set", "eth0", "up")
     mesh.two.weavemesh("up")
     mesh.db.cni("DEL")
     wait_until(lambda: resolve(mesh.one, "db") == [OUTSIDE], what="the name that is free now")

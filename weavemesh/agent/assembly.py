@@ -38,7 +38,7 @@ from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.host import Host
 from weavemesh.linux import kernel_features, original_settings
-from weavemesh.peers import machine
+from weavemesh.peers.machine import Machine
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods.delegated import stored_gateways
 from weavemesh.tunnel.apply import Kernel
@@ -77,12 +77,13 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     relay, relay_autosave = startup.open_relay(config, folder)
 
     peers = PeerTable(core, identity, secrets, answered=read_answered(folder))
+    machine = Machine(folder, host_addresses, started_at)
     own = startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at)
     mesh = MeshService(
         core,
         StreamTransport(secrets.issuer(identity), LinkBudget(peers.sends_too_much)),
         peers,
-        own=replace(own, moved_at=machine.note_start(folder, host_addresses, started_at)),
+        own=replace(own, moved_at=machine.moved_at),
         secrets=secrets,
         save=partial(folder.write, startup.MESH_FILE),
     )
@@ -149,7 +150,19 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         pool=pool,
         membership=membership,
         directory=directory,
-        services=[mesh, keys, targets, pool, tunnels, paths, answered, stopped, directory, NameList(directory, peers)],
+        services=[
+            mesh,
+            machine,
+            keys,
+            targets,
+            pool,
+            tunnels,
+            paths,
+            answered,
+            stopped,
+            directory,
+            NameList(directory, peers),
+        ],
     )
     return Assembly(host, epoch, lost_ring)
 

@@ -1,12 +1,14 @@
 """Two machines with one identity are not a restarted one. The one that got the state later is the copy."""
 
+import asyncio
+
 from msgspec.structs import replace
 
 from gossip import CloneView, PeerName
 from tests.unit.weavemesh.sample_views import summary
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.peers.clones import SHOWN_S, Clones, is_copy, problem_of_copy, problem_of_original
-from weavemesh.peers.machine import note_start
+from weavemesh.peers.machine import Machine
 
 PEER = PeerName("aaaaaaaaaaaaaaaa")
 
@@ -59,6 +61,12 @@ def test_copy_that_starts_first_is_still_the_copy():
     link = CloneView(times=2, last_at=0.0, summary=None, address="192.0.2.7:1", epoch=1)
     assert not is_copy(link, own=original, epoch=2)
     assert is_copy(seen(run(1)), own=original, epoch=2), "an earlier release decides by the start alone"
+
+
+def note_start(folder, addresses, now):
+    machine = Machine(folder, addresses, now)
+    asyncio.run(machine.run())
+    return machine.moved_at
 
 
 def test_state_has_moved_when_addresses_were_replaced(tmp_path):

@@ -23,7 +23,7 @@ BREACHES = {
     "the path finder opens a socket": ("weavemesh/connectivity/path_finder.py", "import socket\n"),
     "tunnel imports pods": ("weavemesh/tunnel/breach.py", "import weavemesh.pods.model\n"),
     "base imports the agent": ("weavemesh/base/breach.py", "import weavemesh.agent.agent\n"),
-    "the command line uses netlink": ("weavemesh/cli/breach.py", "import weavemesh.linux.netlink\n"),
+    "the command line uses netlink": ("weavemesh/cli/breach.py", "import weavemesh.linux.netlink.sockets\n"),
     "the CNI plugin uses netlink": ("weavemesh/cni/breach.py", "import weavemesh.linux.wireguard.kernel\n"),
 }
 

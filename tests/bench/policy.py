@@ -31,11 +31,11 @@ from gossip import PeerName
 from tests.toolkit.lab import Lab
 from tests.toolkit.policy_exchange import MESH, PodHost, exchange_under_load, from_pods, network_policy
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.linux import nftables
-from weavemesh.linux.nft_rules import Table
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.rules import Table
+from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-from weavemesh.policy.read import read
-from weavemesh.policy.rules import PolicyRules
 
 EXCHANGES = 10_000
 HOSTS, PODS_EACH = 91, 110
@@ -110,7 +110,7 @@ async def measure_rules() -> list[Row]:
     began = time.perf_counter()
     table = await asyncio.to_thread(compile_all)
     middle = time.perf_counter()
-    await nftables.apply(table)
+    await ruleset.apply(table)
     ended = time.perf_counter()
     measuring.cancel()
     grown = resident_bytes() - memory
@@ -130,7 +130,7 @@ async def measure_rules() -> list[Row]:
             rules.set_pods(peer, pods[peer])
             rules.set_own({entry.address: entry for entry in pods[HERE]})
             before, table = table, compiled(rules)
-            await nftables.apply(table, before)
+            await ruleset.apply(table, before)
             times.append(time.perf_counter() - began)
         middle, least = statistics.median(times) * 1e3, min(times) * 1e3
         rows.append((f"one more pod {title}: median and fastest", f"{middle:.2f}, {least:.2f} ms", "1 ms"))
@@ -145,7 +145,7 @@ async def measure_documents() -> list[Row]:
     rules.set_mesh(NETWORKS)
     rules.set_own({entry.address: entry for entry in (sample_pod(0, number) for number in range(PODS_EACH))})
     table = compiled(rules)
-    await nftables.apply(table)
+    await ruleset.apply(table)
     rows = []
     for title, first, at_once in (("new", 0, 20), ("changed by one pod", 1, 5)):
         spent = 0.0
@@ -158,7 +158,7 @@ async def measure_documents() -> list[Row]:
             for peer, pods in hosts.items():
                 rules.set_pods(peer, pods)
             before, table = table, compiled(rules)
-            await nftables.apply(table, before)
+            await ruleset.apply(table, before)
             spent += time.process_time() - began
         rows.append((f"documents of {MANY_HOSTS} hosts, {title}: each", f"{spent / MANY_HOSTS * 1e3:.2f} ms", ""))
     return rows
@@ -211,7 +211,7 @@ class Pair:
             rules.set_pods(peer, some)
         rules.set_pods(PeerName("own"), entries)
         rules.set_own({entry.address: entry for entry in (*entries, *pods.get(HERE, ()))})
-        self.host.machine.call_async(lambda: nftables.apply(compiled(rules)))
+        self.host.machine.call_async(lambda: ruleset.apply(compiled(rules)))
 
     def measure(self) -> None:
         """Send first packets of connections, and then packets of one connection."""

@@ -15,7 +15,7 @@ from tests.toolkit.docker import dockerd, missing_programs
 from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 from tests.toolkit.small_kernel import leave_out
-from weavemesh.linux.nfqueue import PacketQueue
+from weavemesh.linux.netlink.nfqueue import PacketQueue
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

@@ -11,7 +11,7 @@ from tests.toolkit.lab import wait_until
 from weavemesh.api.client import ApiClient
 from weavemesh.flows.rates import SPAN_S_MIN
 from weavemesh.flows.requests import FLOWS
-from weavemesh.linux.conntrack import connections
+from weavemesh.linux.netlink.conntrack import connections
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

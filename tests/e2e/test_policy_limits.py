@@ -11,7 +11,7 @@ from tests.toolkit.inventor import NICKNAME, inventor
 from tests.toolkit.lab import Machine, running, wait_until
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
-from weavemesh.policy.denials import KEPT_MAX
+from weavemesh.policy.enforce.denials import KEPT_MAX
 from weavemesh.policy.requests import DENIALS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]

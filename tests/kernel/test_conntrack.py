@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 
 from tests.toolkit.lab import wait_until
-from weavemesh.linux.conntrack import ConnectionEvents, connections
+from weavemesh.linux.netlink.conntrack import ConnectionEvents, connections
 
 pytestmark = pytest.mark.root
 

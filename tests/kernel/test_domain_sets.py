@@ -15,15 +15,15 @@ from pyroute2.netlink.nfnetlink.nfctsocket import IPCTNL_MSG_CT_DELETE
 from tests.toolkit.policy_exchange import MESH, PodHost
 from weavemesh.base.supervision import supervise
 from weavemesh.directory.model import Entry
-from weavemesh.linux import conntrack, netlink
+from weavemesh.linux.netlink import conntrack, sockets
 from weavemesh.policy import learned
 from weavemesh.policy.domain_sets import SWEEP_S, DomainSets
-from weavemesh.policy.enforcer import table_guard
+from weavemesh.policy.enforce.enforcer import table_guard
+from weavemesh.policy.enforce.names import address_set
+from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.learned import IDLE_S, Learned
 from weavemesh.policy.model import Policies
-from weavemesh.policy.names import address_set
-from weavemesh.policy.read import read
-from weavemesh.policy.rules import PolicyRules
 
 pytestmark = pytest.mark.root
 
@@ -187,8 +187,8 @@ def test_a_program_that_never_asks_again_keeps_its_address_while_it_reconnects(s
 
 def forget_connections():
     """As the kernel does 10 s after a reset."""
-    with netlink.open_socket(NETLINK_NETFILTER) as kernel:
-        kernel.send(netlink.pack_message(NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE, NLM_F_REQUEST, 0, bytes(4)))
+    with sockets.open_socket(NETLINK_NETFILTER) as kernel:
+        kernel.send(sockets.pack_message(NFNL_SUBSYS_CTNETLINK << 8 | IPCTNL_MSG_CT_DELETE, NLM_F_REQUEST, 0, bytes(4)))
     assert not conntrack.connections(lambda connection: connection.port == PORT)
 
 

@@ -7,7 +7,7 @@ from typing import TypeVar
 import pytest
 
 from weavemesh.linux import host as host_module
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 pytestmark = pytest.mark.root
 T = TypeVar("T")

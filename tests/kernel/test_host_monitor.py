@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from weavemesh.linux.host_monitor import HostWatch
+from weavemesh.linux.netlink.host_monitor import HostWatch
 
 
 @pytest.mark.parametrize(

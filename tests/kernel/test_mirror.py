@@ -9,7 +9,7 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.directory.model import Entry
-from weavemesh.linux import nftables
+from weavemesh.linux.nftables import ruleset as nftables
 from weavemesh.mirror import mirrors as service
 from weavemesh.mirror import saved
 from weavemesh.mirror.mirrors import Mirrors

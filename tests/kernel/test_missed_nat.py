@@ -9,8 +9,8 @@ import pytest
 
 from tests.toolkit.waiting import until
 from weavemesh.dns import redirect
-from weavemesh.linux import conntrack
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.pods import service_nat
 from weavemesh.pods.model import PodAddress
 from weavemesh.pods.packet_filter import PodFilter

@@ -7,7 +7,7 @@ import pytest
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
-from weavemesh.linux.nflog import PacketLog
+from weavemesh.linux.netlink.nflog import PacketLog
 
 pytestmark = pytest.mark.root
 

@@ -4,9 +4,10 @@ import socket
 
 import pytest
 
-from weavemesh.linux import nfqueue, nftables
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.nfqueue import PacketQueue, Verdict
+from weavemesh.linux.netlink import nfqueue
+from weavemesh.linux.netlink.nfqueue import PacketQueue, Verdict
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables import ruleset
 
 pytestmark = pytest.mark.root
 
@@ -19,11 +20,11 @@ def echo(machine):
 
     async def make_rule():
         rule = nft.match("udp dport", PLACE[1]), await nfqueue.statement(QUEUE)
-        await nftables.apply(nft.Table("weavemesh-test", (nft.Chain("queued", (rule,), "postrouting"),)))
+        await ruleset.apply(nft.Table("weavemesh-test", (nft.Chain("queued", (rule,), "postrouting"),)))
 
     try:
         machine.call_async(make_rule)
-    except nftables.NftablesError:
+    except ruleset.NftablesError:
         pytest.skip("needs the kernel module nft_queue or xt_NFQUEUE")
     with machine.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as echo:
         echo.bind(PLACE)

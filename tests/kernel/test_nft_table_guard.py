@@ -7,10 +7,10 @@ import pytest
 
 from tests.toolkit.waiting import until
 from weavemesh.base.logs import Event
-from weavemesh.linux import nftables
-from weavemesh.linux.nft_elements import element, group_of
-from weavemesh.linux.nft_rules import ACCEPT, DROP, INET_SERVICE, IPV4_ADDR, MARK, Chain, Map, Set, Table, jump
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.nftables import ruleset as nftables
+from weavemesh.linux.nftables.elements import element, group_of
+from weavemesh.linux.nftables.rules import ACCEPT, DROP, INET_SERVICE, IPV4_ADDR, MARK, Chain, Map, Set, Table, jump
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 

@@ -6,9 +6,9 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from weavemesh.linux import nft_frames as frames
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux import nftables
+from weavemesh.linux.nftables import frames
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables import ruleset as nftables
 
 pytestmark = pytest.mark.root
 

@@ -8,8 +8,8 @@ from pyroute2.netlink import NETLINK_NETFILTER
 from pyroute2.netlink.nfnetlink.nftsocket import NFPROTO_INET
 
 from tests.toolkit.lab import wait_until
-from weavemesh.linux.netlink import NetlinkSocket
-from weavemesh.linux.nft_verdict import Packet, Table
+from weavemesh.linux.firewalls.nft_verdict import Packet, Table
+from weavemesh.linux.netlink.sockets import NetlinkSocket
 
 pytestmark = pytest.mark.root
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from weavemesh.linux import nftables
-from weavemesh.linux.nft_rules import ACCEPT, INET_SERVICE, MARK, Chain, Map, Table, comment, jump
-from weavemesh.linux.nftables import NftablesError
+from weavemesh.linux.nftables import ruleset as nftables
+from weavemesh.linux.nftables.rules import ACCEPT, INET_SERVICE, MARK, Chain, Map, Table, comment, jump
+from weavemesh.linux.nftables.ruleset import NftablesError
 
 pytestmark = pytest.mark.root
 

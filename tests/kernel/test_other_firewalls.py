@@ -6,7 +6,7 @@ from ipaddress import ip_network
 import pytest
 
 from tests.toolkit.waiting import until
-from weavemesh.linux import iptables, other_firewalls
+from weavemesh.linux.firewalls import iptables, other_firewalls
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 

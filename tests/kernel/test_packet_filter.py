@@ -4,7 +4,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 import pytest
 
-from weavemesh.linux import nftables
+from weavemesh.linux.nftables import ruleset as nftables
 from weavemesh.pods.model import PodAddress
 from weavemesh.pods.packet_filter import PodFilter, Sources
 

@@ -11,7 +11,7 @@ from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.config.options import Options
 from weavemesh.linux import host
-from weavemesh.linux.rtnetlink import in_thread
+from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]

@@ -26,10 +26,10 @@ from tests.toolkit.simulator import each_seed
 from weavemesh.base.supervision import supervise
 from weavemesh.peers.ipv6 import embedded_network
 from weavemesh.policy.domain_sets import DomainSets
-from weavemesh.policy.enforcer import table_guard
+from weavemesh.policy.enforce.enforcer import table_guard
+from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.learned import Learned
 from weavemesh.policy.model import plain_name
-from weavemesh.policy.rules import PolicyRules
 
 pytestmark = pytest.mark.root
 

@@ -17,13 +17,14 @@ import pytest
 from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, PodHost, exchange_under_load, from_pods, network_policy
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.linux import conntrack, nftables
-from weavemesh.policy.compiler import MARK_MASK
-from weavemesh.policy.enforcer import table_guard
-from weavemesh.policy.kernel_table import NAME
+from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.nftables import ruleset as nftables
+from weavemesh.policy.enforce.compiler import MARK_MASK
+from weavemesh.policy.enforce.enforcer import table_guard
+from weavemesh.policy.enforce.kernel_table import NAME
+from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-from weavemesh.policy.read import read
-from weavemesh.policy.rules import PolicyRules
 
 pytestmark = pytest.mark.root
 

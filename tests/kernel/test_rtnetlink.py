@@ -11,9 +11,9 @@ from typing import TypeVar
 import pytest
 from msgspec.structs import replace
 
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.netlink import KernelError, NetlinkSocket
-from weavemesh.linux.rtnetlink import LOOPBACK_INDEX, PROTOCOL, KernelRoute, RouteSocket, VethPeer
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, PROTOCOL, KernelRoute, RouteSocket, VethPeer
+from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket
 
 pytestmark = pytest.mark.root
 

@@ -20,9 +20,9 @@ from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flow, Flows
 from weavemesh.ipam.requests import Holder
 from weavemesh.policy.ends import End
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
-from weavemesh.policy.read import read
 from weavemesh.policy.requests import Judgement
 from weavemesh.remote import codes
 from weavemesh.remote.hosts import AskedHost, Hosts

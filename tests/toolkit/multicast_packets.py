@@ -20,17 +20,17 @@ from tests.toolkit.lab import Lab, Machine, NetworkNamespace, wait_until
 from tests.toolkit.lab import Pod as LabPod
 from tests.toolkit.policy_cases import IPV6_PREFIX
 from weavemesh.directory.model import Entry
-from weavemesh.linux import nftables
-from weavemesh.linux.nft_rules import Table
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.rules import Table
 from weavemesh.multicast import device, plan
 from weavemesh.multicast.all_members import HostMembers
 from weavemesh.multicast.model import Member
 from weavemesh.multicast.own_pods import Pod
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.pods.model import PodAddress
+from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.in_force import InForce
 from weavemesh.policy.model import Policies
-from weavemesh.policy.rules import PolicyRules
 
 MESH = IPv4Network("10.32.0.0/12")
 BLOCKS = IPv4Network("10.32.0.0/18"), IPv4Network("10.32.64.0/18")
@@ -179,12 +179,12 @@ class GroupLab:
             )
             tables = self._planners[host].tables(facts)
             for table, before in zip(tables, self.tables[host], strict=True):
-                host.call_async(partial(nftables.apply, table, before))
+                host.call_async(partial(ruleset.apply, table, before))
             self.tables[host] = tables
 
     def counted(self, host: Machine, chain: str, table: str = plan.NAME) -> int:
         family = "netdev" if table == plan.NAME else "inet"
-        return host.call_async(partial(nftables.counted, table, chain, family=family))
+        return host.call_async(partial(ruleset.counted, table, chain, family=family))
 
     def send(self, packet: Packet) -> bytes:
         """Returns its tag."""

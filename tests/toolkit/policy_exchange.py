@@ -15,10 +15,10 @@ from msgspec import Struct
 from gossip import PeerName
 from tests.toolkit.lab import Lab, Machine, interrupt
 from weavemesh.directory.model import Entry
-from weavemesh.policy.enforcer import table_guard
+from weavemesh.policy.enforce.enforcer import table_guard
+from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-from weavemesh.policy.read import read
-from weavemesh.policy.rules import PolicyRules
 
 MESH: Final = ip_network("10.32.0.0/12")
 _CLIENT: Final = """

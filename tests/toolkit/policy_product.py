@@ -6,9 +6,9 @@ from ipaddress import IPv4Address, ip_address
 from tests.toolkit.policy_evaluator import Cluster, Connection
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.policy.ends import End
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Node, Policies
-from weavemesh.policy.read import read
 
 
 def policies_of(cluster: Cluster) -> Policies:

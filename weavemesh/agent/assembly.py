@@ -37,7 +37,8 @@ from weavemesh.directory.name_list import NameList
 from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.host import Host
-from weavemesh.linux import kernel_features, original_settings
+from weavemesh.linux import original_settings
+from weavemesh.linux.nftables import kernel_features
 from weavemesh.peers.machine import Machine
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods.delegated import stored_gateways

@@ -14,11 +14,14 @@ from weavemesh.agent import leftovers
 from weavemesh.agent.agent import CAPABILITIES
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.connectivity.relay import RELAY_PORTS
-from weavemesh.linux import nftables, original_settings, other_firewalls, rtnetlink
+from weavemesh.linux import original_settings
 from weavemesh.linux.failures import describe_failure
+from weavemesh.linux.firewalls import other_firewalls
 from weavemesh.linux.host import alias_of_device, tunnel_device
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.rtnetlink import Link, RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
+from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.pods.model import DOCKER_IDENT, pod_link_of
@@ -38,7 +41,7 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await _remove_device(interface)
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)
-        return removed + [f"removed the nftables table {name}" for name in await nftables.remove_all()]
+        return removed + [f"removed the nftables table {name}" for name in await ruleset.remove_all()]
     except (OSError, DeviceError) as error:
         raise _failed("removing the network", error) from error
 

@@ -19,11 +19,14 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.host import Host
-from weavemesh.linux import codes, nft_rules, nftables, rtnetlink
+from weavemesh.linux import codes
 from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.host import alias_of_device
 from weavemesh.linux.interface_names import HOST_PREFIX
-from weavemesh.linux.rtnetlink import Link, RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
+from weavemesh.linux.nftables import rules as nft_rules
+from weavemesh.linux.nftables import ruleset
 from weavemesh.pods.service import PodService
 from weavemesh.policy.service import PolicyService
 
@@ -91,7 +94,7 @@ def _is_leftover(link: Link) -> bool:
 
 
 async def _remove_tables() -> list[str]:
-    return [f"removed the nftables table {name}" for name in await nftables.remove_all(keep=_is_known)]
+    return [f"removed the nftables table {name}" for name in await ruleset.remove_all(keep=_is_known)]
 
 
 def _is_known(family: str, name: str) -> bool:

@@ -15,9 +15,9 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.directory import document
 from weavemesh.host import Host
-from weavemesh.policy import kernel_table
 from weavemesh.policy import sources as policy_sources
 from weavemesh.policy.codes import POLICIES_LOST
+from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.service import PolicyService
 
 CLOSING_POLICY: Final = "policies-were-lost"

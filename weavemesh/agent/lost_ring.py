@@ -34,7 +34,7 @@ from weavemesh.control.address_pool import AddressPool
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import saved
 from weavemesh.directory import service as directory
-from weavemesh.linux.rtnetlink import in_thread
+from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.peers.ipv6 import ipv6_prefix
 from weavemesh.pods.delegated import stored_addresses
 from weavemesh.pods.model import WiringFailed

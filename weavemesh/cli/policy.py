@@ -123,7 +123,7 @@ def _watch_on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
 
 def _read(arguments: argparse.Namespace) -> requests.ApplyRequest:
     """UserError."""
-    from weavemesh.policy.files import PolicyFiles  # not at the top: YAML takes 20 ms to load
+    from weavemesh.policy.formats.files import PolicyFiles  # not at the top: YAML takes 20 ms to load
 
     names = [*arguments.files, *(arguments.filename or ())]
     if not names:

@@ -22,9 +22,9 @@ from msgspec import Struct
 from gossip import PeerName
 from weavemesh.connectivity.check_packet import MAGIC
 from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
-from weavemesh.linux import kernel_features, nftables
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.nftables import NftablesError
+from weavemesh.linux.nftables import kernel_features, ruleset
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.sysctl import PROC_SYS
 
 TABLE: Final = f"{nft.PREFIX}relay"
@@ -73,9 +73,9 @@ class KernelRelay:
         `pairs` are those that have. The first `forward` then replaces this table.
         """
         with suppress(NftablesError):
-            if TABLE in await asyncio.to_thread(nftables.tables):
+            if TABLE in await asyncio.to_thread(ruleset.tables):
                 self._has_old_table = True
-                ends = await nftables.count_elements(TABLE, "to_port")
+                ends = await ruleset.count_elements(TABLE, "to_port")
                 # A refresh can be lost or late. A pair that is gone delays new ones by two more rounds.
                 for _ in range(ADOPTION_ROUNDS_MAX):
                     await asyncio.sleep(ALLOCATIONS_REFRESHED_S)
@@ -106,16 +106,16 @@ class KernelRelay:
     async def _apply(self, table: nft.Table) -> None:
         if self._table is not None:
             with suppress(NftablesError):  # another program has removed the table
-                await nftables.apply(table, self._table)
+                await ruleset.apply(table, self._table)
                 return
         _reserve_ports()
-        await nftables.apply(table)
+        await ruleset.apply(table)
 
     async def traffic(self) -> Mapping[Direction, Traffic]:
         """What was forwarded, by pair (the smaller name first)."""
         if self._table is None:
             return {}
-        counted = await nftables.counters(self._table, "from4") | await nftables.counters(self._table, "from6")
+        counted = await ruleset.counters(self._table, "from4") | await ruleset.counters(self._table, "from6")
         totals: dict[Direction, Traffic] = {}
         for (sender, receiver), (end, _) in self._ends.items():
             pair = (min(sender, receiver), max(sender, receiver))

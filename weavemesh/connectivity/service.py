@@ -45,9 +45,9 @@ from weavemesh.connectivity.timing import KEEPALIVE_DELAY_S
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.connectivity.tunnel_usage import TunnelUsage
 from weavemesh.control.mesh_service import MeshService
-from weavemesh.linux import nftables
-from weavemesh.linux.host_monitor import HostWatch
-from weavemesh.linux.nftables import NftablesError
+from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
 from weavemesh.peers.summary import endpoint_texts
@@ -85,7 +85,7 @@ ADDRESSES_SETTLE_S = 0.2
 
 def relay_ports(*, enabled: bool) -> tuple[int, int] | None:
     """The first and the last port at which this host forwards for others; None if it does not forward."""
-    return (RELAY_PORTS[0], RELAY_PORTS[-1]) if enabled and nftables.is_available() else None
+    return (RELAY_PORTS[0], RELAY_PORTS[-1]) if enabled and ruleset.is_available() else None
 
 
 class ConnectivityService(Service):
@@ -397,7 +397,7 @@ class ConnectivityService(Service):
         self._forwardings_changed.set()  # stop forwarding for pairs that have not refreshed their allocations
         with ExitStack() as stack:
             if self.relay.enabled:
-                stack.enter_context(nftables.watch(TABLE, self._restore_forwardings))
+                stack.enter_context(ruleset.watch(TABLE, self._restore_forwardings))
             while True:
                 await self._forwardings_changed.wait()
                 await self._forwardings_pace.wait(FORWARDING_ITEMS * len(self._forwarded))

@@ -16,8 +16,8 @@ from typing import Final
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.dns.sockets import PORT
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.nft_rules import Chain, Field, Rule, Table
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Field, Rule, Table
 from weavemesh.pods.model import GATEWAY_IPV4
 
 NAME: Final = f"{nft.PREFIX}fallback"

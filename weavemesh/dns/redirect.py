@@ -15,9 +15,9 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from weavemesh.dns.sockets import PORT
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.conntrack import Connection
-from weavemesh.linux.nft_rules import Chain, Field, Rule, Table
+from weavemesh.linux.netlink.conntrack import Connection
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Field, Rule, Table
 
 NAME: Final = f"{nft.PREFIX}dns"
 SOCKET_PORTS: Final = range(653, 665)

@@ -31,11 +31,11 @@ from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, DnsStatus, NameRequest
 from weavemesh.dns.resolvers import Resolvers
 from weavemesh.dns.sockets import PORT, open_first_free
 from weavemesh.host import Host
-from weavemesh.linux import nftables
-from weavemesh.linux.host_monitor import HostWatch
-from weavemesh.linux.nft_rules import Table
-from weavemesh.linux.nft_table_guard import NftTableGuard
-from weavemesh.linux.nftables import NftablesError
+from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.rules import Table
+from weavemesh.linux.nftables.ruleset import NftablesError
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.pods import exposed_address
 from weavemesh.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
 from weavemesh.pods.service import PodService
@@ -318,7 +318,7 @@ class DnsService(Service):
 async def _try_table(table: Table, *, loss: str) -> bool:
     """Whether the kernel accepts the table. If not, the log says what follows from that."""
     try:
-        await nftables.apply(table)
+        await ruleset.apply(table)
     except NftablesError as error:
         log(WARNING, Event.KERNEL_FAILED, reason=f"{loss}: {error}")
         return False

@@ -18,11 +18,11 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.domains import codes, table
 from weavemesh.domains.reader import Reader
-from weavemesh.linux import kernel_features as features
-from weavemesh.linux import nfqueue
-from weavemesh.linux.nflog import PacketLog
-from weavemesh.linux.nft_rules import Part
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.netlink import nfqueue
+from weavemesh.linux.netlink.nflog import PacketLog
+from weavemesh.linux.nftables import kernel_features as features
+from weavemesh.linux.nftables.rules import Part
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.policy.domains import DomainAddresses
 
 RENEW_S: Final = table.ALIVE_S / 4

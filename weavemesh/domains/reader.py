@@ -17,8 +17,8 @@ from weavemesh.domains import table
 from weavemesh.domains.lookups import Lookups
 from weavemesh.domains.message import Answer
 from weavemesh.domains.packet import Packet
-from weavemesh.linux.nflog import LoggedPacket, PacketLog
-from weavemesh.linux.nfqueue import PacketQueue, Verdict
+from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
+from weavemesh.linux.netlink.nfqueue import PacketQueue, Verdict
 from weavemesh.policy.domains import DomainAddresses
 
 OVERDUE_S: Final = 2.0

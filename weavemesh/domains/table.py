@@ -16,8 +16,8 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.nft_rules import Chain, Field, Map, Rule, Table
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Field, Map, Rule, Table
 
 NAME: Final = f"{nft.PREFIX}domains"
 QUEUE: Final = 6783

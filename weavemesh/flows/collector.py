@@ -27,7 +27,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.flows.former_pods import Departures
 from weavemesh.flows.rates import History
 from weavemesh.flows.requests import Flow, Flows, State
-from weavemesh.linux.conntrack import Connection, ConnectionEvents, Counters, connections
+from weavemesh.linux.netlink.conntrack import Connection, ConnectionEvents, Counters, connections
 from weavemesh.linux.sysctl import ACCOUNTING, Settings
 from weavemesh.policy.requests import Denial
 from weavemesh.policy.service import PolicyService

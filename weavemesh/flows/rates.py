@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.linux.conntrack import Counters
+from weavemesh.linux.netlink.conntrack import Counters
 
 SPAN_S_MIN: Final = 2.0
 """A list is compared with one that is at least this old. Two viewers may ask at almost the same time."""

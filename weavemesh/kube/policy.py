@@ -1,6 +1,6 @@
 """Network policies and namespaces, decoded from the JSON of the API server. Pure.
 
-`weavemesh.policy.read` reads the rules.
+`weavemesh.policy.formats.read` reads the rules.
 """
 
 import msgspec

@@ -21,7 +21,7 @@ from weavemesh.host import Host
 from weavemesh.kubelets import codes, requests
 from weavemesh.kubelets.plan import Plan, Tunnel, kubelet_addresses, plan
 from weavemesh.kubelets.table import NAME, table
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.pods.service import PodService
 from weavemesh.policy.nodes import NodePeer, node_peers

@@ -13,9 +13,9 @@ from typing import Final
 
 from weavemesh.base.types import IPAddress
 from weavemesh.kubelets.requests import ForwardedKubelet
-from weavemesh.linux import nft_rules as nft
 from weavemesh.linux.interface_names import HOST_PREFIX
-from weavemesh.linux.nft_rules import Chain, Map, Table, Value
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Map, Table, Value
 
 NAME: Final = f"{nft.PREFIX}kubelets"
 PORT: Final = 10250

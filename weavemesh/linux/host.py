@@ -14,7 +14,7 @@ from typing import Final
 
 from weavemesh.base.types import IPAddress, IPNetwork, overlap
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.rtnetlink import PROTOCOL, KernelRoute, Link, RawAddress, RouteSocket
+from weavemesh.linux.netlink.rtnetlink import PROTOCOL, KernelRoute, Link, RawAddress, RouteSocket
 
 DEFAULT_MTU: Final = 1500
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 # linux/if_tun.h
 _SET_INTERFACE, _GET_NETNS = 0x400454CA, 0x54E3

@@ -18,7 +18,7 @@ import msgspec
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.sysctl import ACCOUNTING, FORWARDING, TIMESTAMPS, Settings
 
 FILE: Final = "original-settings"

@@ -17,8 +17,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.rtnetlink import RouteSocket, VethPeer
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import RouteSocket, VethPeer
 from weavemesh.linux.sysctl import PROC_SYS
 
 VXLAN_PORT: Final = 4789

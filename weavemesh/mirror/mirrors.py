@@ -22,9 +22,9 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import NotDurable
 from weavemesh.host import Host
-from weavemesh.linux import kernel_features as features
-from weavemesh.linux import nftables
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.nftables import kernel_features as features
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mirror import codes, devices, rules, saved
 from weavemesh.mirror.devices import VXLAN_PORT
 from weavemesh.mirror.rules import Copying
@@ -200,7 +200,7 @@ class Mirrors:
             copying = [] if own is None else await asyncio.to_thread(_make, wanted, own)
             exits = {pod.exit for pod in copying}
             if self.has_egress is None:
-                self.has_egress = await nftables.has_egress()
+                self.has_egress = await ruleset.has_egress()
             self._guard.declare(rules.table(copying, has_egress=self.has_egress) if copying else None)
             async with asyncio.timeout(APPLY_S):
                 await self._guard.wait_applied()

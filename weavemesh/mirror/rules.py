@@ -1,4 +1,4 @@
-"""The nftables table that copies packets of pods. Pure; `weavemesh.linux.nft_table_guard` applies it.
+"""The nftables table that copies packets of pods. Pure; `weavemesh.linux.nftables.table_guard` applies it.
 
 The copies that another host sends to a collector are never copied again, nor are the answers that nobody listens there.
 Otherwise two hosts that mirror each other's collectors would copy the same packet for ever.
@@ -9,8 +9,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.nft_rules import Chain, Rule, Table
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Rule, Table
 from weavemesh.mirror.devices import VXLAN_PORT, Exit
 from weavemesh.mirror.requests import Port
 

@@ -8,9 +8,9 @@ from collections.abc import Collection
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, collapse_addresses
 from typing import Final
 
-from weavemesh.linux import nft_frames as frames
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.iptables import MULTICAST_PORT
+from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
+from weavemesh.linux.nftables import frames
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import device
 from weavemesh.multicast.all_members import HostMembers
 from weavemesh.multicast.kept import Kept

@@ -10,9 +10,9 @@ from contextlib import suppress
 from ipaddress import IPv4Address
 from typing import Final
 
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.iptables import MULTICAST_PORT, MULTICAST_SOURCE_PORTS
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.firewalls.iptables import MULTICAST_PORT, MULTICAST_SOURCE_PORTS
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.sysctl import PROC_SYS
 
 NAME: Final = "wmcast"

@@ -17,10 +17,10 @@ from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.host import Host
-from weavemesh.linux import kernel_features as features
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.iptables import MULTICAST_PORT
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
+from weavemesh.linux.nftables import kernel_features as features
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.multicast import admission, codes, device, plan
 from weavemesh.multicast.all_members import AllMembers
 from weavemesh.multicast.own_pods import OwnPods

@@ -8,7 +8,7 @@ from typing import Final
 
 from weavemesh.base.problem import Problem
 from weavemesh.host import Host
-from weavemesh.linux.nft_rules import Value
+from weavemesh.linux.nftables.rules import Value
 from weavemesh.multicast import admission, codes, receiving, requests, sending
 from weavemesh.multicast.forwarder import Forwarder
 

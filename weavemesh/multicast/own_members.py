@@ -21,9 +21,9 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.host import Host
-from weavemesh.linux import kernel_features as features
-from weavemesh.linux.nflog import LoggedPacket, PacketLog
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
+from weavemesh.linux.nftables import kernel_features as features
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.multicast import codes, model, reports
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.model import Member, Members

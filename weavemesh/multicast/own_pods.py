@@ -11,7 +11,7 @@ from msgspec import Struct
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.host import Host
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.multicast import codes, routes
 from weavemesh.pods.model import AttachmentSpec, PodAddress, WiredPod, WiringFailed
 from weavemesh.pods.service import PodService

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.linux import nft_rules as nft
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import admission, receiving
 from weavemesh.multicast.all_members import HostMembers
 from weavemesh.multicast.kept import Kept

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from ipaddress import ip_network
 from typing import Final
 
-from weavemesh.linux import nft_frames as frames
-from weavemesh.linux import nft_rules as nft
+from weavemesh.linux.nftables import frames
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import device
 from weavemesh.multicast.addresses import Group
 from weavemesh.multicast.kept import Kept

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 from typing import Final, Literal
 
-from weavemesh.linux import nft_rules as nft
 from weavemesh.linux.interface_names import HOST_PREFIX
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast.addresses import Group, is_forwarded
 from weavemesh.pods.model import GATEWAY_IPV6
 

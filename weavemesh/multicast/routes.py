@@ -10,9 +10,10 @@ from functools import partial
 from ipaddress import IPv4Network, IPv6Address, IPv6Network
 from typing import Final
 
-from weavemesh.linux import netns_by_id, rtnetlink
+from weavemesh.linux import netns_by_id
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute, RouteSocket
 from weavemesh.linux.netns import visit
-from weavemesh.linux.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute, RouteSocket
 from weavemesh.pods.model import DOCKER_IDENT, AttachmentSpec, PodAddress, WiredPod, pod_link_of
 
 _IPV4_GROUPS, _IPV6_GROUPS = IPv4Network("224.0.0.0/4"), IPv6Network("ff00::/8")

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.types import IPAddress
-from weavemesh.linux import nft_frames as frames
-from weavemesh.linux import nft_rules as nft
+from weavemesh.linux.nftables import frames
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import device
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.all_members import HostMembers
@@ -26,10 +26,10 @@ from weavemesh.multicast.own_pods import Pod
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.policy import group_egress as policy
 from weavemesh.policy.ends import End
+from weavemesh.policy.enforce.names import hashed
 from weavemesh.policy.groups import log_denial
 from weavemesh.policy.in_force import InForce
 from weavemesh.policy.model import Policies, Policy
-from weavemesh.policy.names import hashed
 
 SUFFIXES: Final = {4: "", 6: "-6"}
 """End the names of sets, by the version of IP."""

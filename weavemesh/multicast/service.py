@@ -19,7 +19,8 @@ from weavemesh.base.request import Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.host import Host
-from weavemesh.linux import nft_rules, nftables
+from weavemesh.linux.nftables import rules as nft_rules
+from weavemesh.linux.nftables import ruleset
 from weavemesh.multicast import device, model, requests
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.all_members import AllMembers, HostMembers
@@ -204,7 +205,7 @@ class MulticastService(Service):
 
 def _has_traces() -> bool:
     """Whether the kernel has the device, or the table that copies packets."""
-    with suppress(nftables.NftablesError):
-        if any(name.startswith(f"{nft_rules.PREFIX}multicast") for name in nftables.tables("netdev")):
+    with suppress(ruleset.NftablesError):
+        if any(name.startswith(f"{nft_rules.PREFIX}multicast") for name in ruleset.tables("netdev")):
             return True
     return device.is_present()

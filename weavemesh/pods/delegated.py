@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.state_folder import SealBroken, StateFolder, read_file, unseal
 from weavemesh.base.types import IPAddress, IPInterface
-from weavemesh.linux.rtnetlink import in_thread
+from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.pods import delegated_links
 from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.delegated_links import BridgeRoute

@@ -12,10 +12,10 @@ from ipaddress import IPv4Address, ip_interface
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
-from weavemesh.linux import rtnetlink
 from weavemesh.linux.interface_names import POD_LINK
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute, RouteSocket
 from weavemesh.linux.netns import visit
-from weavemesh.linux.rtnetlink import MAIN_TABLE, KernelRoute, RouteSocket
 from weavemesh.pods.model import Bridge
 
 _CONNECTED = 2  # RTPROT_KERNEL: the kernel adds the route together with an address

@@ -8,9 +8,9 @@ import errno
 from collections.abc import Sequence
 from typing import Final
 
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.netlink import Request
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.sockets import Request
 from weavemesh.pods.model import PodAddress, WiringFailed
 
 _NO_IPV6: Final = (errno.EACCES, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL)

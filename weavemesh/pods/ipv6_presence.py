@@ -16,8 +16,8 @@ from msgspec import Struct
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.rtnetlink import Link, RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.sysctl import Settings
 from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import host_ifname

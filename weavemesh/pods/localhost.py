@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 _LOOPBACK: Final = IPv6Address("::1")
 _LOOPBACK_IN_PROC: Final = "".join(f"{word:08X}" for word in memoryview(_LOOPBACK.packed).cast("I"))

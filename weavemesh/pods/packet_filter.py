@@ -17,7 +17,7 @@
   chain comes after the source NAT of others, so it never replaces that. It neither reads nor sets packet marks, which
   belong to kube-proxy and others.
 
-`weavemesh.linux.nft_table_guard` applies the table.
+`weavemesh.linux.nftables.table_guard` applies the table.
 """
 
 from collections.abc import Iterator, Mapping
@@ -27,10 +27,10 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.conntrack import Connection
 from weavemesh.linux.interface_names import HOST_PREFIX
-from weavemesh.linux.nft_rules import Chain, Rule, Table
+from weavemesh.linux.netlink.conntrack import Connection
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Rule, Table
 from weavemesh.pods.model import PodAddress
 
 NAME: Final = f"{nft.PREFIX}pods"

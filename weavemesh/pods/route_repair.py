@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from weavemesh.base.types import IPAddress
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.sysctl import Settings
 from weavemesh.pods.model import GATEWAY_INTERFACES, PodAddress, WiringFailed
 

@@ -15,8 +15,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.rtnetlink import MAIN_TABLE, KernelRoute, RouteSocket
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute, RouteSocket
 from weavemesh.pods.model import DEFAULT_ROUTES, AttachmentSpec, PodAddress, gateway_of
 
 _TABLE_BASE: Final = 87_000

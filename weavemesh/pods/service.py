@@ -21,10 +21,10 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.host import Host
-from weavemesh.linux import kernel_features as features
-from weavemesh.linux.host_monitor import HostWatch
-from weavemesh.linux.nft_table_guard import NftTableGuard
-from weavemesh.linux.other_firewalls import OtherFilters
+from weavemesh.linux.firewalls.other_firewalls import OtherFilters
+from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.nftables import kernel_features as features
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.repair_counter import Repairs
 from weavemesh.pods import codes, exposed_address, packet_filter, requests
 from weavemesh.pods.addresses import PodAddresses

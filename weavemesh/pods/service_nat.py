@@ -22,10 +22,10 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.host import Host
-from weavemesh.linux import nft_rules as nft
-from weavemesh.linux.conntrack import Connection
-from weavemesh.linux.nft_rules import Chain, Map, Rule, Table, Value
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.netlink.conntrack import Connection
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table, Value
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.pods.model import AttachmentSpec, WiredPod
 from weavemesh.pods.service import PodService
 

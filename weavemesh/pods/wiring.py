@@ -19,11 +19,11 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from weavemesh.linux import rtnetlink
 from weavemesh.linux.interface_names import HOST_PREFIX
-from weavemesh.linux.netlink import KernelError, Request
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket, VethPeer
+from weavemesh.linux.netlink.sockets import KernelError, Request
 from weavemesh.linux.netns import visit
-from weavemesh.linux.rtnetlink import Link, RouteSocket, VethPeer
 from weavemesh.linux.sysctl import PROC_SYS
 from weavemesh.pods import model, route_repair
 from weavemesh.pods.model import AttachmentSpec, PodAddress, PodLink, WiredPod, WiringFailed, host_ifname

@@ -21,14 +21,15 @@ from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
-from weavemesh.linux import conntrack
-from weavemesh.linux.nft_live_sets import Keys, LiveSets
-from weavemesh.linux.nftables import NftablesError
-from weavemesh.policy import codes, kernel_table, learned
+from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.nftables.live_sets import Keys, LiveSets
+from weavemesh.linux.nftables.ruleset import NftablesError
+from weavemesh.policy import codes, learned
 from weavemesh.policy.domain_file import DomainFile
+from weavemesh.policy.enforce import kernel_table
+from weavemesh.policy.enforce.names import USED_SETS, address_set
 from weavemesh.policy.learned import Learned, Pair, Record, Records
 from weavemesh.policy.model import patterns_of
-from weavemesh.policy.names import USED_SETS, address_set
 
 SWEEP_S: Final = 60.0
 """Between two searches for addresses that nobody needs."""

@@ -15,7 +15,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.directory.names import is_dns_name
 from weavemesh.directory.search import address_of, entries_called
 from weavemesh.host import Host
-from weavemesh.linux import conntrack
+from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import has_route
 from weavemesh.policy import learned
 from weavemesh.policy.advice import advised, node_at

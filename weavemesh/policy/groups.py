@@ -17,12 +17,13 @@ from msgspec.structs import astuple
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import Entry
-from weavemesh.linux import nft_frames as frames
-from weavemesh.linux import nft_rules as nft
-from weavemesh.policy import compiler, model
+from weavemesh.linux.nftables import frames
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.policy import model
+from weavemesh.policy.enforce import compiler
+from weavemesh.policy.enforce.members import PortMembers
+from weavemesh.policy.enforce.names import describe
 from weavemesh.policy.in_force import InForce
-from weavemesh.policy.members import PortMembers
-from weavemesh.policy.names import describe
 
 
 def log_denial(direction: model.Direction) -> nft.Rule:

@@ -8,12 +8,12 @@ from msgspec import Struct
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.directory.model import Entry
-from weavemesh.linux.nft_elements import Group
+from weavemesh.linux.nftables.elements import Group
 from weavemesh.policy.ends import End
 from weavemesh.policy.model import Direction, Policies
 
 if TYPE_CHECKING:
-    from weavemesh.policy.members import Members
+    from weavemesh.policy.enforce.members import Members
 
 
 class InForce(Struct, frozen=True):

@@ -1,6 +1,6 @@
 """Says whether a connection is allowed in one direction, and which policies decide that. Pure.
 
-The kernel applies the same policies by the rules of `weavemesh.policy.rules`. This is for people: `weavemesh why`, and
+The kernel applies the same policies by the rules of `enforce.rules`. This is for people: `weavemesh why`, and
 the names of the policies behind a denied packet.
 """
 

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base.types import IPAddress
-from weavemesh.linux.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 INTERFACES: Final = ("nodelocaldns", "localdns")
 """NodeLocal DNSCache creates the first one, and LocalDNS of AKS the second."""

@@ -14,9 +14,10 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import WAIT_S_MAX, Changed, Nothing, Poll
 from weavemesh.base.service import Answers, Service
 from weavemesh.host import Host
-from weavemesh.policy import codes, kernel_table, requests
+from weavemesh.policy import codes, requests
 from weavemesh.policy.domains import DomainAddresses
 from weavemesh.policy.ends import Ends
+from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.in_force import GroupRules, InForce
 from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Direction
@@ -24,7 +25,7 @@ from weavemesh.policy.sources import KUBERNETES, LOCAL, PolicySources, Source
 
 if TYPE_CHECKING:
     from weavemesh.policy.domain_check import DomainCheck
-    from weavemesh.policy.enforcer import Enforcer
+    from weavemesh.policy.enforce.enforcer import Enforcer
     from weavemesh.policy.explanation import Explanation
 
 _NO_POLICIES: Final = InForce()
@@ -54,7 +55,7 @@ class PolicyService(Service):
         """`basis` may be another one."""
 
     def _build_enforcer(self) -> "Enforcer":
-        from weavemesh.policy.enforcer import Enforcer  # not at the top: most agents have no policies
+        from weavemesh.policy.enforce.enforcer import Enforcer  # not at the top: most agents have no policies
 
         enforcer = Enforcer(self._host, self.sources, self.ends, self.domains, is_enforced=self.is_enforced)
         enforcer.compiled.watch(self.compiled.notify)

@@ -238,7 +238,7 @@ class PolicySources:
 
         UserError if one of them is invalid; then nothing has changed.
         """
-        from weavemesh.policy.read import read, split  # not at the top: most agents have no policies
+        from weavemesh.policy.formats.read import read, split  # not at the top: most agents have no policies
 
         kept = self._local()
         outcomes: dict[str, Outcome] = {}
@@ -405,7 +405,7 @@ class PolicySources:
 
 def _read(content: msgspec.Raw, *, is_local: bool) -> tuple[Policy, ...]:
     """The policies in one object. UserError, DecodeError."""
-    from weavemesh.policy.read import read  # not at the top: most agents have no policies
+    from weavemesh.policy.formats.read import read  # not at the top: most agents have no policies
 
     return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local)
 

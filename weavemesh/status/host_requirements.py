@@ -16,7 +16,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.rtnetlink import MAIN_TABLE, RouteSocket
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
 from weavemesh.status import codes
 

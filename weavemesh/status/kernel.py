@@ -11,7 +11,7 @@ from msgspec import Struct
 from weavemesh.base.logs import Event, log
 from weavemesh.base.service import Service
 from weavemesh.host import Host
-from weavemesh.linux import kernel_features
+from weavemesh.linux.nftables import kernel_features
 
 
 class MissingFeature(Struct, frozen=True, kw_only=True):

@@ -22,7 +22,7 @@ from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.host import Host
 from weavemesh.linux.codes import NFTABLES_FAILED
-from weavemesh.linux.nftables import NftablesError
+from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.peers.clones import problem_of_original
 from weavemesh.peers.summary import Summary, summary_of
 from weavemesh.pods.model import PodLink, WiringFailed, host_ifname

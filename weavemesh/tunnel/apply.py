@@ -25,10 +25,11 @@ from msgspec.structs import replace
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.linux import codes, host, rtnetlink
+from weavemesh.linux import codes, host
 from weavemesh.linux.failures import FAILURES, problem_of
-from weavemesh.linux.netlink import KernelError, Request
-from weavemesh.linux.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
+from weavemesh.linux.netlink.sockets import KernelError, Request
 from weavemesh.linux.sysctl import Change, Recorder, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken

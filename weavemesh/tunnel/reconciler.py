@@ -13,7 +13,7 @@ from weavemesh.connectivity.fairness import LineageOf, unrelated
 from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_mtu import MtuChanged
 from weavemesh.connectivity.probe_service import TunnelNews
-from weavemesh.linux.host_monitor import HostWatch
+from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.repair_counter import Repairs
 from weavemesh.tunnel.describe import changed_by_others, describe
 from weavemesh.tunnel.interface import Tunnel

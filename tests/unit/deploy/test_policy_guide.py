@@ -7,9 +7,9 @@ import pytest
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
 from weavemesh.directory.model import Entry
 from weavemesh.policy.ends import End
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
-from weavemesh.policy.read import read
 
 RECIPES = recipes()
 

@@ -4,9 +4,10 @@ import errno
 from typing import Final, Literal
 
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.linux import codes, rtnetlink
-from weavemesh.linux.netlink import KernelError
-from weavemesh.linux.rtnetlink import Link
+from weavemesh.linux import codes
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.rtnetlink import Link
+from weavemesh.linux.netlink.sockets import KernelError
 from weavemesh.linux.wireguard.device import Device
 from weavemesh.linux.wireguard.userspace import PROGRAM, Userspace, is_installed
 

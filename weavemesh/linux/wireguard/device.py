@@ -1,7 +1,7 @@
 """The interface of a WireGuard device: what can be read and changed.
 
 `kernel.py` and `userspace.py` implement it. Addresses, MTU and routes do not belong to WireGuard:
-`weavemesh.linux.rtnetlink` sets them for both implementations.
+`weavemesh.linux.netlink.rtnetlink` sets them for both implementations.
 """
 
 import hashlib

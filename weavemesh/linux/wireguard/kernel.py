@@ -20,8 +20,8 @@ from pyroute2.netlink import CTRL_CMD_GETFAMILY, GENL_ID_CTRL, NETLINK_GENERIC, 
 from pyroute2.netlink.generic import wireguard
 
 from weavemesh.base.types import Endpoint, IPNetwork, PresharedKey, PrivateKey, PublicKey
-from weavemesh.linux import rtnetlink
-from weavemesh.linux.netlink import Message, NetlinkSocket, RawMessage, attributes, raw_attributes, request
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.sockets import Message, NetlinkSocket, RawMessage, attributes, raw_attributes, request
 from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, DeviceState, ObservedPeer, SetPeer, port_is_taken
 
 T = TypeVar("T")

@@ -27,7 +27,8 @@ from typing import Final, Literal
 from weavemesh.base.errors import permission_remedy
 from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork, PrivateKey, PublicKey
-from weavemesh.linux import codes, rtnetlink
+from weavemesh.linux import codes
+from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.wireguard import uapi
 from weavemesh.linux.wireguard.device import DeviceError, DeviceState, SetPeer, port_is_taken
 

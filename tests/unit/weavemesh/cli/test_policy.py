@@ -12,7 +12,7 @@ from tests.toolkit.saved_text import WAYS
 from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.cli.main import main
-from weavemesh.policy.read import read
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.requests import ConnectionRequest
 
 TWO = """\

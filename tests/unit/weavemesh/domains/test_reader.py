@@ -5,7 +5,7 @@ import socket
 
 from weavemesh.domains import table
 from weavemesh.domains.reader import Reader
-from weavemesh.linux.nflog import LoggedPacket
+from weavemesh.linux.netlink.nflog import LoggedPacket
 
 
 class EndlessLog:

@@ -12,8 +12,8 @@ from weavemesh.base.request import Poll
 from weavemesh.directory.model import Entry
 from weavemesh.flows import collector, rates
 from weavemesh.flows.collector import Collector
-from weavemesh.linux.conntrack import Connection, Counters
-from weavemesh.linux.netlink import raw_messages
+from weavemesh.linux.netlink.conntrack import Connection, Counters
+from weavemesh.linux.netlink.sockets import raw_messages
 
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop")
 

@@ -4,7 +4,7 @@ import pytest
 
 from weavemesh.flows import rates
 from weavemesh.flows.rates import History
-from weavemesh.linux.conntrack import Counters
+from weavemesh.linux.netlink.conntrack import Counters
 
 
 def held(ident, bytes_, *, is_closed=False, timeout_s=100):

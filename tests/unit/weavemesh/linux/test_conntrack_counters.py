@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from weavemesh.linux.conntrack import Connection
-from weavemesh.linux.netlink import pack_attribute
+from weavemesh.linux.netlink.conntrack import Connection
+from weavemesh.linux.netlink.sockets import pack_attribute
 
 TUPLE_ORIG, COUNTERS_ORIG, COUNTERS_REPLY = 1, 9, 10
 PACKETS, BYTES, PAD = 1, 2, 5

@@ -1,6 +1,6 @@
 """Failures of firewall-cmd."""
 
-from weavemesh.linux import firewalld
+from weavemesh.linux.firewalls import firewalld
 
 
 def test_the_reason_of_a_refusal_is_logged(tmp_path, monkeypatch):

@@ -4,7 +4,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from weavemesh.linux.iptables import changes
+from weavemesh.linux.firewalls.iptables import changes
 
 MESH = (ip_network("10.32.0.0/12"),)
 OURS = [

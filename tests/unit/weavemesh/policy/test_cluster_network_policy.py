@@ -2,9 +2,9 @@
 
 import pytest
 
-from weavemesh.policy.fields import PolicyInvalid
+from weavemesh.policy.formats.fields import PolicyInvalid
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Domains, Network, Nodes, Pods, Policy, PortName, PortRange, Rule
-from weavemesh.policy.read import read
 from weavemesh.policy.selector import Requirement, Selector
 
 TEAM = Selector((Requirement("team", "Exists"),))

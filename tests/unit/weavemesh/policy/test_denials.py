@@ -8,10 +8,10 @@ import dpkt
 
 from tests.unit.weavemesh.sample_policy import SampleEnds
 from weavemesh.directory.model import Entry
-from weavemesh.linux.nflog import LoggedPacket
-from weavemesh.policy import denials
-from weavemesh.policy.denials import Denials
+from weavemesh.linux.netlink.nflog import LoggedPacket
 from weavemesh.policy.ends import End
+from weavemesh.policy.enforce import denials
+from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.model import Pods, Policies, Policy, PortRange, Rule
 from weavemesh.policy.requests import DeniedEnd
 from weavemesh.policy.selector import Selector

@@ -13,13 +13,14 @@ from weavemesh.base.errors import UserError
 from weavemesh.directory import document
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry, usable_labels
 from weavemesh.linux.codes import NFTABLES_FAILED, PACKET_LOG_FAILED
-from weavemesh.linux.nft_rules import Table
-from weavemesh.linux.nft_table_guard import NftTableGuard
+from weavemesh.linux.nftables.rules import Table
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.pods.addresses import PodAddresses
-from weavemesh.policy import denials, enforcer, kernel_table, requests
-from weavemesh.policy.members import Progress
+from weavemesh.policy import requests
+from weavemesh.policy.enforce import denials, enforcer, kernel_table
+from weavemesh.policy.enforce.members import Progress
+from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.model import Policies
-from weavemesh.policy.rules import PolicyRules
 from weavemesh.policy.service import NotEnforced, PolicyService
 from weavemesh.policy.sources import FILE, LOCAL
 

@@ -7,8 +7,8 @@ import yaml
 
 from tests.toolkit.policy_shapes import SHAPES, returned
 from weavemesh.base.errors import UserError
-from weavemesh.policy.files import PolicyFiles
-from weavemesh.policy.read import read
+from weavemesh.policy.formats.files import PolicyFiles
+from weavemesh.policy.formats.read import read
 
 TEXT = """\
 apiVersion: networking.k8s.io/v1

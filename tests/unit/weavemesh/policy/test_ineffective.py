@@ -2,8 +2,8 @@
 
 import pytest
 
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.ineffective import ineffective_rules
-from weavemesh.policy.read import read
 
 
 def warnings(peer):

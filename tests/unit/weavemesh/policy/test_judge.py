@@ -7,9 +7,9 @@ import yaml
 
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.policy.ends import End
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.judge import judge
 from weavemesh.policy.model import Policies
-from weavemesh.policy.read import read
 from weavemesh.policy.requests import Decision
 
 NAMESPACES = {"shop": {"team": "a"}, "ops": {"team": "b"}}

@@ -2,9 +2,9 @@
 
 import pytest
 
-from weavemesh.policy.fields import PolicyInvalid
+from weavemesh.policy.formats.fields import PolicyInvalid
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Network, Pods, PortName, PortRange, Rule
-from weavemesh.policy.read import read
 from weavemesh.policy.selector import Requirement, Selector
 
 WEB = Selector((Requirement("app", "In", ("web",)),))

@@ -8,12 +8,12 @@ import pytest
 from tests.toolkit.policy_exchange import MESH
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
 from weavemesh.directory.model import Entry
-from weavemesh.linux.nft_elements import address_of
-from weavemesh.policy import peer_labels
+from weavemesh.linux.nftables.elements import address_of
+from weavemesh.policy.enforce import peer_labels
+from weavemesh.policy.enforce.peer_labels import PeerLabels
+from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-from weavemesh.policy.peer_labels import PeerLabels
-from weavemesh.policy.read import read
-from weavemesh.policy.rules import PolicyRules
 
 DB = Entry(IPv4Address("10.32.0.2"), "db", "container")
 WEB = Entry(FAR, "web", "container", labels={"app": "web"})

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, from_pods, network_policy
 from weavemesh.directory.model import Entry, Kind, NamedPort
-from weavemesh.linux.nft_elements import keys_of, missing, packed
-from weavemesh.linux.nft_messages import additions, removals
-from weavemesh.linux.nft_rules import Table
+from weavemesh.linux.nftables.elements import keys_of, missing, packed
+from weavemesh.linux.nftables.messages import additions, removals
+from weavemesh.linux.nftables.rules import Table
+from weavemesh.policy.enforce.names import address_set, unique_names
+from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Domains, Node, Nodes, Pods, Policies, Policy, PortRange, Rule
-from weavemesh.policy.names import address_set, unique_names
-from weavemesh.policy.read import read
-from weavemesh.policy.rules import PolicyRules
 from weavemesh.policy.selector import Selector
 
 HERE, THERE = PeerName("here"), PeerName("there")

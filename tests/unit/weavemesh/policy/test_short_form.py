@@ -3,9 +3,9 @@
 import pytest
 import yaml
 
-from weavemesh.policy.fields import PolicyInvalid
+from weavemesh.policy.formats.fields import PolicyInvalid
+from weavemesh.policy.formats.read import read, split
 from weavemesh.policy.model import Domains, Network, Pods, Policy, PortRange, Resolvers, Rule
-from weavemesh.policy.read import read, split
 from weavemesh.policy.selector import Selector
 
 DATABASE = """

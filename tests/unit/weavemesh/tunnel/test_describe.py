@@ -10,7 +10,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.types import PrivateKey
 from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.netlink import KernelError
+from weavemesh.linux.netlink.sockets import KernelError
 from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.tunnel import apply, diff
 from weavemesh.tunnel.describe import describe

@@ -6,7 +6,7 @@ from pyroute2.netlink.generic.wireguard import wgmsg
 
 from tests.unit.weavemesh.tunnel.overlay_sample import public_key
 from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey
-from weavemesh.linux.netlink import raw_messages
+from weavemesh.linux.netlink.sockets import raw_messages
 from weavemesh.linux.wireguard import kernel as wireguard_kernel
 from weavemesh.linux.wireguard.device import SetPeer
 from weavemesh.linux.wireguard.kernel import ALLOWED_IPS_MAX, PEERS_BYTES_MAX, Attributes

@@ -1,0 +1,1 @@
+"""Netlink sockets, and the protocols on them: routing, conntrack, NFLOG and NFQUEUE."""

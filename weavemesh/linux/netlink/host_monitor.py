@@ -1,0 +1,176 @@
+"""Reports at once when another program changes the tunnel device, interfaces of pods, addresses, routes or forwarding.
+
+It reports only what kind of thing has changed. So pyroute2 need not decode the kernel's messages: that takes 0.2 ms for
+each, and a load balancer may change a thousand addresses in a second. Changes by this agent are ignored.
+"""
+
+import asyncio
+import socket
+import struct
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final, Literal, Self
+
+from pyroute2.netlink import rtnl
+
+from weavemesh.base.debounce import interval_after
+from weavemesh.linux.interface_names import HOST_PREFIX
+from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, PROTOCOL
+from weavemesh.linux.netlink.sockets import RawMessage, is_ours, raw_attribute, raw_messages
+
+Kind = Literal["tunnel", "pods", "addresses"]
+"""`tunnel`: the tunnel device, its addresses and routes, and forwarding. `pods`: interfaces of pods, with their routes
+and neighbour entries. `addresses`: the addresses of all other interfaces, and default routes."""
+
+SETTLE_S: Final = 0.05
+"""Changes come in bursts: each burst is reported once."""
+
+_GROUPS: Final[Mapping[Kind, tuple[int, ...]]] = {
+    "tunnel": (
+        *(rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_IPV4_NETCONF, rtnl.RTNLGRP_IPV6_NETCONF),
+        *(rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
+    ),
+    "pods": (rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_NEIGH, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
+    "addresses": (rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
+}
+_RECEIVE_BYTES: Final = 1 << 16
+_UP: Final = 0x1  # IFF_UP
+_REPLACE: Final = 0x100  # NLM_F_REPLACE
+_RTA_OIF, _NETCONFA_IFINDEX, _ALL_INTERFACES = 4, 1, -1  # linux/rtnetlink.h, linux/netconf.h
+_LINK, _ADDRESS, _ROUTE, _NEIGHBOUR = (struct.Struct(form) for form in ("=4xiI", "=4xI", "=xB3xB6x", "=4xi"))
+"""ifinfomsg: index, flags; ifaddrmsg: index; rtmsg: prefix length of the destination, protocol; ndmsg: index."""
+
+
+class HostWatch:
+    """Watches the network namespace of the thread that opened it."""
+
+    def __init__(self, receiver: socket.socket, interface: str, kind: Kind) -> None:
+        self._socket = receiver
+        self._interface = interface
+        self._kind = kind
+        self._index = _index_of(interface)
+        self._returned_at: float | None = None
+        self.by: str | None = None
+        """The program that made the last change. None if it has ended, or did not use netlink."""
+
+    @classmethod
+    def open(cls, interface: str, kind: Kind) -> Self:
+        """Watch from now on. `interface` is the tunnel device, which need not exist. OSError."""
+        receiver = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
+        receiver.setblocking(False)
+        receiver.bind((0, sum(1 << group - 1 for group in _GROUPS[kind])))
+        return cls(receiver, interface, kind)
+
+    async def changed(self, *, settle_s: float = SETTLE_S) -> None:
+        """Return when something of this kind has changed since the last return, and `settle_s` has passed.
+
+        All messages are read here, together. However much changes, the caller's work between two calls takes at most a
+        quarter of the time.
+        """
+        loop = asyncio.get_running_loop()
+        returned_at, self._returned_at = self._returned_at, None
+        if returned_at is not None:
+            took_s = loop.time() - returned_at
+            await asyncio.sleep(interval_after(took_s, at_least_s=0.0) - took_s)
+        while True:
+            arrived = loop.create_future()
+            loop.add_reader(self._socket.fileno(), _set, arrived)
+            try:
+                await arrived
+            finally:
+                loop.remove_reader(self._socket.fileno())
+            await asyncio.sleep(settle_s)
+            if self._has_changed():
+                self._returned_at = loop.time()
+                return
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._socket.close()
+
+    def _has_changed(self) -> bool:
+        """Read all waiting messages. True if one of them is about a change of this kind."""
+        before, self._index = self._index, _index_of(self._interface)
+        self.by, has_changed = None, False
+        try:
+            while True:
+                for message in raw_messages(self._socket.recv(_RECEIVE_BYTES)):
+                    if not has_changed and not is_ours(message.port) and self._kind in self._kinds(message, before):
+                        self.by, has_changed = _program_at(message.port), True
+        except BlockingIOError:
+            return has_changed
+        except OSError:  # ENOBUFS: the kernel dropped messages, so anything may have changed
+            return True
+
+    def _kinds(self, message: RawMessage, index_before: int) -> Iterator[Kind]:
+        match message.kind:
+            case kind if kind in (rtnl.RTM_NEWLINK, rtnl.RTM_DELLINK):
+                index, flags = _LINK.unpack_from(message.content)
+                if index in (self._index, index_before):
+                    yield "tunnel"
+                elif not flags & _UP:
+                    yield from self._of_pod(index)
+            case kind if kind in (rtnl.RTM_NEWADDR, rtnl.RTM_DELADDR):
+                (index,) = _ADDRESS.unpack_from(message.content)
+                yield "tunnel" if index in (self._index, index_before) else "addresses"
+            case kind if kind in (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE):
+                yield from self._of_route(message)
+            case kind if kind == rtnl.RTM_DELNEIGH:
+                yield from self._of_pod(*_NEIGHBOUR.unpack_from(message.content))
+            case kind if kind == rtnl.RTM_NEWNETCONF:
+                index = _number(raw_attribute(message.content, 4, _NETCONFA_IFINDEX))
+                if index in (_ALL_INTERFACES, self._index):
+                    yield "tunnel"
+
+    def _of_route(self, message: RawMessage) -> Iterator[Kind]:
+        length, protocol = _ROUTE.unpack_from(message.content)
+        if length == 0:
+            yield "addresses"
+        if message.flags & _REPLACE and protocol != PROTOCOL:  # the replaced route may have been ours
+            yield from ("tunnel", "pods")
+        elif message.kind == rtnl.RTM_DELROUTE and protocol == PROTOCOL:
+            index = _number(raw_attribute(message.content, _ROUTE.size, _RTA_OIF))
+            if index in (0, self._index):
+                yield "tunnel"
+            elif index == LOOPBACK_INDEX:  # the route of this host's exposed address
+                yield "addresses"
+            else:
+                yield from self._of_pod(index)
+
+    @staticmethod
+    def _of_pod(index: int) -> Iterator[Kind]:
+        """Nothing for interfaces that no longer exist: each pod that ends deletes one."""
+        try:
+            if socket.if_indextoname(index).startswith(HOST_PREFIX):
+                yield "pods"
+        except OSError:
+            pass
+
+
+def _index_of(interface: str) -> int:
+    """The index of the device, which no later device gets; -1 if there is none."""
+    try:
+        return socket.if_nametoindex(interface)
+    except OSError:
+        return -1
+
+
+def _program_at(port: int) -> str | None:
+    """A program's first netlink port is its process id. For further ports, libnl adds a number in the upper bits."""
+    pid = port & 0x3FFFFF
+    if not pid or port >> 31:
+        return None
+    try:
+        return Path(f"/proc/{pid}/comm").read_text().strip()
+    except OSError:
+        return None
+
+
+def _number(attribute: bytes | None) -> int:
+    return 0 if attribute is None else int.from_bytes(attribute, sys.byteorder, signed=True)
+
+
+def _set(arrived: asyncio.Future[None]) -> None:
+    if not arrived.done():
+        arrived.set_result(None)

@@ -1,0 +1,124 @@
+"""Receives the packets that rules of nftables log to a group (`log group NUMBER`, also called NFLOG)."""
+
+import errno
+from contextlib import suppress
+from typing import Any, Final, Self
+
+from msgspec import Struct
+from pyroute2.netlink import NETLINK_NETFILTER
+from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_ULOG, nfgen_msg
+
+from weavemesh.base.errors import UserError
+from weavemesh.linux import codes
+from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, RawMessage, raw_attributes, request
+
+DELAY_S: Final = 0.1
+"""The kernel collects packets for this time, so that many of them cost little."""
+
+# linux/netfilter/nfnetlink_log.h
+_PACKET, _CONFIGURATION = NFNL_SUBSYS_ULOG << 8, NFNL_SUBSYS_ULOG << 8 | 1
+_BIND: Final = 1
+_MARK, _INTERFACE, _PAYLOAD, _PREFIX = 2, 4, 9, 10
+_HEADER_BYTES: Final = 4
+
+
+class LoggedPacket(Struct, frozen=True):
+    """A packet as the rule saw it."""
+
+    prefix: str
+    """That of the rule."""
+    content: bytes
+    """From the IP header on, as many bytes as the rule logs."""
+    mark: int = 0
+    interface: int = 0
+    """The index of the interface on which it has arrived."""
+
+
+class PacketLog:
+    """Receives the packets of one group, in the network namespace of the thread that opens it."""
+
+    def __init__(self, group: int, *, delay_s: float = DELAY_S, buffer_bytes: int | None = None) -> None:
+        """UserError if the kernel cannot log, or if another program has the group."""
+        try:
+            self._kernel = NetlinkSocket(NETLINK_NETFILTER)
+        except OSError as error:
+            raise _unusable(group, error) from error
+        if buffer_bytes is not None:
+            self._kernel.set_buffer(buffer_bytes)
+        try:
+            self._kernel.perform(request("log packets", _configuration(group, delay_s), _CONFIGURATION))
+        except KernelError as error:
+            self.close()
+            raise _unusable(group, error) from error
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release the group."""
+        self._kernel.close()
+
+    def fileno(self) -> int:
+        """It is readable if there are new packets."""
+        return self._kernel.fileno()
+
+    def waiting(self, *, messages_max: int) -> list[LoggedPacket]:
+        """The new packets, without waiting for any. With fewer than `messages_max`, none is left."""
+        return [_decode(message) for message in self._kernel.waiting(_PACKET, messages_max=messages_max)]
+
+    async def receive(self) -> list[LoggedPacket]:
+        """Wait for the next packets. Empty if the kernel has dropped some, because too many were waiting."""
+        with suppress(OSError):  # ENOBUFS
+            while True:
+                messages = await self._kernel.receive()
+                if packets := [_decode(message) for message in messages if message.kind == _PACKET]:
+                    return packets
+        return []
+
+
+def _decode(message: RawMessage) -> LoggedPacket:
+    """Without pyroute2, which needs 0.2 ms for a packet: 2 % of a processor for 100 packets a second."""
+    values = dict(raw_attributes(message.content[_HEADER_BYTES:]))
+    prefix, payload, mark, interface = (values.get(kind, b"") for kind in (_PREFIX, _PAYLOAD, _MARK, _INTERFACE))
+    text = prefix.rstrip(b"\0").decode(errors="replace")
+    return LoggedPacket(text, payload, int.from_bytes(mark), int.from_bytes(interface))
+
+
+class _Configuration(nfgen_msg):  # type: ignore[misc]
+    """pyroute2 0.9.7 has no messages for this subsystem."""
+
+    prefix = "NFULA_CFG_"
+    nla_map = (
+        ("NFULA_CFG_UNSPEC", "none"),
+        ("NFULA_CFG_CMD", "uint8"),
+        ("NFULA_CFG_MODE", "cdata"),
+        ("NFULA_CFG_NLBUFSIZ", "be32"),
+        ("NFULA_CFG_TIMEOUT", "be32"),
+    )
+
+
+def _configuration(group: int, delay_s: float) -> Any:
+    message = _Configuration()
+    message["res_id"] = group
+    message["attrs"] = [
+        ("NFULA_CFG_CMD", _BIND),
+        ("NFULA_CFG_TIMEOUT", round(100 * delay_s)),
+    ]
+    return message
+
+
+def _unusable(group: int, error: OSError) -> UserError:
+    if error.errno == errno.EPERM:
+        return UserError(
+            f"another program receives the packets that nftables logs to group {group}",
+            remedy="let it use another group (its process id is in /proc/net/netfilter/nfnetlink_log)",
+            code=codes.PACKET_LOG_FAILED,
+        )
+    return UserError(
+        f"the kernel cannot log packets ({error.strerror})",
+        remedy="see that it has the module nfnetlink_log",
+        code=codes.PACKET_LOG_FAILED,
+    )

@@ -1,0 +1,130 @@
+"""Finds out which parts of netfilter this kernel lacks. Distributions leave out different ones.
+
+The kernel refuses a whole table for one expression that it does not know. So a capability asks here first, and then
+uses other rules, or reports that it is off. VXLAN, the egress hook and the packet queue are not listed: those who need
+them try them, and report a failure themselves.
+"""
+
+import errno
+from collections.abc import Collection
+from functools import cache
+from ipaddress import IPv4Address
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from weavemesh.base.problem import Problem
+from weavemesh.linux import codes
+from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.ruleset import NftablesError
+
+_UNSUPPORTED: Final = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT)
+"""How nftables refuses a family, a type of chain or an expression that it does not have."""
+
+
+class Feature(Struct, frozen=True, eq=False):
+    """An optional part of the kernel."""
+
+    name: str
+    """The kernel module, or else the build option or the expression."""
+    cost: str
+    """What does not work without it, as a clause."""
+    probe: nft.Chain | None = None
+    """A chain that needs it. None if it is not a part of nftables."""
+    family: nft.Family = "inet"
+
+
+def _using(*parts: nft.Part) -> nft.Chain:
+    return nft.Chain("probe", (parts,))
+
+
+_NO_PODS: Final = "no pods can be attached"
+_NO_POLICIES: Final = "network policies cannot be enforced"
+_NO_FALLBACK: Final = "containers resolve no names while the agent is stopped"
+_NO_LOG: Final = "no multicast, no domains in policies, and no list of denied connections"
+_NO_SHARING: Final = "no other DNS server can share port 53"
+
+NF_TABLES: Final = Feature("nf_tables", _NO_PODS, nft.Chain("probe", (), "input"))
+CT: Final = Feature("nft_ct", _NO_PODS, _using(nft.CT_STATE_NEW))
+NAT: Final = Feature(
+    "nft_nat",
+    "pods cannot reach addresses outside the mesh",
+    nft.Chain("probe", ((nft.snat(IPv4Address(0)),),), "postrouting", nft.SRCNAT, "nat"),
+)
+MASQUERADE: Final = Feature("nft_masq", NAT.cost, _using(nft.MASQUERADE_FULLY_RANDOM))
+REJECT: Final = Feature(
+    "nft_reject_inet", "refused connections time out instead of failing at once", _using(nft.REJECT_WITH_TCP_RESET)
+)
+FIB: Final = Feature(
+    "nft_fib_inet",
+    "pods with egress policies reach a node-local DNS cache only at a link-local address",
+    _using(nft.FIB_DADDR_TYPE_LOCAL),
+)
+CT_MARK: Final = Feature("CONFIG_NF_CONNTRACK_MARK", _NO_POLICIES, _using(nft.ct_mark(0, 1)))
+COUNTER: Final = Feature("nft_counter", f"{_NO_POLICIES}; no multicast, and no relaying", _using(nft.COUNTER))
+LOG: Final = Feature("nft_log or nfnetlink_log", _NO_LOG, _using(nft.log(0, "", packet_bytes=1)))
+LIMIT: Final = Feature("nft_limit", f"{_NO_LOG}; {_NO_FALLBACK}; {_NO_SHARING}", _using(nft.limit(1)))
+SOCKET: Final = Feature("nft_socket", f"{_NO_FALLBACK}, and {_NO_SHARING}", _using(nft.SOCKET_TRANSPARENT_0))
+SOCKET_WILDCARD: Final = Feature("socket wildcard (Linux 5.10)", _NO_FALLBACK, _using(nft.SOCKET_WILDCARD_1))
+CT_ZONES: Final = Feature("CONFIG_NF_CONNTRACK_ZONES", _NO_FALLBACK, _using(nft.set_ct_zone(1)))
+DUP: Final = Feature("nft_dup_netdev", "no multicast and no mirrors", _using(nft.dup(1)), "netdev")
+FWD: Final = Feature("nft_fwd_netdev", "no mirrors", _using(nft.fwd(1)), "netdev")
+CT_NETLINK: Final = Feature(
+    "nf_conntrack_netlink",
+    "no flows; open connections may outlast a stricter policy, and addresses of domains do not expire",
+)
+
+_OF_NFTABLES: Final = (
+    *(NF_TABLES, CT, NAT, MASQUERADE, REJECT, FIB, CT_MARK, COUNTER),
+    *(LOG, LIMIT, SOCKET, SOCKET_WILDCARD, CT_ZONES, DUP, FWD),
+)
+_PART_OF: Final = {SOCKET_WILDCARD: SOCKET, CT_MARK: CT, CT_ZONES: CT}
+
+
+@cache
+def missing() -> tuple[Feature, ...]:
+    """What this kernel lacks, without the parts of something that it lacks as a whole.
+
+    The first call blocks while the kernel loads modules. Each dry run takes an RCU grace period, so a kernel with all
+    features is asked once for each family.
+    """
+    if _accepts(_OF_NFTABLES):
+        lacking = []
+    elif not _accepts([NF_TABLES]):
+        return (NF_TABLES,)
+    else:
+        lacking = [feature for feature in _OF_NFTABLES if not _accepts([feature])]
+    if conntrack.is_unsupported():
+        lacking.append(CT_NETLINK)
+    return tuple(feature for feature in lacking if _PART_OF.get(feature) not in lacking)
+
+
+def has(*features: Feature) -> bool:
+    """Whether the kernel has all of these."""
+    return not any(feature in missing() for feature in features)
+
+
+def problem_without(*features: Feature, effect: str) -> Problem | None:
+    """The problem of a capability that needs these features, or None if the kernel has them all."""
+    names = " and ".join(feature.name for feature in features if feature in missing())
+    if not names:
+        return None
+    return codes.KERNEL_FEATURE_MISSING(
+        f"{effect}, because the kernel lacks {names}",
+        remedy="install the missing modules or another kernel, then restart the agent",
+        subject=names,
+    )
+
+
+def _accepts(features: Collection[Feature]) -> bool:
+    """Any other failure, such as a lack of permission, says nothing about the kernel. Its tables will report it."""
+    try:
+        for family in dict.fromkeys(feature.family for feature in features):
+            probes = (feature.probe for feature in features if feature.probe and feature.family == family)
+            ruleset.check(*(replace(probe, name=f"probe{n}") for n, probe in enumerate(probes)), family=family)
+    except NftablesError as error:
+        return not (isinstance(error.__cause__, OSError) and error.__cause__.errno in _UNSUPPORTED)
+    return True

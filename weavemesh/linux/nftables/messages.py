@@ -1,0 +1,325 @@
+"""Encodes tables of nftables, and the differences between two, as messages to the kernel. Pure."""
+
+import re
+import struct
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache, lru_cache
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+from msgspec import Struct
+from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_atoms
+from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
+from pyroute2.netlink.nfnetlink import nftsocket as nft
+
+from weavemesh.linux.netlink.sockets import pack_attribute, pack_message
+from weavemesh.linux.nftables import elements as nft_elements
+from weavemesh.linux.nftables import rules as nft_rules
+from weavemesh.linux.nftables.expressions import Expression
+
+_COMMENT_BYTES_MAX: Final = 127
+_ELEMENTS_MAX: Final = 500
+"""In one message: an attribute of netlink has at most 64 KiB."""
+_DYNAMIC_ELEMENTS_MAX: Final = 1 << 19
+"""In a set that rules fill. Each needs some 100 bytes of the kernel's memory while it is there."""
+_Named = TypeVar("_Named", nft_rules.Chain, nft_rules.Set, nft_rules.Map)
+
+
+class Message(Struct):
+    """A message about a part of a table, without its header."""
+
+    of: Any
+    """The message type of pyroute2."""
+    kind: int
+    content: bytes = b""
+
+    def encode(self, number: int, family: nft_rules.Family) -> bytes:
+        kind, flags = NFNL_SUBSYS_NFTABLES << 8 | self.kind, NLM_F_REQUEST | NLM_F_CREATE | NLM_F_APPEND
+        return pack_message(kind, flags, number, bytes([nft_rules.FAMILIES[family], 0, 0, 0]) + self.content)
+
+
+def _message(of: Any, kind: int, **attributes: Any) -> Message:
+    return Message(of, kind, _attributes(of, ((of.prefix + name, value) for name, value in attributes.items())))
+
+
+def _attributes(of: Any, values: Iterable[tuple[str, Any]]) -> bytes:
+    """Encode attributes by the message types of pyroute2, whose own encoder needs 1 ms for a rule. This needs 20 µs."""
+    types = _types(of)
+    return b"".join(pack_attribute(types[name][0], _content(types[name][1], value)) for name, value in values)
+
+
+@cache
+def _types(of: Any) -> dict[str, tuple[int, Any]]:
+    """The number and the type of each attribute."""
+    attributes = ((number, name, kind.lstrip("*")) for number, (name, kind) in enumerate(of.nla_map))
+    return {
+        name: (number, getattr(of, kind, None) or getattr(nlmsg_atoms, kind, None)) for number, name, kind in attributes
+    }
+
+
+def _content(of: Any, value: Any) -> bytes:
+    match value:
+        case bytes():
+            return value
+        case str():
+            return value.encode() + b"\0"
+        case Expression():
+            return _expression(value)[4:]  # not as an element of a list
+        case dict():
+            return _attributes(of, value["attrs"])
+        case [str(), *_]:  # names of flags
+            value = sum(1 << of.ops.index(flag) for flag in value)
+    return struct.pack(of.fields[0][1], value)
+
+
+@lru_cache(maxsize=1 << 12)
+def _part(part: nft_rules.Part) -> bytes:
+    return b"".join(_expression(expression) for expression in part if expression.name != nft_rules.COMMENT)
+
+
+def _expression(expression: Expression) -> bytes:
+    """An element of a list of expressions."""
+    of = getattr(nft.nft_rule_msg.nft_expr, f"nft_{expression.name}", None)
+    prefix = f"NFTA_{expression.name.upper()}_"
+    data = _attributes(of, ((prefix + name, value) for name, value in expression.attributes.items())) if of else b""
+    name = pack_attribute(1, expression.name.encode() + b"\0")
+    return pack_attribute(1, name + (pack_attribute(2, data) if data else b""))
+
+
+def flush_table(name: str) -> Message:
+    """Remove all rules."""
+    return _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=name)
+
+
+def delete_table(name: str) -> Iterator[Message]:
+    """Remove the table, if it exists."""
+    # Deleting a table that does not exist is an error, so create it first.
+    yield _message(nft.nft_table_msg, nft.NFT_MSG_NEWTABLE, NAME=name)
+    yield _message(nft.nft_table_msg, nft.NFT_MSG_DELTABLE, NAME=name)
+
+
+def delete_chain(table: str, name: str) -> Iterator[Message]:
+    """Remove a chain to which no rule jumps."""
+    yield _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=name)
+    yield _message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=table, NAME=name)
+
+
+def change_keys(table: str, name: str, added: Collection[bytes], removed: Collection[bytes]) -> Iterator[Message]:
+    """Add elements to a set, and remove others. It does not matter which of them it has."""
+    # Deleting an element that does not exist is an error, so add it first.
+    yield from _elements(nft.NFT_MSG_NEWSETELEM, table, name, map(_element, (*added, *removed)))
+    yield from _elements(nft.NFT_MSG_DELSETELEM, table, name, map(_element, removed))
+
+
+def in_place(table: nft_rules.Table, *, chains: Iterable[str], sets: Collection[str]) -> Iterator[Message]:
+    """Exchange all rules and elements of a table that has these chains and sets. What rules have added stays."""
+    name, filled_by_rules = table.name, {nft_map.name for nft_map in table.maps if nft_map.timeout_s is not None}
+    wanted_sets = {nft_set.name for nft_set in table.sets} | {nft_map.name for nft_map in table.maps}
+    wanted_chains = {chain.name for chain in table.chains}
+    yield flush_table(name)
+    for set_name in sets:
+        if set_name not in wanted_sets:
+            yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=set_name)
+        elif set_name not in filled_by_rules:
+            yield _message(nft.nft_set_elem_list_msg, nft.NFT_MSG_DELSETELEM, TABLE=name, SET=set_name)
+    for chain_name in chains:
+        if chain_name not in wanted_chains:
+            yield _message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=name, NAME=chain_name)
+    yield from additions(nft_rules.Table(name), table)
+
+
+def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Message]:
+    """Everything new, changed rules, and all changes of maps."""
+    name = after.name
+    chains = _changed(before.chains, after.chains)
+    maps, sets = _changed(before.maps, after.maps), _changed(before.sets, after.sets)
+    yield _message(nft.nft_table_msg, nft.NFT_MSG_NEWTABLE, NAME=name)
+    yield from (_set_message(name, new) for old, new in sets if old is None)
+    yield from (_set_message(name, new) for old, new in maps if old is None)
+    yield from (_chain_message(name, new) for old, new in chains if old is None)
+    new_sets = [new for old, new in sets if old is None]
+    keys = nft_elements.keys_of(after.groups, {nft_set.number for nft_set in new_sets})
+    for nft_set in new_sets:
+        yield from _set_elements(nft.NFT_MSG_NEWSETELEM, name, nft_set, keys[nft_set.number])
+    yield from _missing(nft.NFT_MSG_NEWSETELEM, name, after, before)
+    for old_map, new_map in maps:
+        # Elements that go do so now: one of a verdict map leads to old rules, which may jump to changed ones.
+        if old_map is not None:
+            removed = [key for key, value in old_map.elements.items() if new_map.elements.get(key, ()) != value]
+            yield from _map_elements(nft.NFT_MSG_DELSETELEM, name, old_map, removed)
+        present = {} if old_map is None else old_map.elements
+        added = [key for key, value in new_map.elements.items() if present.get(key, ()) != value]
+        yield from _map_elements(nft.NFT_MSG_NEWSETELEM, name, new_map, added)
+    for old_chain, new_chain in chains:
+        if old_chain is None or not new_chain.changes_last:
+            yield from _rules(name, new_chain, old_chain)
+
+
+def removals(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Message]:
+    """What is no longer needed, and the rules that change last."""
+    name = after.name
+    chains = _changed(after.chains, before.chains)
+    gone = [old.name for new, old in chains if new is None]
+    for new_chain, old_chain in chains:
+        if new_chain is not None and new_chain.changes_last:
+            yield from _rules(name, new_chain, old_chain)
+    yield from (_message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=name, CHAIN=chain_name) for chain_name in gone)
+    for new_map, old_map in _changed(after.maps, before.maps):
+        if new_map is None:
+            yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_map.name)
+    for new_set, old_set in _changed(after.sets, before.sets):
+        if new_set is None:
+            yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_set.name)
+    yield from _missing(nft.NFT_MSG_DELSETELEM, name, before, after)
+    yield from (_message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=name, NAME=chain_name) for chain_name in gone)
+
+
+def _changed(before: Sequence[_Named], after: Sequence[_Named]) -> list[tuple[_Named | None, _Named]]:
+    """What is not the same object as before, and the one of the same name before."""
+    if [part.name for part in before] == [part.name for part in after]:
+        return [(old, new) for old, new in zip(before, after, strict=True) if old is not new]
+    named = {part.name: part for part in before}
+    return [(named.get(part.name), part) for part in after if named.get(part.name) is not part]
+
+
+def _missing(kind: int, table: str, wanted: nft_rules.Table, present: nft_rules.Table) -> Iterator[Message]:
+    """Messages about the elements that one table has and the other one lacks, in the sets that both have."""
+    numbers = {nft_set.name: nft_set.number for nft_set in present.sets}
+    both = [nft_set for nft_set in wanted.sets if nft_set.name in numbers]
+    keys = nft_elements.missing(
+        wanted.groups, present.groups, {numbers[nft_set.name]: nft_set.number for nft_set in both}
+    )
+    for nft_set in both:
+        if nft_set.number in keys:
+            yield from _set_elements(kind, table, nft_set, keys[nft_set.number])
+
+
+def _rules(table: str, chain: nft_rules.Chain, before: nft_rules.Chain | None) -> Iterator[Message]:
+    """Exchange all rules of a chain, if some have changed."""
+    if before is not None:
+        if before is chain or before.rules == chain.rules:
+            return
+        yield _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=chain.name)
+    for rule in chain.rules:
+        attributes: dict[str, Any] = {"EXPRESSIONS": b"".join(map(_part, rule))}
+        if rule[-1][0].name == nft_rules.COMMENT:
+            attributes["USERDATA"] = _userdata({0: _comment(rule[-1][0].attributes["TEXT"])})
+        yield _message(nft.nft_rule_msg, nft.NFT_MSG_NEWRULE, TABLE=table, CHAIN=chain.name, **attributes)
+
+
+def _chain_message(table: str, chain: nft_rules.Chain) -> Message:
+    attributes: dict[str, Any] = {}
+    if chain.hook is not None:
+        hook: list[tuple[str, int | str]] = [
+            ("NFTA_HOOK_HOOKNUM", nft_rules.HOOKS[chain.hook]),
+            ("NFTA_HOOK_PRIORITY", chain.priority),
+        ]
+        if chain.device is not None:
+            hook.append(("NFTA_HOOK_DEV", chain.device))
+        attributes = {"HOOK": {"attrs": hook}, "TYPE": chain.type}
+    return _message(nft.nft_chain_msg, nft.NFT_MSG_NEWCHAIN, TABLE=table, NAME=chain.name, **attributes)
+
+
+def _set_message(table: str, nft_set: nft_rules.Set | nft_rules.Map) -> Message:
+    kind = 0
+    for part in nft_set.key:
+        kind = kind << 6 | part.number
+    attributes: dict[str, Any] = {}
+    userdata = {0: _byte_order(nft_set.key[0])}
+    if isinstance(nft_set, nft_rules.Map):
+        if nft_set.value is not None:
+            userdata[1] = _byte_order(nft_set.value)
+            attributes = {"FLAGS": ["NFT_SET_MAP"], "DATA_TYPE": nft_set.value.number, "DATA_LEN": nft_set.value.size}
+        if nft_set.timeout_s is not None:
+            attributes = {
+                "FLAGS": ["NFT_SET_TIMEOUT", "NFT_SET_EVAL"],
+                "TIMEOUT": 1000 * nft_set.timeout_s,
+                "DESC": {"attrs": [("NFTA_SET_DESC_SIZE", _DYNAMIC_ELEMENTS_MAX)]},
+            }
+        if nft_set.has_counters:
+            attributes["EXPR"] = nft_rules.COUNTER[0]
+    elif nft_set.comment:
+        userdata[7] = _comment(nft_set.comment)
+    return _message(
+        nft.nft_set_msg,
+        nft.NFT_MSG_NEWSET,
+        TABLE=table,
+        NAME=nft_set.name,
+        KEY_TYPE=kind,
+        KEY_LEN=sum(_padded(part.size) for part in nft_set.key) if len(nft_set.key) > 1 else nft_set.key[0].size,
+        ID=1,  # required, but everything names sets by their names
+        USERDATA=_userdata(userdata),
+        **attributes,
+    )
+
+
+def _userdata(values: Mapping[int, bytes]) -> bytes:
+    """What only `nft` reads: comments, and how to show values."""
+    return b"".join(bytes([kind, len(value)]) + value for kind, value in values.items())
+
+
+def _comment(text: str) -> bytes:
+    """`nft` lists comments as they are. So no text can pretend to be rules, for people who load such a list again."""
+    return re.sub(r'[^ -~]|"', "?", text).encode()[:_COMMENT_BYTES_MAX] + b"\0"
+
+
+def _byte_order(of: nft_rules.DataType) -> bytes:
+    return (2 if of.order == "big" else 1).to_bytes(4, sys.byteorder)
+
+
+def _map_elements(
+    kind: int, table: str, nft_map: nft_rules.Map, keys: Iterable[tuple[nft_rules.Value, ...]]
+) -> Iterator[Message]:
+    return _elements(
+        kind,
+        table,
+        nft_map.name,
+        (_element(map_key(nft_map, key), _data(nft_map, nft_map.elements[key])) for key in keys),
+    )
+
+
+def _elements(kind: int, table: str, name: str, elements: Iterable[bytes]) -> Iterator[Message]:
+    remaining = iter(elements)
+    while portion := b"".join(islice(remaining, _ELEMENTS_MAX)):
+        yield _message(nft.nft_set_elem_list_msg, kind, TABLE=table, SET=name, ELEMENTS=portion)
+
+
+def _element(key: bytes, data: bytes = b"") -> bytes:
+    return pack_attribute(1, pack_attribute(1, pack_attribute(1, key)) + (pack_attribute(2, data) if data else b""))
+
+
+def _set_elements(kind: int, table: str, nft_set: nft_rules.Set, keys: Iterable[int]) -> Iterator[Message]:
+    """All elements have the same header. For 50,000 this needs 10 ms, and `_element` for each of them 50 ms."""
+    size = sum(_padded(part.size) for part in nft_set.key)
+    header = _element(bytes(size))[:-size] + nft_set.prefix
+    return _elements(
+        kind, table, nft_set.name, map(header.__add__, nft_elements.packed(keys, has_port=len(nft_set.key) > 1))
+    )
+
+
+def _data(of: nft_rules.Map, value: nft_rules.Value | None) -> bytes:
+    if value is None or of.value is None:
+        return b""
+    if isinstance(value, tuple):  # a verdict
+        return _attributes(nft.nft_data.nfta_data, value[0].attributes["DATA"]["attrs"])
+    return pack_attribute(1, _packed(value, of.value))
+
+
+def _padded(size: int) -> int:
+    return size + -size % 4
+
+
+def _packed(value: nft_rules.Value, of: nft_rules.DataType) -> bytes:
+    assert not isinstance(value, tuple), "only values of maps can be verdicts"
+    if isinstance(value, int):
+        return value.to_bytes(of.size, of.order)
+    return value if isinstance(value, bytes) else value.packed
+
+
+def map_key(of: nft_rules.Map, key: tuple[nft_rules.Value, ...]) -> bytes:
+    if len(key) == 1:  # only the parts of a concatenation are padded
+        return _packed(key[0], of.key[0])
+    return b"".join(
+        _packed(value, part).ljust(_padded(part.size), b"\0") for value, part in zip(key, of.key, strict=True)
+    )

@@ -1,0 +1,589 @@
+"""Describes tables of nftables as Python values. Pure; `weavemesh.linux.nftables.ruleset` writes them to the kernel.
+
+A rule is a tuple of parts. Each function below returns one part. The parts have the same order as in nft(8). Each part
+has the same expressions that `nft` would generate, because `nft list` shows only such rules properly.
+"""
+
+import sys
+from collections.abc import Iterable, Mapping
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from typing import Any, Final, Literal
+
+from msgspec import Struct
+from pyroute2.netlink.nfnetlink.nftsocket import NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_NETDEV, Meta
+
+from weavemesh.base.ip_packet import PROTOCOLS
+from weavemesh.linux.nftables import expressions as expr
+from weavemesh.linux.nftables.elements import Group
+from weavemesh.linux.nftables.expressions import Expression
+
+PREFIX: Final = "weavemesh-"
+"""The names of all our tables begin with this, so that they are found without stored state.
+
+A new table must also be listed in `weavemesh.agent.leftovers`, or the next start removes it.
+"""
+
+# -- tables --------------------------------------------------------------------------------------------
+
+
+Part = tuple[Expression, ...]
+Rule = tuple[Part, ...]
+COMMENT: Final = "comment"
+"""The name of an expression that is only for people."""
+Family = Literal["inet", "netdev", "ip", "ip6", "bridge", "arp"]
+FAMILIES: Final[Mapping[Family, int]] = {
+    "inet": NFPROTO_INET,
+    "netdev": NFPROTO_NETDEV,
+    "ip": NFPROTO_IPV4,
+    "ip6": NFPROTO_IPV6,
+    "bridge": 7,  # linux/netfilter.h
+    "arp": 3,
+}
+Hook = Literal["prerouting", "input", "forward", "output", "postrouting", "ingress", "egress"]
+HOOKS: Final[Mapping[Hook, int]] = {
+    "prerouting": 0,
+    "input": 1,
+    "forward": 2,
+    "output": 3,
+    "postrouting": 4,
+    "ingress": 0,  # the family `netdev` has only these two; `egress` needs Linux 5.16
+    "egress": 1,
+}
+RAW, MANGLE, DSTNAT, FILTER, SRCNAT = -300, -150, -100, 0, 100
+"""Priorities of chains: on each hook, the chain with the smallest priority runs first."""
+
+
+class Chain(Struct, frozen=True):
+    """Rules in order."""
+
+    name: str
+    rules: tuple[Rule, ...]
+    hook: Hook | None = None
+    """None: a chain that runs only if a rule of another chain jumps to it."""
+    priority: int = 0
+    type: Literal["filter", "nat", "route"] = "filter"
+    changes_last: bool = False
+    """If the table changes, these rules change only after all other chains have."""
+    device: str | None = None
+    """The interface of a chain in the family `netdev`. The kernel removes the chain when the interface goes."""
+
+
+class DataType(Struct, frozen=True):
+    """A type of keys and values, with its number in `nft`."""
+
+    number: int
+    size: int
+    order: Literal["big", "little"] = "big"
+
+
+IPV4_ADDR: Final = DataType(7, 4)
+IPV6_ADDR: Final = DataType(8, 16)
+INET_PROTO: Final = DataType(12, 1)
+INET_SERVICE: Final = DataType(13, 2)
+IFACE_INDEX: Final = DataType(20, 4, sys.byteorder)
+IFNAME: Final = DataType(41, 16, sys.byteorder)
+MARK: Final = DataType(19, 4, sys.byteorder)
+VERDICT: Final = DataType(0xFFFFFF00, 16)
+ADDRESS_TYPES: Final = {4: IPV4_ADDR, 6: IPV6_ADDR}
+
+Value = IPv4Address | IPv6Address | int | bytes | Part
+"""`bytes` are as in packets. A `Part` is a verdict."""
+
+
+class Set(Struct, frozen=True):
+    """A set of addresses, or of addresses with a port. Its elements are in `Table.groups`."""
+
+    name: str
+    key: tuple[DataType, ...]
+    number: int
+    """In the elements. Sets with different prefixes can have the same one."""
+    prefix: bytes = b""
+    """The part of all addresses before their last 4 bytes."""
+    comment: str = ""
+
+
+class Map(Struct, frozen=True):
+    """A map from concatenated keys to a value, or a set of such keys."""
+
+    name: str
+    key: tuple[DataType, ...]
+    value: DataType | None
+    """None for a set."""
+    elements: Mapping[tuple[Value, ...], Value | None] = {}
+    has_counters: bool = False
+    """Count the packets that match each element."""
+    timeout_s: int | None = None
+    """For a set that rules fill: after this time, the kernel removes an element."""
+    is_live: bool = False
+    """For a set whose elements `weavemesh.linux.nftables.live_sets` changes."""
+
+
+def set_of(name: str, key: DataType, values: Iterable[Value], *, has_counters: bool = False) -> Map:
+    """A set of any values."""
+    return Map(name, (key,), None, dict.fromkeys((value,) for value in values), has_counters)
+
+
+class Table(Struct, frozen=True):
+    """A table as it should be."""
+
+    name: str
+    """Begins with PREFIX."""
+    chains: tuple[Chain, ...] = ()
+    maps: tuple[Map, ...] = ()
+    sets: tuple[Set, ...] = ()
+    epoch: int = 0
+    """A table with another number replaces this one as a whole."""
+    family: Family = "inet"
+    groups: Mapping[Any, Group] = {}
+    """The elements of the sets. Those with the number of no set are ignored."""
+    marks_epoch: int = 0
+    """If this changes, the marks that earlier rules have given to connections mean something else."""
+
+    def __post_init__(self) -> None:
+        assert self.name.startswith(PREFIX), "the names of our tables begin with PREFIX"
+
+
+# -- parts of rules ------------------------------------------------------------------------------------
+
+_CT_MARK, _CT_PORT = 3, 11
+_CT_DPORT, _CT_ZONE, _CT_DADDR = 12, 17, 20
+_CT_SADDR: Final = {4: 19, 6: 21}
+"""By the version of IP."""
+_PROTOCOLS: Final = {"igmp": 2} | {name: number for number, name in PROTOCOLS.items()}
+_OPPOSITE: Final = {expr.EQUAL: expr.NOT_EQUAL, expr.NOT_EQUAL: expr.EQUAL}
+
+Field = Literal[
+    "ip saddr",
+    "ip daddr",
+    "ip length",
+    "ip ttl",
+    "ip6 saddr",
+    "ip6 daddr",
+    "ip6 hoplimit",
+    "icmpv6 type",
+    "tcp sport",
+    "tcp dport",
+    "tcp flags",
+    "udp sport",
+    "udp dport",
+    "th sport",
+    "th dport",
+    "@th,0,16",
+    "@th,64,32",
+    "@th,240,16",
+]
+SADDR: Final[Mapping[int, Field]] = {4: "ip saddr", 6: "ip6 saddr"}
+DADDR: Final[Mapping[int, Field]] = {4: "ip daddr", 6: "ip6 daddr"}
+Direction = Literal["original", "reply"]
+"""Of the packets of a tracked connection. The source of the replies is the server, after destination NAT."""
+
+
+class _FieldLocation(Struct, frozen=True):
+    """Where a field is in a packet."""
+
+    protocol: Part
+    """Matches packets that have the field."""
+    base: int
+    """1: the network header, 2: the transport header."""
+    offset: int
+    size: int
+    checksum: Mapping[str, Any] = {}
+    """Attributes that make the kernel update checksums when the field is written."""
+
+
+def _verdict(code: int, chain: str | None = None) -> Part:
+    attributes = [("NFTA_VERDICT_CODE", code), *([("NFTA_VERDICT_CHAIN", chain)] if chain else [])]
+    verdict = {"attrs": [("NFTA_DATA_VERDICT", {"attrs": attributes})]}
+    return (Expression("immediate", {"DREG": 0, "DATA": verdict}),)
+
+
+def l4proto(name: str) -> Part:
+    """`meta l4proto tcp`"""
+    return expr.load("meta", Meta.NFT_META_L4PROTO), expr.compare(bytes([_PROTOCOLS[name]]))
+
+
+_IPV4: Final = (expr.load("meta", Meta.NFT_META_NFPROTO), expr.compare(bytes([NFPROTO_IPV4])))
+_IPV6: Final = (expr.load("meta", Meta.NFT_META_NFPROTO), expr.compare(bytes([NFPROTO_IPV6])))
+_TCP: Final = l4proto("tcp")
+_UDP: Final = l4proto("udp")
+_TRANSPORT_TOO: Final = {"CSUM_FLAGS": ["NFT_PAYLOAD_L4CSUM_PSEUDOHDR"]}
+_IPV4_SUM: Final = {"CSUM_TYPE": 1, "CSUM_OFFSET": 10, **_TRANSPORT_TOO}
+_UDP_SUM: Final = {"CSUM_TYPE": 1, "CSUM_OFFSET": 6}
+_TCP_SUM: Final = {"CSUM_TYPE": 1, "CSUM_OFFSET": 16}
+_LOCATIONS: Final[Mapping[Field, _FieldLocation]] = {
+    "ip saddr": _FieldLocation(_IPV4, 1, 12, 4, _IPV4_SUM),
+    "ip daddr": _FieldLocation(_IPV4, 1, 16, 4, _IPV4_SUM),
+    "ip length": _FieldLocation(_IPV4, 1, 2, 2),
+    "ip ttl": _FieldLocation(_IPV4, 1, 8, 1),
+    "ip6 saddr": _FieldLocation(_IPV6, 1, 8, 16, _TRANSPORT_TOO),
+    "ip6 daddr": _FieldLocation(_IPV6, 1, 24, 16, _TRANSPORT_TOO),
+    "ip6 hoplimit": _FieldLocation(_IPV6, 1, 7, 1),
+    "icmpv6 type": _FieldLocation((*_IPV6, *l4proto("icmpv6")), 2, 0, 1),
+    "tcp sport": _FieldLocation(_TCP, 2, 0, 2, _TCP_SUM),
+    "tcp dport": _FieldLocation(_TCP, 2, 2, 2, _TCP_SUM),
+    "tcp flags": _FieldLocation(_TCP, 2, 13, 1),
+    "udp sport": _FieldLocation(_UDP, 2, 0, 2, _UDP_SUM),
+    "udp dport": _FieldLocation(_UDP, 2, 2, 2, _UDP_SUM),
+    "th sport": _FieldLocation((), 2, 0, 2),
+    "th dport": _FieldLocation((), 2, 2, 2),
+    "@th,0,16": _FieldLocation((), 2, 0, 2),
+    "@th,64,32": _FieldLocation((), 2, 8, 4),
+    "@th,240,16": _FieldLocation((), 2, 30, 2),
+}
+
+
+def _read(field: Field, register: int = expr.REGISTER) -> Expression:
+    location = _LOCATIONS[field]
+    return Expression(
+        "payload", {"DREG": register, "BASE": location.base, "OFFSET": location.offset, "LEN": location.size}
+    )
+
+
+def match(field: Field, value: int | range, *, mask: int | None = None) -> Part:
+    """The field has this value, or one in the range. With `mask`, only these bits are compared."""
+    location = _LOCATIONS[field]
+    if isinstance(value, range):
+        first, last = (port.to_bytes(location.size) for port in (value[0], value[-1]))
+        return (*location.protocol, _read(field), expr.compare(first, expr.AT_LEAST), expr.compare(last, expr.AT_MOST))
+    masked = () if mask is None else (expr.masked(mask.to_bytes(location.size)),)
+    return (*location.protocol, _read(field), *masked, expr.compare(value.to_bytes(location.size)))
+
+
+def carried(offset: int, content: bytes, *, bits: int | None = None) -> Part:
+    """These bytes, or their first bits, are at this offset from the transport header: `@th,OFFSET,LENGTH VALUE`"""
+    size = len(content)
+    load = Expression("payload", {"DREG": expr.REGISTER, "BASE": 2, "OFFSET": offset, "LEN": size})
+    masks = () if bits is None else (expr.masked(((1 << bits) - 1 << 8 * size - bits).to_bytes(size)),)
+    return load, *masks, expr.compare(content)
+
+
+def carried_text(offset: int, text: bytes) -> Part:
+    """The same for any number of bytes, with letters in upper or lower case."""
+    parts: list[Expression] = []
+    for start in range(0, len(text), 16):
+        piece = text[start : start + 16].upper()
+        load, compare = carried(offset + start, piece)
+        parts += load, expr.masked(bytes(0xDF if chr(byte).isalpha() else 0xFF for byte in piece)), compare
+    return tuple(parts)
+
+
+def saddr(network: IPv4Network | IPv6Network) -> Part:
+    """The source address is in this network."""
+    return match(SADDR[network.version], int(network[0]), mask=int(network.netmask))
+
+
+def daddr(network: IPv4Network | IPv6Network) -> Part:
+    """The destination address is in this network."""
+    return match(DADDR[network.version], int(network[0]), mask=int(network.netmask))
+
+
+def _ct(direction: Direction, key: int, register: int = expr.REGISTER) -> Expression:
+    return Expression("ct", {"DREG": register, "KEY": key, "DIRECTION": ("original", "reply").index(direction)})
+
+
+def ct_saddr(direction: Direction, network: IPv4Network | IPv6Network) -> Part:
+    """The source address of the tracked connection, in this direction, is in this network."""
+    load = _ct(direction, _CT_SADDR[network.version])
+    size, rest = divmod(network.prefixlen, 8)
+    if size and not rest:
+        return load, expr.compare(network[0].packed[:size])
+    return load, expr.masked(network.netmask.packed), expr.compare(network[0].packed)
+
+
+def ct_saddr_in(direction: Direction, version: int, name: str) -> Part:
+    """The same address is in this set: `ct original ip saddr @NAME`"""
+    return _ct(direction, _CT_SADDR[version]), expr.lookup(name, is_map=False)
+
+
+def note_ct_saddr(direction: Direction, version: int, name: str) -> Part:
+    """Add this address to a set with a time-out: `update @NAME { ct original ip saddr }`"""
+    update = Expression("dynset", {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER})
+    return _ct(direction, _CT_SADDR[version]), update
+
+
+def ct_saddr_vmap(direction: Direction, version: int, name: str) -> Part:
+    """The verdict for this address: `ct original ip saddr vmap @NAME`. Without one, the next rule follows."""
+    return _ct(direction, _CT_SADDR[version]), expr.lookup(name, register=0)
+
+
+def vmap(field: Field, name: str) -> Part:
+    """The verdict for this field of the packet: `ip saddr vmap @NAME`"""
+    return *_LOCATIONS[field].protocol, _read(field), expr.lookup(name, register=0)
+
+
+def is_in(field: Field, name: str) -> Part:
+    """This field of the packet is in a set: `ip saddr @NAME`"""
+    return *_LOCATIONS[field].protocol, _read(field), expr.lookup(name, is_map=False)
+
+
+def are_in(fields: Iterable[Field], name: str) -> Part:
+    """These fields together are in a set: `ip saddr . ip daddr @NAME`"""
+    return *_concatenated(fields), expr.lookup(name, is_map=False)
+
+
+def ct_server_port(ports: range) -> Part:
+    """The port of the server after destination NAT: `ct reply proto-src 80`. Only after `l4proto`."""
+    first, last = (port.to_bytes(2) for port in (ports[0], ports[-1]))
+    compared = (
+        (expr.compare(first),)
+        if first == last
+        else (expr.compare(first, expr.AT_LEAST), expr.compare(last, expr.AT_MOST))
+    )
+    return _ct("reply", _CT_PORT), *compared
+
+
+def ct_target(address: IPv4Address, port: int) -> Part:
+    """Where the client sends its packets, before destination NAT. Only after `l4proto`."""
+    return (
+        _ct("original", _CT_DADDR),
+        expr.compare(address.packed),
+        _ct("original", _CT_DPORT),
+        expr.compare(port.to_bytes(2)),
+    )
+
+
+def ct_zone(zone: int) -> Part:
+    """`ct original zone ZONE`"""
+    return _ct("original", _CT_ZONE), expr.compare(zone.to_bytes(2, sys.byteorder))
+
+
+def set_ct_zone(zone: int) -> Part:
+    """Track the packet apart from others with the same addresses and ports. Replies need no zone."""
+    change = Expression("ct", {"KEY": _CT_ZONE, "DIRECTION": 0, "SREG": expr.REGISTER})
+    return expr.constant(zone.to_bytes(2, sys.byteorder)), change
+
+
+def ct_server_in(version: int, name: str) -> Part:
+    """Address and port of the server are in this set: `ct reply ip saddr . ct reply proto-src @NAME`"""
+    port = _ct("reply", _CT_PORT, expr.REGISTER + (1 if version == 4 else 4))
+    return _ct("reply", _CT_SADDR[version]), port, expr.lookup(name, is_map=False)
+
+
+def ct_mark(value: int, mask: int) -> Part:
+    """These bits of the connection's mark have this value."""
+    return expr.load("ct", _CT_MARK), expr.masked(expr.number(mask)), expr.compare(expr.number(value))
+
+
+def set_ct_mark(value: int, mask: int) -> Part:
+    """Set these bits of the connection's mark, and keep the others."""
+    bits = {"MASK": expr.data(expr.number(0xFFFFFFFF ^ mask)), "XOR": expr.data(expr.number(value))}
+    change = Expression("bitwise", {"SREG": expr.REGISTER, "DREG": expr.REGISTER, "LEN": 4, **bits})
+    return expr.load("ct", _CT_MARK), change, Expression("ct", {"KEY": _CT_MARK, "SREG": expr.REGISTER})
+
+
+def iifname(name: str) -> Part:
+    """The packet arrived on this interface. A `*` at the end of the name matches any ending."""
+    return expr.load("meta", Meta.NFT_META_IIFNAME), expr.compare(packed_ifname(name))
+
+
+def oifname(name: str) -> Part:
+    """The packet leaves through this interface. A `*` at the end of the name matches any ending."""
+    return expr.load("meta", Meta.NFT_META_OIFNAME), expr.compare(packed_ifname(name))
+
+
+def iifname_and_in(field: Field, name: str) -> Part:
+    """The arrival interface and this field of the packet are in a set: `iifname . ip saddr @NAME`"""
+    both = expr.load("meta", Meta.NFT_META_IIFNAME), _read(field, expr.REGISTER + IFNAME.size // 4)
+    return *_LOCATIONS[field].protocol, *both, expr.lookup(name, is_map=False)
+
+
+def packed_ifname(name: str) -> bytes:
+    """A name as rules and sets have it. The kernel compares only as many bytes as it is given."""
+    return name[:-1].encode() if name.endswith("*") else name.encode().ljust(16, b"\0")
+
+
+def no(part: Part) -> Part:
+    """The negation of a part that ends with a comparison, or with a set."""
+    *loads, last = part
+    if last.name == "lookup":
+        return *loads, Expression("lookup", {**last.attributes, "FLAGS": 1})
+    return *loads, Expression("cmp", {**last.attributes, "OP": _OPPOSITE[last.attributes["OP"]]})
+
+
+def set_mark_by(name: str, *fields: Field) -> Part:
+    """`meta mark set FIELD . FIELD map @NAME`. If the map has no such key, the rule ends."""
+    mark = Expression("meta", {"KEY": Meta.NFT_META_MARK, "SREG": expr.REGISTER})
+    return *_concatenated(fields), expr.lookup(name), mark
+
+
+def _concatenated(fields: Iterable[Field]) -> Part:
+    protocols: list[Expression] = []
+    loads: list[Expression] = []
+    register = expr.REGISTER
+    for field in fields:
+        location = _LOCATIONS[field]
+        protocols += [expression for expression in location.protocol if expression not in protocols]
+        loads.append(_read(field, register))
+        register += -(-location.size // 4)
+    return *protocols, *loads
+
+
+def set_by_mark(field: Field, name: str) -> Part:
+    """`FIELD set meta mark map @NAME`. If the map has no such key, the rule ends."""
+    return *_LOCATIONS[field].protocol, expr.load("meta", Meta.NFT_META_MARK), expr.lookup(name), _write(field)
+
+
+def rewrite(field: Field, old: int, new: int) -> Part:
+    """`FIELD OLD FIELD set NEW`"""
+    return *match(field, old), expr.constant(new.to_bytes(_LOCATIONS[field].size)), _write(field)
+
+
+def move(field: Field, old: IPv4Network, new: IPv4Network) -> Part:
+    """If the field has an address of one network, replace it with that at the same place in the other."""
+    bits = {"MASK": expr.data(old.hostmask.packed), "XOR": expr.data(new[0].packed)}
+    change = Expression("bitwise", {"SREG": expr.REGISTER, "DREG": expr.REGISTER, "LEN": 4, **bits})
+    return *match(field, int(old[0]), mask=int(old.netmask)), _read(field), change, _write(field)
+
+
+def _write(field: Field) -> Expression:
+    location = _LOCATIONS[field]
+    where = {"SREG": expr.REGISTER, "BASE": location.base, "OFFSET": location.offset, "LEN": location.size}
+    return Expression("payload", {**where, **location.checksum})
+
+
+def log(group: int, prefix: str, *, packet_bytes: int, at_once: bool = False) -> Part:
+    """Send the beginning of the packet to the programs that listen to this group of NFLOG, by default in batches."""
+    threshold = {"QTHRESHOLD": (1).to_bytes(2)} if at_once else {}
+    return (Expression("log", {"GROUP": group.to_bytes(2), "PREFIX": prefix, "SNAPLEN": packet_bytes, **threshold}),)
+
+
+def comment(text: str) -> Part:
+    """A comment of the rule, for people who list it."""
+    return (Expression(COMMENT, {"TEXT": text}),)
+
+
+def limit(per_second: int, *, burst: int | None = None) -> Part:
+    """The rule ends for all packets beyond this rate. By default, the burst is the packets of one second."""
+    return (Expression("limit", {"RATE": per_second, "UNIT": 1, "BURST": burst or per_second, "TYPE": 0, "FLAGS": 0}),)
+
+
+def limit_over(per_second: int) -> Part:
+    """The rule ends for all packets within this rate: `limit rate over …`"""
+    return (Expression("limit", {**limit(per_second)[0].attributes, "FLAGS": 1}),)
+
+
+def limit_by_iif(name: str, per_second: int, *, burst: int) -> Part:
+    """The same for each interface apart: `update @NAME { iif limit rate … }`"""
+    update = {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER, "EXPR": limit(per_second, burst=burst)[0]}
+    return expr.load("meta", Meta.NFT_META_IIF), Expression("dynset", update)
+
+
+def limit_by(field: Field, name: str, per_second: int, *, burst: int | None = None, is_over: bool = False) -> Part:
+    """`limit` or `limit_over` for each value of a field: `update @NAME { FIELD limit rate … }`"""
+    (rate,) = limit_over(per_second) if is_over else limit(per_second, burst=burst)
+    update = {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER, "EXPR": rate}
+    return *_LOCATIONS[field].protocol, _read(field), Expression("dynset", update)
+
+
+def update_with(field: Field, value: int, name: str) -> Part:
+    """Renew an element of a set with a time-out: `FIELD set VALUE update @NAME { FIELD }`
+
+    `nft` cannot list a constant in this place.
+    """
+    location = _LOCATIONS[field]
+    update = Expression("dynset", {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER})
+    return *location.protocol, expr.constant(value.to_bytes(location.size)), _write(field), _read(field), update
+
+
+def snat(address: IPv4Address | IPv6Address) -> Part:
+    """`snat to ADDRESS`"""
+    return expr.constant(address.packed), _nat(address.version, kind=0)
+
+
+def dnat(address: IPv4Address | IPv6Address) -> Part:
+    """`dnat to ADDRESS`"""
+    return expr.constant(address.packed), _nat(address.version, kind=1)
+
+
+def snat_to_saddr(version: int) -> Part:
+    """`snat to ip saddr`. Only after a part that matches this address family."""
+    return _read(SADDR[version]), _nat(version, kind=0)
+
+
+def dnat_by_daddr(version: int, name: str) -> Part:
+    """`dnat to ip daddr map @NAME`. If the map has no such key, the rule ends."""
+    return *_concatenated([DADDR[version]]), expr.lookup(name), _nat(version, kind=1)
+
+
+def _nat(version: int, *, kind: int) -> Expression:
+    family = NFPROTO_IPV4 if version == 4 else NFPROTO_IPV6
+    return Expression("nat", {"TYPE": kind, "FAMILY": family, "REG_ADDR_MIN": expr.REGISTER})
+
+
+def dup(index: int) -> Part:
+    """Send a copy of the packet through the interface with this index. Only in the family `netdev`."""
+    return expr.constant(expr.number(index)), Expression("dup", {"SREG_DEV": expr.REGISTER})
+
+
+def fwd(index: int) -> Part:
+    """Send the packet itself through this interface. Only in the family `netdev`."""
+    return expr.constant(expr.number(index)), Expression("fwd", {"SREG_DEV": expr.REGISTER})
+
+
+def jump(chain: str) -> Part:
+    """`jump CHAIN`"""
+    return _verdict(-3, chain)
+
+
+def goto(chain: str) -> Part:
+    """`goto CHAIN`"""
+    return _verdict(-4, chain)
+
+
+# Parts without parameters have the same names as in nft(8).
+ACCEPT: Final = _verdict(1)
+DROP: Final = _verdict(0)
+RETURN: Final = _verdict(-5)
+COUNTER: Final[Part] = (Expression("counter"),)
+NOTRACK: Final[Part] = (Expression("notrack"),)
+CT_STATE_UNTRACKED: Final = (
+    expr.load("ct", 0),
+    expr.masked(expr.number(64)),
+    expr.compare(expr.number(0), expr.NOT_EQUAL),
+)
+CT_DIRECTION_REPLY: Final = (expr.load("ct", 1), expr.compare(b"\1"))
+CT_STATE_INVALID_OR_UNTRACKED: Final = (
+    expr.load("ct", 0),
+    expr.masked(expr.number(1 | 64)),
+    expr.compare(expr.number(0), expr.NOT_EQUAL),
+)
+CT_STATE_RELATED: Final = (
+    expr.load("ct", 0),
+    expr.masked(expr.number(4)),
+    expr.compare(expr.number(0), expr.NOT_EQUAL),
+)
+CT_STATE_NEW: Final = (expr.load("ct", 0), expr.masked(expr.number(8)), expr.compare(expr.number(0), expr.NOT_EQUAL))
+CT_STATUS_DNAT: Final = (
+    expr.load("ct", 2),
+    expr.masked(expr.number(0x20)),
+    expr.compare(expr.number(0), expr.NOT_EQUAL),
+)
+FIB_DADDR_TYPE_LOCAL: Final = (
+    Expression("fib", {"DREG": expr.REGISTER, "RESULT": 3, "FLAGS": 2}),
+    expr.compare(expr.number(2)),
+)
+FIB_SADDR_TYPE_LOCAL: Final = (
+    Expression("fib", {"DREG": expr.REGISTER, "RESULT": 3, "FLAGS": 1}),
+    expr.compare(expr.number(2)),
+)
+FIB_SADDR_IIF_OIF_MISSING: Final = (
+    Expression("fib", {"DREG": expr.REGISTER, "RESULT": 1, "FLAGS": 1 | 8 | 32}),
+    expr.compare(expr.number(0)),
+)
+"""A reply would not leave through the interface on which the packet arrived."""
+FROM_OWN_SOCKET: Final = (expr.load("meta", Meta.NFT_META_SKUID), expr.compare(b"\xff" * 4, expr.NOT_EQUAL))
+"""`meta skuid != -1`: a socket of this host has sent the packet. No user has that id; a forwarded packet has none."""
+MASQUERADE_FULLY_RANDOM: Final[Part] = (Expression("masq", {"FLAGS": ["NF_NAT_RANGE_PROTO_RANDOM_FULLY"]}),)
+MAXSEG_SIZE_SET_RT_MTU: Final = (
+    expr.load("rt", 3),
+    Expression("byteorder", {"SREG": expr.REGISTER, "DREG": expr.REGISTER, "OP": 1, "LEN": 2, "SIZE": 2}),
+    Expression("exthdr", {"SREG": expr.REGISTER, "TYPE": 2, "OFFSET": 2, "LEN": 2, "OP": 1}),
+)
+REJECT_ADMIN_PROHIBITED: Final[Part] = (Expression("reject", {"TYPE": 2, "ICMP_CODE": 3}),)
+REJECT_WITH_TCP_RESET: Final[Part] = (Expression("reject", {"TYPE": 1, "ICMP_CODE": 0}),)
+SOCKET_TRANSPARENT_0: Final = (expr.load("socket", 0), expr.compare(b"\0"))
+"""An ordinary socket of this host would receive the packet."""
+SOCKET_WILDCARD_1: Final = (expr.load("socket", 2), expr.compare(b"\1"))
+"""A socket that listens at all addresses would receive the packet. Linux 5.10 or newer."""
+TCP_FLAGS_SYN: Final = match("tcp flags", 0x02, mask=0x02 | 0x04)
+"""SYN without RST."""

@@ -1,0 +1,313 @@
+"""Writes tables to nftables, each in one transaction, and reports when another program changes them.
+
+`weavemesh.linux.nftables.rules` describes tables. Tables of other programs are never changed. All functions work in the
+network namespace of the calling thread.
+"""
+
+import asyncio
+import errno
+import os
+import socket
+import struct
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+from msgspec.structs import replace
+from pyroute2.netlink import NETLINK_NETFILTER, NLM_F_REQUEST
+from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, NFNLGRP_NFTABLES
+from pyroute2.netlink.nfnetlink import nftsocket as nft
+
+from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.linux import codes
+from weavemesh.linux.netlink import sockets as netlink
+from weavemesh.linux.nftables import messages as nft_messages
+from weavemesh.linux.nftables import rules as nft_rules
+from weavemesh.linux.nftables.messages import Message, additions, delete_table, flush_table, map_key, removals
+from weavemesh.linux.nftables.rules import Family, Table
+
+_REMEDY: Final = "see that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
+
+_BATCH: Final = (0x10, 0x11)
+"""NFNL_MSG_BATCH_BEGIN and _END of linux/netfilter/nfnetlink.h"""
+_SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1  # linux/netlink.h
+_ANSWER: Final = struct.Struct("=IHHIIi")
+"""The header of a message, and the error number that follows it."""
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
+_RECEIVE_BYTES = 1 << 18
+_HEADER_BYTES: Final = 4
+"""struct nfgenmsg"""
+_TABLE_NAME: Final = 1
+"""The attribute with the table's name. It is the same in all kinds of messages."""
+_EVENT_BUFFER_BYTES = 1 << 23
+"""Enough for the kernel's messages when another program replaces 100,000 elements."""
+
+committing: Final[set[socket.socket]] = set()
+"""The sockets of this process that are in a transaction now. Any other transaction would wait for them."""
+
+
+class NftablesError(UserError):
+    """The kernel refused a transaction, so nothing has changed."""
+
+    def __init__(self, sentence: str, *, remedy: str) -> None:
+        super().__init__(sentence, remedy=remedy, code=codes.NFTABLES_FAILED)
+
+
+async def apply(table: Table, before: Table | None = None) -> None:
+    """Create the table, or change it from what it was `before`. NftablesError.
+
+    Without `before`, a table of this name is replaced in one transaction. Packets that are just being filtered may then
+    find half of the old rules, and of the new ones none. Otherwise, everything new comes first, and what is no longer
+    needed goes in a second transaction. So each packet finds complete rules.
+    """
+    await asyncio.to_thread(_apply, table, before)
+
+
+def _apply(table: Table, before: Table | None) -> None:
+    if before is None:
+        _commit([*delete_table(table.name), *additions(Table(table.name), table)], table.family)
+        return
+    before = _without_old_hooks(before, table)
+    for messages in (additions(before, table), removals(before, table)):
+        if transaction := list(messages):
+            _commit(transaction, table.family)
+
+
+async def take_over(table: Table) -> None:
+    """Like `apply` without `before`, but hooks and sets stay, so that each packet finds complete rules. NftablesError.
+
+    It does not undo what other programs have set for the table or its chains, such as their policies.
+    """
+    try:
+        await asyncio.to_thread(_take_over, table)
+    except NftablesError:  # there is no such table, or a chain or a set is of another kind
+        await apply(table)
+
+
+def _take_over(table: Table) -> None:
+    family = nft_rules.FAMILIES[table.family]
+    sets = dump(nft.nft_set_msg, nft.NFT_MSG_GETSET, {"TABLE": table.name}, family=family)
+    chains = dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN, family=family, wanted=lambda raw: _is_of(raw, table.name))
+    hooks = {chain.get_attr("NFTA_CHAIN_NAME"): _hook_of(chain) for chain in chains}
+    wanted = {chain.name: chain.hook and (nft_rules.HOOKS[chain.hook], chain.priority) for chain in table.chains}
+    # The kernel never changes the hook of a chain, and does not always refuse a request for another one.
+    if any(hooks[name] != wanted[name] for name in hooks.keys() & wanted.keys()):
+        _apply(table, None)
+        return
+    set_names = [nft_set.get_attr("NFTA_SET_NAME") for nft_set in sets]
+    _commit(list(nft_messages.in_place(table, chains=hooks, sets=set_names)), table.family)
+
+
+def _hook_of(chain: Any) -> tuple[int, int] | None:
+    """The number of its hook and its priority, if it is a base chain."""
+    hook = chain.get_attr("NFTA_CHAIN_HOOK")
+    return None if hook is None else (hook.get_attr("NFTA_HOOK_HOOKNUM"), hook.get_attr("NFTA_HOOK_PRIORITY"))
+
+
+def _is_of(content: memoryview, table: str) -> bool:
+    return netlink.raw_attribute(content, _HEADER_BYTES, _TABLE_NAME) == table.encode() + b"\0"
+
+
+def _without_old_hooks(before: Table, after: Table) -> Table:
+    """Remove the chains of interfaces that are no longer wanted, each by itself: the kernel may have done so."""
+    if before.family != "netdev":
+        return before
+    wanted = {chain.name for chain in after.chains}
+    gone = {chain.name for chain in before.chains if chain.device and chain.name not in wanted}
+    for name in gone:
+        with suppress(NftablesError):
+            _commit(list(nft_messages.delete_chain(before.name, name)), before.family)
+    return replace(before, chains=tuple(chain for chain in before.chains if chain.name not in gone))
+
+
+async def remove(*names: str, family: Family = "inet") -> None:
+    """Remove these tables. NftablesError, also if one of them does not exist."""
+    # While packets still pass the rules, their sets must have all elements.
+    await asyncio.to_thread(_commit, [flush_table(name) for name in names], family)
+    await asyncio.to_thread(_commit, [message for name in names for message in delete_table(name)], family)
+
+
+async def remove_all(*, keep: Callable[[Family, str], bool] = lambda _family, _name: False) -> list[str]:
+    """Remove the tables of any family whose names begin with PREFIX, and return their names. NftablesError."""
+    if not is_available():
+        return []
+    removed: list[str] = []
+    for family in nft_rules.FAMILIES:
+        names = [name for name in tables(family) if name.startswith(nft_rules.PREFIX) and not keep(family, name)]
+        if names:
+            await remove(*names, family=family)
+        removed += names
+    return removed
+
+
+def check(*chains: nft_rules.Chain, family: Family = "inet") -> None:
+    """Ask the kernel whether it would accept these chains, as `nft --check` does. Blocks. NftablesError if not."""
+    table = Table(f"{nft_rules.PREFIX}dry-run", chains, family=family)
+    with open_socket() as kernel:
+        commit_on(kernel, list(additions(Table(table.name), table)), family, is_dry_run=True)
+
+
+async def has_egress() -> bool:
+    """Whether this kernel has the hook `egress` of the family `netdev`, as Linux 5.16 and newer."""
+    try:
+        await asyncio.to_thread(check, nft_rules.Chain("egress", (), "egress", device="lo"), family="netdev")
+    except NftablesError:
+        return False
+    return True
+
+
+def is_available() -> bool:
+    """True if this kernel has nftables. The kernel loads the module if necessary."""
+    try:
+        tables()
+    except NftablesError as error:
+        return isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EPERM
+    return True
+
+
+def tables(family: Family = "inet") -> list[str]:
+    """The names of all tables of this family. NftablesError."""
+    messages = dump(nft.nft_table_msg, nft.NFT_MSG_GETTABLE, family=nft_rules.FAMILIES[family])
+    return [message.get_attr("NFTA_TABLE_NAME") for message in messages]
+
+
+def dump(
+    of: Any,
+    kind: int,
+    attributes: Mapping[str, str] = {},
+    *,
+    family: int = nft.NFPROTO_INET,
+    wanted: Callable[[memoryview], bool] = lambda _: True,
+) -> list[Any]:
+    """The objects with these attributes, as messages `of` pyroute2. For `wanted`, see NetlinkSocket. NftablesError."""
+    message = of()
+    message["nfgen_family"] = family
+    message["attrs"] = [(of.prefix + name, value) for name, value in attributes.items()]
+    try:
+        with netlink.NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            return kernel.dump(netlink.request("list", message, NFNL_SUBSYS_NFTABLES << 8 | kind), wanted=wanted)
+    except OSError as error:
+        raise _refusal(of, error) from error
+
+
+async def counters(table: Table, name: str) -> dict[tuple[nft_rules.Value, ...], tuple[int, int]]:
+    """The packets and bytes that matched each element of this map. NftablesError.
+
+    All are 0 before Linux 5.7, which accepts a map with counters but makes it without them.
+    """
+    wanted = next(nft_map for nft_map in table.maps if nft_map.name == name)
+    by_key: dict[bytes, tuple[int, int]] = {}
+    which = {"TABLE": table.name, "SET": name}
+    family = nft_rules.FAMILIES[table.family]
+    for message in await asyncio.to_thread(
+        dump, nft.nft_set_elem_list_msg, nft.NFT_MSG_GETSETELEM, which, family=family
+    ):
+        for element in message.get_attr("NFTA_SET_ELEM_LIST_ELEMENTS") or ():
+            counter = element.get_nested("NFTA_SET_ELEM_EXPR", "NFTA_EXPR_DATA")
+            key = element.get_nested("NFTA_SET_ELEM_KEY", "NFTA_DATA_VALUE")
+            if counter is not None:
+                by_key[key] = (counter.get_attr("NFTA_COUNTER_PACKETS"), counter.get_attr("NFTA_COUNTER_BYTES"))
+    return {key: by_key.get(map_key(wanted, key), (0, 0)) for key in wanted.elements}
+
+
+async def count_elements(table: str, name: str) -> int:
+    """The number of elements in a set or map. NftablesError."""
+    which = {"TABLE": table, "SET": name}
+    messages = await asyncio.to_thread(dump, nft.nft_set_elem_list_msg, nft.NFT_MSG_GETSETELEM, which)
+    return sum(len(message.get_attr("NFTA_SET_ELEM_LIST_ELEMENTS") or ()) for message in messages)
+
+
+async def counted(table: str, chain: str, *, family: Family = "inet") -> int:
+    """The packets that the counters in the rules of this chain have counted. NftablesError."""
+    which = {"TABLE": table, "CHAIN": chain}
+    rules = await asyncio.to_thread(
+        dump, nft.nft_rule_msg, nft.NFT_MSG_GETRULE, which, family=nft_rules.FAMILIES[family]
+    )
+    return sum(
+        expression.get_nested("NFTA_EXPR_DATA", "NFTA_COUNTER_PACKETS")
+        for rule in rules
+        for expression in rule.get_attr("NFTA_RULE_EXPRESSIONS")
+        if expression.get_attr("NFTA_EXPR_NAME") == "counter"
+    )
+
+
+@contextmanager
+def watch(name: str | None, changed: Callable[[], None]) -> Iterator[None]:
+    """Call `changed` when another program changes a table whose name begins so (None: any table). NftablesError.
+
+    Also call it when the kernel had to drop messages because there were too many.
+    """
+
+    def receive() -> None:
+        datagrams: list[bytes] = []
+        try:
+            while True:  # the messages about one transaction come in many datagrams
+                datagrams.append(kernel.recv(_RECEIVE_BYTES, socket.MSG_DONTWAIT))
+        except BlockingIOError:
+            pass
+        except OSError:  # ENOBUFS
+            changed()
+            return
+        # There may be thousands of messages. All in one datagram are about one transaction.
+        if any(name is None or _is_about(datagram, name.encode()) for datagram in datagrams):
+            changed()
+
+    loop = asyncio.get_running_loop()
+    with open_socket() as kernel:
+        kernel.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _EVENT_BUFFER_BYTES)
+        netlink.ignore_ours(kernel)
+        kernel.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, NFNLGRP_NFTABLES)
+        loop.add_reader(kernel, receive)
+        try:
+            yield
+        finally:
+            loop.remove_reader(kernel)
+
+
+def _is_about(datagram: bytes, name: bytes) -> bool:
+    """Whether a message is about a table whose name begins so."""
+    return name in datagram and any(
+        (netlink.raw_attribute(message.content, _HEADER_BYTES, _TABLE_NAME) or b"").startswith(name)
+        for message in netlink.raw_messages(datagram)
+    )
+
+
+def open_socket() -> socket.socket:
+    """A socket for transactions and events. NftablesError."""
+    try:
+        return netlink.open_socket(NETLINK_NETFILTER)
+    except OSError as error:
+        raise NftablesError(f"nftables cannot be used ({error.strerror})", remedy=_REMEDY) from error
+
+
+def _commit(messages: Sequence[Message], family: Family) -> None:
+    with open_socket() as kernel:
+        commit_on(kernel, messages, family)
+
+
+def commit_on(kernel: socket.socket, messages: Sequence[Message], family: Family, *, is_dry_run: bool = False) -> None:
+    """Perform the messages in one transaction. Blocks. NftablesError; the socket must then be closed."""
+    header = bytes(2) + NFNL_SUBSYS_NFTABLES.to_bytes(2)
+    begin, end = (netlink.pack_message(kind, NLM_F_REQUEST, 0, header) for kind in _BATCH)
+    content = begin + b"".join(message.encode(number, family) for number, message in enumerate(messages))
+    if not is_dry_run:  # the kernel rolls back a batch that has no end
+        content += end
+    kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 2 * len(content))
+    committing.add(kernel)
+    try:
+        kernel.send(content)
+    finally:
+        committing.discard(kernel)
+    try:
+        reply = kernel.recv(_ANSWER.size, socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        return  # the kernel answers before `send` returns, and only if it refuses something
+    _, _, _, number, _, code = _ANSWER.unpack_from(reply)
+    error = OSError(-code, os.strerror(-code))
+    raise _refusal(messages[number].of, error) from error
+
+
+def _refusal(of: Any, error: OSError) -> NftablesError:
+    what = of.prefix.split("_")[1].lower()
+    remedy = permission_remedy() if error.errno == errno.EPERM else _REMEDY
+    return NftablesError(f"nftables refuses a {what} ({error.strerror})", remedy=remedy)

@@ -1,0 +1,235 @@
+"""Keeps one table of nftables as declared: applies it, and restores it when another program changes it.
+
+People and restarting programs flush firewalls. The kernel reports each change and whether it was ours, so the table is
+never read back. If its content is unknown, it is replaced as a whole.
+
+NAT rules see only the first packet of a connection. A flow that began while they were missing stays untranslated as
+long as it sends, so its conntrack entry is deleted when the table is back.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from logging import DEBUG, INFO, WARNING
+from string import ascii_lowercase
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from weavemesh.base.logs import Event, log
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
+from weavemesh.linux import codes
+from weavemesh.linux.failures import problem_of
+from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.nftables import kernel_features, ruleset
+from weavemesh.linux.nftables.rules import Family, Table, Value
+from weavemesh.linux.nftables.ruleset import NftablesError
+
+if TYPE_CHECKING:
+    from weavemesh.linux.nftables.live_sets import LiveSets
+
+RETRY_S: Final = 2.0
+PAUSE_S: Final = 0.1
+"""After each repair, in case another program flushes the table in a loop."""
+
+
+class NftTableGuard:
+    """Guards the table of this name, which stays in the kernel when the guard ends."""
+
+    def __init__(self, name: str, *, family: Family = "inet", mark_mask: int = 0, takes_over: bool = False) -> None:
+        """`mark_mask`: the bits of connection marks by which the rules recognise connections that they have accepted.
+
+        The highest of them is always set. Such a table must not lose packets while it is replaced as a whole. So the
+        new one is made beside the old one: the name ends with `-a`, `-b` and so on.
+
+        `takes_over`: the first table is made in the place of an earlier agent's (`nftables.take_over`).
+        """
+        self._name = name
+        self._family = family
+        self._mark_mask = mark_mask
+        self._takes_over = takes_over
+        self._declared: Table | None = None
+        self._applied: Table | None = None
+        """What we have last made of it. None: unknown."""
+        self._has_cleared = False
+        """No connection has a mark of the rules."""
+        self._is_due = asyncio.Event()
+        """Set if the declared table must be applied."""
+        self._is_applied = asyncio.Event()
+        self._attempted = Notifier[()]("an attempt to apply an nftables table")
+        self._is_damaged = False
+        """Another program has changed the table."""
+        self._was_missing = False
+        """The kernel has lacked rules of the table, and connections may have begun meanwhile."""
+        self._missed_nat: Callable[[conntrack.Connection], bool] | None = None
+        self.problems: tuple[Problem, ...] = ()
+        """Why the kernel does not have the declared table."""
+        self.replaced = Notifier[()]("news of a table of nftables")
+        """The table was made as a whole. Before that, the kernel may have had other rules, or none."""
+        self.live: LiveSets | None = None
+        """What has the elements of the live sets, if the table has such."""
+
+    def declare(self, table: Table | None, *, missed_nat: Callable[[conntrack.Connection], bool] | None = None) -> None:
+        """Set what the table should be; None: there should be none. Declaring the same again does nothing.
+
+        `missed_nat` recognises a connection that began without the table's NAT rules. It is called in another thread.
+        """
+        assert table is None or table.name == self._name, "this guards another table"
+        self._missed_nat = missed_nat
+        if table != self._declared or not (self._is_due.is_set() or self._is_applied.is_set()):
+            self._declared = table
+            self._is_applied.clear()
+            self._is_due.set()
+
+    async def wait_applied(self) -> None:
+        """Return when the kernel has the table that was declared last."""
+        await self._is_applied.wait()
+
+    async def wait_attempted(self) -> bool:
+        """Like `wait_applied`, but return False as soon as `problems` says why the kernel refuses the table."""
+        await self._attempted.wait_until(lambda: self._is_applied.is_set() or self.problems)
+        return self._is_applied.is_set()
+
+    def applied_sets(self) -> set[str] | None:
+        """The names of the sets and maps in the kernel. None until it has the table that was declared last."""
+        if not self._is_applied.is_set():
+            return None
+        return {nft_map.name for nft_map in self._declared.maps} if self._declared else set()
+
+    async def counted(self, chain: str) -> int:
+        """The packets that the counters in this chain have counted since the table was made. 0 if there is none."""
+        with suppress(NftablesError):  # another program has just removed it
+            if self._applied is not None:
+                return await ruleset.counted(self._applied.name, chain, family=self._family)
+        return 0
+
+    async def counted_by_key(self, name: str) -> dict[Value, int]:
+        """The same for each element of a set with counters."""
+        with suppress(NftablesError):
+            if self._applied is not None and any(nft_map.name == name for nft_map in self._applied.maps):
+                counters = await ruleset.counters(self._applied, name)
+                return {key: packets for (key,), (packets, _) in counters.items()}
+        return {}
+
+    async def run(self) -> None:
+        """Apply and guard the table until cancelled."""
+        while True:
+            await self._is_due.wait()
+            try:
+                with ruleset.watch(self._name, self._restore):
+                    while True:
+                        await self._apply_when_due()
+            except (NftablesError, OSError) as error:
+                self._is_due.set()
+                if self._applied is None:
+                    self._fail(error)
+                    await asyncio.sleep(RETRY_S)
+                self._applied = None  # the table was not what we thought
+            except Exception:
+                # The next `run` applies the whole table.
+                self._is_due.set()
+                self._applied = None
+                raise
+
+    def _restore(self) -> None:
+        self._is_damaged = True
+        if not self._is_due.is_set():
+            reason = f"another program changed the table {self._name} of nftables; the agent restores it"
+            log(WARNING, Event.KERNEL_FAILED, reason=reason)
+            self._is_due.set()
+
+    async def _apply_when_due(self) -> None:
+        await self._is_due.wait()
+        self._is_due.clear()
+        if is_damaged := self._is_damaged:
+            self._is_damaged, self._applied, self._was_missing = False, None, True
+        declared, before = self._declared, self._applied
+        if self.live is None:
+            self._applied = await self._apply(declared)
+        else:
+            kept = before if before and declared and before.epoch == declared.epoch else None
+            self._applied = await self.live.making(declared, kept, self._apply)
+        if declared is not None:
+            # Other hosts change the elements of sets, and with them the last chains, many times a second.
+            is_routine = before is not None and before.groups != declared.groups and before.maps is declared.maps
+            log(
+                DEBUG if is_routine else INFO,
+                Event.KERNEL_CHANGED,
+                action=f"applying the table {self._name} of nftables",
+            )
+        self.problems = ()
+        if declared is self._declared:
+            self._is_applied.set()
+            self._attempted.notify()
+        if before is None:
+            self.replaced.notify()
+        if self._was_missing:
+            await self._delete_untranslated()
+        if is_damaged:
+            await asyncio.sleep(PAUSE_S)
+
+    async def _delete_untranslated(self) -> None:
+        self._was_missing = False
+        if self._missed_nat is None or not kernel_features.has(kernel_features.CT_NETLINK):
+            return
+        try:
+            if count := await asyncio.to_thread(conntrack.delete, self._missed_nat):
+                action = f"deleting {count} conntrack entries that were made without the table {self._name}"
+                log(INFO, Event.KERNEL_CHANGED, action=action)
+        except OSError as error:
+            log(WARNING, Event.KERNEL_FAILED, reason=f"flows that began without {self._name} may stay dead: {error}")
+
+    async def _apply(self, table: Table | None) -> Table | None:
+        """Make the table, and return it with the name that it has in the kernel."""
+        before = self._applied
+        if table is not None and before is not None and table.epoch == before.epoch:
+            table = replace(table, name=before.name)
+            await ruleset.apply(table, before)
+            if table.marks_epoch != before.marks_epoch:
+                await self._clear_marks()
+                self._has_cleared = False
+            return table
+        present = [
+            name for name in await asyncio.to_thread(ruleset.tables, self._family) if name.startswith(self._name)
+        ]
+        if table is None:
+            if present:
+                await ruleset.remove(*present, family=self._family)
+                log(INFO, Event.KERNEL_CHANGED, action=f"removing the table {self._name} of nftables")
+                await self._clear_marks()
+            return None
+        self._was_missing |= not present
+        if not self._mark_mask:
+            takes_over, self._takes_over = self._takes_over, False
+            await (ruleset.take_over if takes_over else ruleset.apply)(table)
+            return table
+        # If an agent has ended between two steps, there are several, and any of them can be incomplete.
+        names = (f"{self._name}-{letter}" for letter in ascii_lowercase)
+        table = replace(table, name=next(name for name in names if name not in present))
+        await ruleset.apply(table)
+        if present or not self._has_cleared:
+            await ruleset.remove(*present)
+            await self._clear_marks()
+        self._has_cleared = False
+        return table
+
+    async def _clear_marks(self) -> None:
+        """Forget which connections the removed rules have accepted. It takes some 30 ms, even without connections."""
+        if self._mark_mask and not self._has_cleared and kernel_features.has(kernel_features.CT_NETLINK):
+            await asyncio.to_thread(conntrack.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
+            self._has_cleared = True
+
+    def _fail(self, error: NftablesError | OSError) -> None:
+        self._is_applied.clear()
+        cause = (
+            error.problem
+            if isinstance(error, NftablesError)
+            else problem_of(codes.NFTABLES_FAILED, "resetting connections", error)
+        )
+        sentence = f"the table {self._name} of nftables cannot be applied: {cause.sentence}"
+        problem = replace(cause, sentence=sentence, subject=self._name)
+        if problem not in self.problems:
+            log(WARNING, Event.KERNEL_FAILED, reason=str(problem))
+        self.problems = (problem,)
+        self._attempted.notify()

@@ -1,0 +1,1 @@
+"""Compiles network policies to an nftables table, and keeps it up to date."""

@@ -1,0 +1,492 @@
+"""Compiles policies to chains of nftables. Pure.
+
+- The chain `egress` judges each connection by the rules of the client, and `ingress` by those of the server. Both note
+  in the connection's mark that they have allowed it, and under which number of the rules, so its later packets pass at
+  once. When the rules may have become stricter, the number changes, and each open connection is judged once more.
+- Rules compare the client (`ct original … saddr`), the server after destination NAT (`ct reply … saddr`) and the
+  server's port (`ct reply proto-src`). So the packets of both directions are judged alike.
+- Each policy has a chain for each direction, and each selector that a rule uses has a set of addresses. Each pod of
+  this host that a policy concerns has the chains `to/ADDRESS` and `from/ADDRESS`, which name its policies.
+- Each domain, each selector of nodes and the resolvers have a set for each version of IP. A connection that a domain
+  allows passes the chain `allowed-domain`, which notes that its address is in use.
+
+`weavemesh.policy.judge` explains the same decisions to people.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network, ip_network
+from itertools import product
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from weavemesh.base.types import IPNetwork
+from weavemesh.directory.model import Entry
+from weavemesh.linux.firewalls.iptables import DNS_SERVER
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain
+from weavemesh.policy import model
+from weavemesh.policy.ends import End
+from weavemesh.policy.enforce.members import Known, Members, PortMembers
+from weavemesh.policy.enforce.names import USED_SETS, Addresses, address_set, hashed, name_of, unique_names
+from weavemesh.policy.judge import judge
+
+LOG_GROUP: Final = 6783
+"""The group of NFLOG for denied packets. Their prefix is "in" or "out", with "-reply" for those to the client."""
+LOGGED_PER_SECOND_MAX: Final = 100
+LOGGED_BYTES: Final = 128
+"""Enough for addresses and ports."""
+MARK_MASK: Final = 0xFF000000
+"""The bits of connection marks that the rules use: two flags, and the number of the rules that have set them."""
+_EGRESS_ALLOWED, _INGRESS_ALLOWED = 0x80000000, 0x40000000
+"""The second flag is only set if the first one is."""
+_DNS: Final = 53
+_MESH_DNS: Final = IPv4Address(DNS_SERVER)
+_DNS_FIELDS: Final[Mapping[str, nft.Field]] = {"udp": "udp dport", "tcp": "tcp dport"}
+_NEIGHBOR_DISCOVERY: Final = range(133, 137)
+"""Types of ICMPv6. The kernel never tracks them."""
+_KNOWN: Final = Known()
+_ALLOWED_DOMAIN: Final = "allowed-domain"
+
+
+class Side(Struct, frozen=True):
+    """The words for one direction, and the parts of rules that read a tracked connection."""
+
+    direction: model.Direction
+    word: str
+    subject: nft.Direction
+    """The packets of a connection that have the selected pod as their source."""
+    peer: nft.Direction
+    """The same for the other end."""
+    pods: str
+    """Begins the names of pods' chains."""
+    address: Mapping[int, nft.Field]
+    """By the version of IP: the field with the selected pod in the first packet."""
+    hook: nft.Hook
+    """After destination NAT. Connections that the host itself begins pass neither of the two."""
+    priority: int
+
+    @property
+    def allow(self) -> nft.Part:
+        """The verdict if the rules of this direction allow a connection."""
+        return nft.goto(f"allowed-{self.word}")
+
+    @property
+    def deny(self) -> nft.Part:
+        """The same if they do not."""
+        return nft.goto(f"denied-{self.word}")
+
+    def peer_is(self, network: IPNetwork) -> nft.Part:
+        """The other end is in this network."""
+        return nft.ct_saddr(self.peer, network)
+
+    def peer_in(self, version: int, name: str) -> nft.Part:
+        """It is in this set."""
+        return nft.ct_saddr_in(self.peer, version, name)
+
+    def by_subject(self, version: int, name: str) -> nft.Part:
+        """The verdict that this map has for the selected pod."""
+        return nft.ct_saddr_vmap(self.subject, version, name)
+
+    def port_is(self, ports: range) -> nft.Part:
+        """The server's port is one of these."""
+        return nft.ct_server_port(ports)
+
+    def server_in(self, version: int, name: str) -> nft.Part:
+        """The server and its port are in this set."""
+        return nft.ct_server_in(version, name)
+
+    def deny_unreadable(self) -> Iterator[nft.Rule]:
+        """Rules for packets that the parts above never match. Otherwise these would pass rules that deny."""
+        yield nft.CT_STATE_INVALID_OR_UNTRACKED, self.deny
+
+
+_LINK_LOCAL: Final = IPv4Network("169.254.0.0/16")
+"""Where node-local DNS caches usually listen."""
+INGRESS: Final = Side("ingress", "in", "reply", "original", "to", nft.DADDR, "forward", nft.FILTER - 10)
+EGRESS: Final = Side("egress", "out", "original", "reply", "from", nft.SADDR, "prerouting", nft.DSTNAT + 10)
+
+
+class Family(Struct, frozen=True):
+    """A network of the mesh."""
+
+    network: IPNetwork
+
+    @property
+    def version(self) -> int:
+        return self.network.version
+
+    @property
+    def suffix(self) -> str:
+        """Ends the names of sets and maps."""
+        return "" if self.version == 4 else "-6"
+
+    @property
+    def type(self) -> nft.DataType:
+        return nft.ADDRESS_TYPES[self.version]
+
+    @property
+    def prefix(self) -> bytes:
+        """The part of the address before the IPv4 address."""
+        return self.network[0].packed[:-4]
+
+    def address(self, address: IPv4Address) -> bytes:
+        """The address in this network that belongs to an IPv4 address."""
+        return self.prefix + address.packed
+
+    def block(self, block: IPv4Network) -> IPNetwork:
+        """The same for a block."""
+        return ip_network((self.address(block[0]), 8 * len(self.prefix) + block.prefixlen))
+
+
+_Parts = tuple[int | None, tuple[nft.Part, ...]]
+"""Parts of a rule, and the version of IP to which they limit it."""
+
+
+class PolicyChain(Struct, frozen=True, eq=False):
+    """The rules of one policy for one direction."""
+
+    policy: model.Policy
+    chain: Chain
+    others: tuple[Chain, ...]
+    """Those to which its rules jump."""
+    sets: Mapping[str, Members]
+    """Those that the rules use, by name."""
+    addresses: tuple[Addresses, ...]
+    """The other sets."""
+
+
+class PodChains(Struct, frozen=True, eq=False):
+    """The chains for one pod of this host."""
+
+    entry: Entry | None
+    chains: tuple[Chain, ...]
+    policies: tuple[PolicyChain, ...]
+    """Those that the chains name."""
+    verdicts: Mapping[str, tuple[bytes, nft.Part]]
+    """Its elements of maps, by the name of the map."""
+
+
+class HostChains(Struct, frozen=True, eq=False):
+    """What concerns all pods of this host."""
+
+    chains: tuple[Chain, ...] = ()
+    maps: tuple[nft.Map, ...] = ()
+    sets: Mapping[str, Members] = {}
+    """Those that the chains use, by name."""
+    addresses: tuple[Addresses, ...] = ()
+    """The other sets."""
+
+
+class Compiler:
+    """Writes the chains for policies and pods."""
+
+    def __init__(
+        self,
+        policies: model.Policies,
+        families: tuple[Family, ...],
+        *,
+        is_enforced: bool,
+        has_fib: bool = True,
+        has_log: bool = True,
+    ) -> None:
+        """`has_fib`, `has_log`: whether the kernel has `fib`, and `log` with `limit`."""
+        self.policies, self.families, self._is_enforced = policies, families, is_enforced
+        self._has_log = has_log
+        self._to_this_host = nft.FIB_DADDR_TYPE_LOCAL if has_fib else nft.daddr(_LINK_LOCAL)
+        self.members = tuple(dict.fromkeys(members for policy in policies.policies for members in _members_of(policy)))
+        """The sets of all policies."""
+        self._sets = unique_names({members: name_of(members) for members in self.members}, twin="-6")
+        """The names of the sets."""
+        self._names = unique_names({policy: policy.name for policy in policies.policies})
+        self._chains: dict[str, PolicyChain] = {}
+        """By name."""
+        self._dns_rules: dict[tuple[PolicyChain, ...], list[nft.Rule]] = {}
+
+    def common(self, number: int, noisy: Sequence[IPv4Network] = ()) -> Iterator[Chain]:
+        """The chains that all packets pass. `number` is that of the rules, as it is in the connection's mark.
+
+        Denied packets from the `noisy` blocks of the mesh have a limit of their own for the log.
+        """
+        allowed_out = nft.ct_mark(_EGRESS_ALLOWED | number, MARK_MASK ^ _INGRESS_ALLOWED)
+        allowed_in = nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, MARK_MASK)
+        elsewhere = [(nft.no(nft.saddr(family.network)), nft.no(nft.daddr(family.network))) for family in self.families]
+        for side, allowed in ((EGRESS, allowed_out), (INGRESS, allowed_in)):
+            pods = [(family.version, f"{side.pods}-pods{family.suffix}") for family in self.families]
+            rules = (
+                (allowed, nft.ACCEPT),
+                *((*both, nft.ACCEPT) for both in elsewhere),
+                (nft.CT_STATE_INVALID_OR_UNTRACKED, nft.goto(f"untracked-{side.word}")),
+                *((side.by_subject(version, name),) for version, name in pods),
+                (side.allow,),
+            )
+            yield Chain(side.direction, rules, side.hook, side.priority, changes_last=True)
+            # Pods need neighbor discovery. Behind a router, nobody accepts it, so it could only hide other data.
+            verdict = (nft.ACCEPT,) if side is EGRESS else (nft.no(nft.match("ip6 hoplimit", 255)), nft.DROP)
+            neighbors = nft.match("icmpv6 type", _NEIGHBOR_DISCOVERY), *verdict
+            untracked = neighbors, *((nft.vmap(side.address[version], name),) for version, name in pods)
+            yield Chain(f"untracked-{side.word}", untracked)
+            log, reply_log = (
+                (nft.limit(LOGGED_PER_SECOND_MAX), nft.log(LOG_GROUP, prefix, packet_bytes=LOGGED_BYTES))
+                for prefix in (side.word, f"{side.word}-reply")
+            )
+            last = nft.DROP if self._is_enforced else side.allow
+            logging = (
+                ((nft.CT_DIRECTION_REPLY, *reply_log), (nft.CT_DIRECTION_REPLY, last), log) if self._has_log else ()
+            )
+            apart = nft.goto(f"noisy-{side.word}")
+            sorting = ((nft.saddr(family.block(block)), apart) for block in noisy for family in self.families)
+            yield Chain(f"denied-{side.word}", ((nft.COUNTER,), *sorting, *logging, (last,)))
+            if noisy:
+                yield Chain(f"noisy-{side.word}", (*logging, (last,)))
+        note_out = nft.set_ct_mark(_EGRESS_ALLOWED | number, MARK_MASK)
+        yield Chain("allowed-out", ((note_out,), (nft.ACCEPT,)), changes_last=True)
+        # Other rules may have judged the egress of this packet, just before these came into force.
+        note_in = allowed_out, nft.set_ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, MARK_MASK)
+        yield Chain("allowed-in", (note_in, (nft.ACCEPT,)), changes_last=True)
+
+    def pod(self, address: IPv4Address, entry: Entry | None, *, sides: Iterable[Side] = (INGRESS, EGRESS)) -> PodChains:
+        """The chains for a pod of this host. One compiler must always get the same `sides`."""
+        chains: list[Chain] = []
+        policies: list[PolicyChain] = []
+        verdicts: dict[str, tuple[bytes, nft.Part]] = {}
+        for side in sides:
+            chains_of_side = self._pod_chains(side, address, entry, policies)
+            chains += chains_of_side
+            for prefix, chain in zip((f"{side.pods}-pods", f"{side.pods}-passed"), chains_of_side, strict=False):
+                for family in self.families:
+                    verdicts[prefix + family.suffix] = family.address(address), nft.goto(chain.name)
+        return PodChains(entry, tuple(chains), tuple(policies), verdicts)
+
+    def host(self, pods: Collection[PodChains]) -> HostChains:
+        """The chains for all pods of this host. None if no policy concerns them."""
+        chains = [chain for pod in pods for chain in pod.chains]
+        if not chains:
+            return HostChains()
+        elements: dict[str, dict[tuple[nft.Value, ...], nft.Value]] = {
+            f"{side.pods}-pods{family.suffix}": {} for side in (INGRESS, EGRESS) for family in self.families
+        }
+        for pod in pods:
+            for name, (address, verdict) in pod.verdicts.items():
+                elements.setdefault(name, {})[address,] = verdict
+        maps = (
+            nft.Map(name, (nft.IPV6_ADDR if name.endswith("-6") else nft.IPV4_ADDR,), nft.VERDICT, pairs)
+            for name, pairs in elements.items()
+        )
+        policies = {policy.chain.name: policy for pod in pods for policy in pod.policies}
+        sets: dict[str, Members] = {}
+        for policy in policies.values():
+            sets |= policy.sets
+        shared = [chain for policy in policies.values() for chain in (policy.chain, *policy.others)]
+        addresses = tuple(dict.fromkeys(addresses for policy in policies.values() for addresses in policy.addresses))
+        if any(isinstance(domain, str) for domain in addresses):
+            notes = (
+                (nft.note_ct_saddr("reply", family.version, USED_SETS[family.version]),) for family in self.families
+            )
+            shared.append(Chain(_ALLOWED_DOMAIN, (*notes, (EGRESS.allow,))))
+        return HostChains((*shared, *chains), tuple(maps), sets, addresses)
+
+    def _pod_chains(
+        self, side: Side, address: IPv4Address, entry: Entry | None, policies: list[PolicyChain]
+    ) -> list[Chain]:
+        """No chain, one, or two if rules of the first tier can pass a connection on to the next one."""
+        name = f"{side.pods}/{address}"
+        if entry is None:
+            is_any = any(policy.rules(side.direction) is not None for policy in self.policies.policies)
+            return [Chain(name, ((side.deny,),))] if is_any else []
+        selecting = [
+            self._chain(policy, side)
+            for policy in self.policies.selecting(entry)
+            if policy.rules(side.direction) is not None
+        ]
+        if not selecting:
+            return []
+        selecting.sort(key=lambda compiled: (compiled.policy.priority, compiled.policy.name))
+        admin, isolating, baseline = (
+            [compiled for compiled in selecting if compiled.policy.tier == tier]
+            for tier in ("admin", "namespace", "baseline")
+        )
+        later = isolating or baseline
+        policies += [*admin, *later]
+        rules: list[nft.Rule] = [(nft.jump(compiled.chain.name),) for compiled in later if compiled.chain.rules]
+        if isolating:
+            itself = (side.peer_is(ip_network(family.address(address))) for family in self.families)
+            rules += [(same, side.allow) for same in itself]
+        last = side.deny if isolating else side.allow
+        rules.append((last, nft.comment(entry.title)))
+        first = [*self._mesh_dns(side, entry, selecting), *((nft.jump(compiled.chain.name),) for compiled in admin)]
+        if not any(rule.action == "pass" for compiled in admin for rule in compiled.policy.rules(side.direction) or ()):
+            return [Chain(name, (*first, *rules))]
+        following = f"{name}/passed"
+        return [Chain(name, (*first, (nft.goto(following),))), Chain(following, tuple(rules))]
+
+    def _mesh_dns(self, side: Side, entry: Entry, selecting: Sequence[PolicyChain]) -> list[nft.Rule]:
+        """Allow questions to the mesh's DNS server also while destination NAT brings them to another one.
+
+        That is so for containers while no agent runs (`weavemesh.dns.fallback`).
+        """
+        if side is not EGRESS or entry.kind != "container":
+            return []
+        if (key := tuple(selecting)) not in self._dns_rules:
+            pod, server = End(entry.address, entry, True), End(_MESH_DNS, is_resolver=True)
+            self._dns_rules[key] = [
+                (nft.l4proto(protocol), nft.ct_target(_MESH_DNS, _DNS), side.allow)
+                for protocol in _DNS_FIELDS
+                if judge(self.policies, pod, server, protocol, _DNS, "egress").allowed
+            ]
+        return self._dns_rules[key]
+
+    def _chain(self, policy: model.Policy, side: Side) -> PolicyChain:
+        name = f"{self._names[policy]}/{side.word}"
+        if name not in self._chains:
+            others: dict[str, Chain] = {}
+            rules = tuple(dict.fromkeys(self._rules(policy, side, name, others)))
+            sets = {self._sets[members]: members for members in _members_of(policy, side.direction)}
+            peers = (peer for rule in policy.rules(side.direction) or () for peer in rule.peers or ())
+            addresses = tuple(addresses for peer in peers for addresses in _addresses_of(peer))
+            self._chains[name] = PolicyChain(policy, Chain(name, rules), tuple(others.values()), sets, addresses)
+        return self._chains[name]
+
+    def _rules(self, policy: model.Policy, side: Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
+        is_strict = False
+        for rule in policy.rules(side.direction) or ():
+            if rule.action == "accept" or (rule.action == "pass" and policy.tier == "baseline"):
+                yield from self._accepting(rule, side, name, others)
+                continue
+            if not is_strict:
+                is_strict = True
+                yield from side.deny_unreadable()
+            yield from ((*parts, side.deny) for parts in self._unknown(rule, side))
+            yield from self._unknown_ports(rule, side, name, others)
+            verdicts: list[_Parts] = [(None, (side.deny,))]
+            if rule.action == "pass":
+                versions = ((family.version, f"{side.pods}-passed{family.suffix}") for family in self.families)
+                verdicts = [(version, (side.by_subject(version, map_),)) for version, map_ in versions]
+            yield from self._matching(rule, side, verdicts, name, others)
+
+    def _accepting(self, rule: model.Rule, side: Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
+        if domains := tuple(peer for peer in rule.peers or () if isinstance(peer, model.Domains)):
+            verdict = nft.goto(_ALLOWED_DOMAIN)
+            yield from self._matching(replace(rule, peers=domains), side, [(None, (verdict,))], name, others)
+            rule = replace(rule, peers=tuple(peer for peer in rule.peers or () if not isinstance(peer, model.Domains)))
+        yield from self._matching(rule, side, [(None, (side.allow,))], name, others)
+        yield from ((*parts, side.allow) for parts in _untracked_dns(rule, side, self._to_this_host))
+
+    def _matching(
+        self, rule: model.Rule, side: Side, verdicts: Sequence[_Parts], name: str, others: dict[str, Chain]
+    ) -> Iterator[nft.Rule]:
+        """Rules that give these verdicts to what `rule` matches.
+
+        Their number is that of all peers, exceptions and ports, never a product. Anybody who may write policies could
+        otherwise exhaust the memory of all hosts.
+        """
+
+        def jump(*rules: nft.Rule) -> nft.Part:
+            # Other rules get another name. A packet that is just in the old rules of the policy must not meet them.
+            chain = Chain(hashed(name, rules), rules)
+            others[chain.name] = chain
+            return nft.jump(chain.name)
+
+        ends: list[_Parts] = list(_pairs(self._ports(rule, side), verdicts))
+        if sum(len(_addresses_of(peer)) or 1 for peer in rule.peers or ()) > 1 and len(ends) > 1:
+            ends = [(None, (jump(*(parts for _, parts in ends)),))]
+        for peer in (None,) if rule.peers is None else rule.peers:
+            after = ends
+            if isinstance(peer, model.Network) and peer.excepted:
+                excepted = ((side.peer_is(ip_network(block)), nft.RETURN) for block in peer.excepted)
+                after = [(None, (jump(*excepted, *(parts for _, parts in ends)),))]
+            yield from (parts for _, parts in _pairs(self._peer(peer, side), after))
+
+    def _peer(self, peer: model.Peer | None, side: Side) -> Iterator[_Parts]:
+        if peer is None:
+            yield None, ()
+        elif isinstance(peer, model.Network):
+            network = ip_network(peer.block)
+            yield network.version, (side.peer_is(network),)
+        elif isinstance(peer, model.Pods):
+            for family in self.families:
+                yield family.version, (side.peer_in(family.version, self._sets[peer] + family.suffix),)
+        else:
+            for addresses, family in product(_addresses_of(peer), self.families):
+                yield family.version, (side.peer_in(family.version, address_set(addresses, family.version)),)
+
+    def _ports(self, rule: model.Rule, side: Side) -> Iterator[_Parts]:
+        if rule.ports is None:
+            yield None, ()
+        for port in rule.ports or ():
+            if isinstance(port, model.PortRange):
+                is_all = (port.first, port.last) == (0, 65535)
+                number = () if is_all else (side.port_is(range(port.first, port.last + 1)),)
+                yield None, (nft.l4proto(port.protocol), *number)
+            else:
+                for ports in _named_ports(port):
+                    for family in self.families:
+                        known = side.server_in(family.version, self._sets[ports] + family.suffix)
+                        yield family.version, (nft.l4proto(ports.protocol), known)
+
+    def _unknown(self, rule: model.Rule, side: Side) -> Iterator[tuple[nft.Part, ...]]:
+        """Peers that a selector could match, but whose labels nobody has published yet."""
+        if any(isinstance(peer, model.Pods) for peer in rule.peers or ()):
+            for family in self.families:
+                known = side.peer_in(family.version, self._sets[_KNOWN] + family.suffix)
+                for version, port in self._ports(rule, side):
+                    if version in (None, family.version):
+                        yield side.peer_is(family.network), nft.no(known), *port
+
+    def _unknown_ports(self, rule: model.Rule, side: Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
+        """Rules that deny servers whose ports nobody has published: each port could have the name in `rule`."""
+        if side is not EGRESS or not rule.named_protocols:
+            return
+        verdicts: list[_Parts] = []
+        for family in self.families:
+            known = side.peer_in(family.version, self._sets[_KNOWN] + family.suffix)
+            verdicts.append((family.version, (side.peer_is(family.network), nft.no(known), side.deny)))
+        has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
+        possible = model.Rule(
+            "deny", None if has_selector else rule.peers, tuple(map(model.PortRange, rule.named_protocols))
+        )
+        yield from self._matching(possible, side, verdicts, name, others)
+
+
+def _pairs(firsts: Iterable[_Parts], others: Sequence[_Parts]) -> Iterator[_Parts]:
+    """Each with each, but not for different versions of IP."""
+    for (version, parts), (other_version, other_parts) in product(firsts, others):
+        if None in (version, other_version) or version == other_version:
+            yield version or other_version, (*parts, *other_parts)
+
+
+def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[Members]:
+    """The sets that the rules use."""
+    for direction in directions or model.DIRECTIONS:
+        for rule in policy.rules(direction) or ():
+            pods = [peer for peer in rule.peers or () if isinstance(peer, model.Pods)]
+            yield from pods
+            if (pods or rule.named_protocols) and rule.action != "accept":
+                yield _KNOWN
+            for port in rule.ports or ():
+                if isinstance(port, model.PortName):
+                    yield from _named_ports(port)
+
+
+def _addresses_of(peer: model.Peer) -> Sequence[Addresses]:
+    """The sets that it uses, apart from those of pods."""
+    if isinstance(peer, model.Domains):
+        return peer.names
+    return (peer,) if isinstance(peer, model.Nodes | model.Resolvers) else ()
+
+
+def _named_ports(port: model.PortName) -> Iterable[PortMembers]:
+    return [PortMembers(port.name, protocol) for protocol in ([port.protocol] if port.protocol else model.PROTOCOLS)]
+
+
+def _untracked_dns(rule: model.Rule, side: Side, to_this_host: nft.Part) -> Iterator[tuple[nft.Part, ...]]:
+    """DNS queries to this host, if the rule allows DNS to anybody.
+
+    The DNS cache of Kubernetes on each node answers for the DNS pods, and switches connection tracking off.
+    """
+    ports = rule.ports if rule.ports is not None else (model.PortRange("udp"), model.PortRange("tcp"))
+    covered = {port.protocol for port in ports if isinstance(port, model.PortRange) and port.first <= _DNS <= port.last}
+    for protocol, field in _DNS_FIELDS.items() if side is EGRESS and rule.peers != () else ():
+        if protocol in covered:
+            yield nft.CT_STATE_UNTRACKED, to_this_host, nft.match(field, _DNS)

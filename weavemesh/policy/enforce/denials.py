@@ -1,0 +1,232 @@
+"""Collects the packets that network policies deny, for `weavemesh policy watch`.
+
+The kernel logs at most some hundred a second. Which policy denies one is found out when somebody asks, so a flood costs
+little. A host that sends many such packets gets a limit of its own in the kernel, and the largest sender loses its
+connections first. So those of other hosts are still seen.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from ipaddress import IPv4Address
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossip import FairBucket, FairShare, Lineage
+from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
+from weavemesh.base.ip_packet import IpPacket
+from weavemesh.base.notifier import Notifier
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import IPAddress
+from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
+from weavemesh.policy.advice import advised
+from weavemesh.policy.ends import End, Ends
+from weavemesh.policy.enforce.compiler import LOG_GROUP
+from weavemesh.policy.in_force import GroupRules
+from weavemesh.policy.judge import judge
+from weavemesh.policy.model import Direction
+from weavemesh.policy.requests import Denial, DeniedEnd, RecentDenials
+from weavemesh.policy.sources import PolicySources
+
+KEPT_MAX: Final = 500
+"""Connections. Older ones are forgotten."""
+NAMED_BURST, NAMED_PER_SECOND = 100, 20
+"""The ends of so many packets are looked up at once, and others when somebody asks. Senders beyond that are noisy."""
+NOISY_S: Final = 30.0
+"""A sender stays noisy for this time."""
+NOISY_INTERVAL_S: Final = 1.0
+"""Between two changes of the rules for noisy senders."""
+DETAILS_BYTES_MAX: Final = 4096
+"""An end whose labels and ports need more memory is not kept, but looked up again."""
+MEMBERS_MAX: Final = 10
+"""As many members are named that a packet to their group does not reach."""
+RETRY_S: Final = 10.0
+
+_DIRECTIONS: Final[dict[str, Direction]] = {"in": "ingress", "out": "egress"}
+_Key = tuple[object, ...]
+
+
+class _Denied(Struct, frozen=True):
+    """Packets between two addresses, of one protocol and to one port."""
+
+    client: End | IPAddress
+    server: End | IPAddress
+    """Only the address if it has yet to be looked up."""
+    sender: Lineage
+    protocol: str
+    port: int | None
+    direction: Direction
+    count: int
+    last_at: float
+    """Unix time of the last packet."""
+    number: int
+    """Of the last packet, among all packets."""
+    group: IPAddress | None = None
+    """The multicast group that the packets are for. `server` is then the member, or for egress the group, too."""
+
+
+class Denials:
+    """The connections that were denied last on this host."""
+
+    def __init__(
+        self, sources: PolicySources, ends: Ends, *, is_enforced: bool, set_noisy: Callable[[Iterable[str]], None]
+    ) -> None:
+        """`set_noisy` gets the hosts that need a limit of their own in the kernel."""
+        self._sources, self._ends, self._is_enforced, self._set_noisy = sources, ends, is_enforced, set_noisy
+        self._denied: dict[_Key, _Denied] = {}
+        """In the order of the last packet."""
+        self._room = FairShare[_Key](limit=KEPT_MAX)
+        self._lookups = FairBucket(burst=NAMED_BURST, per_second=NAMED_PER_SECOND)
+        self._noisy_until: dict[str, float] = {}
+        self._noisy_timer: asyncio.TimerHandle | None = None
+        self.count = 0
+        """The denied packets so far."""
+        self._news = Notifier[()]("a denied packet")
+        self.problem: Problem | None = None
+        """Why denied connections are not seen."""
+
+    async def run(self) -> None:
+        """Collect packets until cancelled."""
+        while True:
+            try:
+                with PacketLog(LOG_GROUP) as log:
+                    self.problem = None
+                    while True:
+                        for packet in await log.receive():
+                            with supervision.contained("a denied packet"):
+                                self.add(packet)
+            except UserError as error:
+                sentence = f"`weavemesh policy watch` shows nothing: {error.sentence}"
+                self.problem = replace(error.problem, sentence=sentence)
+                await asyncio.sleep(RETRY_S)
+
+    def add(self, logged: LoggedPacket) -> None:
+        """Count a packet. The prefix says which direction of the policies denies it, and whether it is a reply."""
+        packet = IpPacket.parse(logged.content)
+        prefix, _, reply = logged.prefix.partition("-")
+        if packet is None or prefix not in _DIRECTIONS:
+            return  # another program's rule
+        client, server, port = packet.source, packet.destination, packet.destination_port
+        if reply:
+            client, server, port = server, client, packet.source_port
+        direction, group = _DIRECTIONS[prefix], server if server.is_multicast else None
+        if group is not None and direction == "ingress" and logged.mark:
+            server = self._ends.of_version(group.version, IPv4Address(logged.mark))
+        key = (client, server, group, packet.protocol, port, direction)
+        before = self._denied.pop(key, None)  # the last one comes last
+        self.count += 1
+        sender = self._ends.senders()(packet.source)
+        if self._lookups.take(sender, time.monotonic()):
+            ends = self._kept(client), self._kept(server)
+            if before is not None and any(map(_has_changed_hands, (before.client, before.server), ends)):
+                before = None
+        else:
+            ends = (client, server) if before is None else (before.client, before.server)
+            self._note_noisy(sender[-1])
+        self._denied[key] = _Denied(
+            *ends,
+            sender=sender,
+            protocol=packet.protocol,
+            port=port,
+            direction=direction,
+            count=1 if before is None else before.count + 1,
+            last_at=time.time(),
+            number=self.count,
+            group=group,
+        )
+        for lost in self._room.put(key, sender):
+            self._forget_oldest(lost)
+        self._news.notify()
+
+    def _kept(self, address: IPAddress) -> End | IPAddress:
+        """What has the address now. It may be gone when somebody asks."""
+        end = self._ends.at(address)
+        labels, ports = ({}, ()) if end.entry is None else (end.entry.labels, end.entry.ports)
+        size = 128 * (len(labels) + len(ports)) + sum(map(len, (*labels, *labels.values())))
+        return end if size <= DETAILS_BYTES_MAX else address
+
+    def _forget_oldest(self, lost: _Key) -> None:
+        """This connection has lost its room. It gets that of the oldest one of the same sender, or of its group."""
+        sender, newest = self._denied[lost].sender, next(reversed(self._denied))
+        oldest = next(
+            key
+            for length in range(len(sender), -1, -1)
+            for key, denied in self._denied.items()
+            if denied.sender[:length] == sender[:length] and key != newest
+        )
+        del self._denied[oldest]
+        if oldest != lost:
+            self._room.remove(oldest)
+            self._room.put(lost, sender)
+
+    def _note_noisy(self, sender: str) -> None:
+        self._noisy_until[sender] = time.monotonic() + NOISY_S
+        if self._noisy_timer is None:
+            self._follow_noisy()
+
+    def _follow_noisy(self) -> None:
+        now, loop = time.monotonic(), asyncio.get_running_loop()
+        self._noisy_until = {sender: until for sender, until in self._noisy_until.items() if until > now}
+        self._noisy_timer = loop.call_later(NOISY_INTERVAL_S, self._follow_noisy) if self._noisy_until else None
+        self._set_noisy(self._noisy_until)
+
+    async def recent(self, *, known: int, wait_s: float, groups: GroupRules | None = None) -> RecentDenials:
+        """The connections with packets after the first `known` ones. Waits up to `wait_s` for one."""
+        if known > self.count:  # the agent was restarted
+            known = 0
+        await self._news.wait_until(lambda: self.count > known, timeout_s=wait_s)
+        count, new = self.count, [denied for denied in self._denied.values() if denied.number > known]
+        explained = []
+        for denied in new:
+            explained += self._explain_each(denied, groups)
+            await asyncio.sleep(0)  # each needs up to 30 ms if a policy has 10,000 networks
+        return RecentDenials(denials=tuple(explained), known=count)
+
+    def _explain_each(self, denied: _Denied, groups: GroupRules | None) -> list[Denial]:
+        """The sender's host logs a packet to a group once, however many members it does not reach."""
+        members = groups.members(denied.group) if groups and denied.group and denied.direction == "egress" else []
+        client = denied.client.address if isinstance(denied.client, End) else denied.client
+        each = [self._explain(replace(denied, server=member)) for member in members if member.address != client]
+        return [denial for denial in each if denial.policies][:MEMBERS_MAX] or each[:1] or [self._explain(denied)]
+
+    def _explain(self, denied: _Denied) -> Denial:
+        """With the policies in force now."""
+        ends = denied.client, denied.server
+        client, server = (end if isinstance(end, End) else self._ends.at(end) for end in ends)
+        decision = judge(self._sources.policies, client, server, denied.protocol, denied.port, denied.direction)
+        domain = self._ends.name_asked(client.address, server.address)
+        if denied.direction == "egress" and denied.group is None:
+            port = denied.protocol, denied.port
+            decision = advised(decision, self._sources.policies, (client, server), port, name=domain)
+        changed = "the policies or labels have changed, and would allow it now"
+        if server.names:
+            changed = "it would be allowed now, after a look-up or a change of the policies"
+        return Denial(
+            last_at=denied.last_at,
+            count=denied.count,
+            client=_named(client),
+            server=_named(server),
+            protocol=denied.protocol,
+            port=denied.port,
+            direction=denied.direction,
+            policies=() if decision.allowed else decision.policies,
+            reason=changed if decision.allowed else decision.sentence,
+            remedy=decision.remedy,
+            dropped=self._is_enforced,
+            group=None if denied.group is None else str(denied.group),
+            domain=domain,
+        )
+
+
+def _has_changed_hands(before: End | IPAddress, now: End | IPAddress) -> bool:
+    """Whether the pod that had an address no longer has it."""
+    if not isinstance(before, End) or not isinstance(now, End) or before.entry is None:
+        return False
+    return now.entry is None or (now.entry.title, now.entry.uid) != (before.entry.title, before.entry.uid)
+
+
+def _named(end: End) -> DeniedEnd:
+    return DeniedEnd(address=str(end.address), name=None if end.entry is None else end.entry.title)

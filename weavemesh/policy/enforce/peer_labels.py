@@ -1,0 +1,194 @@
+"""Brings the labels of all hosts from the directory into the rules, in short steps and within limits that all share.
+
+A pod that has to wait for a limit is in no set. So no selector allows it, and rules that could deny it do so. The pods
+of the same host that have not changed stay in their sets. For the unit of work, see `weavemesh.policy.enforce.members`.
+"""
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from gossip import UNPROVEN, FairBucket, FairShare, PeerName
+from weavemesh.directory.service import Directory
+from weavemesh.peers.table import PeerTable
+from weavemesh.policy.enforce.members import USUAL_WORK, Progress
+from weavemesh.policy.enforce.rules import PolicyRules
+
+WORK_BURST: Final = 1_000_000
+"""Enough for 1,100 new hosts with 110 pods each."""
+WORK_PER_SECOND: Final = 2_000
+"""Some 250 new pods, and 0.5 % of a core."""
+COSTLY_BURST, COSTLY_PER_SECOND = 300_000, 500
+"""The part of it for pods that very many selectors could match."""
+UNPROVEN_COSTLY_BURST, UNPROVEN_COSTLY_PER_SECOND = 20_000, 20
+"""The same for hosts whose tunnels have never answered. Their pods hardly have connections yet."""
+STEP_WORK_MAX: Final = 2_000
+"""Without a break for the event loop: some milliseconds."""
+ROUND_WORK_MAX: Final = 10_000
+"""For one change of the kernel's table. A new pod may have to wait for it."""
+ELEMENTS_MAX: Final = 2_000_000
+"""In all sets, for 1,100 hosts: 16 for each pod."""
+HOST_ELEMENTS_MAX: Final = 32_768
+"""Each change of a host passes over all its elements."""
+RETRY_S: Final = 1.0
+"""For hosts that wait for a limit."""
+CHANGES_BURST, CHANGES_PER_SECOND = 100, 1
+"""So many changes of hosts are followed at once. Others are collected, because each change of the table costs 1 ms."""
+COLLECT_S: Final = 0.25
+_WHAT: Final = "labels for network policies"
+
+
+class PeerLabels:
+    """Tells `rules` the pods of each host, if policies select by labels or name ports."""
+
+    def __init__(self, directory: Directory, peers: PeerTable, rules: PolicyRules, *, wake: Callable[[], None]) -> None:
+        """`wake` is called when `follow` has work."""
+        self._directory, self._peers, self._rules, self._wake = directory, peers, rules, wake
+        self._clock = asyncio.get_running_loop().time
+        self._is_needed = False
+        self._unread: set[PeerName] = set()
+        """The hosts that `complete` has yet to read."""
+        self._changed: set[PeerName] = set()
+        """The hosts whose pods may have changed since they were read."""
+        self._waiting: dict[PeerName, bool] = {}
+        """The hosts of which some pods wait for a limit, and whether all of those are costly."""
+        self._retry_at = self._noted_at = -inf
+        self._timer: asyncio.TimerHandle | None = None
+        self._changes = FairBucket(burst=CHANGES_BURST, per_second=CHANGES_PER_SECOND)
+        self._reset_limits()
+
+    def _reset_limits(self) -> None:
+        self._work = FairBucket(burst=WORK_BURST, per_second=WORK_PER_SECOND)
+        self._proven_costly = FairBucket(burst=COSTLY_BURST, per_second=COSTLY_PER_SECOND)
+        self._unproven_costly = FairBucket(burst=UNPROVEN_COSTLY_BURST, per_second=UNPROVEN_COSTLY_PER_SECOND)
+        self._room = FairShare[PeerName](limit=ELEMENTS_MAX)
+        self._full: set[PeerName] = set()
+        """The hosts that have reached HOST_ELEMENTS_MAX."""
+
+    def changed(self, peer: PeerName) -> None:
+        """The pods of a host may have changed."""
+        if not self._is_needed:
+            return
+        self._changed.add(peer)
+        if self._changes.take(self._peers.lineages.of(peer), self._clock()):
+            self._wake()
+        else:
+            self._wake_within(COLLECT_S)
+
+    def restart(self) -> None:
+        """The rules have other selectors, and know no pods. `complete` must follow."""
+        self._is_needed = self._rules.needs_pods
+        self._unread = {self._peers.own_name, *self._directory.hosts()} if self._is_needed else set()
+        self._changed, self._waiting = set(), {}
+        self._reset_limits()
+
+    async def complete(self) -> None:
+        """Read what the next table must have: the pods of this host, and after `restart` those of all hosts."""
+        own = self._peers.own_name
+        for peer in self._unread - {own}:
+            self._changed.discard(peer)
+            pods = self._directory.users(peer)
+            # A change of policies must not close usual pods, whatever others have used up.
+            self._note(peer, self._rules.set_pods(peer, pods, work_max=USUAL_WORK * len(pods), with_costly=False))
+            await asyncio.sleep(0)
+            while peer in self._waiting and peer in self._room and self._may_work(peer):
+                self._step(peer, STEP_WORK_MAX)
+                await asyncio.sleep(0)
+            self._unread.remove(peer)
+        if own in self._changed or own in self._unread:
+            self._rules.set_pods(own, self._directory.users(own))
+            self._changed.discard(own)
+            self._unread.discard(own)
+        if self._waiting:
+            self._wake_within(RETRY_S)
+
+    async def follow(self, lock: asyncio.Lock) -> None:
+        """Read the other hosts that have changed or wait, the lightest users first. Each step holds the lock."""
+        now, lineage = self._clock(), self._peers.lineages.of
+        peers = self._changed | self._waiting.keys() if now >= self._retry_at else set(self._changed)
+        if now >= self._retry_at:
+            self._retry_at = now + RETRY_S
+        peers.discard(self._peers.own_name)
+        if blocked := [peer for peer in peers - self._changed if not self._may_work(peer)]:
+            peers.difference_update(blocked)
+            self._note_excess(blocked[0])
+        work = 0
+        # For more than the whole bucket, each user would wait the longer, the more it has taken.
+        for peer in sorted(peers, key=lambda peer: self._work.ready_at(lineage(peer), now, count=2 * WORK_BURST)):
+            may_work = self._may_work(peer)
+            if peer in self._changed or (may_work and work < ROUND_WORK_MAX):
+                async with lock:
+                    work += self._step(peer, max(1, min(STEP_WORK_MAX, ROUND_WORK_MAX - work)) if may_work else 0)
+                await asyncio.sleep(0)
+            if peer not in self._waiting:
+                continue
+            if may_work and peer in self._room and self._may_work(peer):
+                self._retry_at = now
+            else:
+                self._note_excess(peer)
+        if self._waiting:
+            self._wake_within(self._retry_at - self._clock())
+
+    def _costly(self, peer: PeerName) -> FairBucket:
+        return self._unproven_costly if self._peers.lineages.of(peer)[0] == UNPROVEN else self._proven_costly
+
+    def _is_ready(self, bucket: FairBucket, peer: PeerName) -> bool:
+        now = self._clock()
+        return bucket.ready_at(self._peers.lineages.of(peer), now, count=STEP_WORK_MAX) <= now
+
+    def _may_work(self, peer: PeerName) -> bool:
+        """Whether a step could bring pods of this host into sets."""
+        if self._waiting.get(peer) and peer not in self._changed and not self._is_ready(self._costly(peer), peer):
+            return False
+        return peer not in self._full and self._is_ready(self._work, peer)
+
+    def _step(self, peer: PeerName, work_max: int) -> int:
+        """Read the present document of a host. Returns the work."""
+        pods, costly = self._directory.users(peer) if self._is_needed else (), self._costly(peer)
+        progress = self._rules.set_pods(peer, pods, work_max=work_max, with_costly=self._is_ready(costly, peer))
+        # To read the same document again is work, too.
+        work = progress.work + (0 if peer in self._changed else 2 * len(pods))
+        self._changed.discard(peer)
+        for bucket, count in ((self._work, work), (costly, progress.costly_work)):
+            if work_max and count:
+                bucket.spend(self._peers.lineages.of(peer), self._clock(), count=count)
+        self._note(peer, progress)
+        return work
+
+    def _note(self, peer: PeerName, progress: Progress) -> None:
+        """Remember whether a host waits, and how much room it uses."""
+        self._waiting.pop(peer, None)
+        if progress.left != "nothing":
+            self._waiting[peer] = progress.left == "costly"
+        (self._full.add if progress.elements >= HOST_ELEMENTS_MAX else self._full.discard)(peer)
+        if progress.left == "nothing" and not progress.elements:
+            self._room.remove(peer)
+            return
+        self._room.limit = int(ELEMENTS_MAX * self._peers.lineages.scale())
+        for lost in self._room.put(peer, self._peers.lineages.group_of(peer), progress.elements):
+            self._rules.set_pods(lost, ())
+            self._waiting[lost] = False
+            self._full.discard(lost)
+
+    def _note_excess(self, peer: PeerName) -> None:
+        """Name the largest user of the limit for which this host waits."""
+        if self._clock() < self._noted_at + RETRY_S:
+            return
+        self._noted_at, lineage = self._clock(), self._peers.lineages.of(peer)
+        bucket = self._costly(peer) if self._waiting[peer] else self._work
+        largest = bucket.largest() if peer in self._room else self._room.largest()
+        # A host that has lost its room is missing in the largest group.
+        is_in_it = bool(largest) and largest == lineage[: len(largest)]
+        self._peers.excess.note(largest if is_in_it and peer not in self._full else lineage, _WHAT)
+
+    def _wake_within(self, seconds: float) -> None:
+        at = self._clock() + seconds
+        if self._timer is None or at < self._timer.when():
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = asyncio.get_running_loop().call_at(at, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._wake()

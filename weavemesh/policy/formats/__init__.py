@@ -1,0 +1,1 @@
+"""Reads network policies in the formats that users write."""

@@ -1,0 +1,225 @@
+"""Finds the policies in files that were written for kubectl or by it, and prepares them for the agent. Pure.
+
+The agent gets only the name and the rules of each, so that agents of all releases understand them.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import Any, Final
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
+from weavemesh.policy.formats import file_syntax
+from weavemesh.policy.formats.fields import PolicyInvalid
+from weavemesh.policy.formats.read import read, split, title
+
+_KINDS: Final = ("NetworkPolicy", "ClusterNetworkPolicy")
+_NUMBERS: Final = ("port", "ports", "endPort", "priority", "number", "start", "end")
+"""The fields that can be numbers."""
+_SPEC_FIELDS: Final = ("podSelector", "policyTypes", "ingress", "egress")
+_OBJECT_FIELDS: Final = ("apiVersion", "kind", "metadata", "spec", "status")
+_WRITE_A_POLICY: Final = "write a NetworkPolicy, a ClusterNetworkPolicy, or a table of `policies`"
+
+
+class PolicyFiles:
+    """The policies of one `weavemesh policy apply`."""
+
+    def __init__(self) -> None:
+        self.documents: list[dict[str, Any]] = []
+        self._by_name: dict[str, tuple[object, str]] = {}
+        """Each policy, and where it is."""
+        self._namespace = ""
+        self._skipped: Counter[str] = Counter()
+        self._warnings: list[str] = []
+        self._file = ""
+
+    def add(self, text: str, *, name: str) -> None:
+        """Add the policies of the file with this name. UserError."""
+        self._file = name
+        try:
+            for table in self._objects(file_syntax.parse(text, name=name)):
+                if self._is_policy(table):
+                    self._add(table)
+        except RecursionError as error:  # since Python 3.12, the parser of JSON goes deeper than functions can
+            raise file_syntax.too_deep(name) from error
+
+    def notes(self) -> Iterator[str]:
+        """What the user may not expect, as sentences."""
+        if self._skipped:
+            kinds = ", ".join(f"{count} {kind}" for kind, count in self._skipped.items())
+            yield printable(f"skipped what is no network policy: {kinds}")
+        if self._namespace:
+            yield printable(
+                f"the policies of the namespace {self._namespace} count for all containers, which have no namespace"
+            )
+        yield from self._warnings
+
+    def _objects(self, document: Any, kind: str = "") -> Iterator[file_syntax.Table]:
+        """The objects in a document. In a list of the API server, they lack their `kind`."""
+        if isinstance(document, list):
+            for item in document:
+                yield from self._objects(item, kind)
+        elif isinstance(document, file_syntax.Table):
+            self._check_keys(document)
+            if kind:
+                document.setdefault("kind", kind)
+            own_kind = str(document.get("kind"))
+            if own_kind.endswith("List") and ("items" in document or own_kind.removesuffix("List") in ("", *_KINDS)):
+                yield from self._objects(document.get("items"), own_kind.removesuffix("List"))
+            elif document:
+                yield document
+        elif document is not None:
+            self._check_text(file_syntax.Unquoted(document), None)
+            raise UserError(f"{self._file} has no network policies", remedy=_WRITE_A_POLICY)
+
+    def _is_policy(self, table: file_syntax.Table) -> bool:
+        """False for other objects of Kubernetes. UserError if skipping it could leave a container open."""
+        kind, group = table.get("kind"), str(table.get("apiVersion")).partition("/")[0]
+        line = table.lines.get("kind") or min(table.lines.values(), default=None)
+        if kind in ("Kustomization", "Component") or (kind is None and table.keys() & {"resources", "bases"}):
+            raise UserError(
+                f"{self._file} is a kustomization", remedy="run `kubectl kustomize FOLDER | weavemesh policy apply -`"
+            )
+        if kind is None and "policies" in table:
+            return True
+        if not isinstance(kind, str):
+            raise self._error("this is no network policy, because it has no `kind`", _WRITE_A_POLICY, line)
+        self._check_text(kind, line)
+        if kind in _KINDS and ("." not in group or group.endswith("k8s.io")):
+            return True
+        if "networkpolic" in kind.lower() or get_close_matches(kind, _KINDS, cutoff=0.85):
+            of_group = f" of {group}" if "." in group else ""
+            raise self._error(f"the kind {kind}{of_group} is not supported", _WRITE_A_POLICY, line)
+        self._skipped[kind] += 1
+        return False
+
+    def _add(self, table: file_syntax.Table) -> None:
+        document = self._plain(self._essence(table) if "kind" in table else table)
+        try:
+            policies = read(document, is_local=True)
+        except PolicyInvalid as invalid:
+            raise self._error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
+        line = _line(table, "")
+        place = f"{self._file}, line {line}" if line else self._file
+        repeated = set()
+        for policy in policies:
+            if policy.name not in self._by_name:
+                self._by_name[policy.name] = policy, place
+            elif self._by_name[policy.name][0] == policy:
+                repeated.add(policy.name)
+            else:
+                sentence = f"another policy has the name {policy.name}, too ({self._by_name[policy.name][1]})"
+                raise self._error(sentence, "rename one of them", line)
+        if repeated:
+            pairs = zip(policies, split(document), strict=True)
+            self.documents += [dict(part) for policy, part in pairs if policy.name not in repeated]
+        elif policies:
+            self.documents.append(document)
+
+    def _essence(self, table: file_syntax.Table) -> file_syntax.Table:
+        """The object without its namespace, and without what the API server adds."""
+        metadata = table.get("metadata")
+        essence = _only(table, "apiVersion", "kind", "metadata", "spec")
+        if not isinstance(metadata, file_syntax.Table):
+            return essence
+        for outer, fields in ((table, _SPEC_FIELDS), (metadata, ("spec", *_SPEC_FIELDS))):
+            for field in outer.keys() & fields:
+                sentence = f"{title(table)}: `{field}` is in the wrong place"
+                raise self._error(sentence, "correct its indentation", outer.lines.get(field))
+        essence["metadata"] = _only(metadata, "name")
+        if table.get("spec") is None and table.keys() <= set(_OBJECT_FIELDS) and table["kind"] == "NetworkPolicy":
+            essence["spec"] = file_syntax.Table()
+            self._warn(f"{title(table)} has no `spec`, so it denies all connections to all containers", table, "kind")
+        namespace = self._plain(_only(metadata, "namespace")).get("namespace")
+        if namespace and table["kind"] == "NetworkPolicy":
+            if self._namespace not in ("", namespace):
+                raise self._error(
+                    f"there are policies of the namespaces {self._namespace} and {namespace}, but containers have no "
+                    "namespace, so each would count for all of them",
+                    "apply those of one namespace: `kubectl get networkpolicy -n NAMESPACE -o yaml`",
+                    metadata.lines.get("namespace"),
+                )
+            self._namespace = namespace
+        return essence
+
+    def _plain(self, value: Any, outer: file_syntax.Table | None = None, key: str = "") -> Any:
+        """The value of this key as the API server decodes it. UserError if it cannot be what was meant."""
+        if isinstance(value, file_syntax.Table):
+            self._check_keys(value)
+            fields = {name: self._plain(inner, value, name) for name, inner in value.items()}
+            return {name: "" if inner is None and key == "matchLabels" else inner for name, inner in fields.items()}
+        assert outer is not None
+        if isinstance(value, list):
+            if None in value and key in ("ingress", "egress", "ports"):
+                self._warn(f"an empty item of `{key}` allows as much as {{}}, as in Kubernetes", outer, key)
+                value = [file_syntax.Table() if item is None else item for item in value]
+            return [self._plain(item, outer, key) for item in value]
+        if isinstance(value, str):
+            # The name of a rule is free text.
+            self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
+            if key == "port" and isinstance(value, file_syntax.Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
+                raise self._error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
+            return _number(value) if isinstance(value, file_syntax.Unquoted) and key in _NUMBERS else str(value)
+        return int(value) if isinstance(value, float) and value.is_integer() else value
+
+    def _check_keys(self, table: file_syntax.Table) -> None:
+        for key in table:
+            self._check_text(file_syntax.Unquoted(key), table.lines.get(key))
+        for key in table.repeated:
+            line = table.lines.get(key)
+            where = f"is not valid YAML: {key!r} is there twice in line {line}" if line else f"has {key!r} twice"
+            is_object = "kind" in table or "policies" in table
+            remedy = "remove one of them" + (", or put a line with --- between two objects" if is_object else "")
+            raise UserError(f"{self._file} {where}", remedy=remedy)
+
+    def _check_text(self, text: str, line: int | None, *, is_free: bool = False) -> None:
+        if not is_free and file_syntax.TEMPLATE.search(text):
+            raise self._error(f"{text[:80]!r} is a placeholder of a template", file_syntax.TEMPLATE_REMEDY, line)
+        # Within plain quotes, such characters are meant: a label of Docker can have any value.
+        if (
+            not is_free
+            and isinstance(text, file_syntax.Unquoted)
+            and (character := file_syntax.TYPOGRAPHIC.search(text))
+        ):
+            raise self._error(f"{text[:80]!r} has the character {character[0]}", file_syntax.TYPOGRAPHIC_REMEDY, line)
+        if re.search(r"[\ud800-\udfff]", text):
+            raise self._error(f"{text[:80]!r} has half of a character", "correct its \\u", line)
+
+    def _warn(self, sentence: str, table: file_syntax.Table, key: str) -> None:
+        self._warnings.append(self._error(sentence, "", table.lines.get(key)).sentence)
+
+    def _error(self, sentence: str, remedy: str, line: int | None) -> UserError:
+        return UserError(f"{self._file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
+
+
+def _only(table: file_syntax.Table, *keys: str) -> file_syntax.Table:
+    part = file_syntax.Table()
+    part.update({key: table[key] for key in keys if key in table})
+    part.lines, part.repeated = table.lines, [key for key in table.repeated if key in keys]
+    return part
+
+
+def _number(text: str) -> int | float | str:
+    """The number as kubectl reads it, or else the text."""
+    digits = text.replace("_", "")
+    with suppress(ValueError):
+        return int(digits, 8 if re.fullmatch(r"0[0-7]+", digits) else 0)
+    if re.fullmatch(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", digits):
+        number = max(-1e18, min(float(digits), 1e18))  # thousands of digits are infinite
+        return int(number) if number.is_integer() else number
+    return str(text)
+
+
+def _line(table: file_syntax.Table, path: str) -> int | None:
+    """The line of the field with this path, or of the nearest one around it."""
+    value: Any = table
+    line = min(table.lines.values(), default=None)
+    for key, index in re.findall(r"([^.\[\]]+)|\[(\d+)\]", path):
+        if isinstance(value, file_syntax.Table) and key in value:
+            value, line = value[key], value.lines.get(key)
+        elif isinstance(value, list) and index and isinstance(value := value[int(index)], file_syntax.Table):
+            line = min(value.lines.values(), default=line)
+    return line

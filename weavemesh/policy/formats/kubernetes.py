@@ -1,0 +1,375 @@
+"""Reads the network policies of Kubernetes. Pure.
+
+The structs have the fields of the API: `networking.k8s.io/v1` and `policy.networking.k8s.io/v1alpha2`.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any, Final, Literal, TypeVar
+
+from msgspec import Meta, Struct, field
+
+from weavemesh.policy import model
+from weavemesh.policy.formats.fields import InvalidValue, PolicyInvalid, convert, domain, is_part, network
+from weavemesh.policy.model import Action, Network, Peer, Pods, Policy, PortName, PortRange, Protocol, Rule
+from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
+
+_PortNumber = Annotated[int, Meta(ge=1, le=65535)]
+_ACTIONS: Final[dict[str, Action]] = {"Accept": "accept", "Deny": "deny", "Pass": "pass"}
+_PROTOCOLS: Final[dict[str, Protocol]] = {"TCP": "tcp", "UDP": "udp", "SCTP": "sctp"}
+
+
+class _Object(Struct, frozen=True, forbid_unknown_fields=True, rename="camel"):
+    """In all its fields, null means the same as a field that is not there."""
+
+
+class _Metadata(Struct, frozen=True):
+    name: str
+    namespace: str | None = None
+
+
+class _Requirement(_Object, frozen=True):
+    key: str
+    operator: Literal["In", "NotIn", "Exists", "DoesNotExist"]
+    values: tuple[str, ...] | None = None
+
+    def __post_init__(self) -> None:
+        if self.operator in ("In", "NotIn") and not self.values:
+            raise InvalidValue(f"{self.operator} has no values", remedy="add `values`")
+        if self.operator in ("Exists", "DoesNotExist") and self.values:
+            raise InvalidValue(f"{self.operator} has values", remedy="remove them, or use In or NotIn")
+
+
+class _LabelSelector(_Object, frozen=True):
+    match_labels: dict[str, str] | None = None
+    match_expressions: tuple[_Requirement, ...] | None = None
+
+
+def _selector(given: _LabelSelector | None) -> Selector:
+    if given is None:
+        return EVERYTHING
+    return Selector.of(
+        *(Requirement(key, "In", (value,)) for key, value in (given.match_labels or {}).items()),
+        *(
+            Requirement(expression.key, expression.operator, tuple(sorted(set(expression.values or ()))))
+            for expression in given.match_expressions or ()
+        ),
+    )
+
+
+# NetworkPolicy
+
+
+class _IPBlock(_Object, frozen=True):
+    cidr: str
+    excluded: tuple[str, ...] | None = field(default=None, name="except")
+
+    def __post_init__(self) -> None:
+        self.read()
+
+    def read(self) -> Network:
+        block = Network(network(self.cidr), tuple(map(network, self.excluded or ())))
+        for excepted in block.excepted:
+            if not is_part(excepted, block.block):
+                raise InvalidValue(f"{excepted} is not a part of {block.block}", remedy="except a smaller network")
+        return block
+
+
+class _Peer(_Object, frozen=True):
+    pod_selector: _LabelSelector | None = None
+    namespace_selector: _LabelSelector | None = None
+    ip_block: _IPBlock | None = None
+
+    def __post_init__(self) -> None:
+        selects = self.pod_selector is not None or self.namespace_selector is not None
+        if selects == (self.ip_block is not None):
+            raise InvalidValue(
+                "it must have either selectors or an ipBlock", remedy="write podSelector: {} for all pods"
+            )
+
+    def read(self, namespace: str) -> Pods | Network:
+        if self.ip_block is not None:
+            return self.ip_block.read()
+        if self.namespace_selector is None:
+            return Pods(_selector(self.pod_selector), namespace)
+        return Pods(_selector(self.pod_selector), None, _selector(self.namespace_selector))
+
+
+class _Port(_Object, frozen=True):
+    protocol: Literal["TCP", "UDP", "SCTP"] | None = None
+    port: _PortNumber | str | None = None
+    end_port: _PortNumber | None = None
+
+    def __post_init__(self) -> None:
+        if isinstance(self.port, str) and self.port.isdigit():
+            raise InvalidValue(f"the port {self.port} is text", remedy="write the number without quotes")
+        if self.end_port is not None and (not isinstance(self.port, int) or self.end_port < self.port):
+            raise InvalidValue("endPort needs a smaller number as `port`", remedy="correct one of them")
+
+    def read(self) -> PortRange | PortName:
+        protocol = _PROTOCOLS[self.protocol or "TCP"]
+        if self.port is None:
+            return PortRange(protocol)
+        if isinstance(self.port, str):
+            return PortName(self.port, protocol)
+        return PortRange(protocol, self.port, self.end_port or self.port)
+
+
+class _Rule(_Object, frozen=True):
+    peers: tuple[_Peer, ...] | None = None
+    ports: tuple[_Port, ...] | None = None
+
+    def read(self, namespace: str) -> Rule:
+        return Rule(
+            peers=tuple(peer.read(namespace) for peer in self.peers) if self.peers else None,
+            ports=tuple(port.read() for port in self.ports) if self.ports else None,
+        )
+
+
+class _IngressRule(_Rule, frozen=True):
+    peers: tuple[_Peer, ...] | None = field(default=None, name="from")
+
+
+class _EgressRule(_Rule, frozen=True):
+    peers: tuple[_Peer, ...] | None = field(default=None, name="to")
+
+
+class _Spec(_Object, frozen=True):
+    pod_selector: _LabelSelector | None = None
+    policy_types: tuple[Literal["Ingress", "Egress"], ...] | None = None
+    ingress: tuple[Any, ...] | None = None
+    egress: tuple[Any, ...] | None = None
+
+
+class _NetworkPolicy(Struct, frozen=True):
+    metadata: _Metadata
+    spec: _Spec
+
+
+def read_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Policy:
+    """A NetworkPolicy. Raises PolicyInvalid. For `is_strict`, see `_Reader`."""
+    reader = _Reader(is_strict)
+    policy = convert(reader.known(document, _Spec), _NetworkPolicy)
+    name, namespace, spec = policy.metadata.name, policy.metadata.namespace or "", policy.spec
+    ingress, egress = reader.rules(spec, (_IngressRule, _EgressRule), lambda rule: rule.read(namespace))
+    directions = spec.policy_types or (("Ingress", "Egress") if egress else ("Ingress",))
+    return Policy(
+        name=f"{namespace}/{name}" if namespace else name,
+        subject=Pods(_selector(spec.pod_selector), namespace),
+        ingress=ingress if "Ingress" in directions else None,
+        egress=egress if "Egress" in directions else None,
+        unsupported=tuple(reader.unsupported),
+    )
+
+
+# ClusterNetworkPolicy
+
+
+def _check_is_one(given: Struct) -> None:
+    """Raises InvalidValue unless exactly one field is set."""
+    names = given.__struct_encode_fields__
+    if sum(getattr(given, name) is not None for name in given.__struct_fields__) != 1:
+        raise InvalidValue("it must have exactly one field", remedy=f"use one of {', '.join(names)}")
+
+
+class _NamespacedPods(_Object, frozen=True):
+    namespace_selector: _LabelSelector | None = None
+    pod_selector: _LabelSelector | None = None
+
+
+class _ClusterPods(_Object, frozen=True):
+    """The subject of a policy, and the peers of ingress rules."""
+
+    namespaces: _LabelSelector | None = None
+    pods: _NamespacedPods | None = None
+
+    def __post_init__(self) -> None:
+        _check_is_one(self)
+
+    def read(self) -> Pods:
+        if self.pods is None:
+            return Pods(namespaces=_selector(self.namespaces))
+        return Pods(_selector(self.pods.pod_selector), None, _selector(self.pods.namespace_selector))
+
+    def read_peers(self) -> tuple[Peer, ...]:
+        return (self.read(),)
+
+
+class _ClusterEgressPeer(_ClusterPods, frozen=True):
+    networks: tuple[str, ...] | None = None
+    nodes: _LabelSelector | None = None
+    domain_names: Annotated[tuple[str, ...], Meta(min_length=1, max_length=25)] | None = None
+
+    def __post_init__(self) -> None:
+        _check_is_one(self)
+        self.read_peers()
+
+    def read_peers(self) -> tuple[Peer, ...]:
+        if self.nodes is not None:
+            return (model.Nodes(_selector(self.nodes)),)
+        if self.domain_names is not None:
+            return (model.Domains(tuple(dict.fromkeys(map(domain, self.domain_names)))),)
+        return (
+            super().read_peers() if self.networks is None else tuple(Network(network(block)) for block in self.networks)
+        )
+
+
+class _Range(_Object, frozen=True):
+    start: _PortNumber
+    end: _PortNumber
+
+    def __post_init__(self) -> None:
+        if self.start > self.end:
+            raise InvalidValue("the start is larger than the end", remedy="exchange them")
+
+
+class _DestinationPort(_Object, frozen=True):
+    number: _PortNumber | None = None
+    range: _Range | None = None
+
+    def __post_init__(self) -> None:
+        _check_is_one(self)
+
+
+class _Transport(_Object, frozen=True):
+    destination_port: _DestinationPort
+
+    def read(self, protocol: Protocol) -> PortRange:
+        port = self.destination_port
+        if port.range is not None:
+            return PortRange(protocol, port.range.start, port.range.end)
+        assert port.number is not None
+        return PortRange(protocol, port.number, port.number)
+
+
+class _ClusterProtocol(_Object, frozen=True):
+    tcp: _Transport | None = None
+    udp: _Transport | None = None
+    sctp: _Transport | None = None
+    destination_named_port: str | None = None
+
+    def __post_init__(self) -> None:
+        _check_is_one(self)
+
+    def read(self) -> PortRange | PortName:
+        if self.destination_named_port is not None:
+            return PortName(self.destination_named_port)
+        transports: dict[Protocol, _Transport | None] = {"tcp": self.tcp, "udp": self.udp, "sctp": self.sctp}
+        return next(transport.read(protocol) for protocol, transport in transports.items() if transport is not None)
+
+
+class _ClusterRule(_Object, frozen=True, kw_only=True):
+    action: Literal["Accept", "Deny", "Pass"]
+    name: str = ""
+    peers: tuple[_ClusterPods, ...]
+    protocols: Annotated[tuple[_ClusterProtocol, ...], Meta(min_length=1)] | None = None
+
+    def read(self) -> Rule:
+        peers = tuple(selected for peer in self.peers for selected in peer.read_peers())
+        ports = None if self.protocols is None else tuple(protocol.read() for protocol in self.protocols)
+        return Rule(_ACTIONS[self.action], peers, ports, self.name)
+
+
+class _ClusterIngressRule(_ClusterRule, frozen=True, kw_only=True):
+    peers: Annotated[tuple[_ClusterPods, ...], Meta(min_length=1)] = field(name="from")
+
+
+class _ClusterEgressRule(_ClusterRule, frozen=True, kw_only=True):
+    peers: Annotated[tuple[_ClusterEgressPeer, ...], Meta(min_length=1)] = field(name="to")
+
+    def __post_init__(self) -> None:
+        has_domains = any(peer.domain_names is not None for peer in self.peers)
+        if has_domains and self.action != "Accept":
+            raise InvalidValue(
+                f"a rule with domainNames cannot have the action {self.action}",
+                remedy="accept the domains that are needed, and deny the rest in a later rule",
+            )
+        has_port_name = any(protocol.destination_named_port is not None for protocol in self.protocols or ())
+        if has_port_name and (has_domains or any(peer.nodes is not None for peer in self.peers)):
+            raise InvalidValue("nodes and domainNames have no named ports", remedy="write the number of the port")
+
+
+class _ClusterSpec(_Object, frozen=True):
+    tier: Literal["Admin", "Baseline"]
+    priority: Annotated[int, Meta(ge=0, le=1000)]
+    subject: _ClusterPods
+    ingress: tuple[Any, ...] | None = None
+    egress: tuple[Any, ...] | None = None
+
+
+class _ClusterNetworkPolicy(Struct, frozen=True):
+    metadata: _Metadata
+    spec: _ClusterSpec
+
+
+def read_cluster_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Policy:
+    """A ClusterNetworkPolicy. Raises PolicyInvalid. For `is_strict`, see `_Reader`."""
+    reader = _Reader(is_strict)
+    policy = convert(reader.known(document, _ClusterSpec), _ClusterNetworkPolicy)
+    spec = policy.spec
+    ingress, egress = reader.rules(spec, (_ClusterIngressRule, _ClusterEgressRule), _ClusterRule.read)
+    return Policy(
+        name=policy.metadata.name,
+        subject=spec.subject.read(),
+        ingress=ingress or None,
+        egress=egress or None,
+        tier="admin" if spec.tier == "Admin" else "baseline",
+        priority=spec.priority,
+        unsupported=tuple(reader.unsupported),
+    )
+
+
+def closed_rule(*, accepts: bool) -> tuple[Rule, str]:
+    """What takes the place of a rule that cannot be put into force, and the end of a sentence that says so."""
+    if accepts:
+        return Rule("accept", peers=()), "so this rule accepts nothing"
+    return Rule("deny"), "so this rule denies everything"
+
+
+_RuleT = TypeVar("_RuleT")
+
+
+class _Reader(Struct):
+    """Reads a policy that may have fields of a newer API."""
+
+    is_strict: bool
+    """Whether such fields raise PolicyInvalid."""
+    unsupported: list[str] = []
+    """See Policy."""
+
+    def known(self, document: Mapping[str, Any], kind: type[Struct]) -> Mapping[str, Any]:
+        """The document with only the fields of `kind` in its `spec`. To ignore the whole policy would open its pods."""
+        spec, names = document.get("spec"), kind.__struct_encode_fields__
+        if self.is_strict or not isinstance(spec, dict):
+            return document
+        self.unsupported += [
+            f"the field `spec.{name}` is unknown and has no effect" for name in spec if name not in names
+        ]
+        return {**document, "spec": {name: value for name, value in spec.items() if name in names}}
+
+    def rules(
+        self, spec: _Spec | _ClusterSpec, kinds: tuple[type[_RuleT], type[_RuleT]], read: Callable[[_RuleT], Rule]
+    ) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
+        """The ingress and the egress rules, which have these `kinds`.
+
+        A rule that this release does not understand fails closed: it accepts nothing. One that denies or passes some
+        connections denies all. ClusterNetworkPolicy demands this.
+        """
+
+        def read_rule(rule: Any, kind: type[_RuleT], at: str) -> Rule:
+            try:
+                return read(convert(rule, kind, at=at))
+            except PolicyInvalid as invalid:
+                if self.is_strict:
+                    raise
+                accepts = not isinstance(rule, dict) or rule.get("action", "Accept") == "Accept"
+                closed, outcome = closed_rule(accepts=accepts)
+                self.unsupported.append(f"{invalid.sentence}, {outcome}")
+                return closed
+
+        ingress, egress = kinds
+        return (
+            tuple(
+                read_rule(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())
+            ),
+            tuple(read_rule(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
+        )

@@ -1,0 +1,106 @@
+"""Reads the policies that people write, in any format. Pure."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from weavemesh.policy.formats.fields import PolicyInvalid
+from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
+from weavemesh.policy.formats.short_form import read_short_form
+from weavemesh.policy.model import Nodes, Pods, Policy, Rule
+from weavemesh.policy.selector import EVERYTHING
+
+_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+"""As Kubernetes has it: a name in DNS."""
+
+
+def split(document: Mapping[str, Any]) -> tuple[Mapping[str, Any], ...]:
+    """One document for each policy, so that each can be replaced and deleted by its name."""
+    match document:
+        case {"policies": dict(policies)}:
+            return tuple({**document, "policies": {name: policy}} for name, policy in policies.items())
+        case {"kind": "List", "items": list(items)}:
+            return tuple(items)
+    return (document,)
+
+
+def read(document: Mapping[str, Any], *, is_local: bool = False) -> tuple[Policy, ...]:
+    """The policies in one document. Raises PolicyInvalid.
+
+    `is_local`: it was applied on a host without Kubernetes, with `weavemesh policy apply`. So it is about containers
+    that are in no namespace, and everything that is unknown is an error.
+    """
+    try:
+        policies = _read(document, is_strict=is_local)
+        return tuple(map(_checked, policies)) if is_local else policies
+    except PolicyInvalid as invalid:
+        raise PolicyInvalid(f"{title(document)}: {invalid.sentence}", remedy=invalid.remedy, at=invalid.at) from invalid
+
+
+def _read(document: Mapping[str, Any], *, is_strict: bool) -> tuple[Policy, ...]:
+    match document:
+        case {"kind": "NetworkPolicy"}:
+            return (read_network_policy(document, is_strict=is_strict),)
+        case {"kind": "ClusterNetworkPolicy"}:
+            return (read_cluster_network_policy(document, is_strict=is_strict),)
+        case {"policies": _}:
+            return read_short_form(document)
+    raise PolicyInvalid(
+        "this is no network policy",
+        remedy="write a NetworkPolicy, a ClusterNetworkPolicy, or a table of `policies`",
+    )
+
+
+def title(document: Mapping[str, Any]) -> str:
+    """The document for people."""
+    match document:
+        case {"kind": kind, "metadata": {"name": name, "namespace": namespace}}:
+            return f"{kind} {namespace}/{name}"
+        case {"kind": kind, "metadata": {"name": name}}:
+            return f"{kind} {name}"
+        case {"kind": kind}:
+            return f"{kind}"
+    return "policies"
+
+
+def _checked(policy: Policy) -> Policy:
+    """The policy for containers that are in no namespace. PolicyInvalid if it names one."""
+    if not _NAME.fullmatch(policy.name.rpartition("/")[2]):
+        raise PolicyInvalid(
+            f"{policy.name!r} cannot be the name of a policy", remedy="use lower-case letters, digits, `-` and `.`"
+        )
+
+    def pods(given: Pods) -> Pods:
+        if given.namespace or given.namespaces != EVERYTHING:
+            raise PolicyInvalid(
+                f"it selects a namespace ({given.namespace or given.namespaces}), but containers on hosts without "
+                "Kubernetes have none",
+                remedy="remove `namespace` and all namespace selectors, and select labels or addresses instead",
+            )
+        return Pods(given.pods, namespace="")
+
+    def rule(given: Rule) -> Rule:
+        if given.peers is None:
+            return given
+        if _has_nodes(given):
+            return closed_rule(accepts=given.action == "accept")[0]
+        return replace(given, peers=tuple(pods(peer) if isinstance(peer, Pods) else peer for peer in given.peers))
+
+    return replace(
+        policy,
+        subject=pods(policy.subject),
+        ingress=None if policy.ingress is None else tuple(map(rule, policy.ingress)),
+        egress=None if policy.egress is None else tuple(map(rule, policy.egress)),
+        unsupported=tuple(
+            f"`spec.egress[{number}]` selects nodes, which only Kubernetes has, "
+            + closed_rule(accepts=given.action == "accept")[1]
+            for number, given in enumerate(policy.egress or ())
+            if _has_nodes(given)
+        ),
+    )
+
+
+def _has_nodes(rule: Rule) -> bool:
+    return any(isinstance(peer, Nodes) for peer in rule.peers or ())

@@ -1,0 +1,153 @@
+"""Reads policies in the short form, for hosts without Kubernetes. Pure.
+
+policies:
+  database:
+    for: app=db                 # labels, as `kubectl -l` reads them; `any` is every container
+    in:                         # or `any`, or `none`
+      - from: app=web
+        ports: tcp/5432
+      - from: [198.51.100.0/24, "!198.51.100.7"]
+        ports: [tcp/5000-5999, udp/53]
+    # Without `out`, the containers may connect to everybody.
+  payment:
+    for: app=payment
+    out:                        # with a domain, they may also ask the DNS server of the mesh and the host's resolvers
+      - to: [domain:api.example.com, "domain:*.example.org"]
+        ports: tcp/443
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, Literal, cast
+
+from msgspec import UNSET, Struct, UnsetType, field
+
+from weavemesh.policy.formats.fields import InvalidValue, convert, domain, is_part, network
+from weavemesh.policy.model import Domains, Network, Peer, Pods, Policy, PortRange, Protocol, Resolvers, Rule
+from weavemesh.policy.selector import EVERYTHING, Selector
+
+ANY: Final = "any"
+DOMAIN: Final = "domain:"
+_DNS: Final = Rule(peers=(Resolvers(),), ports=(PortRange("udp", 53, 53), PortRange("tcp", 53, 53)))
+_ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+_PORTS = re.compile(r"(tcp|udp|sctp)(?:/(\d{1,5})(?:-(\d{1,5}))?)?")
+_NETWORK = re.compile(r"[0-9.]+(/.*)?|[0-9a-fA-F]*:.*")
+
+_Texts = str | tuple[str, ...]
+
+
+class _Fields(Struct, frozen=True, forbid_unknown_fields=True): ...
+
+
+class _Rule(_Fields, frozen=True, kw_only=True):
+    ports: _Texts | UnsetType = UNSET
+    peers: _Texts
+
+    def __post_init__(self) -> None:
+        self.read()
+
+    def read(self) -> Rule:
+        ports = None if self.ports is UNSET else tuple(map(_ports, _list(self.ports)))
+        return Rule(peers=_peers(_list(self.peers)), ports=ports)
+
+
+class _IngressRule(_Rule, frozen=True, kw_only=True):
+    peers: _Texts = field(name="from")
+
+    def __post_init__(self) -> None:
+        if any(text.startswith(DOMAIN) for text in _list(self.peers)):
+            raise InvalidValue(
+                "a domain cannot be the source of a connection",
+                remedy="name its networks, or use it with `out` and `to`",
+            )
+        self.read()
+
+
+class _EgressRule(_Rule, frozen=True, kw_only=True):
+    peers: _Texts = field(name="to")
+
+
+class _Policy(_Fields, frozen=True, kw_only=True):
+    subject: str = field(name="for")
+    ingress: Literal["any", "none"] | tuple[_IngressRule, ...] | UnsetType = field(default=UNSET, name="in")
+    egress: Literal["any", "none"] | tuple[_EgressRule, ...] | UnsetType = field(default=UNSET, name="out")
+
+    def __post_init__(self) -> None:
+        _pods(self.subject)
+        if self.ingress is UNSET and self.egress is UNSET:
+            raise InvalidValue("it has no rules", remedy="add `in` or `out`")
+
+
+class _Document(_Fields, frozen=True):
+    policies: dict[str, Any]
+
+
+def read_short_form(document: Mapping[str, Any]) -> tuple[Policy, ...]:
+    """The policies in a document. Raises PolicyInvalid."""
+    policies = []
+    for name, given in convert(document, _Document).policies.items():
+        policy = convert(given, _Policy, at=f"policies.{name}")
+        policies.append(Policy(name, _pods(policy.subject), _rules(policy.ingress), _rules(policy.egress)))
+    return tuple(policies)
+
+
+def _rules(given: Literal["any", "none"] | Sequence[_Rule] | UnsetType) -> tuple[Rule, ...] | None:
+    if given is UNSET:
+        return None
+    if isinstance(given, str):
+        return (Rule(),) if given == ANY else ()
+    rules = tuple(rule.read() for rule in given)
+    has_domain = any(isinstance(peer, Domains) for rule in rules for peer in rule.peers or ())
+    return (*rules, _DNS) if has_domain else rules
+
+
+def _list(given: _Texts) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else given
+
+
+def _pods(text: str) -> Pods:
+    try:
+        return Pods(EVERYTHING if text == ANY else Selector.parse(text), namespace="")
+    except ValueError as error:
+        remedy = "write it like app=web or 'app in (web, api),!test'"
+        if text.startswith("*."):
+            remedy = f"write {DOMAIN}{text} if you mean these domains"
+        raise InvalidValue(str(error), remedy=remedy) from error
+
+
+def _peers(texts: Sequence[str]) -> tuple[Peer, ...] | None:
+    """None for anybody. Raises InvalidValue."""
+    if any(text.startswith(f"!{DOMAIN}") for text in texts):
+        raise InvalidValue("a domain cannot be excepted", remedy="name only the domains that are allowed")
+    names = tuple(dict.fromkeys(_domain(text.removeprefix(DOMAIN)) for text in texts if text.startswith(DOMAIN)))
+    texts = [text for text in texts if not text.startswith(DOMAIN)]
+    blocks = [network(text) for text in texts if _NETWORK.fullmatch(text)]
+    exceptions = [network(text[1:]) for text in texts if text.startswith("!") and _NETWORK.fullmatch(text[1:])]
+    if ANY in texts:
+        if not exceptions:
+            return None
+        blocks += _ALL_NETWORKS
+    for excepted in exceptions:
+        if not any(is_part(excepted, block) for block in blocks):
+            raise InvalidValue(f"!{excepted} excepts nothing", remedy="add the larger network to the same list")
+    return (
+        *(_pods(text) for text in texts if text != ANY and not _NETWORK.fullmatch(text.removeprefix("!"))),
+        *(Network(block, tuple(excepted for excepted in exceptions if is_part(excepted, block))) for block in blocks),
+        *([Domains(names)] if names else []),
+    )
+
+
+def _domain(text: str) -> str:
+    """Raises InvalidValue."""
+    if re.fullmatch(r"[0-9.]+", text):
+        raise InvalidValue(f"{text!r} is not a domain name", remedy=f"write an address without `{DOMAIN}`")
+    return domain(text)
+
+
+def _ports(text: str) -> PortRange:
+    """Raises InvalidValue."""
+    parts = _PORTS.fullmatch(text)
+    first, last = (int(parts[2] or 0), int(parts[3] or parts[2] or 65535)) if parts else (1, 0)
+    if parts is None or not first <= last <= 65535:
+        raise InvalidValue(f"{text!r} is no port", remedy="write it like tcp/80, udp/53 or tcp/5000-5999")
+    return PortRange(cast("Protocol", parts[1]), first, last)

@@ -1,11 +1,8 @@
-"""What every service above the directory may read. A service is built from this object alone."""
-
-from typing import TypeVar
+"""The parts of the agent that most services need: its options, its identity, and its view of the mesh."""
 
 from msgspec import Struct
 
 from weavemesh.api.readiness import ReadinessLog
-from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.control.address_pool import AddressPool
@@ -15,11 +12,9 @@ from weavemesh.credentials.identity import Identity
 from weavemesh.directory.service import Directory
 from weavemesh.peers.table import PeerTable
 
-ServiceT = TypeVar("ServiceT", bound=Service)
-
 
 class Host(Struct, frozen=True, kw_only=True):
-    """The parts of the agent that are built first."""
+    """Built before the services. A service that needs only a few of these takes them one by one."""
 
     config: AgentConfig
     identity: Identity
@@ -30,9 +25,3 @@ class Host(Struct, frozen=True, kw_only=True):
     pool: AddressPool
     membership: Membership
     directory: Directory
-    services: list[Service]
-    """Those that are built so far."""
-
-    def service(self, kind: type[ServiceT]) -> ServiceT:
-        """The service of this class. In a constructor, it must be earlier in the agent's list."""
-        return next(service for service in self.services if isinstance(service, kind))

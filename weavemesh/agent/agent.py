@@ -1,14 +1,13 @@
-"""The agent: starts its services in their order, and stops them in reverse. Pods stay connected after that."""
+"""The agent: builds its services, starts them in order, and stops them in reverse. Pods stay connected."""
 
 import asyncio
-import gc
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from logging import INFO
 
 from weavemesh import __version__
-from weavemesh.agent.assembly import assemble
+from weavemesh.agent.assembly import Assembly, assemble
 from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.lost_files import LostFiles
@@ -27,7 +26,6 @@ from weavemesh.domains.service import DomainService
 from weavemesh.flows.service import FlowService
 from weavemesh.ipam.service import IpamService
 from weavemesh.kubelets.service import KubeletService
-from weavemesh.linux import malloc
 from weavemesh.metrics.service import MetricsService
 from weavemesh.mirror.service import MirrorService
 from weavemesh.multicast.service import MulticastService
@@ -37,57 +35,85 @@ from weavemesh.policy.service import PolicyService
 from weavemesh.status.kernel import KernelStatus
 from weavemesh.status.service import StatusService
 
-BEFORE_THE_MESH = (PolicyService, DomainService, LostFiles, PodService)
-"""Policies are in force before pods are recovered, and pods have their addresses before any is given away."""
-
-CAPABILITIES = (
-    ServiceNat,
-    CniService,
-    DockerService,
-    DnsService,
-    IpamService,
-    FlowService,
-    MirrorService,
-    MulticastService,
-    KubeletService,
-    Leftovers,
-    KernelStatus,
-    StatusService,
-    CheckService,
-    MetricsService,
-)
-
 
 async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
     """Run an agent until SIGTERM, SIGINT or a stop request. Tunnels and pods stay connected.
 
     UserError if it cannot start, or if all peers that it should join have another cluster secret.
     """
-    malloc.keep_heap_small()
     logs.configure(level=config.log_level)
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(supervision.errors.add_of_callback)
     async with AsyncExitStack() as stack:
-        host, epoch, lost_ring = await assemble(config, stack)
-        services = host.services
-        for position, build in enumerate(BEFORE_THE_MESH):
-            services.insert(position, build(host))
-        for build in CAPABILITIES:
-            services.append(build(host))
-        services.append(lifecycle := Lifecycle(host, epoch=epoch, lost_ring=lost_ring, on_ready=on_ready))
-        services.append(process := AgentProcess(host))
-        services.append(ApiServer(config.run_dir / SOCKET_NAME, services))
+        mesh = await assemble(config, stack)
+        host = mesh.host
+        services, lifecycle, process = build_services(mesh, on_ready=on_ready)
         for service in services:
             await service.open()
             stack.push_async_callback(service.close)
-        gc.freeze()  # the objects so far are needed until the end
-        gc.enable()
         host.mesh.publish()  # before other services use the mesh, so that our first record is complete
         log(INFO, Event.AGENT_STARTED, peer=host.identity.name, datapath=host.mesh.own.datapath, version=__version__)
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, process.stopped.set)
         await run_services(services, until=process.stopped, is_starting=lambda: not lifecycle.has_started)
     log(INFO, Event.AGENT_STOPPED)
+
+
+def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[list[Service], Lifecycle, AgentProcess]:
+    """All services in the order of their start, and the two of them that say when the agent has started and stopped."""
+    host, config, kernel, probes = mesh.host, mesh.host.config, mesh.tunnels.kernel, mesh.paths.probes
+    # Filled at the end. Three services read it: they gather the status, the readiness and the API of all others.
+    services: list[Service] = []
+
+    policy = PolicyService(host)
+    domains = DomainService(host, policy=policy)
+    lost_files = LostFiles(host, sources=policy.sources)
+    pods = PodService(host, kernel=kernel, policy=policy)
+    service_nat = ServiceNat(config, pool=host.pool, addresses=pods.addresses)
+    cni = CniService(config, folder=host.folder, pods=pods)
+    multicast = MulticastService(host, pods=pods, policy=policy)
+    status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
+    lifecycle = Lifecycle(
+        host,
+        tunnels=mesh.tunnels,
+        probes=probes,
+        services=services,
+        epoch=mesh.epoch,
+        lost_ring=mesh.lost_ring,
+        on_ready=on_ready,
+    )
+    process = AgentProcess(host, waits_for=lifecycle.waits_for)
+
+    # A new pod gets its interface when its address is on disk and its packet filter and policies are applied
+    # (`PodAddresses.ready`). Then it waits for these steps, before its runtime may start it.
+    pods.wiring.last_steps += [pods.finish_pod, service_nat.finish_pod, multicast.finish_pod]
+
+    services += [
+        # Policies are enforced before pods are recovered, and pods have their addresses before the mesh gives any away.
+        policy,
+        domains,
+        lost_files,
+        pods,
+        *mesh.services,
+        service_nat,
+        cni,
+        DockerService(pods, perform=cni.perform),
+        DnsService(config, directory=host.directory, peers=host.peers, addresses=pods.addresses),
+        IpamService(host, pods=pods),
+        FlowService(host, pods=pods, policy=policy),
+        MirrorService(host, policy=policy),
+        multicast,
+        KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses),
+        Leftovers(pods=pods, policy=policy),
+        KernelStatus(),
+        status,
+        CheckService(host, perform=cni.perform, report=status.report),
+        MetricsService(config.metrics_addr, report=status.report),
+        lifecycle,
+        process,
+        ApiServer(config.run_dir / SOCKET_NAME, services),
+    ]
+    return services, lifecycle, process
 
 
 async def run_services(services: Sequence[Service], *, until: asyncio.Event, is_starting: Callable[[], bool]) -> None:

@@ -1,4 +1,4 @@
-"""Builds the services below `Host` by hand, from the stored state."""
+"""Builds the mesh from the stored state: control links, address pool, tunnels and directory."""
 
 import asyncio
 import random
@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing
 from weavemesh.api.readiness import ReadinessLog
+from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity.answered_peers import AnsweredPeers, read_answered
@@ -48,9 +49,14 @@ from weavemesh.tunnel.service import TunnelService
 
 
 class Assembly(NamedTuple):
-    """The host with its first services, and what is known of this start."""
+    """The mesh, on which `weavemesh.agent.agent` builds the other services."""
 
     host: Host
+    services: list[Service]
+    """In the order of their start."""
+    tunnels: TunnelService
+    paths: ConnectivityService
+    stopped: StoppedAgents
     epoch: int
     lost_ring: LostRing | None
 
@@ -151,21 +157,10 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         pool=pool,
         membership=membership,
         directory=directory,
-        services=[
-            mesh,
-            machine,
-            keys,
-            targets,
-            pool,
-            tunnels,
-            paths,
-            answered,
-            stopped,
-            directory,
-            NameList(directory, peers),
-        ],
     )
-    return Assembly(host, epoch, lost_ring)
+    names = NameList(directory, peers)
+    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, stopped, directory, names]
+    return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring)
 
 
 async def _open_kernel(config: AgentConfig, stack: AsyncExitStack) -> Kernel:

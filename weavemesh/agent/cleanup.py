@@ -5,13 +5,13 @@ prefix, routes by our protocol number, nftables tables by their names, and the i
 aliases. It changes nothing else.
 """
 
+import asyncio
 import errno
 import socket
 from collections.abc import Sequence
 from pathlib import Path
 
 from weavemesh.agent import leftovers
-from weavemesh.agent.agent import CAPABILITIES
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.linux import original_settings
@@ -24,6 +24,8 @@ from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.mirror import devices as mirror_devices
+from weavemesh.multicast import device as multicast_device
 from weavemesh.pods.model import DOCKER_IDENT, pod_link_of
 
 
@@ -35,8 +37,8 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
     """
     try:
         removed = await rtnetlink.in_thread(_disconnect_pods if keep_pods else _remove_pods)
-        for capability in CAPABILITIES:
-            await capability.clean_up()
+        await asyncio.to_thread(mirror_devices.remove, mirror_devices.present())
+        await asyncio.to_thread(multicast_device.remove)
         removed += await rtnetlink.in_thread(leftovers.remove_interfaces)
         removed += await _remove_device(interface)
         removed += await rtnetlink.in_thread(_remove_routes)

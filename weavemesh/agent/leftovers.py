@@ -18,7 +18,6 @@ from typing import Final
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
-from weavemesh.host import Host
 from weavemesh.linux import codes
 from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.host import alias_of_device
@@ -55,8 +54,8 @@ _GENERATION: Final = re.compile(r"-[a-z]$")
 class Leftovers(Service):
     """Removes them once, after this agent's own rules are applied: until then, they may be what protects the pods."""
 
-    def __init__(self, host: Host) -> None:
-        self._pods, self._policy = host.service(PodService), host.service(PolicyService)
+    def __init__(self, *, pods: PodService, policy: PolicyService) -> None:
+        self._pods, self._policy = pods, policy
         self._problems: tuple[Problem, ...] = ()
 
     async def run(self) -> None:

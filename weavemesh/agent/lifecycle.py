@@ -6,7 +6,7 @@ short time: the agent is also ready without them. A host does all of this again 
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
@@ -23,8 +23,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.connectivity.probe_service import TunnelNews
-from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.control.address_pool import AllocationRefused
 from weavemesh.control.codes import LEFT, NO_RING
@@ -56,14 +55,23 @@ _START_OTHERS = (
 class Lifecycle(Service):
     """Decides when this host may have tunnels (`PeerTable.own_address`) and when it has left (`PeerTable.has_left`)."""
 
-    def __init__(self, host: Host, *, epoch: int, lost_ring: LostRing | None, on_ready: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        *,
+        tunnels: TunnelService,
+        probes: TunnelProbes,
+        services: Sequence[Service],
+        epoch: int,
+        lost_ring: LostRing | None,
+        on_ready: Callable[[str], None],
+    ) -> None:
         """`epoch` identifies this run of the agent. `on_ready` gets the sentence for the user."""
         self._config, self._identity, self._folder = host.config, host.identity, host.folder
         self._mesh, self._peers, self._pool, self._membership = host.mesh, host.peers, host.pool, host.membership
         self._secrets, self.readiness = host.mesh.secrets, host.readiness
-        self._probes, tunnels = host.service(ConnectivityService).probes, host.service(TunnelService)
         self._reconciler, self._kernel = tunnels.reconciler, tunnels.kernel
-        self._services = host.services
+        self._probes, self._services = probes, services
         self._epoch, self._lost_ring, self._on_ready = epoch, lost_ring, on_ready
         self._merge = MeshMerge(
             host.mesh.core,

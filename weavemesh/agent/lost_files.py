@@ -18,7 +18,6 @@ from weavemesh.host import Host
 from weavemesh.policy import sources as policy_sources
 from weavemesh.policy.codes import POLICIES_LOST
 from weavemesh.policy.enforce import kernel_table
-from weavemesh.policy.service import PolicyService
 
 CLOSING_POLICY: Final = "policies-were-lost"
 """Takes the place of lost policies until a person deletes it. Policies only add to what it allows, which is nothing."""
@@ -37,8 +36,8 @@ _LOSSES: Final = {
 class LostFiles(Service):
     """The losses of this host's state folder."""
 
-    def __init__(self, host: Host) -> None:
-        self._folder, self._sources = host.folder, host.service(PolicyService).sources
+    def __init__(self, host: Host, *, sources: policy_sources.PolicySources) -> None:
+        self._folder, self._sources = host.folder, sources
         self._had_policies = _has_published_policies(host.mesh.core.document(host.identity.name))
 
     async def open(self) -> None:

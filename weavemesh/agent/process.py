@@ -3,13 +3,12 @@
 import asyncio
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
 from weavemesh import __version__
-from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.api.http_server import Answer
 from weavemesh.api.requests import READY, STOP, Readiness, StopRequest
 from weavemesh.base import supervision
@@ -29,8 +28,9 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 class AgentProcess(Service):
     """`stopped` is set when the agent is to end."""
 
-    def __init__(self, host: Host) -> None:
-        self._host, self._readiness, self._waits_for = host, host.readiness, host.service(Lifecycle).waits_for
+    def __init__(self, host: Host, *, waits_for: Callable[[], Awaitable[str | None]]) -> None:
+        """`waits_for` says what a host that was ready waits for now."""
+        self._host, self._readiness, self._waits_for = host, host.readiness, waits_for
         self.stopped = asyncio.Event()
 
     def answers(self) -> Answers:

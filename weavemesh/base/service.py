@@ -28,13 +28,6 @@ class Service:
     async def close(self) -> None:
         """Give back what `open` has taken."""
 
-    @staticmethod
-    async def clean_up() -> None:
-        """Remove its own interfaces. `weavemesh down` calls it when no agent runs. OSError.
-
-        Routes of our protocol and nftables tables with our prefix are removed anyway.
-        """
-
     def answers(self) -> Answers:
         """The requests of the local API that it answers."""
         return {}

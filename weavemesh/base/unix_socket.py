@@ -7,7 +7,7 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -103,7 +103,7 @@ async def accept_connection(listener: socket.socket) -> socket.socket:
             # Not `sock_accept` of the loop: if it is cancelled as a client connects, nobody closes that connection.
             connection, _ = listener.accept()
         except BlockingIOError:
-            await wait_for_client([listener])
+            await _wait_for_client(listener)
         except OSError as error:
             if error.errno not in (*_OUT_OF_RESOURCES, errno.ECONNABORTED):
                 raise
@@ -113,16 +113,13 @@ async def accept_connection(listener: socket.socket) -> socket.socket:
             return connection
 
 
-async def wait_for_client(sockets: Sequence[socket.socket]) -> None:
-    """Return when one of them has a datagram or a connection."""
+async def _wait_for_client(listener: socket.socket) -> None:
     loop, has_client = asyncio.get_running_loop(), asyncio.Event()
-    for server in sockets:
-        loop.add_reader(server, has_client.set)
+    loop.add_reader(listener, has_client.set)
     try:
         await has_client.wait()
     finally:
-        for server in sockets:
-            loop.remove_reader(server)
+        loop.remove_reader(listener)
 
 
 def _is_live(path: Path) -> bool:

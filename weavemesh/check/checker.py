@@ -26,7 +26,7 @@ from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import find_peer
 from weavemesh.status.report import PeerStatus, StatusReport
-from weavemesh.status.service import StatusService
+from weavemesh.status.service import Reporter
 
 AT_ONCE_MAX: Final = 32
 """The number of peers tested concurrently."""
@@ -46,9 +46,11 @@ class _Senders(Struct, frozen=True):
 class Checker:
     """One check. `tasks` finish after it has ended."""
 
-    def __init__(self, host: Host, perform: Perform, exchange: PodExchange, tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self, host: Host, *, perform: Perform, report: Reporter, exchange: PodExchange, tasks: asyncio.TaskGroup
+    ) -> None:
         self._perform, self._exchange, self._tasks = perform, exchange, tasks
-        self._status = host.service(StatusService).report
+        self._status = report
         self._pool, self._directory, self._masquerades = host.pool, host.directory, host.config.masquerade
         self._lineage_of = host.peers.lineages.of
 

@@ -5,18 +5,19 @@ from collections.abc import Sequence
 
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Answers, Service
+from weavemesh.check.checker import Checker
+from weavemesh.check.pod import Perform
 from weavemesh.check.pod_exchange import PodExchange
 from weavemesh.check.requests import CHECK, CheckReport, CheckRequest
-from weavemesh.cni.service import CniService
 from weavemesh.host import Host
-from weavemesh.status.service import StatusService
+from weavemesh.status.service import Reporter
 
 
 class CheckService(Service):
     """Runs one check at a time."""
 
-    def __init__(self, host: Host) -> None:
-        self._host, self._perform = host, host.service(CniService).perform
+    def __init__(self, host: Host, *, perform: Perform, report: Reporter) -> None:
+        self._host, self._perform, self._report = host, perform, report
         self._exchange = PodExchange(perform=self._perform, mesh=host.mesh, peers=host.peers)
         self._turn = asyncio.Lock()
         self._tasks: asyncio.TaskGroup | None = None
@@ -29,10 +30,11 @@ class CheckService(Service):
         return {CHECK: self._check}
 
     async def _own_problems(self) -> Sequence[Problem]:
-        return (await self._host.service(StatusService).report(brief=True)).own_problems
+        return (await self._report(brief=True)).own_problems
 
     async def _check(self, request: CheckRequest) -> CheckReport:
-        from weavemesh.check.checker import Checker  # most agents never run a check
-
         assert self._tasks is not None, "`run` begins before any check"
-        return await Checker(self._host, self._perform, self._exchange, self._tasks).check(request, self._turn)
+        checker = Checker(
+            self._host, perform=self._perform, report=self._report, exchange=self._exchange, tasks=self._tasks
+        )
+        return await checker.check(request, self._turn)

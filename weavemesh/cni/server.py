@@ -9,16 +9,13 @@ import os
 import socket
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.cni.frame import DESCRIPTORS_MAX, REQUEST_HEADER, Answer, Call, FrameError, decode_request, request_bytes
+from weavemesh.cni.plugin import Plugin
 from weavemesh.cni.result import NEWEST_VERSION, CniError, ErrorCode, encode_error
-
-if TYPE_CHECKING:
-    from weavemesh.cni.plugin import Plugin
 
 CALLS_MAX = 64
 """The number of calls handled concurrently. Others wait in the kernel's queue of connections."""
@@ -33,10 +30,10 @@ _RECEIVE_BYTES = 8192
 class CniServer:
     """Listens on the socket until `close`, and answers while `serve` runs."""
 
-    def __init__(self, path: Path, plugin: Callable[[], "Plugin"], *, deferred_deletes: Path) -> None:
+    def __init__(self, path: Path, plugin: Plugin, *, deferred_deletes: Path) -> None:
         """Listen at `path`. See LocalSocket.open for the exceptions.
 
-        `plugin` is called only when there is work. `deferred_deletes` is the folder in which the executable saves DELs.
+        `deferred_deletes` is the folder in which the executable saves DELs.
         """
         self._listener = LocalSocket.open(path)
         self._plugin = plugin
@@ -48,7 +45,7 @@ class CniServer:
     async def replay_deferred_deletes(self) -> None:
         """Execute the DELs that the executable has saved, if there are any."""
         if self._has_deferred_deletes():
-            await self._plugin().replay_deferred_deletes(self._deferred_deletes)
+            await self._plugin.replay_deferred_deletes(self._deferred_deletes)
 
     async def serve(self) -> None:
         """Answer calls until cancelled. ADDs that are running then are undone."""
@@ -79,7 +76,7 @@ class CniServer:
                 call = await _receive(connection, descriptors)
                 answer = await self._answer(connection, call)
                 if answer and not await _send(connection, answer):
-                    await self._plugin().undo_add(answer)
+                    await self._plugin.undo_add(answer)
         except (FrameError, OSError, TimeoutError) as error:
             reason = str(error) or "the request did not arrive in time"  # a TimeoutError has no text
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=reason)
@@ -96,10 +93,10 @@ class CniServer:
         """Execute a call. None if the executable disconnected during an ADD, which is then undone."""
         try:
             if call.environment.get("CNI_COMMAND") != "ADD":
-                return await self._plugin().perform(call)
+                return await self._plugin.perform(call)
             # A DEL for this container may have been saved since the socket was opened.
             await self.replay_deferred_deletes()
-            return await _cancel_on_hangup(connection, self._plugin().perform(call))
+            return await _cancel_on_hangup(connection, self._plugin.perform(call))
         except Exception as error:  # noqa: BLE001  # as above, but the runtime gets an error
             supervision.errors.add("a CNI call", error)
             bug = CniError(ErrorCode.INTERNAL, "the weavemesh agent has a bug", "report it with the agent's log")

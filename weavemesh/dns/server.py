@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import dns.exception
 import dns.flags
@@ -25,15 +25,12 @@ from dns.message import Message
 from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.connection_limit import oldest_of_largest_user
-from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
+from weavemesh.dns.forwarder import Forwarder
 from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.wire import read_message, receive_message
 from weavemesh.dns.zone import PAYLOAD_BYTES, Zone, refusal
-
-if TYPE_CHECKING:
-    from weavemesh.dns.forwarder import Forwarder
 
 BUSY_S: Final = 0.3
 """Processor time in each second for all clients together. It is enough for some 2,000 questions."""
@@ -80,7 +77,7 @@ class Server:
     """Answers on sockets that `serve` gets."""
 
     def __init__(
-        self, zone: Zone, forwarder: OnDemand["Forwarder"], others: OtherHosts, *, serves: Callable[[IPAddress], bool]
+        self, zone: Zone, forwarder: Forwarder, others: OtherHosts, *, serves: Callable[[IPAddress], bool]
     ) -> None:
         """`serves` says whether a client with this address gets answers."""
         self._zone, self._forwarder, self._others, self._serves = zone, forwarder, others, serves
@@ -243,7 +240,7 @@ class Server:
         return self._zone.answer(query)
 
     async def _forward(self, query: Message, source: str, user: Lineage | None) -> Message:
-        forwarder = self._forwarder.get()
+        forwarder = self._forwarder
         is_cached = forwarder.knows(query)
         if not is_cached:
             self._spend(user, _FORWARD_S)

@@ -1,8 +1,4 @@
-"""Runs the DNS server of this host: at the gateway of the pods, and at the host's own address in the mesh.
-
-The server is built for the first question, and the forwarder for the first name outside the mesh. They need dnspython,
-which takes 2 MiB and 1 MiB more. On a node of Kubernetes, usually nobody asks.
-"""
+"""Runs the DNS server of this host: at the gateway of the pods, and at the host's own address in the mesh."""
 
 import asyncio
 import socket
@@ -11,38 +7,37 @@ from contextlib import closing, suppress
 from functools import partial
 from ipaddress import IPv4Address
 from logging import WARNING
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from gossip import Lineage
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
-from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
-from weavemesh.base.unix_socket import wait_for_client
+from weavemesh.config.agent_config import AgentConfig
 from weavemesh.directory.model import Entry
 from weavemesh.directory.names import is_dns_name
+from weavemesh.directory.service import Directory
 from weavemesh.dns import fallback, redirect, systemd_resolved
+from weavemesh.dns.forwarder import Forwarder
 from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, DnsStatus, NameRequest
 from weavemesh.dns.resolvers import Resolvers
+from weavemesh.dns.server import Server
 from weavemesh.dns.sockets import PORT, open_first_free
-from weavemesh.host import Host
+from weavemesh.dns.zone import Zone
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.peers.table import PeerTable
 from weavemesh.pods import exposed_address
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
-from weavemesh.pods.service import PodService
-
-if TYPE_CHECKING:
-    from weavemesh.dns.forwarder import Forwarder
-    from weavemesh.dns.server import Server
 
 CHECK_INTERVAL_S: Final = 5.0
 """While something has failed, and where systemd-resolved may start or forget its settings."""
@@ -59,11 +54,14 @@ _NAME_CHARACTERS_MAX: Final = 253
 class DnsService(Service):
     """Answers questions while it runs, and keeps the names that users add."""
 
-    def __init__(self, host: Host) -> None:
-        self._directory, self._pods, self._peers = host.directory, host.service(PodService).addresses, host.peers
-        self._domain, self._interface = host.config.dns_domain, host.config.interface
-        self._server, self._forwarder = OnDemand(self._build_server), OnDemand(self._build_forwarder)
+    def __init__(self, config: AgentConfig, *, directory: Directory, peers: PeerTable, addresses: PodAddresses) -> None:
+        self._directory, self._pods, self._peers = directory, addresses, peers
+        self._domain, self._interface = config.dns_domain, config.interface
         self._resolvers = Resolvers(self._addresses)
+        self._forwarder = Forwarder(self._resolvers)
+        # Without a domain there are no sockets, so the server gets no query.
+        zone = Zone(directory, domain=self._domain or "invalid", mesh=addresses.mesh)
+        self._server = Server(zone, self._forwarder, OtherHosts(self._lineage, peers.excess), serves=self._serves)
         self._socket_problems: dict[IPv4Address, Problem] = {}
         self._table = NftTableGuard(redirect.NAME)
         self._can_redirect: bool | None = None
@@ -80,22 +78,9 @@ class DnsService(Service):
         """The address and the device at the last change of the peers. Most changes leave them as they are."""
         self._changed = asyncio.Event()
         self._listened = Notifier[()]("a change of the DNS server's sockets")
-        host.peers.watch(self._on_peers_changed)
-        host.directory.own_changed.watch(self._review_resolvers)
-        host.directory.own_changed.watch(self._resolvers.changed.set)
-
-    def _build_server(self) -> "Server":
-        from weavemesh.dns.server import Server
-        from weavemesh.dns.zone import Zone
-
-        assert self._domain is not None, "otherwise there are no sockets"
-        zone = Zone(self._directory, domain=self._domain, mesh=self._pods.mesh)
-        return Server(zone, self._forwarder, OtherHosts(self._lineage, self._peers.excess), serves=self._serves)
-
-    def _build_forwarder(self) -> "Forwarder":
-        from weavemesh.dns.forwarder import Forwarder
-
-        return Forwarder(self._resolvers)
+        peers.watch(self._on_peers_changed)
+        directory.own_changed.watch(self._review_resolvers)
+        directory.own_changed.watch(self._resolvers.changed.set)
 
     def answers(self) -> Answers:
         return {ADD_NAME: self.add_name, REMOVE_NAME: self.remove_name}
@@ -122,13 +107,12 @@ class DnsService(Service):
     async def status(self) -> Mapping[str, object]:
         if self._domain is None:
             return {"dns": None}
-        server = self._server.built
         status = DnsStatus(
             domain=self._domain,
             upstream=self._resolvers.current().servers,
             entries=self._directory.count(),
-            answered=server.answered if server else 0,
-            dropped=server.dropped if server else 0,
+            answered=self._server.answered,
+            dropped=self._server.dropped,
             shared_names=self._directory.host_names.shared(),
             problem=self._resolver_problem(),
         )
@@ -206,7 +190,7 @@ class DnsService(Service):
                 async with asyncio.timeout(CHECK_INTERVAL_S if self._resolver_problem() else None):
                     await self._resolvers.test_due.wait()
             if self._served:
-                await self._forwarder.get().test()
+                await self._forwarder.test()
             await asyncio.sleep(TEST_PAUSE_S)
 
     async def _follow_substitute(self) -> None:
@@ -266,8 +250,7 @@ class DnsService(Service):
 
     async def _serve(self, datagrams: socket.socket, listener: socket.socket) -> None:
         with datagrams, listener:
-            await wait_for_client((datagrams, listener))
-            await self._server.get().serve(datagrams, listener)
+            await self._server.serve(datagrams, listener)
 
     def _addresses(self) -> set[IPv4Address]:
         own = self._peers.own_address

@@ -31,8 +31,8 @@ IDLE_INTERVAL_S: Final = 60.0
 class DomainService(Service):
     """The `Holder` of the network policies. It is ready when the answers are held that must be."""
 
-    def __init__(self, host: Host) -> None:
-        self._host, self._policy = host, host.service(PolicyService)
+    def __init__(self, host: Host, *, policy: PolicyService) -> None:
+        self._host, self._policy = host, policy
         self._domains = self._policy.domains
         self._domains.holder = self
         self._reuse = AddressReuse(host.directory, self._policy.ends, self._domains)

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 class FlowService(Service):
     """Passes requests to the `Collector`, which starts with the first one."""
 
-    def __init__(self, host: Host) -> None:
-        self._directory, self._policy = host.directory, host.service(PolicyService)
-        self._config, self._pods = host.config, host.service(PodService)
+    def __init__(self, host: Host, *, pods: PodService, policy: PolicyService) -> None:
+        self._directory, self._policy = host.directory, policy
+        self._config, self._pods = host.config, pods
         self._former = FormerPods(host.directory, host.peers.own_name, host.mesh.core.document)
         host.directory.own_changed.watch(self._former.note_own)
         host.mesh.watch_documents(self._former.note_document)

@@ -36,14 +36,14 @@ NAMED_MAX = 8
 class IpamService(Service):
     """Requests about the address ring of a running agent."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, *, pods: PodService) -> None:
         self._mesh, self._pool, self._membership = host.mesh.core, host.pool, host.membership
         self._own_name, self._directory, self._domain = (
             Owner(host.identity.name),
             host.directory,
             host.config.dns_domain,
         )
-        self._pods = host.service(PodService)
+        self._pods = pods
 
     def answers(self) -> Answers:
         return {

@@ -14,8 +14,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import HOST_IDENT, IPAddress
-from weavemesh.connectivity.probe_service import TunnelNews
-from weavemesh.connectivity.service import ConnectivityService
+from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.host import Host
 from weavemesh.kubelets import codes, requests
@@ -23,9 +22,9 @@ from weavemesh.kubelets.plan import Plan, Tunnel, kubelet_addresses, plan
 from weavemesh.kubelets.table import NAME, table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
-from weavemesh.pods.service import PodService
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.policy.nodes import NodePeer, node_peers
-from weavemesh.tunnel.service import TunnelService
+from weavemesh.tunnel.apply import Kernel
 
 INTERVAL_S: Final = 10.0
 """Between two readings of the tunnel device, which does not report new endpoints or expired sessions."""
@@ -40,11 +39,9 @@ NAMED_MAX: Final = 3
 class KubeletService(Service):
     """Until the nodes are known, the table of the previous agent stays as it is."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, *, kernel: Kernel, probes: TunnelProbes, addresses: PodAddresses) -> None:
         self._host, self._config = host, host.config
-        self._kernel = host.service(TunnelService).kernel
-        self._probes = host.service(ConnectivityService).probes
-        self._addresses = host.service(PodService).addresses
+        self._kernel, self._probes, self._addresses = kernel, probes, addresses
         self._table = NftTableGuard(NAME, takes_over=True)
         self._nodes: Mapping[str, requests.NodeAddresses] | None = None
         self._peers: Mapping[str, NodePeer] = {}

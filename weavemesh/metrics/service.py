@@ -10,13 +10,12 @@ from functools import partial
 from typing import Final
 
 from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused
-from weavemesh.base.errors import UserError, missing_package
+from weavemesh.base.errors import UserError
 from weavemesh.base.service import Service
 from weavemesh.base.types import Endpoint
 from weavemesh.base.unix_socket import accept_connection
-from weavemesh.host import Host
-from weavemesh.metrics import codes
-from weavemesh.status.service import StatusService
+from weavemesh.metrics import codes, prometheus
+from weavemesh.status.service import Reporter
 
 PATH: Final = "/metrics"
 FRESH_S: Final = 1.0
@@ -28,21 +27,15 @@ _BACKLOG: Final = 128
 class MetricsService(Service):
     """Without `--metrics-addr`, it does nothing."""
 
-    def __init__(self, host: Host) -> None:
-        self._address, self._status = host.config.metrics_addr, host.service(StatusService)
+    def __init__(self, address: Endpoint | None, *, report: Reporter) -> None:
+        self._address, self._report = address, report
         self._listener: socket.socket | None = None
         self._making = asyncio.Lock()
         self._made_at, self._text = float("-inf"), b""
 
     async def open(self) -> None:
-        if self._address is None:
-            return
-        try:
-            from weavemesh.metrics import prometheus  # not at the top: most agents serve no metrics
-        except ImportError as error:
-            raise missing_package("prometheus-client", needed_by="--metrics-addr") from error
-        self._exposition, self._content_type = prometheus.exposition, prometheus.CONTENT_TYPE
-        self._listener = _listen(self._address)
+        if self._address is not None:
+            self._listener = _listen(self._address)
 
     async def run(self) -> None:
         if self._listener is not None:
@@ -60,9 +53,9 @@ class MetricsService(Service):
         # Only one request at a time creates the text, in a thread, so that the agent is not blocked.
         async with self._making:
             if time.monotonic() - self._made_at >= FRESH_S:
-                self._text = await asyncio.to_thread(self._exposition, await self._status.report(brief=True))
+                self._text = await asyncio.to_thread(prometheus.exposition, await self._report(brief=True))
                 self._made_at = time.monotonic()
-        return Answer(self._text, content_type=self._content_type)
+        return Answer(self._text, content_type=prometheus.CONTENT_TYPE)
 
 
 def _listen(address: Endpoint) -> socket.socket:

@@ -1,6 +1,5 @@
 """Answers the requests about traffic mirrors, and reports them in the status."""
 
-import asyncio
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
@@ -27,8 +26,8 @@ if TYPE_CHECKING:
 class MirrorService(Service):
     """Checks requests, and passes them to `Mirrors`, which starts with the first mirror."""
 
-    def __init__(self, host: Host) -> None:
-        self._host, self._policy = host, host.service(PolicyService)
+    def __init__(self, host: Host, *, policy: PolicyService) -> None:
+        self._host, self._policy = host, policy
         self._saved = saved.read(host.folder)
         self._mirrors = OnDemand(self._build_mirrors)
 
@@ -44,10 +43,6 @@ class MirrorService(Service):
     async def run(self) -> None:
         mirrors = await self._mirrors.wait()
         await mirrors.run()
-
-    @staticmethod
-    async def clean_up() -> None:
-        await asyncio.to_thread(devices.remove, devices.present())
 
     def answers(self) -> Answers:
         return {requests.START: self.start, requests.STOP: self.stop}

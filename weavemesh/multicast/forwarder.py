@@ -18,13 +18,13 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.host import Host
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
+from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.multicast import admission, codes, device, plan
 from weavemesh.multicast.all_members import AllMembers
 from weavemesh.multicast.own_pods import OwnPods
-from weavemesh.pods.service import PodService
 from weavemesh.policy.service import PolicyService
 
 CHECK_INTERVAL_S: Final = 5.0
@@ -41,9 +41,12 @@ PAUSE_S, PAUSE_S_MAX = 0.02, 2.0
 class Forwarder:
     """Follows the members, the pods and the policies."""
 
-    def __init__(self, host: Host, members: AllMembers, pods: OwnPods) -> None:
+    def __init__(
+        self, host: Host, members: AllMembers, pods: OwnPods, *, policy: PolicyService, other_filters: OtherFilters
+    ) -> None:
+        self._other_filters = other_filters
         self._has_earlier_rules = device.is_present()
-        self._host, self._members, self._pods, self._policy = host, members, pods, host.service(PolicyService)
+        self._host, self._members, self._pods, self._policy = host, members, pods, policy
         self._planner = plan.Planner(interface=host.config.interface, is_enforced=self._policy.is_enforced)
         self.admitting = NftTableGuard(admission.NAME, takes_over=self._has_earlier_rules)
         self.copying = NftTableGuard(plan.NAME, family="netdev", takes_over=self._has_earlier_rules)
@@ -138,9 +141,7 @@ class Forwarder:
             return None  # what an earlier agent has made stays until all is known
         receivers = [host for host in hosts.values() if host.members]
         sends = bool(self._pods.by_index) and any(host is not own for host in receivers)
-        self._host.service(PodService).other_filters.declare_groups(
-            has_members=bool(own.members), sends_to_groups=sends
-        )
+        self._other_filters.declare_groups(has_members=bool(own.members), sends_to_groups=sends)
         if not receivers or not self._pods.by_index:
             await self._remove()
             return None

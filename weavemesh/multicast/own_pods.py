@@ -37,8 +37,8 @@ class Pod(Struct, frozen=True):
 class OwnPods:
     """The pods as the kernel has them."""
 
-    def __init__(self, host: Host) -> None:
-        self._service = host.service(PodService)
+    def __init__(self, host: Host, pods: PodService) -> None:
+        self._service = pods
         self.by_index: Mapping[int, Pod] = {}
         self.is_read = False
         self.changed = Notifier[()]("news of a pod")

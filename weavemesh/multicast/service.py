@@ -43,12 +43,13 @@ EXPLAINED_MAX: Final = 256
 class MulticastService(Service):
     """It is also the `GroupRules` of the network policies."""
 
-    def __init__(self, host: Host) -> None:
-        self._host, self._directory, self._policy = host, host.directory, host.service(PolicyService)
+    def __init__(self, host: Host, *, pods: PodService, policy: PolicyService) -> None:
+        self._host, self._directory, self._policy = host, host.directory, policy
+        self._other_filters = pods.other_filters
         saved = b""
         with suppress(UserError):  # the pods tell their groups again
             saved = host.folder.read(model.ATTACHMENT) or b""
-        self._pods = OwnPods(host)
+        self._pods = OwnPods(host, pods)
         self._own = OwnMembers(host, self._pods, saved)
         # Already in the first document, so that no other host stops sending.
         host.directory.attach(model.ATTACHMENT, model.encode(self._own.members))
@@ -57,7 +58,6 @@ class MulticastService(Service):
         self._losses = OnDemand(self._build_losses)
         self._had_pods = False
         self._policy.groups = self
-        host.service(PodService).wiring.last_steps.append(self._finish_pod)
         host.directory.host_changed.watch(self._look_for_members)
         self._pods.changed.watch(self._on_pods_changed)
         self._own.changed.watch(self._on_own_members_changed)
@@ -66,7 +66,9 @@ class MulticastService(Service):
         from weavemesh.multicast.forwarder import Forwarder  # not at the top: most meshes have no groups
 
         self._pods.has_groups.set()
-        return Forwarder(self._host, self._all.get(), self._pods)
+        return Forwarder(
+            self._host, self._all.get(), self._pods, policy=self._policy, other_filters=self._other_filters
+        )
 
     def _build_losses(self) -> "Losses":
         from weavemesh.multicast.losses import Losses
@@ -88,10 +90,6 @@ class MulticastService(Service):
     async def _forward(self) -> None:
         await (await self._forwarder.wait()).run()
 
-    @staticmethod
-    async def clean_up() -> None:
-        await asyncio.to_thread(device.remove)
-
     def _look_for_members(self, peer: PeerName) -> None:
         if self._forwarder.built is None and self._pods.by_index and self._directory.attachment(peer, model.ATTACHMENT):
             self._forwarder.get()
@@ -105,7 +103,7 @@ class MulticastService(Service):
         self._all.get().own_changed()
         self._forwarder.get().wake()
 
-    async def _finish_pod(self, spec: AttachmentSpec, wired: WiredPod | None) -> None:
+    async def finish_pod(self, spec: AttachmentSpec, wired: WiredPod | None) -> None:
         """A program may join a group, or send to one, as soon as it starts."""
         self._pods.wake()
         if wired is not None:

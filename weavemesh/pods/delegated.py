@@ -131,10 +131,6 @@ class DelegatedPods:
                     await asyncio.to_thread(self._folder.write, FILE, msgspec.msgpack.encode(stored))
                     self._stored = stored
 
-    def has_pods(self) -> bool:
-        """Whether any is known. `refresh` forgets those without an address."""
-        return bool(self._pods)
-
     def without_veth(self) -> list[str]:
         """The idents of the pods whose veth is gone."""
         names = {name for _, name in socket.if_nameindex()} if self._pods else set()

@@ -29,11 +29,11 @@ from weavemesh.linux.repair_counter import Repairs
 from weavemesh.pods import codes, exposed_address, packet_filter, requests
 from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.ipv6_presence import Ipv6Presence
-from weavemesh.pods.model import IPAM_PREFIX, PodAddress, PodLink, WiringFailed, host_ifname
+from weavemesh.pods.model import IPAM_PREFIX, AttachmentSpec, PodAddress, PodLink, WiredPod, WiringFailed, host_ifname
 from weavemesh.pods.recovery import PodRecovery
 from weavemesh.pods.wiring import PodWiring
 from weavemesh.policy.service import NotEnforced, PolicyService
-from weavemesh.tunnel.service import TunnelService
+from weavemesh.tunnel.apply import Kernel
 
 CHECK_INTERVAL_S = 30.0
 """In case the kernel has not reported a change."""
@@ -46,13 +46,13 @@ PROTECT_DEADLINE_S = 20.0
 class PodService(Service):
     """It is ready when the pods that are already attached have their addresses. They stay connected when it ends."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, *, kernel: Kernel, policy: PolicyService) -> None:
         self._config, self._pool = host.config, host.pool
         self._interface = host.config.interface
-        self._kernel = host.service(TunnelService).kernel
+        self._kernel = kernel
         self.mtu = host.mesh.own.mtu
         self.wiring = PodWiring()
-        self.addresses = PodAddresses(host.pool, host.directory, host.service(PolicyService), protect=self._protect)
+        self.addresses = PodAddresses(host.pool, host.directory, policy, protect=self._protect)
         self.lock = KeyedLock()
         """By ident, for all who add and delete pods."""
         self.stopped: dict[str, str] = {}
@@ -66,8 +66,6 @@ class PodService(Service):
         self._has_fib = features.has(features.FIB)
         # While a table is replaced as a whole, packets can find its sets empty.
         self._table = NftTableGuard(packet_filter.NAME, takes_over=not self._has_fib)
-        if not self._has_fib:
-            self.wiring.last_steps.append(lambda _spec, _wired: self._protect())
         self._filtered: tuple[IPNetwork, ...] = ()
         """The networks of the declared table."""
         self._refreshing = asyncio.Lock()
@@ -97,6 +95,11 @@ class PodService(Service):
     async def wait_filtered(self) -> None:
         """Return when the kernel has the packet filter, and so tracks connections."""
         await self._table.wait_applied()
+
+    async def finish_pod(self, _spec: AttachmentSpec, _wired: WiredPod | None) -> None:
+        """Without `fib`, the packet filter lists the interface of each pod. Raises NotEnforced."""
+        if not self._has_fib:
+            await self._protect()
 
     async def close(self) -> None:
         """Wait until the current wiring is done."""

@@ -21,13 +21,14 @@ from msgspec.structs import replace
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.host import Host
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table, Value
 from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import AttachmentSpec, WiredPod
-from weavemesh.pods.service import PodService
 
 NAME: Final = f"{nft.PREFIX}services"
 APPLY_DEADLINE_S: Final = 5.0
@@ -68,12 +69,9 @@ def missed_nat(mesh: Sequence[IPNetwork], connection: Connection) -> bool:
 class ServiceNat(Service):
     """Keeps the table on a Kubernetes node. On other hosts it does nothing."""
 
-    def __init__(self, host: Host) -> None:
-        pods = host.service(PodService)
-        self._config, self._pool, self._addresses = host.config, host.pool, pods.addresses
+    def __init__(self, config: AgentConfig, *, pool: AddressPool, addresses: PodAddresses) -> None:
+        self._config, self._pool, self._addresses = config, pool, addresses
         self._table = NftTableGuard(NAME, takes_over=True)
-        if self._config.node is not None:
-            pods.wiring.last_steps.append(self._finish_pod)
 
     async def run(self) -> None:
         if self._config.node is not None:
@@ -86,7 +84,10 @@ class ServiceNat(Service):
         effect = "connections through Services may lose their source address, and then meet the wrong policies"
         return [replace(problem, sentence=f"{effect}: {problem.sentence}") for problem in self._table.problems]
 
-    async def _finish_pod(self, _spec: AttachmentSpec, _wired: WiredPod | None) -> None:
+    async def finish_pod(self, _spec: AttachmentSpec, _wired: WiredPod | None) -> None:
+        """Add a new pod to the table."""
+        if self._config.node is None:
+            return
         self._declare()
         with suppress(TimeoutError):
             async with asyncio.timeout(APPLY_DEADLINE_S):

@@ -10,7 +10,6 @@ from msgspec import Struct
 
 from weavemesh.base.logs import Event, log
 from weavemesh.base.service import Service
-from weavemesh.host import Host
 from weavemesh.linux.nftables import kernel_features
 
 
@@ -26,7 +25,7 @@ class MissingFeature(Struct, frozen=True, kw_only=True):
 class KernelStatus(Service):
     """Adds them to the status and to the log."""
 
-    def __init__(self, host: Host) -> None:  # noqa: ARG002 - each capability is built from it
+    def __init__(self) -> None:
         self._missing = tuple(
             MissingFeature(name=feature.name, cost=feature.cost) for feature in kernel_features.missing()
         )

@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from msgspec.structs import asdict, replace
 
@@ -38,7 +38,7 @@ from weavemesh.status.ranking import Ranking
 from weavemesh.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
 from weavemesh.status.requests import REPORT, STATUS, StatusQuery
 from weavemesh.status.versions import version_problems
-from weavemesh.tunnel.service import TunnelService
+from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.state import ObservedState
 
 PROTOCOL = "weavemesh/1"
@@ -51,15 +51,29 @@ PATHS_PER_STEP = 2000
 T = TypeVar("T")
 
 
+class Reporter(Protocol):
+    """`StatusService.report`."""
+
+    async def __call__(self, *, brief: bool = False) -> StatusReport: ...
+
+
 class StatusService(Service):
     """Describes the mesh itself. The other services add their fields, lines and problems."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(
+        self,
+        host: Host,
+        *,
+        kernel: Kernel,
+        paths: ConnectivityService,
+        stopped: StoppedAgents,
+        pods: PodService,
+        services: Sequence[Service],
+    ) -> None:
         self._host = host
         self._config, self._mesh, self._peers, self._pool = host.config, host.mesh, host.peers, host.pool
-        self._paths, self._pods = host.service(ConnectivityService), host.service(PodService)
-        self._kernel = host.service(TunnelService).kernel
-        self._stopped = host.service(StoppedAgents)
+        self._kernel, self._paths, self._stopped, self._pods = kernel, paths, stopped, pods
+        self._services = services
         self._connecting, self._log = Connecting(), ProblemLog()
 
     async def run(self) -> None:
@@ -89,7 +103,7 @@ class StatusService(Service):
         }
 
     async def _fields(self) -> dict[str, Any]:
-        return {name: value for service in self._host.services for name, value in (await service.status()).items()}
+        return {name: value for service in self._services for name, value in (await service.status()).items()}
 
     async def _report(self, fields: Mapping[str, Any], *, brief: bool) -> StatusReport:
         """Each step that reads the kernel adds to `findings` if it fails."""
@@ -118,7 +132,7 @@ class StatusService(Service):
             pods=self._pod_statuses(addresses, links),
             dns=fields.get("dns"),
             policy=fields.get("policy"),
-            lines=[line for service in self._host.services for line in service.status_lines()],
+            lines=[line for service in self._services for line in service.status_lines()],
             refusal=self._host.readiness.refusal,
             excess=self._peers.excess.problems(),
             versions=self._version_problems(peers, fields.get("policy")),
@@ -133,7 +147,7 @@ class StatusService(Service):
         if (clone := self._mesh.core.clone()) is not None and self._host.readiness.refusal is None:
             now = asyncio.get_running_loop().time()
             problems.insert(0, problem_of_original(clone, now, has_moved=bool(self._mesh.own.moved_at)))
-        for service in self._host.services:
+        for service in self._services:
             problems += await service.problems()
         return problems
 

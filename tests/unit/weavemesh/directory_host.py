@@ -107,9 +107,9 @@ class Host:
         self.documents.said[peer] = content
         self.documents.on_document(peer)
 
-    def parts(self, directory, pool, services=(), **options):
+    def parts(self, directory, pool, **options):
         """The object from which services are built, during `run`."""
-        parts = host_with(services, directory=directory, pool=pool, peers=self.table, folder=self.state)
+        parts = host_with(directory=directory, pool=pool, peers=self.table, folder=self.state)
         parts.mesh, parts.identity = self.documents, SimpleNamespace(name=self.table.own_name)
         parts.membership = SimpleNamespace(nicknames=lambda: self.documents.members)
         parts.config = replace(parts.config, **options)

@@ -52,8 +52,7 @@ class DirectClient(ApiClient):
         return getattr(self, request.path.removeprefix("/v1/").replace("/", "_"))(content or request.content())
 
 
-def host_with(services=(), *, options=None, **parts):
-    """A `Host` that has only these parts. `services` has an object for each class."""
+def host_with(*, options=None, **parts):
+    """A `Host` that has only these parts."""
     config = check(options or Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={})
-    by_class = dict(services)
-    return SimpleNamespace(**{"config": config, "services": [], "service": by_class.__getitem__, **parts})
+    return SimpleNamespace(**{"config": config, **parts})

@@ -26,7 +26,6 @@ from weavemesh.credentials.identity import Identity
 from weavemesh.ipam.service import IpamService
 from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.summary import RingMembership, Summary
-from weavemesh.pods.service import PodService
 
 UNIVERSE = IPv4Network("10.32.0.0/24")
 
@@ -74,13 +73,13 @@ class RingPeer(LinkedPeer):
         self.directory = SampleDirectory()
         self.handlers = IpamService(
             host_with(
-                {PodService: SimpleNamespace(stopped=self.attached, links=AsyncMock(return_value={}))},
                 mesh=SimpleNamespace(core=self.mesh),
                 pool=self.pool,
                 membership=self.membership,
                 identity=self.identity,
                 directory=self.directory,
-            )
+            ),
+            pods=SimpleNamespace(stopped=self.attached, links=AsyncMock(return_value={})),
         )
 
     def start(self) -> None:

@@ -21,7 +21,9 @@ def test_host_gets_its_stored_address_while_the_pool_waits_for_a_full_disk():
         async with running(open_pool(disk)) as pool:
             host = MagicMock(pool=pool)
             host.peers.has_left = False
-            lifecycle = Lifecycle(host, epoch=1, lost_ring=None, on_ready=print)
+            lifecycle = Lifecycle(
+                host, tunnels=MagicMock(), probes=MagicMock(), services=(), epoch=1, lost_ring=None, on_ready=print
+            )
             with pytest.raises(NotDurable):
                 await pool.release("net/pod/eth0")
             assert await asyncio.wait_for(lifecycle._get_address(), 30) == address

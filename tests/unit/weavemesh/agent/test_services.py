@@ -4,7 +4,6 @@ import asyncio
 from functools import partial
 from ipaddress import IPv4Network
 from random import Random
-from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -20,7 +19,6 @@ from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_pods import pod_service
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.agent.agent import run_services
-from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.process import AgentProcess
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
@@ -53,11 +51,9 @@ from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.peers.summary import Summary
 from weavemesh.peers.table import PeerTable
 from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
-from weavemesh.pods.service import PodService
 from weavemesh.status import host_requirements, problem_log, text
 from weavemesh.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
 from weavemesh.status.service import StatusService
-from weavemesh.tunnel.service import TunnelService
 
 
 class Troubled(Service):
@@ -110,16 +106,9 @@ def play(tmp_path, monkeypatch):
             interface="wmnone",
         )
         save_options(tmp_path, Options())
-        lifecycle = SimpleNamespace(waits_for=AsyncMock(return_value=None))
+        pods, troubled, waits_for = pod_service(pool), Troubled(), AsyncMock(return_value=None)
+        stopped = StoppedAgents(peer.mesh, peers, paths.probes, interface="wmnone")
         host = host_with(
-            {
-                ConnectivityService: paths,
-                StoppedAgents: StoppedAgents(peer.mesh, peers, paths.probes, interface="wmnone"),
-                PodService: (pods := pod_service(pool)),
-                TunnelService: SimpleNamespace(kernel=RecordingTunnel()),
-                Lifecycle: lifecycle,
-                Troubled: (troubled := Troubled()),
-            },
             config=check(Options(), state_dir=tmp_path, run_dir=tmp_path, environment={}),
             identity=peer.identity,
             readiness=ReadinessLog(),
@@ -130,6 +119,7 @@ def play(tmp_path, monkeypatch):
         )
         host.readiness.finish("ready")
         membership = Membership(peer.mesh, pool, peers.lineages, targets=(), feed=mesh.feed, clock=lambda: 0.0)
+        host.services, host.troubled, host.waits_for = [], troubled, waits_for
         host.services += [
             KeyService(
                 mesh,
@@ -142,8 +132,10 @@ def play(tmp_path, monkeypatch):
             ),
             Targets(host.config, mesh, peers, pool, membership, AsyncMock(return_value=())),
             troubled,
-            StatusService(host),
-            AgentProcess(host),
+            StatusService(
+                host, kernel=RecordingTunnel(), paths=paths, stopped=stopped, pods=pods, services=host.services
+            ),
+            AgentProcess(host, waits_for=waits_for),
         ]
         async with serving(tmp_path, *host.services):
             await scenario(host, partial(asyncio.to_thread, ApiClient(tmp_path / SOCKET_NAME).ask))
@@ -193,7 +185,7 @@ def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog, 
         assert "Groups: 1\n" in text.overview(report)
         assert (await ask(ALL_FIELDS))["groups"] == ["239.1.1.1"]
         for wrong in ([FULL], [FULL], []):
-            host.service(Troubled).wrong = wrong
+            host.troubled.wrong = wrong
             assert list((await ask(STATUS)).problems) == wrong
 
     with caplog.at_level("INFO", "weavemesh"):
@@ -215,7 +207,7 @@ def test_key_is_only_replaced_when_the_agent_is_ready(play):
 def test_host_that_sends_too_much_is_the_first_problem(play):
     async def scenario(host, ask):
         host.peers.excess.note(("m" * 16,), "names")
-        host.service(Troubled).wrong = [FULL]
+        host.troubled.wrong = [FULL]
         report = await ask(STATUS, BRIEF)
         assert "m" * 16 in report.problems[0].sentence
         assert report.problems[1:] == report.own_problems == (FULL,)
@@ -226,7 +218,7 @@ def test_host_that_sends_too_much_is_the_first_problem(play):
 def test_host_without_its_tunnel_device_is_not_ready(play):
     async def scenario(host, ask):
         assert (await ask(READY)).ready
-        host.service(Lifecycle).waits_for.return_value = "the tunnel device is missing"
+        host.waits_for.return_value = "the tunnel device is missing"
         readiness = await ask(READY)
         assert (readiness.ready, readiness.steps) == (False, ("the tunnel device is missing",))
         (problem,) = (await ask(STATUS)).problems

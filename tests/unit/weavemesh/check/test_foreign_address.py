@@ -20,6 +20,7 @@ def test_no_packet_is_sent_to_a_test_pod_outside_the_blocks_of_its_peer():
     exchange.request_pod.return_value = PodReply(nonce=1, ipv4=int(IPv4Address("192.0.2.9")))
     sender = AsyncMock()
     senders = SimpleNamespace(pod={4: sender}, host={4: sender})
-    result = asyncio.run(Checker(host, None, exchange, None)._try(sample.peers()[1], senders, bytes_max=1420))
+    checker = Checker(host, perform=None, report=None, exchange=exchange, tasks=None)
+    result = asyncio.run(checker._try(sample.peers()[1], senders, bytes_max=1420))
     assert "192.0.2.9" in result.failure
     sender.ask.assert_not_called()

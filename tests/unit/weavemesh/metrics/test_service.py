@@ -15,7 +15,6 @@ from weavemesh.api.http_server import CONNECTIONS_MAX, HEAD_BYTES_MAX
 from weavemesh.base.errors import UserError
 from weavemesh.config.options import Options
 from weavemesh.metrics import codes, service
-from weavemesh.status.service import StatusService
 
 GET = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -39,7 +38,9 @@ class Asked:
 
 
 def service_at(address, agent=None):
-    return service.MetricsService(host_with({StatusService: agent}, options=Options(metrics_addr=address)))
+    return service.MetricsService(
+        host_with(options=Options(metrics_addr=address)).config.metrics_addr, report=agent and agent.report
+    )
 
 
 def served(scenario):

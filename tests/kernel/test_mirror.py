@@ -11,7 +11,6 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.directory.model import Entry
 from weavemesh.linux.nftables import ruleset as nftables
 from weavemesh.mirror import mirrors as service
-from weavemesh.mirror import saved
 from weavemesh.mirror.mirrors import Mirrors
 from weavemesh.mirror.saved import Mirror
 from weavemesh.pods.model import host_ifname
@@ -55,7 +54,7 @@ def with_mirrors(machine, host, play):
         directory.put("web", WEB)
         host.say(OTHER, COLLECTOR)
         async with asyncio.TaskGroup() as group:
-            mirrors = Mirrors(host.parts(directory, pool), saved.read(host.state))
+            mirrors = Mirrors(directory=directory, pool=pool, folder=host.state)
             running = group.create_task(mirrors.run())
             await play(mirrors)
             running.cancel()

@@ -101,7 +101,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         DnsService(config, directory=host.directory, peers=host.peers, addresses=pods.addresses),
         IpamService(host, pods=pods),
         FlowService(host, pods=pods, policy=policy),
-        MirrorService(host, policy=policy),
+        MirrorService(directory=host.directory, pool=host.pool, folder=host.folder, policy=policy),
         multicast,
         KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses),
         Leftovers(pods=pods, policy=policy),

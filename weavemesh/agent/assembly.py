@@ -125,7 +125,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         interface=config.interface,
     )
     tunnels = TunnelService(config, identity, peers, pool, paths=paths, kernel=kernel)
-    rotation = KeyRotation(identity, folder.path, settle=tunnels.reconciler.settle, announce=mesh.publish_key)
+    rotation = KeyRotation(identity, folder.path, settle=tunnels.settle, announce=mesh.publish_key)
     directory = Directory(
         mesh,
         peers,

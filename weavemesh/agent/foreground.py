@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from weavemesh.agent import systemd_service
+from weavemesh.agent.cleanup import remove_tunnel_device
 from weavemesh.api.agent_process import AgentLock
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.problem import UNKNOWN
@@ -23,6 +24,7 @@ from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, differ
 from weavemesh.config.folders import keep_state_dir
 from weavemesh.config.kept import KEPT
 from weavemesh.config.options import OPTIONS_FILE, LastStart, Options, confirm_start, last_start, save_late, save_start
+from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
 REPORT_ENV = "WEAVEMESH_REPORT_FD"
 """Number of the file descriptor for the `StartReport`."""
@@ -116,9 +118,6 @@ def _run(
 
 async def _give_up_device(config: AgentConfig, last: Options, say: Callable[[str], None]) -> AgentConfig:
     """See that the tunnel device does not stay as options of the last start have made it. Returns the configuration."""
-    from weavemesh.agent.cleanup import remove_tunnel_device
-    from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
-
     interface = last.interface or DEFAULT_INTERFACE
     if interface != config.interface:
         for sentence in await remove_tunnel_device(interface):

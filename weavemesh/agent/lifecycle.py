@@ -70,7 +70,7 @@ class Lifecycle(Service):
         self._config, self._identity, self._folder = host.config, host.identity, host.folder
         self._mesh, self._peers, self._pool, self._membership = host.mesh, host.peers, host.pool, host.membership
         self._secrets, self.readiness = host.mesh.secrets, host.readiness
-        self._reconciler, self._kernel = tunnels.reconciler, tunnels.kernel
+        self._tunnels, self._kernel = tunnels, tunnels.kernel
         self._probes, self._services = probes, services
         self._epoch, self._lost_ring, self._on_ready = epoch, lost_ring, on_ready
         self._merge = MeshMerge(
@@ -100,7 +100,7 @@ class Lifecycle(Service):
             await self._wait_for_former_peers(owners)
             await asyncio.to_thread(startup.settle_ipv6_range, self._config, self._folder, self._mesh.core.peers())
             self._peers.own_address = address
-            await self._reconciler.settle()
+            await self._tunnels.settle()
             self._mesh.publish(overlay_ipv4=str(address), ipv6_range=startup.chosen_ipv6_range(self._config))
             async with asyncio.TaskGroup() as group:
                 probing = group.create_task(self._probe(address))

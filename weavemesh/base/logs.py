@@ -7,6 +7,7 @@ import logging
 import sys
 import time
 from enum import StrEnum
+from logging.handlers import WatchedFileHandler
 from pathlib import Path
 from typing import Final
 
@@ -103,7 +104,7 @@ def configure(*, level: str = "info", file: Path | None = None) -> None:
     if level.lower() not in LEVELS:
         raise UserError(f"unknown log level {level!r}", remedy=f"use one of {', '.join(LEVELS)}", exit_status=2)
     try:
-        handler = logging.StreamHandler(sys.stderr) if file is None else _file_handler(file)
+        handler = logging.StreamHandler(sys.stderr) if file is None else WatchedFileHandler(file, encoding="utf-8")
     except OSError as error:
         raise UserError(
             f"cannot write the log to {file}: {error.strerror or error}", remedy="name another with --log-file"
@@ -116,12 +117,6 @@ def configure(*, level: str = "info", file: Path | None = None) -> None:
     root.addHandler(handler)
     root.setLevel(logging.WARNING)  # for libraries
     logger.setLevel(level.upper())
-
-
-def _file_handler(file: Path) -> logging.Handler:
-    from logging.handlers import WatchedFileHandler  # loads 10 modules, and is seldom needed
-
-    return WatchedFileHandler(file, encoding="utf-8")
 
 
 class LineFormatter(logging.Formatter):

@@ -6,6 +6,7 @@
 import errno
 import os
 import stat
+import tempfile
 from contextlib import suppress
 from pathlib import Path
 
@@ -66,8 +67,6 @@ def write_private(path: Path, content: bytes, *, overwrite: bool) -> None:
     FileExistsError if the file exists and `overwrite` is false. UserError if the disk is full, read-only or failing;
     the old file is then unchanged. Only one writer for a path at a time.
     """
-    import tempfile  # takes 10 ms to load, and most commands write no files
-
     temporary: str | None = None
     folder, file = os.path.split(path)
     try:

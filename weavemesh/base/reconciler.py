@@ -18,24 +18,27 @@ class Reconciler:
     """Calls `reconcile` after `wake`. Wake-ups that arrive before a pass begins share that pass.
 
     `reconcile` reads the desired state, applies it, and returns the problems that kept it from doing so. It is retried
-    with a back-off until there are none. Passes never overlap. They begin at least `interval_s` apart, and further
-    apart if they are slow, unless somebody waits for one.
+    with a back-off until there are none. Passes never overlap.
+
+    With `interval_s`, passes begin at least that far apart, and further if they are slow, unless somebody waits for
+    one. `delay` is awaited before each pass, for example to let a burst of changes end.
     """
 
     def __init__(
         self,
         reconcile: Callable[[], Awaitable[Iterable[Problem] | None]],
         *,
-        interval_s: float = 0.0,
+        interval_s: float | None = None,
+        delay: Callable[[], Awaitable[None]] | None = None,
         resync_s: float | None = None,
     ) -> None:
-        self._reconcile, self._interval_s = reconcile, interval_s
+        self._reconcile, self._interval_s, self._delay = reconcile, interval_s, delay
         self.resync_s = resync_s
         """A pass begins this long after the last one even without a wake-up. None: never. `reconcile` may change it."""
         self.problems: tuple[Problem, ...] = ()
         """Of the last pass."""
         self.passes: Notifier[()] = Notifier("the end of a reconcile pass")
-        self._woken, self._awaited = asyncio.Event(), asyncio.Event()
+        self._woken, self._hurried = asyncio.Event(), asyncio.Event()
         # The number of wake-ups so far, and how many of them the last pass and the last successful pass covered.
         self._generation = self._attempted = self._applied = 0
 
@@ -44,14 +47,18 @@ class Reconciler:
         self._generation += 1
         self._woken.set()
 
+    def hurry(self) -> None:
+        """Let the next pass begin without regard to `interval_s`."""
+        self._hurried.set()
+
     async def wait_applied(self) -> None:
         """Return when a pass that began after the latest `wake` has succeeded."""
-        wanted = self._hurry()
+        wanted = self._awaited_generation()
         await self.passes.wait_until(lambda: self._applied >= wanted)
 
     async def wait_attempted(self) -> tuple[Problem, ...]:
         """Return when a pass that began after the latest `wake` has ended, with its problems."""
-        wanted = self._hurry()
+        wanted = self._awaited_generation()
         await self.passes.wait_until(lambda: self._attempted >= wanted)
         return self.problems
 
@@ -61,16 +68,19 @@ class Reconciler:
         retry_s = 0.0
         while True:
             await _wait(self._woken, timeout_s=retry_s or self.resync_s)
+            if self._delay is not None:
+                await self._delay()
             began = clock()
             await self._pass()
             retry_s = min(max(2 * retry_s, RETRY_S), RETRY_S_MAX) if self.problems else 0.0
-            took_s = clock() - began
-            await _wait(self._awaited, timeout_s=interval_after(took_s, at_least_s=self._interval_s) - took_s)
+            if self._interval_s is not None:
+                took_s = clock() - began
+                await _wait(self._hurried, timeout_s=interval_after(took_s, at_least_s=self._interval_s) - took_s)
 
     async def _pass(self) -> None:
         generation = self._generation
         self._woken.clear()
-        self._awaited.clear()
+        self._hurried.clear()
         try:
             self.problems = tuple(await self._reconcile() or ())
         except BaseException:
@@ -81,10 +91,9 @@ class Reconciler:
             self._applied = generation
         self.passes.notify()
 
-    def _hurry(self) -> int:
-        """Cut the pause before a scheduled pass short. Returns the generation to wait for."""
+    def _awaited_generation(self) -> int:
         if self._woken.is_set():
-            self._awaited.set()
+            self.hurry()
         return self._generation
 
 

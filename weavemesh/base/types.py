@@ -1,5 +1,6 @@
 """IP addresses, endpoints and WireGuard keys, each with a type of its own."""
 
+import hmac
 import re
 from base64 import b64decode, b64encode
 from functools import lru_cache
@@ -50,8 +51,6 @@ class _Key:
         return b64encode(self._raw).decode("ascii")
 
     def __eq__(self, other: object) -> bool:
-        import hmac  # not at the top: it loads OpenSSL, which most commands do not need
-
         return type(other) is type(self) and hmac.compare_digest(self._raw, bytes(other))
 
     def __hash__(self) -> int:

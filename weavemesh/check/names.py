@@ -5,6 +5,8 @@ import socket
 from contextlib import suppress
 from typing import Final
 
+import dns.message
+
 from weavemesh.check.diagnose import NamesResult
 from weavemesh.check.probe_packets import socket_in
 from weavemesh.linux import resolv_conf
@@ -37,8 +39,6 @@ async def check_names(report: StatusReport, netns_fd: int) -> NamesResult | None
 
 async def _ask(name: str, netns_fd: int, kind: int, *, timeout_s: float) -> int | None:
     """The response code. None if there is no answer."""
-    import dns.message  # not at the top: an agent without a DNS server does not need it
-
     loop = asyncio.get_running_loop()
     is_tcp = kind == socket.SOCK_STREAM
     with suppress(OSError, TimeoutError), await socket_in(netns_fd, 4, kind) as client:

@@ -17,6 +17,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.check.messages import PodReply, PodRequest, decode, encode, reply_to
 from weavemesh.check.pod import CheckPod, Perform, attached
+from weavemesh.check.probe_packets import ProbeResponder
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.peers.table import PeerTable
 
@@ -99,8 +100,6 @@ class PodExchange:
 
     async def _answer_in(self, pod: CheckPod, problems: Problems) -> None:
         """Answer packets in the pod until no request has arrived for some time."""
-        from weavemesh.check.probe_packets import ProbeResponder  # most agents are never asked
-
         responders = await ProbeResponder.open(pod.netns_fd)
         loop, answers, kept_until = asyncio.get_running_loop(), 0, -inf
         kept: Sequence[Problem] = ()

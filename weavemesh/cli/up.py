@@ -157,9 +157,7 @@ def _data_path_change(config: AgentConfig) -> str | None:
 def _foreground(config: AgentConfig) -> int:
     from weavemesh.agent.agent import run_agent
     from weavemesh.agent.foreground import run_in_foreground
-    from weavemesh.base import kept_code
 
-    kept_code.keep()
     os.chdir("/")  # otherwise the file system of the current folder could not be unmounted
     run_in_foreground(config, config.options, run_agent, environment=os.environ, say=print_to_log)
     return 0

@@ -72,6 +72,7 @@ class Directory(Service):
         self._mesh, self._peers, self._pool, self.domain = mesh, peers, pool, domain
         self._nickname = nickname[:NAME_CHARACTERS_MAX]
         self.is_node = is_node
+        self.own_name = peers.own_name
         self._own = {
             ident: entry
             for ident, entry in _read(folder).items()

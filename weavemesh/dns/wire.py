@@ -21,6 +21,9 @@ from dns.rdatatype import RdataType
 _HEADER: Final = "!4x4H"
 _ERRORS: Final = (dns.exception.DNSException, ValueError)
 
+# dnspython imports each record type at its first use. By then an upgrade may have replaced the files.
+dns.rdata.load_all_types()  # type: ignore[no-untyped-call]
+
 
 def read_message(wire: bytes) -> Message | None:
     """The message without its EDNS options and TSIG. None if it cannot be split into records.

@@ -11,6 +11,7 @@ from typing import Final
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import HOST_IDENT, IPAddress
@@ -46,14 +47,14 @@ class KubeletService(Service):
         self._nodes: Mapping[str, requests.NodeAddresses] | None = None
         self._peers: Mapping[str, NodePeer] = {}
         self._plan = Plan()
-        self._changed = asyncio.Event()
+        self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S, resync_s=INTERVAL_S)
         self._probes.news.watch(self._hear_tunnel)
 
     async def run(self) -> None:
         if self._config.node is None:
             return
         if self._config.forward_kubelets:
-            await supervision.supervise(self._table.run, self._follow)
+            await supervision.supervise(self._table.run, self._reconciler.run)
         else:
             self._table.declare(None)
             await self._table.run()
@@ -89,23 +90,17 @@ class KubeletService(Service):
         except ValueError as error:
             raise UserError(str(error), remedy="send only the IP addresses of nodes", exit_status=2) from error
         self._nodes = request.nodes
-        self._changed.set()
+        self._reconciler.wake()
         return Changed()
 
     def _hear_tunnel(self, news: TunnelNews) -> None:
         if isinstance(news, TunnelAlive) and news.is_first:
-            self._changed.set()
+            self._reconciler.wake()
 
-    async def _follow(self) -> None:
-        while True:
-            self._changed.clear()
-            # If the device cannot be read, the tunnel service reports that.
-            with suppress(UserError, OSError):
-                await self._refresh()
-            await asyncio.sleep(PAUSE_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S):
-                    await self._changed.wait()
+    async def _reconcile(self) -> None:
+        # If the device cannot be read, the tunnel service reports that.
+        with suppress(UserError, OSError):
+            await self._refresh()
 
     async def _refresh(self) -> None:
         own_mesh = self._addresses.address_of(HOST_IDENT)

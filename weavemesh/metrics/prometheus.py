@@ -1,7 +1,4 @@
-"""Writes the metrics of a status, and those of this process, in Prometheus' text format.
-
-Only this module imports `prometheus_client`, and it is only imported if metrics are on.
-"""
+"""Writes the metrics of a status, and those of this process, in Prometheus' text format."""
 
 from collections.abc import Iterator
 

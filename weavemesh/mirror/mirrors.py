@@ -6,7 +6,7 @@ collector, so both may restart with another address. It ends when one of them wa
 
 import asyncio
 import socket
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address
 from logging import INFO
@@ -19,9 +19,11 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import log
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
+from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.control.address_pool import NotDurable
-from weavemesh.host import Host
+from weavemesh.control.address_pool import AddressPool, NotDurable
+from weavemesh.directory.service import Directory
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -37,8 +39,8 @@ CHECK_INTERVAL_S: Final = 10.0
 """While there are mirrors."""
 CHANGE_INTERVAL_S: Final = 0.1
 """Between two checks after changes on this host, or on that of a collector."""
-NEWS_INTERVAL_S: Final = 2.0
-"""The same for other news, of which any host can cause much."""
+MESH_INTERVAL_S: Final = 2.0
+"""The same for other changes, of which any host can cause many."""
 START_S: Final = 5.0
 """After a start, the agent may not know yet what runs on other hosts. The kernel copies as before meanwhile."""
 APPLY_S: Final = 5.0
@@ -47,28 +49,27 @@ APPLY_S: Final = 5.0
 class Mirrors:
     """Copies packets as the mirrors say, and saves each change of them."""
 
-    def __init__(self, host: Host, mirrors: Iterable[Mirror]) -> None:
-        self._host, self._directory = host, host.directory
-        self._mirrors = {mirror.pod: mirror for mirror in mirrors}
+    def __init__(self, *, directory: Directory, pool: AddressPool, folder: StateFolder) -> None:
+        self._directory, self._pool, self._folder = directory, pool, folder
+        self._mirrors = {mirror.pod: mirror for mirror in saved.read(folder)}
         self._informed_at = asyncio.get_running_loop().time() + (START_S if self._mirrors else 0)
         """From then on, a collector that is not in the directory is gone."""
         self._gone_since: dict[str, float] = {}
         """By pod: when the pod or its collector was first missing."""
         self._guard = NftTableGuard(rules.NAME, family="netdev")
-        self._changing = asyncio.Lock()
+        self._saving = asyncio.Lock()
         self._is_saved = True
-        self._is_due = asyncio.Event()
-        self._is_due.set()
         self.has_egress: bool | None = None
         """False if the kernel cannot copy packets to a pod, but only those from it. None: not known yet."""
-        self._device_problem: Problem | None = None
-        self._soon = Debounce(self._wake, interval_s=CHANGE_INTERVAL_S)
-        host.directory.host_changed.watch(self._on_host_changed)
-        # Whether the host of a collector answers is not news of one host.
-        host.directory.changed.watch(Debounce(self._wake, interval_s=NEWS_INTERVAL_S).trigger)
+        self._reconciler = Reconciler(self._reconcile, interval_s=CHANGE_INTERVAL_S)
+        # The mirrors of an earlier agent continue, or their interfaces are removed.
+        self._reconciler.wake()
+        directory.host_changed.watch(self._on_host_changed)
+        # Whether the host of a collector answers is not a change of one host.
+        directory.changed.watch(Debounce(self._on_mesh_changed, interval_s=MESH_INTERVAL_S).trigger)
 
     def __iter__(self) -> Iterator[Mirror]:
-        return iter(self._mirrors.values())
+        return iter(tuple(self._mirrors.values()))
 
     def problems(self) -> Iterator[Problem]:
         """Why packets are not copied."""
@@ -84,8 +85,7 @@ class Mirrors:
                 )
 
     def _kernel_problems(self) -> Iterator[Problem]:
-        if self._device_problem:
-            yield self._device_problem
+        yield from self._reconciler.problems
         if self._mirrors:
             yield from self._guard.problems
 
@@ -95,82 +95,82 @@ class Mirrors:
         return next((entry.address for entry in entries if entry.title == mirror.collector), None)
 
     async def add(self, mirror: Mirror) -> None:
-        """Add a mirror, or replace that of the same pod. In force and on disk when it returns.
+        """Add a mirror, or replace that of the same pod. It is on disk and applied when this returns.
 
-        UserError; then nothing has changed.
+        Raises UserError if that fails; then nothing has changed.
         """
-        async with self._changing:
-            before = self._mirrors
-            await self._set({**before, mirror.pod: mirror})
-            if problem := next(self._kernel_problems(), None):
-                await self._set(before)
-                raise UserError(problem.sentence, remedy=f"{problem.remedy}; nothing was changed")
+        before = self._mirrors.get(mirror.pod)
+        await self._store(mirror.pod, mirror)
+        await self._reconcile_now()
+        if problem := next(self._kernel_problems(), None):
+            await self._store(mirror.pod, before)
+            await self._reconcile_now()
+            raise UserError(problem.sentence, remedy=f"{problem.remedy}; nothing was changed")
 
     async def remove(self, pod: str) -> None:
-        """End the mirror of a pod. UserError if it has none, or if it has ended but is still on disk."""
-        async with self._changing:
-            if pod not in self._mirrors:
-                raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
-            self._mirrors = {name: mirror for name, mirror in self._mirrors.items() if name != pod}
-            await self._apply()
-            self._wake()
-            self._is_saved = False
-            try:
-                await self._save(self._mirrors)
-            except UserError as error:
-                raise NotDurable(error.problem).user_error() from error
-
-    async def _save(self, mirrors: Mapping[str, Mirror]) -> None:
-        if mirrors:
-            await asyncio.to_thread(saved.write, self._host.folder, mirrors.values())
-        else:
-            await asyncio.to_thread(self._host.folder.remove, saved.FILE)  # this works on a full disk
-        self._is_saved = True
-
-    async def _set(self, mirrors: Mapping[str, Mirror]) -> None:
-        await self._save(mirrors)
-        self._mirrors = dict(mirrors)
-        await self._apply()
-        self._wake()  # from now on, they are checked regularly
+        """End the mirror of a pod. Raises UserError if it has none, or if it has ended but is still on disk."""
+        if pod not in self._mirrors:
+            raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
+        try:
+            await self._store(pod, None)
+        except UserError as error:
+            raise NotDurable(error.problem).user_error() from error
+        finally:
+            await self._reconcile_now()
 
     async def run(self) -> None:
         """Keep interfaces and rules as they should be, until cancelled. The kernel then continues to copy."""
-        await supervision.supervise(self._guard.run, self._follow)
+        await supervision.supervise(self._guard.run, self._reconciler.run)
 
-    async def _follow(self) -> None:
-        clock = asyncio.get_running_loop().time
-        while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL_S if self._mirrors else None):
-                    await self._is_due.wait()
-            self._is_due.clear()
-            async with self._changing:
-                await self._end_old()
-                if not self._is_saved:
-                    with suppress(UserError):  # it is tried again
-                        await self._save(self._mirrors)
-                if clock() >= self._informed_at or not self._gone_since:
-                    await self._apply()
+    async def _store(self, pod: str, mirror: Mirror | None) -> None:
+        """Set or remove the mirror of a pod. Raises UserError if the disk fails; a removal takes effect even then."""
+        async with self._saving:
+            if mirror is None:
+                self._mirrors.pop(pod, None)
+                self._is_saved = False
+            await self._save({**self._mirrors, pod: mirror} if mirror else self._mirrors)
+
+    async def _save(self, mirrors: dict[str, Mirror]) -> None:
+        if mirrors:
+            await asyncio.to_thread(saved.write, self._folder, mirrors.values())
+        else:
+            await asyncio.to_thread(self._folder.remove, saved.FILE)  # this works on a full disk
+        self._mirrors, self._is_saved = mirrors, True
 
     def _on_host_changed(self, peer: PeerName) -> None:
         """Only this host and those of the collectors matter."""
-        if any(peer in (mirror.host, self._host.identity.name) for mirror in self):
-            self._soon.trigger()
+        if any(peer in (mirror.host, self._directory.own_name) for mirror in self):
+            self._reconciler.wake()
 
-    def _wake(self) -> None:
-        if self._mirrors or self._device_problem:
-            self._is_due.set()
+    def _on_mesh_changed(self) -> None:
+        if self._mirrors:
+            self._reconciler.wake()
 
-    async def _end_old(self) -> None:
-        """End the mirrors whose pod or collector was gone for long."""
+    async def _reconcile_now(self) -> None:
+        self._informed_at = 0
+        self._reconciler.wake()
+        await self._reconciler.wait_attempted()
+
+    async def _reconcile(self) -> Iterable[Problem]:
         now = asyncio.get_running_loop().time()
-        gone = [mirror.pod for mirror in self if self._missing(mirror)]
-        self._gone_since = {pod: self._gone_since.get(pod, now) for pod in gone}
-        old = {pod for pod, since in self._gone_since.items() if now - since >= GONE_S}
-        if old:
-            log(INFO, "mirror-ended", pods=", ".join(sorted(old)), reason="the pod or the collector is gone")
-            with suppress(UserError):  # it is tried again
-                await self._set({pod: mirror for pod, mirror in self._mirrors.items() if pod not in old})
+        async with self._saving:
+            self._end_old(now)
+            if not self._is_saved:
+                with suppress(UserError):  # the next pass tries again
+                    await self._save(self._mirrors)
+        self._reconciler.resync_s = CHECK_INTERVAL_S if self._mirrors or not self._is_saved else None
+        return () if self._gone_since and now < self._informed_at else await self._apply()
+
+    def _end_old(self, now: float) -> None:
+        """End the mirrors whose pod or collector was gone for long."""
+        self._gone_since = {
+            mirror.pod: self._gone_since.get(mirror.pod, now) for mirror in self if self._missing(mirror)
+        }
+        for pod, since in self._gone_since.items():
+            if now - since >= GONE_S:
+                log(INFO, "mirror-ended", pods=pod, reason="the pod or the collector is gone")
+                del self._mirrors[pod]
+                self._is_saved = False
 
     def _missing(self, mirror: Mirror) -> str | None:
         """The pod if it does not run on this host, or the collector if it does not run or its host does not answer."""
@@ -179,17 +179,15 @@ class Mirrors:
         address = self.collector(mirror)
         return mirror.collector if address is None or self._directory.at(address) is None else None
 
-    async def _apply(self) -> None:
+    async def _apply(self) -> Iterable[Problem]:
         """Make interfaces and rules as they should be. What is new comes first."""
         present = await asyncio.to_thread(devices.present)
         if not self._mirrors and not present:
-            self._device_problem = None
-            return
+            return ()
         lack = features.problem_without(features.DUP, features.FWD, effect="packets cannot be mirrored")
         if lack and self._mirrors:
-            self._device_problem = lack
-            return
-        own = self._host.pool.address_of(HOST_IDENT)
+            return (lack,)
+        own = self._pool.address_of(HOST_IDENT)
         links = {entry.title: host_ifname(ident) for ident, entry in self._directory.pods().items()}
         wanted = [
             (mirror, links[mirror.pod], address)
@@ -207,14 +205,15 @@ class Mirrors:
             # Not before, because the rules drop what others send to these devices.
             await asyncio.to_thread(devices.start, exits)
             await asyncio.to_thread(devices.remove, set(present) - {exit_.name for exit_ in exits})
-            self._device_problem = None
         except TimeoutError:
             pass  # the guard knows why, and tries again
         except OSError as error:
-            self._device_problem = codes.MIRROR_FAILED(
+            problem = codes.MIRROR_FAILED(
                 f"packets cannot be copied: {error}",
                 remedy=f"this needs the kernel module vxlan, and UDP port {VXLAN_PORT}, which no other program may use",
             )
+            return (problem,)
+        return ()
 
 
 def _make(wanted: Iterable[tuple[Mirror, str, IPv4Address]], own: IPv4Address) -> list[Copying]:

@@ -16,11 +16,13 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.host import Host
+from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import kernel_features as features
@@ -68,7 +70,7 @@ class PodService(Service):
         self._table = NftTableGuard(packet_filter.NAME, takes_over=not self._has_fib)
         self._filtered: tuple[IPNetwork, ...] = ()
         """The networks of the declared table."""
-        self._refreshing = asyncio.Lock()
+        self._reconciler = Reconciler(self._reconcile, resync_s=CHECK_INTERVAL_S)
         self._nat_problem = features.problem_without(features.NAT, features.MASQUERADE, effect=features.NAT.cost)
         self.other_filters = OtherFilters(self._interface)
         self._bridges: tuple[str, ...] = ()
@@ -81,6 +83,7 @@ class PodService(Service):
         self._is_recovered.set()
         await supervision.supervise(
             self._recovery.run,
+            self._reconciler.run,
             self._table.run,
             self.other_filters.run,
             self._ipv6.run,
@@ -124,34 +127,30 @@ class PodService(Service):
 
     def _filter_problems(self) -> tuple[Problem, ...]:
         lack = features.problem_without(features.NF_TABLES, features.CT, effect=features.CT.cost)
-        return (lack,) if lack and self._table.problems else self._table.problems
+        return (lack,) if lack and self._table.problems else (*self._reconciler.problems, *self._table.problems)
 
     async def _protect(self) -> None:
         """Return when the kernel has the packet filter for all pods. Raises NotEnforced if it refuses it."""
-        if not self._has_fib or self._filtered != self.addresses.mesh():
-            await self._refresh()
         with suppress(TimeoutError):
             async with asyncio.timeout(PROTECT_DEADLINE_S):
-                if await self._table.wait_attempted():
+                is_current = self._has_fib and self._filtered == self.addresses.mesh()
+                if (is_current or await self._declare()) and await self._table.wait_attempted():
                     return
         for problem in self._filter_problems():
             raise NotEnforced(problem.sentence, remedy=problem.remedy)
         raise NotEnforced("the kernel has not applied the packet filter yet", remedy="try again")
 
     async def _follow_host(self) -> None:
-        """Refresh when the addresses of the host's interfaces change."""
+        """Reconcile when the addresses of the host's interfaces change."""
         with closing(HostWatch.open(self._interface, "addresses")) as watch:
             while True:
-                self._ipv6.check_host()
-                await self._refresh()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_INTERVAL_S):
-                        await watch.changed(settle_s=0)
+                self._reconciler.wake()
+                await watch.changed(settle_s=0)
 
     async def _follow_ring(self) -> None:
-        """Refresh when there is an address ring, because the IPv6 prefix is not known before."""
+        """Reconcile when there is an address ring, because the IPv6 prefix is not known before."""
         await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=inf)
-        await self._refresh()
+        self._reconciler.wake()
 
     async def _repair_pods(self) -> None:
         """Restore pods' interfaces and routes if other programs change them. It watches only while there are pods."""
@@ -184,7 +183,7 @@ class PodService(Service):
             if is_new:  # otherwise this host would be exposed when the disk has room
                 self.addresses.forget(EXPOSED_IDENT)
             raise UserError.of(error.problem) from error
-        await self._refresh_and_wait()
+        await self._reconcile_and_wait()
         return requests.Exposed(addresses=tuple(map(str, address.all())))
 
     async def _hide(self, _: Nothing) -> Changed:
@@ -198,39 +197,49 @@ class PodService(Service):
         except WiringFailed as error:
             raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
         except NotDurable as error:
-            await self._refresh_and_wait()
+            await self._reconcile_and_wait()
             raise error.user_error() from error
-        await self._refresh_and_wait()
+        await self._reconcile_and_wait()
         return Changed(sentences=(f"this host no longer has {' and '.join(map(str, address.all()))}",))
 
-    async def _refresh_and_wait(self) -> None:
+    async def _declare(self) -> bool:
+        """Declare the packet filter as it should be now. False if that has failed."""
+        self._reconciler.wake()
+        return not await self._reconciler.wait_attempted()
+
+    async def _reconcile_and_wait(self) -> None:
         """Return when the kernel has the packet filter. If that takes long, the status says why."""
-        await self._refresh()
+        await self._declare()
         with suppress(TimeoutError):
             async with asyncio.timeout(FILTER_DEADLINE_S):
                 await self._table.wait_applied()
 
-    async def _refresh(self) -> None:
+    async def _reconcile(self) -> Iterable[Problem]:
         """Update the packet filter and the exposed address."""
-        async with self._refreshing:
-            with suppress(OSError):  # an interface has just disappeared: the next change calls this again
-                self._bridges = await self._kernel.bridges(self.addresses.mesh())
+        self._ipv6.check_host()
+        with suppress(OSError):  # an interface has just disappeared: the next change calls this again
+            self._bridges = await self._kernel.bridges(self.addresses.mesh())
+        try:
             sources = None if self._has_fib else await self._sources()
-            exposed, mesh = self.addresses.address_of(EXPOSED_IDENT), self.addresses.mesh()
-            wanted = packet_filter.PodFilter(
-                mesh=mesh,
-                interface=self._interface,
-                bridges=self._bridges,
-                control_port=self._config.port,
-                exposed=exposed,
-                masquerade=self._config.masquerade and self._nat_problem is None,
-                sources=sources,
-                can_reject=features.has(features.REJECT),
-            )
-            self._table.declare(wanted.table(), missed_nat=wanted.missed_nat)
-            self._filtered = mesh
+        except WiringFailed as error:
+            sentence = f"the packet filter cannot be updated: {error.reason}"
+            return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=packet_filter.NAME),)
+        exposed, mesh = self.addresses.address_of(EXPOSED_IDENT), self.addresses.mesh()
+        wanted = packet_filter.PodFilter(
+            mesh=mesh,
+            interface=self._interface,
+            bridges=self._bridges,
+            control_port=self._config.port,
+            exposed=exposed,
+            masquerade=self._config.masquerade and self._nat_problem is None,
+            sources=sources,
+            can_reject=features.has(features.REJECT),
+        )
+        self._table.declare(wanted.table(), missed_nat=wanted.missed_nat)
+        self._filtered = mesh
         self.other_filters.declare(mesh, host=self._pool.address_of(HOST_IDENT), has_dns=self.dns_domain is not None)
         self._expose_problems = () if exposed is None else await self._route_exposed(exposed)
+        return ()
 
     async def _sources(self) -> packet_filter.Sources:
         """The kernel's interfaces count, too, because the agent may have lost its state. Raises WiringFailed."""

@@ -1,13 +1,10 @@
-"""What the reconciler needs of a host's tunnel. `weavemesh.tunnel.apply` implements it, and a fake in the tests."""
-
-from typing import Protocol
+"""What `weavemesh.tunnel.apply` reports of a change of the tunnel device."""
 
 from msgspec import Struct
 
 from weavemesh.base.problem import Problem
 from weavemesh.linux.sysctl import Change
 from weavemesh.tunnel.diff import Action
-from weavemesh.tunnel.state import DesiredState
 
 
 class ApplyReport(Struct, frozen=True):
@@ -20,15 +17,3 @@ class ApplyReport(Struct, frozen=True):
     """What failed and why. The next `apply` tries again."""
     is_handover: bool = False
     """The device is new because the pod that runs wireguard-go has ended or started. That is no repair."""
-
-
-class Tunnel(Protocol):
-    """This host's tunnel device and its routes."""
-
-    async def apply(self, desired: DesiredState) -> ApplyReport:
-        """Change the kernel's state into `desired`, with as few actions as possible. Failures are in the report."""
-        ...
-
-    def invalidate(self) -> None:
-        """Another program may have changed something: the next `apply` reads the kernel's state."""
-        ...

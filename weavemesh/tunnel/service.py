@@ -1,22 +1,40 @@
-"""Keeps this host's tunnels as the table of peers says. `plan` makes the plan, and `reconciler` applies it."""
+"""Keeps this host's tunnels as the table of peers says."""
 
 import asyncio
 from collections.abc import Iterable
-from functools import partial
+from contextlib import closing
+from logging import INFO, WARNING
 
 from weavemesh.base import supervision
+from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.connectivity.pace import Pace
+from weavemesh.connectivity.path_mtu import MtuChanged
+from weavemesh.connectivity.probe_service import TunnelNews
 from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.credentials.identity import Identity
+from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.repair_counter import Repairs
 from weavemesh.peers.peer import ProbeName
 from weavemesh.peers.table import PeerTable
 from weavemesh.tunnel.apply import Kernel
+from weavemesh.tunnel.describe import changed_by_others, describe
+from weavemesh.tunnel.interface import ApplyReport
 from weavemesh.tunnel.plan import PlanInput, Tunnels, plan
-from weavemesh.tunnel.reconciler import Reconciler
 from weavemesh.tunnel.state import DesiredState
+
+COALESCE_S = 0.02
+"""Changes come in bursts, for example a record and then the address ring: each burst needs only one plan."""
+PLAN_INTERVAL_S = 0.2
+"""Between two plans. While a mesh forms, there are changes all the time, and each plan considers all peers."""
+RESYNC_S = 30.0
+"""Without changes, the plan is applied again after this time, in case the kernel did not report a change."""
+LOGGED_ACTIONS_MAX = 50
+"""Of one plan. The others are only counted."""
 
 
 class TunnelService(Service):
@@ -36,20 +54,29 @@ class TunnelService(Service):
         self._peers, self._pool, self._mtus = peers, pool, paths.probes.mtus
         self._tunnels: Tunnels = {}
         self.kernel = kernel
-        self.reconciler = Reconciler(kernel, self.plan, lineage_of=peers.lineages.of)
-        self.reconciler.attempts.watch(paths.update_peers)
-        peers.watch_each(self.reconciler.peer_changed)
-        peers.watch(self.reconciler.changed)
-        paths.probes.news.watch(self.reconciler.hear_tunnel)
+        self._pace = Pace()
+        self._reconciler = Reconciler(self._reconcile, interval_s=PLAN_INTERVAL_S, delay=self._delay, resync_s=RESYNC_S)
+        self._applied: DesiredState | None = None
+        """The last plan, if it was applied without failures. If it is incomplete later, another program changed it."""
+        self._repairs = Repairs()
+        self._changed_by: str | None = None
+        self._reconciler.passes.watch(paths.update_peers)
+        peers.watch_each(self._note_cause)
+        peers.watch(self._reconciler.wake)
+        paths.probes.news.watch(self._on_tunnel_event)
 
     async def run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self.reconciler.run())
-            # If the watch fails, plans must still be applied.
-            group.create_task(supervision.supervise(partial(self.reconciler.watch_device, self._config.interface)))
+        await supervision.supervise(self._reconciler.run, self._watch_device)
 
     async def problems(self) -> Iterable[Problem]:
-        return self.reconciler.problems
+        return (*self._reconciler.problems, *self._repairs.problems)
+
+    async def settle(self) -> None:
+        """Return when a plan that is made from now on has been applied without failures."""
+        self._pace.hurry()
+        self._reconciler.wake()
+        await self._reconciler.wait_applied()
+        await self._reconciler.passes.wait_until(lambda: self._applied)
 
     def plan(self) -> DesiredState | None:
         """The desired state of the kernel. None before this host has an address, empty after it has left the mesh."""
@@ -73,3 +100,54 @@ class TunnelService(Service):
             unproven={peer.name for peer in peers} - table.lineages.answered,
         )
         return plan(known, self._tunnels)
+
+    async def _delay(self) -> None:
+        """Plans are rarer while only heavy users cause them."""
+        await self._pace.wait(len(self._tunnels))
+        await asyncio.sleep(COALESCE_S)
+
+    async def _reconcile(self) -> Iterable[Problem]:
+        if (desired := self.plan()) is None:
+            return ()
+        by, self._changed_by = self._changed_by, None
+        report = await self.kernel.apply(desired)
+        _log(report, known=self._reconciler.problems)
+        if desired == self._applied and not report.is_handover:
+            for thing, subject in changed_by_others(report, desired.interface).items():
+                self._repairs.note(thing, by=by, subject=subject)
+        self._applied = None if report.problems else desired
+        # After a first failure, the device may have been replaced just then.
+        if report.is_handover or (report.problems and not self._reconciler.problems):
+            self._reconciler.hurry()
+        return report.problems
+
+    async def _watch_device(self) -> None:
+        """Restore what other programs change on the tunnel device."""
+        with closing(HostWatch.open(self._config.interface, "tunnel")) as watch:
+            while True:
+                await watch.changed()
+                await asyncio.sleep(self._repairs.pause_s)
+                self._changed_by = watch.by
+                self.kernel.invalidate()
+                self._pace.hurry()
+                self._reconciler.wake()
+
+    def _note_cause(self, peer: str) -> None:
+        self._pace.note(self._peers.lineages.of(peer))
+
+    def _on_tunnel_event(self, event: TunnelNews) -> None:
+        """The routes contain the MTU of each path."""
+        if isinstance(event, MtuChanged):
+            self._note_cause(event.peer)
+            self._reconciler.wake()
+
+
+def _log(report: ApplyReport, *, known: Iterable[Problem]) -> None:
+    for action in report.actions[:LOGGED_ACTIONS_MAX]:
+        log(INFO, Event.KERNEL_CHANGED, action=describe(action))
+    if len(report.actions) > LOGGED_ACTIONS_MAX:
+        log(INFO, Event.KERNEL_CHANGED, more_actions=len(report.actions) - LOGGED_ACTIONS_MAX)
+    for change in report.settings:
+        log(INFO, Event.KERNEL_CHANGED, setting=str(change))
+    for problem in set(report.problems) - set(known):
+        log(WARNING, Event.KERNEL_FAILED, reason=str(problem))

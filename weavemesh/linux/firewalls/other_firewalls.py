@@ -21,8 +21,8 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
 from weavemesh.linux.failures import problem_of
@@ -56,10 +56,9 @@ class OtherFilters:
     def __init__(self, interface: str) -> None:
         """`interface` is the tunnel device."""
         self._traffic = Traffic(interface=interface)
-        self._is_due = asyncio.Event()
-        self._is_checking = False
-        self._checks = 0
-        self._checked: Notifier[()] = Notifier("a check of other firewalls")
+        self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S, resync_s=INTERVAL_S)
+        self._has_changed = False
+        """Rules or the declared traffic have changed since the last check."""
         self._problems: tuple[Problem, ...] = ()
 
     def declare(self, mesh: tuple[IPNetwork, ...], *, host: IPv4Address | None, has_dns: bool) -> None:
@@ -73,43 +72,41 @@ class OtherFilters:
     def _need(self, traffic: Traffic) -> None:
         if traffic != self._traffic:
             self._traffic = traffic
-            self._is_due.set()
+            self._on_change()
+
+    def _on_change(self) -> None:
+        self._has_changed = True
+        self._reconciler.wake()
 
     async def problems(self) -> tuple[Problem, ...]:
         """What the filters drop. If rules have just changed, it waits a moment for their check."""
-        wanted = self._checks + self._is_checking + self._is_due.is_set()
-        await self._checked.wait_until(lambda: self._checks >= wanted, timeout_s=WAIT_S)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                await self._reconciler.wait_attempted()
         return self._problems
 
     async def run(self) -> None:
         """Check until cancelled."""
         while True:
             try:
-                with ruleset.watch(None, self._is_due.set):
-                    while True:
-                        await self._check_when_due()
+                with ruleset.watch(None, self._on_change):
+                    await self._reconciler.run()
             except (UserError, OSError) as error:
-                self._finish_check([_problem(error)])
+                self._report([_problem(error)])
                 await asyncio.sleep(PAUSE_S)
 
-    async def _check_when_due(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(LEGACY_INTERVAL_S if iptables.legacy_versions() else INTERVAL_S):
-                await self._is_due.wait()
-        is_due = self._is_due.is_set() or self._problems or iptables.legacy_versions()
-        self._is_due.clear()
-        if self._traffic.mesh and is_due:
-            self._is_checking = True
-            self._finish_check(await asyncio.to_thread(lambda: list(_check(self._traffic))))
-            await asyncio.sleep(PAUSE_S)
+    async def _reconcile(self) -> None:
+        """A filter that drops packets is no failure of the check, so it is not retried with a back-off."""
+        has_changed, self._has_changed, has_legacy = self._has_changed, False, iptables.legacy_versions()
+        self._reconciler.resync_s = LEGACY_INTERVAL_S if has_legacy else INTERVAL_S
+        if self._traffic.mesh and (has_changed or has_legacy or self._problems):
+            self._report(await asyncio.to_thread(lambda: list(_check(self._traffic))))
 
-    def _finish_check(self, problems: Sequence[Problem]) -> None:
+    def _report(self, problems: Sequence[Problem]) -> None:
         for problem in problems:
             if problem not in self._problems:
                 log(WARNING, Event.KERNEL_FAILED, reason=problem.sentence)
-        self._problems, self._is_checking = tuple(problems), False
-        self._checks += 1
-        self._checked.notify()
+        self._problems = tuple(problems)
 
 
 async def remove(interface: str) -> list[str]:

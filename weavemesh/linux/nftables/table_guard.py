@@ -9,27 +9,25 @@ long as it sends, so its conntrack entry is deleted when the table is back.
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from logging import DEBUG, INFO, WARNING
 from string import ascii_lowercase
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.linux import codes
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables import kernel_features, ruleset
+from weavemesh.linux.nftables.live_sets import LiveSets
 from weavemesh.linux.nftables.rules import Family, Table, Value
 from weavemesh.linux.nftables.ruleset import NftablesError
 
-if TYPE_CHECKING:
-    from weavemesh.linux.nftables.live_sets import LiveSets
-
-RETRY_S: Final = 2.0
 PAUSE_S: Final = 0.1
 """After each repair, in case another program flushes the table in a loop."""
 
@@ -54,21 +52,24 @@ class NftTableGuard:
         """What we have last made of it. None: unknown."""
         self._has_cleared = False
         """No connection has a mark of the rules."""
-        self._is_due = asyncio.Event()
-        """Set if the declared table must be applied."""
+        self._reconciler = Reconciler(self._reconcile)
+        self._is_declared = asyncio.Event()
         self._is_applied = asyncio.Event()
-        self._attempted = Notifier[()]("an attempt to apply an nftables table")
+        """The kernel has the table that was declared last."""
         self._is_damaged = False
         """Another program has changed the table."""
         self._was_missing = False
         """The kernel has lacked rules of the table, and connections may have begun meanwhile."""
         self._missed_nat: Callable[[conntrack.Connection], bool] | None = None
-        self.problems: tuple[Problem, ...] = ()
-        """Why the kernel does not have the declared table."""
         self.replaced = Notifier[()]("news of a table of nftables")
         """The table was made as a whole. Before that, the kernel may have had other rules, or none."""
         self.live: LiveSets | None = None
         """What has the elements of the live sets, if the table has such."""
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        """Why the kernel does not have the declared table."""
+        return self._reconciler.problems
 
     def declare(self, table: Table | None, *, missed_nat: Callable[[conntrack.Connection], bool] | None = None) -> None:
         """Set what the table should be; None: there should be none. Declaring the same again does nothing.
@@ -77,10 +78,11 @@ class NftTableGuard:
         """
         assert table is None or table.name == self._name, "this guards another table"
         self._missed_nat = missed_nat
-        if table != self._declared or not (self._is_due.is_set() or self._is_applied.is_set()):
+        if table != self._declared or not self._is_declared.is_set():
             self._declared = table
+            self._is_declared.set()
             self._is_applied.clear()
-            self._is_due.set()
+            self._reconciler.wake()
 
     async def wait_applied(self) -> None:
         """Return when the kernel has the table that was declared last."""
@@ -88,7 +90,7 @@ class NftTableGuard:
 
     async def wait_attempted(self) -> bool:
         """Like `wait_applied`, but return False as soon as `problems` says why the kernel refuses the table."""
-        await self._attempted.wait_until(lambda: self._is_applied.is_set() or self.problems)
+        await self._reconciler.passes.wait_until(lambda: self._is_applied.is_set() or self.problems)
         return self._is_applied.is_set()
 
     def applied_sets(self) -> set[str] | None:
@@ -114,34 +116,33 @@ class NftTableGuard:
 
     async def run(self) -> None:
         """Apply and guard the table until cancelled."""
-        while True:
-            await self._is_due.wait()
-            try:
-                with ruleset.watch(self._name, self._restore):
-                    while True:
-                        await self._apply_when_due()
-            except (NftablesError, OSError) as error:
-                self._is_due.set()
-                if self._applied is None:
-                    self._fail(error)
-                    await asyncio.sleep(RETRY_S)
-                self._applied = None  # the table was not what we thought
-            except Exception:
-                # The next `run` applies the whole table.
-                self._is_due.set()
-                self._applied = None
-                raise
+        await self._is_declared.wait()
+        with ExitStack() as self._watch:
+            self._is_watching = False
+            await self._reconciler.run()
 
     def _restore(self) -> None:
-        self._is_damaged = True
-        if not self._is_due.is_set():
+        if not self._is_damaged and self._is_applied.is_set():
             reason = f"another program changed the table {self._name} of nftables; the agent restores it"
             log(WARNING, Event.KERNEL_FAILED, reason=reason)
-            self._is_due.set()
+        self._is_damaged = True
+        self._reconciler.wake()
 
-    async def _apply_when_due(self) -> None:
-        await self._is_due.wait()
-        self._is_due.clear()
+    async def _reconcile(self) -> tuple[Problem, ...]:
+        try:
+            if not self._is_watching:
+                self._watch.enter_context(ruleset.watch(self._name, self._restore))
+                self._is_watching = True
+            await self._apply_declared()
+        except Exception as error:
+            # The table may not be what we thought, so the next attempt replaces it as a whole.
+            was_incremental, self._applied = self._applied is not None, None
+            if not isinstance(error, NftablesError | OSError):
+                raise
+            return await self._reconcile() if was_incremental else (self._fail(error),)
+        return ()
+
+    async def _apply_declared(self) -> None:
         if is_damaged := self._is_damaged:
             self._is_damaged, self._applied, self._was_missing = False, None, True
         declared, before = self._declared, self._applied
@@ -158,10 +159,8 @@ class NftTableGuard:
                 Event.KERNEL_CHANGED,
                 action=f"applying the table {self._name} of nftables",
             )
-        self.problems = ()
         if declared is self._declared:
             self._is_applied.set()
-            self._attempted.notify()
         if before is None:
             self.replaced.notify()
         if self._was_missing:
@@ -220,7 +219,7 @@ class NftTableGuard:
             await asyncio.to_thread(conntrack.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
             self._has_cleared = True
 
-    def _fail(self, error: NftablesError | OSError) -> None:
+    def _fail(self, error: NftablesError | OSError) -> Problem:
         self._is_applied.clear()
         cause = (
             error.problem
@@ -231,5 +230,4 @@ class NftTableGuard:
         problem = replace(cause, sentence=sentence, subject=self._name)
         if problem not in self.problems:
             log(WARNING, Event.KERNEL_FAILED, reason=str(problem))
-        self.problems = (problem,)
-        self._attempted.notify()
+        return problem

@@ -9,6 +9,7 @@ from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import Link
 from weavemesh.linux.netlink.sockets import KernelError
 from weavemesh.linux.wireguard.device import Device
+from weavemesh.linux.wireguard.kernel import KernelWireGuard
 from weavemesh.linux.wireguard.userspace import PROGRAM, Userspace, is_installed
 
 Datapath = Literal["auto", "kernel", "userspace", "held"]
@@ -29,9 +30,6 @@ async def choose(interface: str, datapath: Datapath) -> Device:
     if datapath in ("auto", "held") and is_userspace:
         return userspace
     if datapath != "userspace" and has_kernel:
-        # Its message types take 0.6 MiB, which wireguard-go does not need.
-        from weavemesh.linux.wireguard.kernel import KernelWireGuard
-
         return KernelWireGuard(interface)
     if datapath == "kernel":
         raise UserError(

@@ -20,7 +20,6 @@ from dns.message import make_query, make_response
 
 from tests.unit.weavemesh.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
-from weavemesh.base.on_demand import OnDemand
 from weavemesh.dns import other_hosts
 from weavemesh.dns import server as limits
 from weavemesh.dns.forwarder import Forwarder
@@ -98,7 +97,7 @@ def play(tmp_path, scenario, *, client=SERVER):
         resolv_conf = tmp_path / "resolv.conf"
         resolv_conf.write_text(f"nameserver {SERVER}\nnameserver {UPSTREAM}\n")
         resolvers = Resolvers(lambda: (IPv4Address(SERVER),), path=str(resolv_conf))
-        forwarder = OnDemand(lambda: Forwarder(resolvers, port=transport.get_extra_info("sockname")[1]))
+        forwarder = Forwarder(resolvers, port=transport.get_extra_info("sockname")[1])
         names = FakeNames()
         names.add("db", "10.32.0.10")
         excess = Excess(Lineages(), lambda _: None, review=lambda: None)
@@ -367,7 +366,7 @@ def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, mo
                 pod.sendto(make_query(f"{number}.silent.example", "A").to_wire(), (SERVER, client.port))
             assert addresses(await client.ask("example.com")) == ["192.0.2.80"]
         assert client.server.dropped >= 5
-        resolvers = client.server._forwarder.get()._resolvers
+        resolvers = client.server._forwarder._resolvers
         assert resolvers.test_due.is_set() and resolvers.current().failed_at, "displaced queries have failed, too"
 
     play(tmp_path, scenario)

@@ -2,8 +2,6 @@
 
 import asyncio
 import socket
-import subprocess
-import sys
 from unittest.mock import Mock
 
 import pytest
@@ -215,18 +213,7 @@ def test_metrics_address_of_another_host_is_refused():
         asyncio.run(service_at("192.0.2.1:6782").open())
 
 
-def test_without_an_address_nothing_runs_and_nothing_is_loaded():
+def test_without_an_address_the_service_ends_at_once():
     idle = service_at(None)
     for step in (idle.open, idle.run, idle.close):
-        asyncio.run(step())
-    code = "import sys, weavemesh.agent.agent; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert not {"prometheus_client", "h11", "weavemesh.metrics.families"} & set(loaded)
-
-
-def test_missing_library_is_reported(monkeypatch):
-    monkeypatch.delitem(sys.modules, "weavemesh.metrics.prometheus", raising=False)
-    monkeypatch.delattr("weavemesh.metrics.prometheus", raising=False)
-    monkeypatch.setitem(sys.modules, "prometheus_client", None)
-    with pytest.raises(UserError, match="needs the Python package prometheus-client, which is not installed"):
-        asyncio.run(service_at(f"127.0.0.1:{free_port()}").open())
+        assert asyncio.run(step()) is None

@@ -6,6 +6,8 @@ from typing import Final
 
 CONTROL_PORT: Final = 6783
 """The same as in Weave Net."""
+PROBE_PORT: Final = 6784
+"""UDP, for the probes inside the tunnels. WireGuard listens on all addresses, so it cannot use this port."""
 
 
 def join_address(host: str, port: int) -> str:

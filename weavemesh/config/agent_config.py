@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ipam_crdt.block import Block
 from ipam_crdt.ring import smallest_length
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import split_address
+from weavemesh.base.host_port import PROBE_PORT, split_address
 from weavemesh.base.types import Endpoint
 from weavemesh.config.options import Options, merge, variable
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
@@ -29,8 +29,6 @@ PolicyMode = Literal["enforce", "observe"]
 
 DEFAULT_INTERFACE = "wm0"
 DEFAULT_PORT = 6783
-PROBE_PORT = 6784
-"""That of `weavemesh.connectivity.probe_service`. WireGuard listens on all addresses, so it cannot share it."""
 DEFAULT_IPALLOC_RANGE = "10.32.0.0/12"
 DEFAULT_DNS_DOMAIN = "mesh.internal"
 """`internal` is reserved for private networks (ICANN, 2024). `local` is for multicast DNS (RFC 6762)."""

@@ -20,6 +20,7 @@ from logging import INFO
 from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
+from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.connectivity import path_mtu, tunnel_prober
@@ -31,8 +32,6 @@ from weavemesh.peers.peer import ProbeName
 
 HEADERS_BYTES = 28
 """IPv4 and UDP headers."""
-PROBE_PORT = 6784
-"""UDP, on the address of this host in the mesh, and only on the tunnel device."""
 
 TunnelNews = TunnelAlive | TunnelDead | path_mtu.MtuChanged
 

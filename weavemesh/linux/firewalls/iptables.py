@@ -15,6 +15,7 @@ from typing import Final, Literal
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import program_error
+from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
 from weavemesh.linux.interface_names import HOST_PREFIX
@@ -27,8 +28,6 @@ COMMENT: Final = "weavemesh"
 """The comment on each rule that we add to a chain of another program."""
 DNS_SERVER: Final = "169.254.1.1"
 """The gateway of all pods (`weavemesh.pods.model`)."""
-PROBE_PORT: Final = 6784
-"""Of the probes in tunnels (`weavemesh.connectivity.probe_service`)."""
 MULTICAST_PORT: Final = 6785
 """Of packets to groups in tunnels (`weavemesh.multicast.device`)."""
 MULTICAST_SOURCE_PORTS: Final = range(785, 787)

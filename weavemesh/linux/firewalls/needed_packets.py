@@ -7,8 +7,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux.firewalls.iptables import ALL_NODES, DNS_SERVER, MULTICAST_PORT, MULTICAST_SOURCE_PORTS, PROBE_PORT
+from weavemesh.linux.firewalls.iptables import ALL_NODES, DNS_SERVER, MULTICAST_PORT, MULTICAST_SOURCE_PORTS
 from weavemesh.linux.firewalls.nft_verdict import Packet
 from weavemesh.linux.interface_names import HOST_PREFIX
 

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import Endpoint
 from weavemesh.config import agent_config
 from weavemesh.config.agent_config import check, parse_target
 from weavemesh.config.options import Options
-from weavemesh.connectivity import probe_service
 from weavemesh.multicast import device as multicast_device
 
 STATE, RUN = Path("/var/lib/weavemesh"), Path("/run/weavemesh")
@@ -82,7 +82,7 @@ def test_all_given_options_are_in_the_configuration():
         Options(interface="eth0"),
         Options(interface="wmv0"),
         Options(interface=multicast_device.NAME),
-        Options(port=str(probe_service.PROBE_PORT)),
+        Options(port=str(PROBE_PORT)),
         Options(interface="wm"),
         Options(interface="wm0123456789abcd"),
         Options(interface="wm/0"),

@@ -9,8 +9,9 @@ from random import Random
 import pytest
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.connectivity.path_mtu import MtuChanged, PathMtus
-from weavemesh.connectivity.probe_service import PROBE_PORT, TunnelProbes, encode_question
+from weavemesh.connectivity.probe_service import TunnelProbes, encode_question
 from weavemesh.connectivity.tunnel_prober import Prober
 from weavemesh.connectivity.tunnel_usage import counted_bytes
 from weavemesh.peers.peer import ProbeName

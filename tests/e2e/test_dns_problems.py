@@ -119,15 +119,16 @@ def test_iptables_gets_rules_for_names_and_probes(host, client):
     wait_until_well(host)
 
 
-@pytest.mark.parametrize(
-    ("chain", "rule"),
-    [("INPUT", "-p udp -d 169.254.0.0/16 -j DROP"), ("FORWARD", "-m conntrack --ctstate NEW -j closed")],
-)
-def test_rule_of_iptables_that_comes_before_ours_is_reported(host, chain, rule):
-    rules = ["-N closed", "-A closed -j REJECT", f"-A {chain} -m state --state ESTABLISHED -j ACCEPT"]
-    host.run("iptables-nft-restore", stdin="\n".join(("*filter", *rules, f"-A {chain} {rule}", "COMMIT", "")))
+def test_check_finds_a_rule_that_drops_only_queries(host):
+    host.run("iptables-nft", "-A", "INPUT", "-p", "udp", "-d", "169.254.0.0/16", "-j", "DROP")
+    assert checked(host)[0][0] is False
+
+
+def test_forward_chain_of_iptables_that_jumps_to_a_final_drop_is_reported(host):
+    rules = ["-N closed", "-A closed -j REJECT", "-A FORWARD -m state --state ESTABLISHED -j ACCEPT"]
+    host.run("iptables-nft-restore", stdin="\n".join(("*filter", *rules, "-A FORWARD -j closed", "COMMIT", "")))
     problem = problem_of(host)
-    assert f"ip filter {chain}" in problem["sentence"] and host.weavemesh("check", "one", check=False).returncode
+    assert "ip filter FORWARD" in problem["sentence"] and host.weavemesh("check", "one", check=False).returncode
     host.run("sh", "-c", problem["remedy"].split("`")[1])
     wait_until_well(host)
     host.weavemesh("check", "one")

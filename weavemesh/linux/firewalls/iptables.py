@@ -79,10 +79,10 @@ def changes(listing: str, networks: Sequence[IPNetwork], *, table: Sequence[str]
     ]
 
 
-def remedy(version: Version, chain: str, networks: Sequence[IPNetwork]) -> str:
-    """The commands with which a person lets our packets pass before all other rules of a chain of iptables-nft."""
-    matches = _matches(chain, [network for network in networks if network.version == version])
-    commands = "; ".join(f"{_NAMES[version]} -I {chain} {match} -j ACCEPT" for match in matches)
+def forward_remedy(version: Version, networks: Sequence[IPNetwork]) -> str:
+    """The commands with which a person accepts our packets before all other rules of FORWARD."""
+    matches = _forwarded([network for network in networks if network.version == version])
+    commands = "; ".join(f"{_NAMES[version]} -I FORWARD {match} -j ACCEPT" for match in matches)
     return f"run `{commands}`, and add these rules to the configuration of your firewall"
 
 

@@ -1,35 +1,48 @@
-"""The packets that other programs' filters must accept, and the rules of nftables that accept them. Pure."""
+"""The packets that other programs' firewalls must accept, and the nftables rules that accept them. Pure."""
 
 import socket
 from collections.abc import Iterator
-from ipaddress import IPv4Address, ip_address
+from ipaddress import IPv4Address
 from typing import Final
 
 from msgspec import Struct
 
 from weavemesh.base.host_port import PROBE_PORT
-from weavemesh.base.types import IPNetwork
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.firewalls.iptables import ALL_NODES, DNS_SERVER, MULTICAST_PORT, MULTICAST_SOURCE_PORTS
-from weavemesh.linux.firewalls.nft_verdict import Packet
 from weavemesh.linux.interface_names import HOST_PREFIX
 
-_POD: Final = f"{HOST_PREFIX}0123456789"
+_POD_INTERFACE: Final = f"{HOST_PREFIX}0123456789"
 _CLIENT_PORT: Final = 49999
-_OUTSIDE: Final = {4: ip_address("203.0.113.1"), 6: ip_address("2001:db8::1")}
+_GROUP_QUERIES: Final = {4: ("ip", socket.IPPROTO_IGMP, 0x11), 6: ("ip6", socket.IPPROTO_ICMPV6, 130)}
+"""The address family in a rule, the protocol, and the message type."""
 
-_GATEWAY_IPV6: Final = ip_address("fe80::1")
-_QUERIES: Final = {4: ("ip", socket.IPPROTO_IGMP, 0x11), 6: ("ip6", socket.IPPROTO_ICMPV6, 130)}
-"""The family in a rule, the protocol, and the type of the message."""
+
+class Packet(Struct, frozen=True):
+    """A sample packet. An empty interface name stands for this host itself."""
+
+    source: IPAddress
+    destination: IPAddress
+    ports: tuple[int, int]
+    """Source and destination. IGMP and ICMP have their message type in the first byte."""
+    protocol: int = socket.IPPROTO_UDP
+    in_interface: str = ""
+    out_interface: str = ""
+    is_reply: bool = False
+
+    def reply(self) -> "Packet":
+        """The packet in the other direction."""
+        ports = self.ports[1], self.ports[0]
+        return Packet(self.destination, self.source, ports, self.protocol, self.out_interface, self.in_interface, True)
 
 
 class Need(Struct, frozen=True):
     """Packets that a chain must accept for one purpose."""
 
-    loss: str
-    """For people: what the chain does if it drops them."""
+    description: str
     packets: tuple[Packet, ...]
     matches: tuple[str, ...]
-    """For each rule that accepts them."""
+    """The conditions of the rules that would accept them."""
 
 
 class Traffic(Struct, frozen=True, kw_only=True):
@@ -46,99 +59,70 @@ class Traffic(Struct, frozen=True, kw_only=True):
     has_members: bool = False
     """Whether pods of this host have joined multicast groups."""
     sends_to_groups: bool = False
-    """Whether this host has pods, and other hosts have members."""
+    """Whether this host has pods, and pods of other hosts have joined multicast groups."""
 
-    def needs(self, hook: str) -> tuple[Need, ...]:
+    def needs(self, hook: str) -> Iterator[Need]:
         """What the chains at this hook must accept."""
         if hook == "forward":
-            matches = tuple(
-                f'{end} "{prefix}*"' for prefix in prefixes(self.interface) for end in ("iifname", "oifname")
-            )
-            return (Need("packets of pods", tuple(self._forwarded()), matches),)
-        return (*([self._names(hook)] if self.has_dns else []), self._probes(hook), *self._groups(hook))
+            yield self._pods()
+            return
+        is_input = hook == "input"
+        if self.has_dns:
+            yield self._dns(is_input=is_input)
+        yield self._probes(is_input=is_input)
+        if self.has_members if is_input else self.sends_to_groups:
+            yield self._multicast(is_input=is_input)
+        if self.has_members and not is_input:
+            yield from map(self._group_queries, self.mesh)
 
-    def _forwarded(self) -> Iterator[Packet]:
+    def _pods(self) -> Need:
+        packets = []
         for network in self.mesh:
-            pod, remote_pod = network[self._pod_number()], network[-2]
-            for destination, interface in (
-                (remote_pod, _POD),
-                (remote_pod, self.interface),
-                (_OUTSIDE[network.version], None),
-            ):
-                ports = (_CLIENT_PORT, PROBE_PORT)
-                yield Packet(source=pod, destination=destination, ports=ports, interfaces=(_POD, interface))
-                yield Packet(
-                    source=destination,
-                    destination=pod,
-                    ports=ports,
-                    interfaces=(interface, _POD),
-                    is_answer=interface is None,
-                )
+            local, remote = self._addresses(network)
+            ports = _CLIENT_PORT, PROBE_PORT
+            packets.append(Packet(local, remote, ports, in_interface=_POD_INTERFACE, out_interface=self.interface))
+            packets.append(Packet(remote, local, ports, in_interface=self.interface, out_interface=_POD_INTERFACE))
+        matches = (f'{end} "{prefix}*"' for prefix in prefixes(self.interface) for end in ("iifname", "oifname"))
+        return Need("packets of pods", tuple(packets), tuple(matches))
 
-    def _names(self, hook: str) -> Need:
-        network, server = self.mesh[0], ip_address(DNS_SERVER)
-        pod, is_answer = network[self._pod_number()], hook == "output"
-        packets = tuple(
-            Packet(
-                source=server if is_answer else pod,
-                destination=pod if is_answer else server,
-                protocol=protocol,
-                ports=(53, _CLIENT_PORT) if is_answer else (_CLIENT_PORT, 53),
-                interfaces=("", _POD) if is_answer else (_POD, ""),
-                is_answer=is_answer,
-            )
+    def _dns(self, *, is_input: bool) -> Need:
+        network, server = self.mesh[0], IPv4Address(DNS_SERVER)
+        local, _ = self._addresses(network)
+        queries = tuple(
+            Packet(local, server, (_CLIENT_PORT, 53), protocol, in_interface=_POD_INTERFACE)
             for protocol in (socket.IPPROTO_UDP, socket.IPPROTO_TCP)
         )
-        ends = f"ip saddr {server} ip daddr {network}" if is_answer else f"ip saddr {network} ip daddr {server}"
-        return Need(
-            f"DNS {'answers to' if is_answer else 'questions of'} containers (UDP or TCP)",
-            packets,
-            tuple(f"{ends} {protocol} {'sport' if is_answer else 'dport'} 53" for protocol in ("udp", "tcp")),
-        )
+        if is_input:
+            matches = tuple(f"ip saddr {network} ip daddr {server} {name} dport 53" for name in ("udp", "tcp"))
+            return Need("DNS queries of containers (UDP or TCP)", queries, matches)
+        matches = tuple(f"ip saddr {server} ip daddr {network} {name} sport 53" for name in ("udp", "tcp"))
+        return Need("DNS responses to containers (UDP or TCP)", tuple(query.reply() for query in queries), matches)
 
-    def _probes(self, hook: str) -> Need:
-        """Both ends send probes between the same ports, so those of a peer count as answers."""
+    def _probes(self, *, is_input: bool) -> Need:
+        """Both ends send probes between the same ports, so conntrack takes those of a peer for replies."""
         network = self.mesh[0]
-        own, peer, is_answer = self.host or network[1], network[-2], hook == "input"
-        packet = Packet(
-            source=peer if is_answer else own,
-            destination=own if is_answer else peer,
-            ports=(PROBE_PORT, PROBE_PORT),
-            interfaces=(self.interface, "") if is_answer else ("", self.interface),
-            is_answer=is_answer,
-        )
+        probe = Packet(*self._addresses(network), (PROBE_PORT, PROBE_PORT), out_interface=self.interface)
         match = f"ip saddr {network} ip daddr {network} udp dport {PROBE_PORT}"
-        return Need("the probes that test the tunnels", (packet,), (match,))
+        return Need("the probes that test the tunnels", (probe.reply() if is_input else probe,), (match,))
 
-    def _groups(self, hook: str) -> Iterator[Need]:
-        """Packets to groups are never answered."""
-        network, is_input = self.mesh[0], hook == "input"
-        own, peer = self.host or network[1], network[-2]
-        if self.has_members if is_input else self.sends_to_groups:
-            packet = Packet(
-                source=peer if is_input else own,
-                destination=own if is_input else peer,
-                ports=(MULTICAST_SOURCE_PORTS[0], MULTICAST_PORT),
-                interfaces=(self.interface, "") if is_input else ("", self.interface),
-            )
-            match = f'{"iifname" if is_input else "oifname"} "{self.interface}" udp dport {MULTICAST_PORT}'
-            yield Need("packets to multicast groups", (packet,), (match,))
-        for version in (network.version for network in self.mesh if self.has_members and not is_input):
-            (family, protocol, kind), everyone = _QUERIES[version], ALL_NODES[version][0]
-            query = Packet(
-                source=own if version == 4 else _GATEWAY_IPV6,
-                destination=everyone,
-                protocol=protocol,
-                ports=(kind << 8, 0),
-                interfaces=("", _POD),
-            )
-            match = f'oifname "{HOST_PREFIX}*" {family} daddr {everyone}'
-            yield Need(f"the queries for the IPv{version} groups of pods", (query,), (match,))
+    def _multicast(self, *, is_input: bool) -> Need:
+        (local, remote), ports = self._addresses(self.mesh[0]), (MULTICAST_SOURCE_PORTS[0], MULTICAST_PORT)
+        if is_input:
+            end, packet = "iifname", Packet(remote, local, ports, in_interface=self.interface)
+        else:
+            end, packet = "oifname", Packet(local, remote, ports, out_interface=self.interface)
+        return Need("packets to multicast groups", (packet,), (f'{end} "{self.interface}" udp dport {MULTICAST_PORT}',))
 
-    def _pod_number(self) -> int:
-        """The place in the range of an address that a pod of this host may have."""
-        network = self.mesh[0]
-        return (int(self.host or network[1]) - int(network[0]) + 1) % network.num_addresses
+    def _group_queries(self, network: IPNetwork) -> Need:
+        (family, protocol, kind), all_nodes = _GROUP_QUERIES[network.version], ALL_NODES[network.version][0]
+        local, _ = self._addresses(network)
+        query = Packet(local, all_nodes, (kind << 8, 0), protocol, out_interface=_POD_INTERFACE)
+        match = f'oifname "{HOST_PREFIX}*" {family} daddr {all_nodes}'
+        return Need(f"the queries for the IPv{network.version} groups of pods", (query,), (match,))
+
+    def _addresses(self, network: IPNetwork) -> tuple[IPAddress, IPAddress]:
+        """A sample address on this host, and one on another host."""
+        return self.host if self.host and self.host in network else network[1], network[-2]
 
 
 def prefixes(interface: str) -> tuple[str, ...]:

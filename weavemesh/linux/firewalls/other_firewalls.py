@@ -1,8 +1,8 @@
 """Makes other programs' packet filters accept packets of pods, or reports the filter that drops them.
 
 Another table can drop a packet that our own table accepts. So the agent adds rules to the chains of iptables, which
-Docker and ufw use, and adds its interfaces to the zone `trusted` of firewalld. If another table of nftables drops
-packets that the mesh needs, only a person can change it: this is reported with its remedy.
+Docker and ufw use, and adds its interfaces to the zone `trusted` of firewalld. If a chain of another nftables table
+drops by default and has no accept rule for packets that the mesh needs, this is reported with its remedy.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
-from pyroute2.netlink import NETLINK_NETFILTER, nlmsg_atoms
+from pyroute2.netlink import NETLINK_NETFILTER
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError
@@ -27,9 +27,9 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.firewalls import firewalld, iptables
+from weavemesh.linux.firewalls.accept_rules import Table
 from weavemesh.linux.firewalls.iptables import COMMENT, Variant, Version
-from weavemesh.linux.firewalls.needed_packets import Need, Traffic, prefixes
-from weavemesh.linux.firewalls.nft_verdict import Packet, Table
+from weavemesh.linux.firewalls.needed_packets import Need, Packet, Traffic, prefixes
 from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, raw_attributes
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import HOOKS, PREFIX
@@ -139,7 +139,7 @@ class _Chain(Struct, frozen=True):
         return self.family != nft.NFPROTO_INET and (self.table, self.name) == ("filter", self.hook.upper())
 
     def sees(self, packet: Packet) -> bool:
-        """Whether it is for this version of IP."""
+        """Whether it is for this address family."""
         return self.family in (nft.NFPROTO_INET, _FAMILY_OF_VERSION[packet.source.version])
 
 
@@ -165,7 +165,7 @@ def _check(traffic: Traffic) -> Iterator[Problem]:
 def _update_iptables(
     version: Version, variant: Variant, chains: Sequence[_Chain], traffic: Traffic
 ) -> Iterator[Problem]:
-    """Set our rules. `chains` are the same chains in nftables; a chain that they jump to may still drop packets."""
+    """Set our rules. `chains` are the same chains in nftables."""
     try:
         if iptables.update(version, variant, traffic.mesh):
             log(INFO, Event.KERNEL_CHANGED, action=f"setting our rules in iptables-{variant} for IPv{version}")
@@ -175,9 +175,10 @@ def _update_iptables(
         else:
             yield _problem(error)
         return
+    # FORWARD gets no rules if it only jumps to a chain that drops everything: see `iptables.changes`.
     for chain in chains:
-        remedy = iptables.remedy(version, chain.name, traffic.mesh)
-        yield from _problems_of(chain, traffic, remedy=remedy)
+        if chain.hook == "forward":
+            yield from _problems_of(chain, traffic, remedy=iptables.forward_remedy(version, traffic.mesh))
 
 
 def _remove(prefixes: Sequence[str]) -> Iterator[str]:
@@ -205,18 +206,18 @@ def _is_native(chain: _Chain) -> bool:
 
 
 def _problems_of(chain: _Chain, traffic: Traffic, *, remedy: str = "") -> Iterator[Problem]:
-    """A problem if the chain drops packets that the mesh needs."""
+    """A problem if the chain drops by default, and lacks an accept rule for packets that the mesh needs."""
     needs = [need for need in traffic.needs(chain.hook) if any(map(chain.sees, need.packets))]
     if not needs:
         return
     try:
         with NetlinkSocket(NETLINK_NETFILTER) as kernel:
-            losses = _losses(chain, Table(kernel, chain.family, chain.table), needs)
+            unmet = _unmet(chain, Table(kernel, chain.family, chain.table), needs)
     except KernelError:  # usually the table has just changed, so another check follows
         return
-    if losses:
+    if unmet:
         yield codes.FIREWALL_DROPS(
-            f"the chain {chain.title} of nftables drops {' and '.join(losses)}",
+            f"the chain {chain.title} of nftables drops {' and '.join(need.description for need in unmet)}",
             remedy=remedy or _remedy(chain, needs),
             subject=chain.title,
         )
@@ -228,41 +229,25 @@ def _remedy(chain: _Chain, needs: Sequence[Need]) -> str:
     return f"run `nft {shlex.quote(rules)}`, and add these rules to the file that defines the table"
 
 
-def _losses(chain: _Chain, table: Table, needs: Sequence[Need]) -> list[str]:
-    if table.is_dormant():
+def _unmet(chain: _Chain, table: Table, needs: Sequence[Need]) -> list[Need]:
+    if table.is_dormant() or not (chain.policy_drops or table.has_final_drop(chain.name)):
         return []
-    counting = {"all", "some"}
-    if chain.hook == "forward":
-        # People restrict pods on purpose: with rules for certain packets, or with their own versions of our rules.
-        counting = {"all"}
-        if sum(COMMENT.encode() in rule.userdata for rule in table.rules(chain.name)) >= len(needs[0].matches):
-            return []
+    # People restrict pods on purpose, with their own versions of our rules.
+    if chain.hook == "forward" and any(COMMENT.encode() in rule.userdata for rule in table.rules(chain.name)):
+        return []
     return [
-        need.loss
+        need
         for need in needs
-        if any(
-            table.drops(chain.name, packet, policy_drops=chain.policy_drops) in counting
-            for packet in need.packets
-            if chain.sees(packet)
-        )
+        if not all(table.has_accept_rule(chain.name, packet) for packet in need.packets if chain.sees(packet))
     ]
 
 
 def _names_all(chain: _Chain, prefixes: Sequence[str]) -> bool:
     """True if rules of this table match interfaces with each of these name prefixes."""
-    compared = {
-        expression.get_nested("NFTA_EXPR_DATA", "NFTA_CMP_DATA", "NFTA_DATA_VALUE")
-        for rule in ruleset.dump(_RuleMessage, nft.NFT_MSG_GETRULE, {"TABLE": chain.table}, family=chain.family)
-        for expression in rule.get_attr("NFTA_RULE_EXPRESSIONS") or ()
-        if expression.get_attr("NFTA_EXPR_NAME") == "cmp"
-    }
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        rules = Table(kernel, chain.family, chain.table).rules()
+    compared = {value for rule in rules for value in rule.compared_values()}
     return compared >= {prefix.encode() for prefix in prefixes}
-
-
-class _RuleMessage(nft.nft_rule_msg):  # type: ignore[misc]
-    """pyroute2 0.9.7 decodes all user data as a comment, and fails if it is something else."""
-
-    comment = nlmsg_atoms.cdata
 
 
 def _chains() -> list[_Chain]:

@@ -6,6 +6,7 @@ signatures of other peers, for `gossip.Signer` and `gossip.Verify`.
 A WireGuard key (X25519) cannot sign, so a peer could claim the key of another peer. To prevent that, the WireGuard key
 is made from an Ed25519 key. Peers publish the public Ed25519 key with its signature of their name. From it, others
 compute the public WireGuard key, because both curves are the same in other coordinates (RFC 7748, §4.1).
+See docs/decisions/0024-wireguard-keys-from-ed25519.md.
 """
 
 import binascii
@@ -41,6 +42,13 @@ _NAME_BYTES: Final = 10
 """80 bits, 16 characters of base32. Finding a second key for a name would take 2^80 tries."""
 _FIELD: Final = 2**255 - 19
 """The prime field of both curves."""
+_LOW_ORDER: Final = (
+    0,
+    1,
+    325606250916557431795983626356110631294008115727848805560023387167927233504,
+    39382357235489614581723060781553021112529911719440698176882885853963445705823,
+)
+"""The u of the points of order 2, 4 and 8. Anyone can sign for them. The neutral point has no u."""
 
 
 def name_of(public_key: bytes) -> PeerName:
@@ -155,9 +163,15 @@ def _wireguard_private(seed: bytes) -> PrivateKey:
 
 
 def _wireguard_public(public: bytes) -> PublicKey:
-    """The same point as an X25519 key: u = (1 + y) / (1 - y). ValueError if there is none."""
+    """The same point as an X25519 key: u = (1 + y) / (1 - y). ValueError if it has low order.
+
+    This does not check that the point is on the curve; verifying a signature does.
+    """
     y = int.from_bytes(public, "little") & (2**255 - 1)
-    return PublicKey(((1 + y) * pow(1 - y, -1, _FIELD) % _FIELD).to_bytes(32, "little"))
+    u = (1 + y) * pow(1 - y, -1, _FIELD) % _FIELD
+    if u in _LOW_ORDER:
+        raise ValueError("the point has low order")
+    return PublicKey(u.to_bytes(32, "little"))
 
 
 def _nickname(given: str | None) -> str:

@@ -1,7 +1,7 @@
 """Parses a file of YAML or JSON as kubectl does, and says why it cannot. Pure.
 
-PyYAML only makes the events. Its own loader refuses much that kubectl reads, such as a tag, a second anchor of the same
-name, or a date as a label, and it forgets the lines.
+PyYAML's safe loader refuses much that kubectl reads, such as an unknown tag or a second anchor of the same name. It
+also turns labels into dates and booleans, and forgets the lines. So this module has a loader of its own.
 """
 
 import json
@@ -10,6 +10,9 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 import yaml
+from yaml.composer import Composer
+from yaml.constructor import BaseConstructor
+from yaml.resolver import BaseResolver
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
@@ -26,19 +29,13 @@ TEMPLATE_REMEDY: Final = (
 TYPOGRAPHIC: Final = re.compile(r"(?<!\w)[\u2010-\u2015\u2018-\u201f\u2212«»]|[\u201c-\u201f«»]")
 TYPOGRAPHIC_REMEDY: Final = "type plain quotes and hyphens instead; word processors and web pages replace them"
 
-_LOADER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+_PARSER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 """Only the one in C takes a tab for a space within a line, as kubectl does."""
+_TEXT_TAG: Final = "tag:yaml.org,2002:str"
 _NULLS: Final = ("", "~", "null", "Null", "NULL")
 _SPACES: Final = r"[\xa0\u2000-\u200a\u202f\u3000]"
-_OTHER_OUTPUTS: Final = (
-    (
-        r"(NAMESPACE +)?NAME +(POD-SELECTOR|TIER|AGE)|Name: +\S+\nNamespace: |networkpolicy\.networking\.k8s\.io/",
-        "is what kubectl prints for people, without the complete policies",
-        "save them with `kubectl get networkpolicy -o yaml`",
-    ),
-    (r"(?i)<!doctype html|<html", "is a web page", "download the raw file"),
-    (r"```", "begins with a fence of Markdown", "remove the lines with ```"),
-    (r"\{\\rtf", "is a document of a word processor", "save it as plain text"),
+_KUBECTL_SUMMARY: Final = re.compile(
+    r"(NAMESPACE +)?NAME +(POD-SELECTOR|TIER|AGE)|Name: +\S+\nNamespace: |networkpolicy\.networking\.k8s\.io/"
 )
 
 
@@ -64,16 +61,18 @@ class Unquoted(str):
 
 def parse(text: str, *, name: str) -> list[Any]:
     """The documents in the file of this name. UserError."""
-    for pattern, sentence, remedy in _OTHER_OUTPUTS:
-        if re.match(pattern, text.lstrip()):
-            raise UserError(f"{name} {sentence}", remedy=remedy)
+    if _KUBECTL_SUMMARY.match(text.lstrip()):
+        raise UserError(
+            f"{name} is what kubectl prints for people, without the complete policies",
+            remedy="save them with `kubectl get networkpolicy -o yaml`",
+        )
     text = _without_invisible(text)
     try:
         try:
             return list(_json_documents(text))
         except json.JSONDecodeError as error:
             not_json = error
-        return _Builder(text).documents()
+        return list(yaml.load_all(text, _Loader))
     except (RecursionError, ValueError) as error:
         raise too_deep(name) from error
     except yaml.reader.ReaderError as error:
@@ -119,73 +118,72 @@ def _json_documents(text: str) -> Iterator[Any]:
         yield document
 
 
-class _Builder:
-    """Makes values of the events of YAML."""
+class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
+    """Makes only None, text, lists and `Table`s, whatever the tags say."""
 
     def __init__(self, text: str) -> None:
-        self._events = yaml.parse(text, _LOADER)
-        self._anchors: dict[str, tuple[Any, int]] = {}
-        """The value of each, and the number of values in it."""
+        Composer.__init__(self)
+        BaseConstructor.__init__(self)
+        BaseResolver.__init__(self)
+        parser = _PARSER(text)
+        self.check_event, self.peek_event, self.get_event = parser.check_event, parser.peek_event, parser.get_event
+        self.dispose = parser.dispose
+        self._anchors: dict[str, tuple[yaml.Node, int]] = {}
+        """The node of each, and the number of values in it."""
         self._written = self._aliased = 0
 
-    def documents(self) -> list[Any]:
-        return [self._value(next(self._events)) for event in self._events if isinstance(event, yaml.DocumentStartEvent)]
-
-    def _value(self, event: Any) -> Any:
+    def compose_node(self, parent: yaml.Node | None, index: object) -> yaml.Node:
+        """Keeps the anchors itself, so that aliases have a limit and a name can be used again."""
+        event, before = self.peek_event(), self._written + self._aliased
         if isinstance(event, yaml.AliasEvent):
-            return self._alias(event)
-        before = self._written + self._aliased
+            return self._alias(self.get_event())
+        anchor, event.anchor = event.anchor, None
         self._written += 1 + len(getattr(event, "value", "")) // VALUE_CHARACTERS
-        value: Any
-        if isinstance(event, yaml.MappingStartEvent):
-            value = self._table()
-        elif isinstance(event, yaml.SequenceStartEvent):
-            value = [self._value(item) for item in self._until_end()]
-        elif (event.style and event.tag is None) or event.tag == "tag:yaml.org,2002:str":
-            value = event.value
-        else:
-            value = None if event.value in _NULLS else Unquoted(event.value)
-        if event.anchor is not None:
-            self._anchors[event.anchor] = value, self._written + self._aliased - before
-        return value
+        node = super().compose_node(parent, index)
+        if anchor is not None:
+            self._anchors[anchor] = node, self._written + self._aliased - before
+        return node
 
-    def _alias(self, event: Any) -> Any:
+    def _alias(self, event: yaml.AliasEvent) -> yaml.Node:
         if event.anchor not in self._anchors:
             raise _invalid(f"*{event.anchor} has no anchor before it", event)
-        value, size = self._anchors[event.anchor]
+        node, size = self._anchors[event.anchor]
         self._aliased += size
         if self._aliased > ALIASED_VALUES_MAX:
             raise _invalid(f"its aliases make more than {ALIASED_VALUES_MAX} values", event)
-        return value
+        return node
 
-    def _table(self) -> Table:
+    def resolve(self, kind: type, _value: str | None, implicit: Any) -> str:
+        """The tag of a node that has none. Only a scalar in quotes or in a block is certainly text."""
+        return _TEXT_TAG if kind is yaml.ScalarNode and implicit[1] else "?"
+
+    def construct_scalar(self, node: yaml.ScalarNode) -> str | None:
+        if node.tag == _TEXT_TAG:
+            return str(node.value)
+        return None if node.value in _NULLS else Unquoted(node.value)
+
+    def construct_mapping(self, node: yaml.MappingNode) -> Table:
         table, merged = Table(), []
-        for event in self._until_end():
-            key, value = self._value(event), self._value(next(self._events))
-            if isinstance(event, yaml.ScalarEvent):
-                key = event.value
-            if not isinstance(key, str):
-                raise _invalid("a key is not text", event)
-            if key == "<<":
-                others = value if isinstance(value, list) else [value]
-                if not all(isinstance(source, Table) for source in others):
-                    raise _invalid("<< needs a mapping or a list of mappings", event)
-                merged += others
+        for key, value_node in node.value:
+            value = self.construct_object(value_node)
+            if not isinstance(key, yaml.ScalarNode):
+                raise _invalid("a key is not text", key)
+            if key.value == "<<":
+                sources = value if isinstance(value, list) else [value]
+                if not all(isinstance(source, Table) for source in sources):
+                    raise _invalid("<< needs a mapping or a list of mappings", key)
+                merged += sources
             else:
-                table.add(str(key), value)
-                table.lines[key] = event.start_mark.line + 1
+                table.add(key.value, value)
+                table.lines[key.value] = key.start_mark.line + 1
         for source in merged:
-            for key in [key for key in source if key not in table]:
-                table[key], table.lines[key] = source[key], source.lines[key]
+            for name in [name for name in source if name not in table]:
+                table[name], table.lines[name] = source[name], source.lines[name]
         return table
 
-    def _until_end(self) -> Iterator[Any]:
-        while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
-            yield event
 
-
-def _invalid(problem: str, event: Any) -> Any:
-    return yaml.MarkedYAMLError(problem=problem, problem_mark=event.start_mark)
+def _invalid(problem: str, place: yaml.Event | yaml.Node) -> Any:
+    return yaml.MarkedYAMLError(problem=problem, problem_mark=place.start_mark)
 
 
 def _explained(text: str, name: str, language: str, problem: str, line: int) -> UserError:

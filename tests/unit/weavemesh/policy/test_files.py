@@ -115,9 +115,9 @@ REFUSED = {
     "kustomization; run `kubectl kustomize": "resources: [a.yaml]",
     "kubectl prints for people.*-o yaml": "NAME   POD-SELECTOR   AGE\ndb     app=db         3d\n",
     "kubectl prints for people": "Name:         db\nNamespace:    shop\nCreated on:   2026\n",
-    "fence of Markdown": f"```yaml\n{TEXT}```",
+    "not valid YAML: .* in line 1": f"```yaml\n{TEXT}```",
     "comment with / in line 1": f"// a: b: c\n{JSON}",
-    "web page": "\n<!DOCTYPE html>\n<html>",
+    "has no network policies": "\n<!DOCTYPE html>\n<html>",
     "tab in line 4": TEXT.replace("  name", "\tname"),
     "line 8: .*character “": TEXT.replace("app: db", "app: “db”"),
     "character “": JSON.replace('"kind"', "“kind”"),
@@ -139,11 +139,13 @@ REFUSED = {
     "namespaces a and b.*-n NAMESPACE": f"{with_metadata('  namespace: a')}---\n{with_metadata('  namespace: b')}",
     "line 13: another policy has the name db, too .x, line 1": f"{TEXT}---\n{TEXT.replace('5432', '80')}",
     "aliases make more than": BOMB,
+    r"\*a has no anchor before it in line 1": "&a [*a]",
     "aliases make more than .* line 2": f"a: &a {'a' * 1_000_000}\nb: [{'*a, ' * 200}]",
     "port` is too large; .* 65535": TEXT.replace("5432", "9" * 5000),
     "line 11: 2026-13-45 is no port": TEXT.replace("5432", "2026-13-45"),
     "nested too deeply|maximum nesting depth": "[" * 5000,
     "nested too deeply": "[" * 1200 + "]" * 1200,
+    "too deeply|maximum nesting depth": "- " * 100_000 + "a",
 }
 
 

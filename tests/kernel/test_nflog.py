@@ -40,10 +40,8 @@ def test_a_logged_packet_has_prefix_and_headers(logging_machine):
         first, second = packets
         header = IpPacket.parse(first.content)
         assert header is not None
-        assert (first.prefix, str(header.destination), header.protocol, header.destination_port) == (
-            *("out", "127.0.0.1", "udp"),
-            5000,
-        )
+        assert (first.prefix, header.destination) == ("out", bytes([127, 0, 0, 1]))
+        assert (header.protocol_name, header.ports[1]) == ("udp", 5000)
         assert (len(first.content), len(second.content)) == (29, 60)
 
     logging_machine.call_async(main)

@@ -1,49 +1,58 @@
-"""Reads addresses, protocol and ports from the first bytes of an IP packet. Pure."""
+"""Parses the headers of IPv4 and IPv6 packets. Pure."""
 
 from collections.abc import Mapping
-from ipaddress import IPv4Address, IPv6Address
 from typing import Final, Self
 
 from msgspec import Struct
 
-from weavemesh.base.types import IPAddress
-
 PROTOCOLS: Final[Mapping[int, str]] = {1: "icmp", 6: "tcp", 17: "udp", 58: "icmpv6", 132: "sctp"}
 WITH_PORTS: Final = frozenset({"tcp", "udp", "sctp"})
-_FRAGMENT_HEADER: Final = 44
+_HOP_BY_HOP_HEADER, _FRAGMENT_HEADER = 0, 44
 
 
 class IpPacket(Struct, frozen=True):
-    """Where a packet comes from and where it goes."""
+    """An IP packet, or its first bytes. The addresses are packed."""
 
-    source: IPAddress
-    destination: IPAddress
-    protocol: str
-    """Its name, or its number if PROTOCOLS does not have it."""
-    source_port: int | None = None
-    """None if the protocol has no ports."""
-    destination_port: int | None = None
+    source: bytes
+    destination: bytes
+    protocol: int
+    payload: bytes
+    """From the header of `protocol` on."""
+    is_cut_off: bool
 
     @classmethod
-    def parse(cls, content: bytes) -> Self | None:
-        """Read the headers. None if this is no IP packet, or if they are cut off."""
-        source: IPAddress
-        destination: IPAddress
-        version = content[0] >> 4 if content else 0
-        if version == 4 and len(content) >= 20:
-            source, destination = IPv4Address(content[12:16]), IPv4Address(content[16:20])
-            number, rest = content[9], content[4 * (content[0] & 0xF) :]
-        elif version == 6 and len(content) >= 40:
-            source, destination = IPv6Address(content[8:24]), IPv6Address(content[24:40])
-            number, rest = content[6], content[40:]
-            if number == _FRAGMENT_HEADER and rest:
-                number, rest = rest[0], rest[8:]
+    def parse(cls, raw: bytes) -> Self | None:
+        """None if this is no IP packet, or if its fixed header is cut off."""
+        version = raw[0] >> 4 if raw else 0
+        if version == 4 and len(raw) >= 20:
+            source, destination, protocol = raw[12:16], raw[16:20], raw[9]
+            start, length = 4 * (raw[0] & 0xF), int.from_bytes(raw[2:4])
+            end = length
+        elif version == 6 and len(raw) >= 40:
+            source, destination, protocol = raw[8:24], raw[24:40], raw[6]
+            start, length = 40, int.from_bytes(raw[4:6])
+            end = start + length
+            if protocol == _HOP_BY_HOP_HEADER and len(raw) > start + 1:
+                protocol, start = raw[start], start + 8 * (1 + raw[start + 1])
+            if protocol == _FRAGMENT_HEADER and len(raw) > start:
+                protocol, start = raw[start], start + 8
         else:
             return None
-        protocol = PROTOCOLS.get(number, str(number))
-        if protocol not in WITH_PORTS or len(rest) < 4:
-            return cls(source, destination, protocol)
-        return cls(source, destination, protocol, int.from_bytes(rest[:2]), int.from_bytes(rest[2:4]))
+        if length == 0:  # segmentation offload has made a packet of more than 64 KiB
+            return cls(source, destination, protocol, raw[start:], is_cut_off=True)
+        return cls(source, destination, protocol, raw[start:end], is_cut_off=end > len(raw))
+
+    @property
+    def protocol_name(self) -> str:
+        """The number as text if PROTOCOLS does not have it."""
+        return PROTOCOLS.get(self.protocol, str(self.protocol))
+
+    @property
+    def ports(self) -> tuple[int, int] | tuple[None, None]:
+        """Source and destination. None if the protocol has no ports, or if they are cut off."""
+        if self.protocol_name not in WITH_PORTS or len(self.payload) < 4:
+            return None, None
+        return int.from_bytes(self.payload[:2]), int.from_bytes(self.payload[2:4])
 
 
 def checksum(content: bytes) -> bytes:

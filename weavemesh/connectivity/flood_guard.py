@@ -5,15 +5,14 @@ full, the kernel drops the datagrams of all others.
 """
 
 import asyncio
-import ctypes
 import socket
-import struct
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 from gossip import FairBucket
+from weavemesh.linux import bpf
 
 DATAGRAMS_BURST: Final = 2000
 DATAGRAMS_PER_SECOND: Final = 200.0
@@ -24,16 +23,9 @@ BLOCKED_S: Final = 5.0
 BLOCKED_MAX: Final = 64
 """Sources at one time. The kernel limits the size of a filter."""
 
-Step = tuple[int, int, int, int]
-"""An instruction of classic BPF (linux/filter.h)."""
-ACCEPT: Final[Step] = (0x06, 0, 0, 0x40000)
-DROP: Final[Step] = (0x06, 0, 0, 0)
-
 _Source = tuple[bytes, bytes]
 """The packed address, and the tag. An empty tag stands for all."""
-_SO_ATTACH_FILTER: Final = 26
 _IP_HEADER: Final = 0xFFF00000  # SKF_NET_OFF
-_LOAD, _LOAD_AFTER_X, _JUMP_IF_EQUAL = 0x20, 0x40, 0x15
 
 
 class FloodGuard:
@@ -43,7 +35,7 @@ class FloodGuard:
         self,
         opened: socket.socket,
         *,
-        first: Sequence[Step] = (),
+        first: Sequence[bpf.Instruction] = (),
         tag_offset: int = 0,
         blocked: Callable[[bytes], None] = lambda _: None,
     ) -> None:
@@ -96,13 +88,12 @@ class FloodGuard:
         steps = [*self._first]
         for address, tag in self._blocked:
             start = _IP_HEADER + (12 if len(address) == 4 else 8)
-            tests = [(_LOAD, start + at, address[at : at + 4]) for at in range(0, len(address), 4)]
-            tests += [(_LOAD_AFTER_X, self._tag_offset, tag)] if tag else []
+            tests = [(bpf.LOAD, start + at, address[at : at + 4]) for at in range(0, len(address), 4)]
+            tests += [(bpf.LOAD_AFTER_X, self._tag_offset, tag)] if tag else []
             for index, (load, offset, word) in enumerate(tests):
-                steps += (load, 0, 0, offset), (_JUMP_IF_EQUAL, 0, 2 * (len(tests) - index) - 1, int.from_bytes(word))
-            steps.append(DROP)
-        steps.append(ACCEPT)
-        program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
-        self._socket.setsockopt(
-            socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program))
-        )
+                steps += (
+                    (load, 0, 0, offset),
+                    (bpf.JUMP_IF_EQUAL, 0, 2 * (len(tests) - index) - 1, int.from_bytes(word)),
+                )
+            steps.append(bpf.DROP)
+        bpf.attach(self._socket, [*steps, bpf.ACCEPT])

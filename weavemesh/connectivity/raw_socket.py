@@ -15,9 +15,10 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Final, Self
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.ip_packet import IpPacket
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.flood_guard import DROP, FloodGuard, Step
-from weavemesh.linux import codes
+from weavemesh.connectivity.flood_guard import FloodGuard
+from weavemesh.linux import bpf, codes
 
 QUEUE_MAX: Final = 4096
 """Datagrams that wait to be read; further ones are dropped."""
@@ -115,11 +116,11 @@ class RawPort:
         self, version: int, content: bytes, ancillary: list[tuple[int, int, bytes]], address: tuple[str, int]
     ) -> None:
         local: IPv4Address | IPv6Address
+        source: IPv4Address | IPv6Address
         if version == 4:
-            header = (content[0] & 15) * 4
-            local, source_address = IPv4Address(content[16:20]), IPv4Address(content[12:16])
-            content = content[header:]
-            source: IPv4Address | IPv6Address = source_address
+            if (ip := IpPacket.parse(content)) is None:
+                return
+            local, source, content = IPv4Address(ip.destination), IPv4Address(ip.source), ip.payload
         else:
             packed = next((data for _, kind, data in ancillary if kind == _IPV6_PKTINFO), bytes(20))
             local, source = IPv6Address(packed[:16]), IPv6Address(address[0].partition("%")[0])
@@ -154,7 +155,7 @@ def _open(version: int, family: int) -> socket.socket:
     return raw
 
 
-def _filter(version: int, port: int, others: range, magic: bytes) -> list[Step]:
+def _filter(version: int, port: int, others: range, magic: bytes) -> list[bpf.Instruction]:
     """Drops all but our datagrams, and leaves the offset of the UDP header in X.
 
     For IPv4 the packet begins with the IP header, for IPv6 with the UDP header.
@@ -169,7 +170,7 @@ def _filter(version: int, port: int, others: range, magic: bytes) -> list[Step]:
         (0x15, 3, 0, port),
         (0x35, 0, 1, low),
         (0x25, 0, 1, high),
-        DROP,
+        bpf.DROP,
     ]
 
 

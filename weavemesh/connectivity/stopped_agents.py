@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from gossip import Mesh, PeerName
-from weavemesh.base.ip_packet import checksum
+from weavemesh.base.ip_packet import IpPacket, checksum
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.service import Service
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
@@ -121,8 +121,7 @@ async def ping(address: IPv4Address, *, interface: str) -> bool:
         raw.send(header + checksum(header + token) + token)
         async with asyncio.timeout(INTERVAL_S):
             for _ in range(PACKETS_MAX):
-                packet = await asyncio.get_running_loop().sock_recv(raw, 128)
-                message = packet[4 * (packet[0] & 0xF) :]
-                if message[4:] == token and message[0] == _ECHO_REPLY:
+                reply = IpPacket.parse(await asyncio.get_running_loop().sock_recv(raw, 128))
+                if reply and reply.payload[4:] == token and reply.payload[0] == _ECHO_REPLY:
                     return True
     return False

@@ -1,14 +1,11 @@
-"""Takes apart the UDP and TCP packets between pods and resolvers. Pure.
-
-`weavemesh.base.ip_packet` reads no content, and its addresses are objects, which take longer than all of this.
-"""
+"""Reads the UDP and TCP headers of the packets between pods and resolvers. Pure."""
 
 import struct
 from typing import Final, Self
 
 from msgspec import Struct
 
-from weavemesh.base.ip_packet import checksum
+from weavemesh.base.ip_packet import IpPacket, checksum
 
 _TCP, _UDP = 6, 17
 SYN, RST = 0x02, 0x04
@@ -32,22 +29,16 @@ class Packet(Struct, frozen=True):
 
     @classmethod
     def parse(cls, raw: bytes) -> Self | None:
-        """None for other protocols, for extension headers of IPv6, and if a header is cut off."""
-        if len(raw) < 20:
+        """None for other protocols, and if a header is cut off."""
+        if (ip := IpPacket.parse(raw)) is None:
             return None
-        if raw[0] >> 4 == 4:
-            source, destination, protocol = raw[12:16], raw[16:20], raw[9]
-            start, end = 4 * (raw[0] & 0xF), int.from_bytes(raw[2:4])
-        else:
-            source, destination, protocol = raw[8:24], raw[24:40], raw[6]
-            start, end = 40, 40 + int.from_bytes(raw[4:6])
-        rest = raw[start:end]
-        ends = source, destination, rest[:2], rest[2:4]
-        if protocol == _UDP and len(rest) >= _UDP_HEADER_BYTES:
-            return cls(*ends, rest[_UDP_HEADER_BYTES : int.from_bytes(rest[4:6])], end > len(raw))
-        if protocol == _TCP and len(rest) >= _TCP_HEADER.size:
+        rest = ip.payload
+        ends = ip.source, ip.destination, rest[:2], rest[2:4]
+        if ip.protocol == _UDP and len(rest) >= _UDP_HEADER_BYTES:
+            return cls(*ends, rest[_UDP_HEADER_BYTES : int.from_bytes(rest[4:6])], ip.is_cut_off)
+        if ip.protocol == _TCP and len(rest) >= _TCP_HEADER.size:
             _, sequence, words, flags = _TCP_HEADER.unpack_from(rest)
-            return cls(*ends, rest[4 * (words >> 4) :], end > len(raw), sequence, flags)
+            return cls(*ends, rest[4 * (words >> 4) :], ip.is_cut_off, sequence, flags)
         return None
 
     def as_reset(self) -> bytes:

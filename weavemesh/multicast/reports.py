@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 from typing import Final, Literal
 
+from weavemesh.base.ip_packet import IpPacket
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast.addresses import Group, is_forwarded
@@ -60,13 +61,9 @@ def table() -> nft.Table:
 
 def changes(packet: bytes) -> list[tuple[Group, Change]]:
     """What an IP packet says about groups that are forwarded. Accepts any bytes."""
-    if len(packet) < 28:
+    if (ip := IpPacket.parse(packet)) is None:
         return []
-    if packet[0] >> 4 == 4:
-        size, message = 4, packet[4 * (packet[0] & 0xF) :]
-    else:
-        has_options = packet[6] == 0 and len(packet) > 41
-        size, message = 16, packet[48 + 8 * packet[41] if has_options else 40 :]
+    size, message = len(ip.source), ip.payload
     return [(group, change) for group, change in _records(message, size) if len(group) == size and is_forwarded(group)]
 
 

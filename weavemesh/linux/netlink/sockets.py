@@ -8,7 +8,6 @@ each thread that sends requests opens its own socket.
 """
 
 import asyncio
-import ctypes
 import errno
 import mmap
 import os
@@ -24,6 +23,8 @@ from msgspec import Struct
 from pyroute2 import netlink as nl
 from pyroute2.config import log  # noqa: F401 - keeps the warnings of pyroute2 out of the output of commands
 
+from weavemesh.linux import bpf
+
 Message = Any
 """A message of pyroute2, which has no type hints: a mapping of its fields. `attrs` has the attributes, as pairs."""
 
@@ -38,7 +39,7 @@ _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _KIND_MASK: Final = 0x3FFF
 """The other bits of an attribute's kind are flags."""
-_SO_ATTACH_FILTER, _SO_RCVBUFFORCE = 26, 33  # asm-generic/socket.h
+_SO_RCVBUFFORCE: Final = 33  # asm-generic/socket.h
 _OUR_SOCKETS: Final = 1 << 10
 _PORTS: Final = (1 << 21 | secrets.randbits(21)) * _OUR_SOCKETS
 """The first netlink port of our sockets. The kernel's messages have the port of the program that made a change."""
@@ -145,18 +146,10 @@ def is_ours(port: int) -> bool:
 
 def ignore_ours(listening: socket.socket) -> None:
     """Let the kernel drop its messages about changes that this process makes, so that they do not fill the buffer."""
-    # Classic BPF (linux/filter.h) reads the port of the first message in the byte order of the network.
+    # BPF reads the port of the first message in network byte order.
     mask, ours = socket.ntohl(0xFFFFFFFF ^ (_OUR_SOCKETS - 1)), socket.ntohl(_PORTS)
-    load, keep_bits, if_equal, accept_bytes = 0x20, 0x54, 0x15, 0x06
-    steps = (
-        (load, 0, 0, 12),
-        (keep_bits, 0, 0, mask),
-        (if_equal, 0, 1, ours),
-        (accept_bytes, 0, 0, 0),
-        (accept_bytes, 0, 0, 0xFFFFFFFF),
-    )
-    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
-    listening.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program)))
+    comparison = (bpf.LOAD, 0, 0, 12), (bpf.AND, 0, 0, mask), (bpf.JUMP_IF_EQUAL, 0, 1, ours)
+    bpf.attach(listening, (*comparison, bpf.DROP, bpf.ACCEPT))
 
 
 def open_socket(protocol: int) -> socket.socket:

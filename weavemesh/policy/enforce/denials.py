@@ -8,7 +8,7 @@ connections first. So those of other hosts are still seen.
 import asyncio
 import time
 from collections.abc import Callable, Iterable
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from typing import Final
 
 from msgspec import Struct
@@ -109,16 +109,16 @@ class Denials:
         prefix, _, reply = logged.prefix.partition("-")
         if packet is None or prefix not in _DIRECTIONS:
             return  # another program's rule
-        client, server, port = packet.source, packet.destination, packet.destination_port
-        if reply:
-            client, server, port = server, client, packet.source_port
+        source, destination = ip_address(packet.source), ip_address(packet.destination)
+        source_port, destination_port = packet.ports
+        client, server, port = (destination, source, source_port) if reply else (source, destination, destination_port)
         direction, group = _DIRECTIONS[prefix], server if server.is_multicast else None
         if group is not None and direction == "ingress" and logged.mark:
             server = self._ends.of_version(group.version, IPv4Address(logged.mark))
-        key = (client, server, group, packet.protocol, port, direction)
+        key = (client, server, group, packet.protocol_name, port, direction)
         before = self._denied.pop(key, None)  # the last one comes last
         self.count += 1
-        sender = self._ends.senders()(packet.source)
+        sender = self._ends.senders()(source)
         if self._lookups.take(sender, time.monotonic()):
             ends = self._kept(client), self._kept(server)
             if before is not None and any(map(_has_changed_hands, (before.client, before.server), ends)):
@@ -129,7 +129,7 @@ class Denials:
         self._denied[key] = _Denied(
             *ends,
             sender=sender,
-            protocol=packet.protocol,
+            protocol=packet.protocol_name,
             port=port,
             direction=direction,
             count=1 if before is None else before.count + 1,

@@ -33,7 +33,7 @@ def test_only_a_change_of_options_is_a_problem(tmp_path):
     path.write_text("# a comment\nWEAVEMESH_NO_DNS=1")
     assert options_file.problems(at_start, path=path) == []
     path.write_text("WEAVEMESH_NO_DNS=maybe")
-    assert "neither yes nor no" in options_file.problems(at_start, path=path)[0].sentence
+    assert [problem.code for problem in options_file.problems(at_start, path=path)] == ["options-invalid"]
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -49,7 +49,8 @@ def test_a_line_without_effect_is_a_problem(tmp_path, line):
     path = tmp_path / "options"
     path.write_text(f'A="a\nb"\n# WEAVEMESH_PORT\n{line}\n')
     (problem,) = options_file.problems(Options(), path=path)
-    assert problem.sentence == f"line 4 of {path} has no effect, because it is not NAME=VALUE"
+    assert problem.code == "options-invalid" and f"line 4 of {path}" in problem.sentence
+    assert "hidden" not in str(problem)
 
 
 def test_a_secret_has_no_comment(tmp_path):

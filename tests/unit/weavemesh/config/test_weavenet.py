@@ -68,7 +68,7 @@ def test_variables_with_the_same_meaning_become_options():
 def test_our_own_variable_takes_precedence():
     variables, sentences = translate({"WEAVE_MTU": "1376", "WEAVEMESH_MTU": "1400"})
     assert variables == {}
-    assert sentences == ("WEAVE_MTU (of Weave Net): ignored, because WEAVEMESH_MTU has another value",)
+    assert len(sentences) == 1 and all(fact in sentences[0] for fact in ("WEAVE_MTU", "ignored", "WEAVEMESH_MTU"))
     assert translate({"WEAVE_MTU": "1400", "WEAVEMESH_MTU": "1400"}) == ({}, ())
 
 

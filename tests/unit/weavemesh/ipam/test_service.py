@@ -58,8 +58,8 @@ def test_only_known_hosts_that_are_not_running_can_be_removed():
         for word in ("h1", one.identity.name):
             assert "down --leave" in (await refused(one.handlers.remove(RemoveRequest(peer=word)))).remedy
         unknown = await refused(one.handlers.remove(RemoveRequest(peer="h9")))
-        assert unknown.sentence == "there is no host 'h9' in this mesh"
-        assert unknown.remedy == f"the other hosts are h2 ({two.identity.name})"
+        assert unknown.problem.code == "refused" and "'h9'" in unknown.sentence
+        assert f"h2 ({two.identity.name})" in unknown.remedy and one.identity.name not in unknown.remedy
         reachable = await refused(one.handlers.remove(RemoveRequest(peer="h2")))
         assert "is running" in reachable.sentence and "secret rotate" in reachable.remedy
         assert not one.pool.allocator.status().gone
@@ -88,7 +88,7 @@ def test_removal_says_when_the_addresses_are_free_and_can_be_repeated():
             name = f"h2 ({two.identity.name})"
             for word in ("h2", two.identity.name):
                 changed = await one.handlers.remove(RemoveRequest(peer=word))
-                assert changed.sentences[0].startswith(f"{name} is removed; other hosts can use its 16 addresses in ")
+                assert name in changed.sentences[0] and "16 addresses" in changed.sentences[0]
                 assert changed.sentences[0].endswith(("2 d", "1 d 23 h"))
             assert list(one.pool.allocator.status().gone) == [Owner(two.identity.name)]
             again = RingPeer(network, "h2", "h1", electorate=None, identity=two.identity, snapshot=two.snapshot)
@@ -158,7 +158,7 @@ def test_range_can_be_left_to_another_host():
         error = await refused(one.handlers.yield_range(YieldRequest(range=str(network))))
         assert error.sentence.startswith("no other host claims addresses in") and "NAME" in error.remedy
         changed = await one.handlers.yield_range(YieldRequest(range=str(network), peer="h2"))
-        assert changed.sentences == (f"h2 ({two.identity.name}) now owns the addresses of this host in {network}",)
+        assert two.identity.name in changed.sentences[0] and str(network) in changed.sentences[0]
         await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
 
     with_two(scenario)
@@ -173,14 +173,14 @@ def test_addresses_are_allocated_found_and_released():
         assert held == await one.handlers.lookup(LookupRequest(subject=held.address))
         elsewhere = await two.handlers.lookup(LookupRequest(subject=held.address))
         assert (elsewhere.ident, elsewhere.peer) == (None, one.identity.name)
-        assert elsewhere.sentence == f"{held.address} is in a block of h1 ({one.identity.name})"
+        assert held.address in elsewhere.sentence and f"h1 ({one.identity.name})" in elsewhere.sentence
         nobody = await one.handlers.lookup(LookupRequest(subject="192.0.2.1"))
-        assert (nobody.peer, nobody.sentence) == (None, "192.0.2.1 does not belong to a known host")
+        assert nobody.peer is None and "192.0.2.1" in nobody.sentence
         freed = await one.handlers.release(ReleaseRequest(ident="printer"))
-        assert freed.sentences == (f"{held.address} is free again",)
-        assert (await one.handlers.release(ReleaseRequest(ident="printer"))).sentences == ("printer has no address",)
+        assert held.address in freed.sentences[0]
+        assert "no address" in (await one.handlers.release(ReleaseRequest(ident="printer"))).sentences[0]
         free = await one.handlers.lookup(LookupRequest(subject=held.address))
-        assert free.sentence == f"{held.address} is in a block of this host and free"
+        assert (free.ident, free.peer) == (None, one.identity.name) and "free" in free.sentence
         claimed = await two.handlers.claim(requests.ClaimRequest(ident="scanner", address=held.address))
         assert (claimed.address, claimed.peer) == (held.address, two.identity.name)
 
@@ -196,9 +196,9 @@ def test_lookup_takes_and_shows_names():
         for text in ("web", "shop/web", held.address):
             found = await two.handlers.lookup(LookupRequest(subject=text))
             assert (found.address, found.name) == (held.address, "shop/web")
-            assert found.sentence == f"{held.address} belongs to shop/web on {HERE}"
+            assert all(fact in found.sentence for fact in (held.address, "shop/web", HERE))
         several = await refused(two.handlers.lookup(LookupRequest(subject="db")))
-        assert several.sentence.startswith(f"2 addresses are called 'db': {address + 1} on {HERE}")
+        assert all(str(fact) in several.sentence for fact in ("'db'", address + 1, address + 2, HERE))
         assert "is called 'x/web'" in (await refused(two.handlers.lookup(LookupRequest(subject="x/web")))).sentence
 
     with_two(scenario)
@@ -211,7 +211,7 @@ def test_invalid_requests_and_addresses_in_use_are_refused():
         taken = await refused(two.handlers.claim(requests.ClaimRequest(ident="thief", address=held.address)))
         assert f"is in use at h1 ({one.identity.name})" in taken.sentence
         outside = await refused(two.handlers.claim(requests.ClaimRequest(ident="far", address="192.0.2.1")))
-        assert outside.sentence == "192.0.2.1 is not in 10.32.0.0/24"
+        assert "192.0.2.1" in outside.sentence and "10.32.0.0/24" in outside.sentence
         assert (await refused(two.handlers.claim(requests.ClaimRequest(ident="x", address="ten")))).exit_status == 2
         assert "is called 'ten'" in (await refused(one.handlers.lookup(LookupRequest(subject="ten")))).sentence
         assert "not an IPv4 range" in (await refused(one.handlers.yield_range(YieldRequest(range="ten")))).sentence

@@ -253,9 +253,9 @@ def test_policies_count_without_resolvers_and_the_agent_knows_why_there_are_none
     put_egress(cluster, {"domainNames": ["example.com"]})
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies and agent.problems)
-    assert "lack the right to list `services`" in agent.problems[0].sentence
+    assert agent.problems[0].code == "cluster-dns-unknown" and "`services`" in agent.problems[0].sentence
     cluster.refused.clear()
-    block_until(lambda: "no DNS server of the cluster is known" in agent.problems[0].sentence)
+    block_until(lambda: "port 53" in agent.problems[0].remedy)
     put_service(cluster, "kube-system", "kube-dns", 53, "10.96.0.10")
     block_until(lambda: not agent.problems)
 

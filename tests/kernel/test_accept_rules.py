@@ -18,6 +18,7 @@ QUERY = Packet(ip_address("10.32.0.2"), ip_address("10.32.0.1"), (49999, 53), in
 MORE = """
     set clients { type ipv4_addr; flags interval; elements = { 10.0.0.0/8, 192.168.0.0/16 } }
     set others { type ipv4_addr; flags interval; elements = { 10.31.0.0/16, 10.33.0.0/16 } }
+    counter queries {}
     chain dns { udp dport 53 accept; }
     chain closed { counter; reject; }
     chain back { udp dport 53 return; drop; }
@@ -28,6 +29,7 @@ ACCEPTED = [
     'iifname != "eth0" accept',
     'iifname { "lo", "wmv1" } accept',
     "udp dport 53 counter accept",
+    "udp dport 53 counter name queries accept",
     "udp dport { 22, 53 } accept",
     "udp dport 50-60 accept",
     "meta l4proto { tcp, udp } th dport 53 accept",

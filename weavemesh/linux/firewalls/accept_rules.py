@@ -119,7 +119,7 @@ class Table:
                         return None
                     if element and expression.attributes.get(3) == bytes(4):  # a verdict map
                         return _verdict(element)
-                case "limit":
+                case "limit" | "objref":  # objref: a named counter or limit
                     pass
                 case _:
                     return None

@@ -61,15 +61,16 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
 
 def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[list[Service], Lifecycle, AgentProcess]:
     """All services in the order of their start, and the two of them that say when the agent has started and stopped."""
-    host, config, kernel, probes = mesh.host, mesh.host.config, mesh.tunnels.kernel, mesh.paths.probes
+    host, kernel, probes = mesh.host, mesh.tunnels.kernel, mesh.paths.probes
+    config, pool, directory = host.config, host.pool, host.directory
     # Filled at the end. Three services read it: they gather the status, the readiness and the API of all others.
     services: list[Service] = []
 
     policy = PolicyService(host)
     domains = DomainService(host, policy=policy)
     lost_files = LostFiles(host, sources=policy.sources)
-    pods = PodService(host, kernel=kernel, policy=policy)
-    service_nat = ServiceNat(config, pool=host.pool, addresses=pods.addresses)
+    pods = PodService(config, pool=pool, directory=directory, kernel=kernel, policy=policy, mtu=host.mesh.own.mtu)
+    service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)
     cni = CniService(config, folder=host.folder, pods=pods)
     multicast = MulticastService(host, pods=pods, policy=policy)
     status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
@@ -98,10 +99,17 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         service_nat,
         cni,
         DockerService(pods, perform=cni.perform),
-        DnsService(config, directory=host.directory, peers=host.peers, addresses=pods.addresses),
-        IpamService(host, pods=pods),
+        DnsService(config, directory=directory, peers=host.peers, addresses=pods.addresses),
+        IpamService(
+            host.mesh.core,
+            pool=pool,
+            membership=host.membership,
+            directory=directory,
+            pods=pods,
+            domain=config.dns_domain,
+        ),
         FlowService(host, pods=pods, policy=policy),
-        MirrorService(directory=host.directory, pool=host.pool, folder=host.folder, policy=policy),
+        MirrorService(directory=directory, pool=pool, folder=host.folder, policy=policy),
         multicast,
         KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses),
         Leftovers(pods=pods, policy=policy),

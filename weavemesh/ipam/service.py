@@ -7,18 +7,19 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
 
 import ipam_crdt
-from gossip import PeerName
+from gossip import Mesh, PeerName
 from ipam_crdt import Owner
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable, title
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
-from weavemesh.control.address_pool import AllocationRefused, NotDurable
+from weavemesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 from weavemesh.control.codes import LEFT
+from weavemesh.control.membership import Membership
 from weavemesh.directory.names import host_names, relative
 from weavemesh.directory.search import address_of
-from weavemesh.host import Host
+from weavemesh.directory.service import Directory
 from weavemesh.ipam import requests
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.pods.model import WiringFailed
@@ -36,13 +37,18 @@ NAMED_MAX = 8
 class IpamService(Service):
     """Requests about the address ring of a running agent."""
 
-    def __init__(self, host: Host, *, pods: PodService) -> None:
-        self._mesh, self._pool, self._membership = host.mesh.core, host.pool, host.membership
-        self._own_name, self._directory, self._domain = (
-            Owner(host.identity.name),
-            host.directory,
-            host.config.dns_domain,
-        )
+    def __init__(
+        self,
+        mesh: Mesh,
+        *,
+        pool: AddressPool,
+        membership: Membership,
+        directory: Directory,
+        pods: PodService,
+        domain: str | None,
+    ) -> None:
+        self._mesh, self._pool, self._membership = mesh, pool, membership
+        self._own_name, self._directory, self._domain = Owner(directory.own_name), directory, domain
         self._pods = pods
 
     def answers(self) -> Answers:

@@ -20,8 +20,9 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
-from weavemesh.control.address_pool import AllocationRefused, NotDurable
-from weavemesh.host import Host
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
+from weavemesh.directory.service import Directory
 from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
@@ -48,23 +49,32 @@ PROTECT_DEADLINE_S = 20.0
 class PodService(Service):
     """It is ready when the pods that are already attached have their addresses. They stay connected when it ends."""
 
-    def __init__(self, host: Host, *, kernel: Kernel, policy: PolicyService) -> None:
-        self._config, self._pool = host.config, host.pool
-        self._interface = host.config.interface
+    def __init__(
+        self,
+        config: AgentConfig,
+        *,
+        pool: AddressPool,
+        directory: Directory,
+        kernel: Kernel,
+        policy: PolicyService,
+        mtu: int,
+    ) -> None:
+        self._config, self._pool = config, pool
+        self._interface = config.interface
         self._kernel = kernel
-        self.mtu = host.mesh.own.mtu
+        self.mtu = mtu
         self.wiring = PodWiring()
-        self.addresses = PodAddresses(host.pool, host.directory, policy, protect=self._protect)
+        self.addresses = PodAddresses(pool, directory, policy, protect=self._protect)
         self.lock = KeyedLock()
         """By ident, for all who add and delete pods."""
         self.stopped: dict[str, str] = {}
         """The names of stopped containers that keep their address, by ident. `weavemesh.docker` fills it."""
         # In Kubernetes, the cluster's own DNS stays in charge of pods.
-        self.dns_domain = host.config.dns_domain if host.config.node is None else None
+        self.dns_domain = config.dns_domain if config.node is None else None
         """For containers that look up names at this host; None if they do not."""
         self._recovery = PodRecovery(self.addresses, self.wiring)
         self._is_recovered = asyncio.Event()
-        self._ipv6 = Ipv6Presence(host.directory, self.addresses, interface=self._interface)
+        self._ipv6 = Ipv6Presence(directory, self.addresses, interface=self._interface)
         self._has_fib = features.has(features.FIB)
         # While a table is replaced as a whole, packets can find its sets empty.
         self._table = NftTableGuard(packet_filter.NAME, takes_over=not self._has_fib)

@@ -52,6 +52,10 @@ class DirectClient(ApiClient):
         return getattr(self, request.path.removeprefix("/v1/").replace("/", "_"))(content or request.content())
 
 
+def sample_config(options=None):
+    return check(options or Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={})
+
+
 def host_with(*, options=None, **parts):
     """A `Host` that has only these parts."""
     config = check(options or Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={})

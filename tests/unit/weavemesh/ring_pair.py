@@ -13,7 +13,7 @@ import gossip
 from gossip import Lineage, PeerName
 from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.memory_links import MemoryNetwork
-from tests.unit.weavemesh.local_api import host_with
+from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.mesh_pair import PORT, LinkedPeer
 from tests.unit.weavemesh.mesh_pair import running as linked
 from tests.unit.weavemesh.sample_directory import SampleDirectory
@@ -71,15 +71,14 @@ class RingPeer(LinkedPeer):
         self.links = ControlLinks(self.transport, self._hear_link)
         self.attached: dict[str, str] = {}
         self.directory = SampleDirectory()
+        self.directory.own_name = self.identity.name
         self.handlers = IpamService(
-            host_with(
-                mesh=SimpleNamespace(core=self.mesh),
-                pool=self.pool,
-                membership=self.membership,
-                identity=self.identity,
-                directory=self.directory,
-            ),
+            self.mesh,
+            pool=self.pool,
+            membership=self.membership,
+            directory=self.directory,
             pods=SimpleNamespace(stopped=self.attached, links=AsyncMock(return_value={})),
+            domain=sample_config().dns_domain,
         )
 
     def start(self) -> None:

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from tests.unit.weavemesh.local_api import host_with
+from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from weavemesh.pods.service import PodService
@@ -13,6 +13,7 @@ async def no_bridges(_):
 
 
 def pod_service(pool, *, bridges=no_bridges, options=None):
-    mesh = SimpleNamespace(own=SimpleNamespace(mtu=1420))
-    host = host_with(options=options, pool=pool, directory=SampleDirectory(), mesh=mesh)
-    return PodService(host, kernel=SimpleNamespace(bridges=bridges), policy=SamplePolicies())
+    kernel, directory = SimpleNamespace(bridges=bridges), SampleDirectory()
+    return PodService(
+        sample_config(options), pool=pool, directory=directory, kernel=kernel, policy=SamplePolicies(), mtu=1420
+    )

@@ -2,27 +2,21 @@
 
 import asyncio
 from functools import partial
-from ipaddress import IPv4Network
 from random import Random
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import force_setattr
 
-import gossip
-from ipam_crdt import Allocator, Electorate, Owner
-from tests.toolkit.memory_links import MemoryNetwork
-from tests.unit.weavemesh.local_api import host_with, serving
-from tests.unit.weavemesh.mesh_pair import LinkedPeer, said
+from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
-from tests.unit.weavemesh.sample_directory import SampleDirectory
+from tests.unit.weavemesh.sample_host import lone_host
 from tests.unit.weavemesh.sample_pods import pod_service
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.agent.agent import run_services
 from weavemesh.agent.process import AgentProcess
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
-from weavemesh.api.readiness import ReadinessLog
 from weavemesh.api.requests import READY, STOP
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
@@ -30,7 +24,6 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Service
 from weavemesh.base.types import PublicKey
-from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, save_options, saved_options
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.connectivity.path_mtu import PathMtus
@@ -39,17 +32,10 @@ from weavemesh.connectivity.relay import Relay
 from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.connectivity.tunnel_prober import Prober
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.keys import KeyService
-from weavemesh.control.membership import Membership
-from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.requests import CONNECT, FORGET, ROTATE_KEY, ConnectRequest, ForgetRequest
 from weavemesh.control.targets import Targets
-from weavemesh.credentials.accepted_secrets import AcceptedSecrets
-from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.linux.wireguard.userspace import Userspace
-from weavemesh.peers.summary import Summary
-from weavemesh.peers.table import PeerTable
 from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.status import host_requirements, problem_log, text
 from weavemesh.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
@@ -73,27 +59,31 @@ class Troubled(Service):
 
 
 @pytest.fixture
-def play(tmp_path, monkeypatch):
+def troubled():
+    return Troubled()
+
+
+@pytest.fixture
+def waits_for():
+    return AsyncMock(return_value=None)
+
+
+@pytest.fixture
+def services():
+    return []
+
+
+@pytest.fixture
+def play(tmp_path, monkeypatch, troubled, waits_for, services):
     """Runs a scenario with the host, and a function that sends a request to its services."""
     monkeypatch.setattr(host_requirements, "unmet", AsyncMock(return_value=[]))
 
     async def run(scenario):
-        peer = LinkedPeer(MemoryNetwork(), "one")
-        peer.driver.feed(gossip.PublishSummary(b"invalid"))
-        secrets = AcceptedSecrets(ClusterSecret("a secret of the test"))
-        peers = PeerTable(peer.mesh, peer.identity, secrets)
-        summary = Summary.decode(said(peer, address=None).summary)
-        mesh = MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=secrets, save=lambda _: None)
-        allocator = Allocator(
-            owner=Owner(peer.identity.name),
-            universe=IPv4Network("10.32.0.0/12"),
-            electorate=Electorate.addressed(0),
-            snapshot=None,
-            rng=Random(1),
-            now=0.0,
-            unix_offset=0.0,
-        )
-        pool = AddressPool(allocator, save=lambda _: None, feed=mesh.feed, ranges_changed=peers.set_ranges)
+        with lone_host(tmp_path) as host:
+            await serve(host, scenario)
+
+    async def serve(host, scenario):
+        mesh, peers, pool, membership = host.mesh, host.peers, host.pool, host.membership
         paths = ConnectivityService(
             mesh,
             peers,
@@ -106,21 +96,10 @@ def play(tmp_path, monkeypatch):
             interface="wmnone",
         )
         save_options(tmp_path, Options())
-        pods, troubled, waits_for = pod_service(pool), Troubled(), AsyncMock(return_value=None)
-        stopped = StoppedAgents(peer.mesh, peers, paths.probes, interface="wmnone")
-        host = host_with(
-            config=check(Options(), state_dir=tmp_path, run_dir=tmp_path, environment={}),
-            identity=peer.identity,
-            readiness=ReadinessLog(),
-            mesh=mesh,
-            peers=peers,
-            pool=pool,
-            directory=SampleDirectory(),
-        )
+        pods = pod_service(pool)
+        stopped = StoppedAgents(mesh.core, peers, paths.probes, interface="wmnone")
         host.readiness.finish("ready")
-        membership = Membership(peer.mesh, pool, peers.lineages, targets=(), feed=mesh.feed, clock=lambda: 0.0)
-        host.services, host.troubled, host.waits_for = [], troubled, waits_for
-        host.services += [
+        services[:] = [
             KeyService(
                 mesh,
                 peers,
@@ -132,12 +111,10 @@ def play(tmp_path, monkeypatch):
             ),
             Targets(host.config, mesh, peers, pool, membership, AsyncMock(return_value=())),
             troubled,
-            StatusService(
-                host, kernel=RecordingTunnel(), paths=paths, stopped=stopped, pods=pods, services=host.services
-            ),
+            StatusService(host, kernel=RecordingTunnel(), paths=paths, stopped=stopped, pods=pods, services=services),
             AgentProcess(host, waits_for=waits_for),
         ]
-        async with serving(tmp_path, *host.services):
+        async with serving(tmp_path, *services):
             await scenario(host, partial(asyncio.to_thread, ApiClient(tmp_path / SOCKET_NAME).ask))
         await pods.close()
 
@@ -174,10 +151,10 @@ def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse():
     assert events == ["0 runs", "1 runs", "2 runs", "2 ends", "1 ends", "0 ends"]
 
 
-def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog, monkeypatch):
+def test_service_adds_its_fields_lines_and_problems_to_the_status(play, troubled, caplog, monkeypatch):
     monkeypatch.setattr(problem_log, "ENDED_S", 1e-9)
 
-    async def scenario(host, ask):
+    async def scenario(_, ask):
         report = await ask(STATUS)
         assert report.ok, report.problems
         assert [entry.percent for entry in report.ipam.entries] == [100.0]
@@ -185,7 +162,7 @@ def test_service_adds_its_fields_lines_and_problems_to_the_status(play, caplog, 
         assert "Groups: 1\n" in text.overview(report)
         assert (await ask(ALL_FIELDS))["groups"] == ["239.1.1.1"]
         for wrong in ([FULL], [FULL], []):
-            host.troubled.wrong = wrong
+            troubled.wrong = wrong
             assert list((await ask(STATUS)).problems) == wrong
 
     with caplog.at_level("INFO", "weavemesh"):
@@ -204,10 +181,10 @@ def test_key_is_only_replaced_when_the_agent_is_ready(play):
     play(scenario)
 
 
-def test_host_that_sends_too_much_is_the_first_problem(play):
+def test_host_that_sends_too_much_is_the_first_problem(play, troubled):
     async def scenario(host, ask):
         host.peers.excess.note(("m" * 16,), "names")
-        host.troubled.wrong = [FULL]
+        troubled.wrong = [FULL]
         report = await ask(STATUS, BRIEF)
         assert "m" * 16 in report.problems[0].sentence
         assert report.problems[1:] == report.own_problems == (FULL,)
@@ -215,10 +192,10 @@ def test_host_that_sends_too_much_is_the_first_problem(play):
     play(scenario)
 
 
-def test_host_without_its_tunnel_device_is_not_ready(play):
-    async def scenario(host, ask):
+def test_host_without_its_tunnel_device_is_not_ready(play, waits_for):
+    async def scenario(_, ask):
         assert (await ask(READY)).ready
-        host.waits_for.return_value = "the tunnel device is missing"
+        waits_for.return_value = "the tunnel device is missing"
         readiness = await ask(READY)
         assert (readiness.ready, readiness.steps) == (False, ("the tunnel device is missing",))
         (problem,) = (await ask(STATUS)).problems
@@ -261,10 +238,10 @@ def test_connect_and_forget_say_that_the_options_file_wins_at_a_restart(play):
     play(scenario)
 
 
-def test_stop_request_stops_the_agent(play):
-    async def scenario(host, ask):
+def test_stop_request_stops_the_agent(play, services):
+    async def scenario(_, ask):
         await ask(STOP)
-        await host.services[-1].stopped.wait()
+        await services[-1].stopped.wait()
 
     play(scenario)
 

@@ -35,7 +35,7 @@ def test_the_start_waits_until_dockerd_has_answered_about_the_network(monkeypatc
             asked.set()
             await answer.wait()
 
-        service = DockerService(Mock())
+        service = DockerService(Mock(), perform=None)
         await service.serving()  # without dockerd, it does not wait
         network = service._network = driver.DockerNetwork(AsyncMock(), Mock())
         monkeypatch.setattr(network, "_check", check)

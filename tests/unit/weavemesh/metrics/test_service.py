@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.weavemesh.local_api import host_with
+from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.api import http_server
 from weavemesh.api.http_server import CONNECTIONS_MAX, HEAD_BYTES_MAX
@@ -37,7 +37,7 @@ class Asked:
 
 def service_at(address, agent=None):
     return service.MetricsService(
-        host_with(options=Options(metrics_addr=address)).config.metrics_addr, report=agent and agent.report
+        sample_config(Options(metrics_addr=address)).metrics_addr, report=agent and agent.report
     )
 
 

@@ -1,0 +1,63 @@
+"""A `Host` that is alone in its mesh. It has the agent's own parts, with links in memory and without a kernel."""
+
+from contextlib import contextmanager
+from ipaddress import IPv4Network
+from random import Random
+
+import gossip
+from ipam_crdt import Allocator, Electorate, Owner
+from tests.toolkit.memory_links import MemoryNetwork
+from tests.unit.weavemesh.directory_host import Probes
+from tests.unit.weavemesh.mesh_pair import LinkedPeer, said
+from weavemesh.api.readiness import ReadinessLog
+from weavemesh.base.state_folder import StateFolder
+from weavemesh.config.agent_config import check
+from weavemesh.config.options import Options
+from weavemesh.connectivity.stopped_agents import StoppedAgents
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.control.membership import Membership
+from weavemesh.control.mesh_service import MeshService
+from weavemesh.credentials.accepted_secrets import AcceptedSecrets
+from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.directory.presence import Presence
+from weavemesh.directory.service import Directory
+from weavemesh.host import Host
+from weavemesh.peers.summary import Summary
+from weavemesh.peers.table import PeerTable
+
+
+@contextmanager
+def lone_host(path, *, pool=None):
+    """`path` is its state and run directory. Needs a running event loop."""
+    peer = LinkedPeer(MemoryNetwork(), "one")
+    peer.driver.feed(gossip.PublishSummary(b"invalid"))
+    secrets = AcceptedSecrets(ClusterSecret("a secret of the test"))
+    peers = PeerTable(peer.mesh, peer.identity, secrets)
+    summary = Summary.decode(said(peer, address=None).summary)
+    mesh = MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=secrets, save=lambda _: None)
+    allocator = Allocator(
+        owner=Owner(peer.identity.name),
+        universe=IPv4Network("10.32.0.0/12"),
+        electorate=Electorate.addressed(0),
+        snapshot=None,
+        rng=Random(1),
+        now=0.0,
+        unix_offset=0.0,
+    )
+    pool = pool or AddressPool(allocator, save=lambda _: None, feed=mesh.feed, ranges_changed=peers.set_ranges)
+    config, probes = check(Options(), state_dir=path, run_dir=path, environment={}), Probes()
+    presence = Presence(peer.mesh, peers, probes, StoppedAgents(peer.mesh, peers, probes, interface="wmnone"))
+    with StateFolder.open(path) as folder:
+        yield Host(
+            config=config,
+            identity=peer.identity,
+            folder=folder,
+            readiness=ReadinessLog(),
+            mesh=mesh,
+            peers=peers,
+            pool=pool,
+            membership=Membership(peer.mesh, pool, peers.lineages, targets=(), feed=mesh.feed, clock=lambda: 0.0),
+            directory=Directory(
+                mesh, peers, pool, presence, folder, nickname="one", is_node=False, domain=config.dns_domain
+            ),
+        )

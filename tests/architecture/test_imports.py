@@ -3,8 +3,10 @@
 import shutil
 import subprocess
 import sys
+from graphlib import TopologicalSorter
 from pathlib import Path
 
+import grimp
 import pytest
 
 PROJECT = Path(__file__).resolve().parents[2]
@@ -51,6 +53,12 @@ def tree(tmp_path):
 def test_import_contracts_hold(tree):
     result = lint(tree)
     assert result.returncode == 0, result.stdout
+
+
+def test_no_module_imports_itself_through_others():
+    """Imports inside functions and for type checkers count, too."""
+    graph = grimp.build_graph(*IMPORTED, cache_dir=None)
+    TopologicalSorter({module: graph.find_modules_directly_imported_by(module) for module in graph.modules}).prepare()
 
 
 @pytest.mark.slow

@@ -353,7 +353,7 @@ def main() -> None:
         scene = Scene(lab, count)
         print(f"{count} agents", flush=True)
         form(scene)
-        # Tunnels are still being set up then, and the first question loads the DNS server of each agent.
+        # Tunnels are still being set up then.
         measure_names(scene, range(5), "at the start")
         measure_steady(scene, steady_s)
         measure_names(scene, range(5, 10), "later")

@@ -38,6 +38,7 @@ def test_the_start_waits_until_dockerd_has_answered_about_the_network(monkeypatc
         service = DockerService(Mock(), perform=None)
         await service.serving()  # without dockerd, it does not wait
         network = service._network = driver.DockerNetwork(AsyncMock(), Mock())
+        service._has_docker = True
         monkeypatch.setattr(network, "_check", check)
         async with asyncio.TaskGroup() as group:
             serving = group.create_task(service.serving())

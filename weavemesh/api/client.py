@@ -15,9 +15,10 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec.structs import asdict, replace
 
+from weavemesh import __version__
 from weavemesh.api.agent_process import is_alive
-from weavemesh.api.build import HEADER, RESTART_REMEDY, build
-from weavemesh.api.requests import WORK_HEADER, FailureAnswer
+from weavemesh.api.http_client import RECEIVE_BYTES, Exchange
+from weavemesh.api.requests import BUILD_HEADER, WORK_HEADER, FailureAnswer
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.request import AnswerT, ContentT, Poll, Request
@@ -31,8 +32,6 @@ STARTING_INTERVAL_S = 0.05
 
 NOT_RUNNING_STATUS = 3
 """Exit status of commands that need a running agent if there is none (LSB, "status" action: not running)."""
-
-_RECEIVE_BYTES = 65536
 
 
 def _remedy(*, on_a_host: str) -> str:
@@ -74,14 +73,14 @@ class Response(NamedTuple):
 class ApiClient:
     """Sends requests to the agent. `weavemesh.remote.client` does the same for another host."""
 
-    upgrade_remedy = RESTART_REMEDY
+    upgrade_remedy = "restart it with `weavemesh stop` and `weavemesh up` with its options, which keeps the tunnels"
 
     def __init__(
         self, path: Path, *, timeout_s: float = STARTING_S, on_other_build: Callable[[str], None] = lambda _: None
     ) -> None:
         """`timeout_s` is how long to wait for an agent that is starting.
 
-        `on_other_build` gets a sentence if the agent has other code than this process, and so may ignore some fields.
+        `on_other_build` gets a sentence if the agent has another version, and so may ignore some fields.
         """
         self._path, self._timeout_s, self._on_other_build = path, timeout_s, on_other_build
         self.busy_s = 0.0
@@ -116,8 +115,8 @@ class ApiClient:
         return cast("AnswerT", decoded)
 
     def difference(self, response: Response) -> str | None:
-        """A sentence if the agent has other code than this process."""
-        if response.build == build():
+        """A sentence if the agent has another version than this process."""
+        if response.build == __version__:
             return None
         return f"the running agent is {'another build' if response.build else 'older'} than this command"
 
@@ -169,33 +168,13 @@ def _query(content: msgspec.Struct) -> str:
 
 def _request(connection: socket.socket, method: str, target: str, body: bytes) -> Response:
     """The answer. OSError if the agent closes the connection or does not speak HTTP."""
-    import h11  # not at the top, because the agent imports this module, too, but sends no requests
-
-    http, began = h11.Connection(h11.CLIENT), time.monotonic()
-    headers = [("Host", "weavemesh"), ("Content-Length", str(len(body))), ("Content-Type", "application/json")]
-    head = http.send(h11.Request(method=method, target=target, headers=headers)) or b""
-    http.send(h11.Data(data=body))
-    http.send(h11.EndOfMessage())
+    exchange, began = Exchange(method, target, body, host="weavemesh"), time.monotonic()
     with suppress(BrokenPipeError):  # the agent has refused a large request before its end
-        connection.sendall(head + body)
-    status, content, fields = 0, bytearray(), dict[str, str]()
-    while True:
-        try:
-            event = http.next_event()
-        except h11.RemoteProtocolError as error:
-            raise ConnectionError("its answer is not complete") from error
-        match event:
-            case h11.NEED_DATA:
-                http.receive_data(connection.recv(_RECEIVE_BYTES))
-            case h11.Response(status_code=status, headers=received):
-                fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in received}
-            case h11.Data(data=data):
-                content += data
-                if len(content) > ANSWER_BYTES_MAX:
-                    raise ConnectionError(f"its answer is larger than {ANSWER_BYTES_MAX} bytes")
-            case h11.EndOfMessage():
-                work_us = fields.get(WORK_HEADER.lower(), "")
-                took_s = int(work_us) / 1e6 if work_us.isdecimal() else time.monotonic() - began
-                return Response(status, bytes(content), fields.get(HEADER.lower()) or None, took_s)
-            case _:
-                raise ConnectionResetError("it closed the connection")
+        connection.sendall(exchange.request)
+    while not exchange.is_complete:
+        exchange.receive(connection.recv(RECEIVE_BYTES))
+        if len(exchange.body) > ANSWER_BYTES_MAX:
+            raise ConnectionError(f"its answer is larger than {ANSWER_BYTES_MAX} bytes")
+    work_us = exchange.headers.get(WORK_HEADER.lower(), "")
+    took_s = int(work_us) / 1e6 if work_us.isdecimal() else time.monotonic() - began
+    return Response(exchange.status, bytes(exchange.body), exchange.headers.get(BUILD_HEADER.lower()) or None, took_s)

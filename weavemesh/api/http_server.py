@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from enum import Enum, auto
 
+import h11
 import msgspec
 from msgspec.structs import replace
 
@@ -166,8 +167,6 @@ class HttpServer:
 
     async def _receive(self, connection: socket.socket) -> HttpRequest:
         """Read one request. Refused if it is not HTTP or too large; OSError if the client closes the connection."""
-        import h11  # not at the top, so that the agent starts faster
-
         loop = asyncio.get_running_loop()
         parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         head: HttpRequest | None = None
@@ -204,8 +203,6 @@ class HttpServer:
 
 
 async def _send(connection: socket.socket, answer: Answer, common_headers: tuple[tuple[str, str], ...]) -> None:
-    import h11  # see `_receive`
-
     headers = [
         ("Content-Type", answer.content_type),
         ("Content-Length", str(len(answer.body))),

@@ -7,6 +7,8 @@ from msgspec import Struct
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Poll, Request
 
+BUILD_HEADER: Final = "Weavemesh-Build"
+"""The version of the agent. Release 0.2.0 sends a checksum, and 0.1.0 nothing."""
 WORK_HEADER: Final = "Weavemesh-Work"
 """The agent's processor time while it made this answer, in microseconds. Release 0.1.0 does not send it."""
 

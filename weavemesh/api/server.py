@@ -12,9 +12,9 @@ from urllib.parse import parse_qs
 import msgspec
 from msgspec.structs import replace
 
-from weavemesh.api import build
+from weavemesh import __version__
 from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused, failure
-from weavemesh.api.requests import WORK_HEADER
+from weavemesh.api.requests import BUILD_HEADER, WORK_HEADER
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Nothing, Request
 from weavemesh.base.service import Service
@@ -29,7 +29,7 @@ class ApiServer(Service):
 
     def __init__(self, path: Path, services: Sequence[Service]) -> None:
         self._path, self._services = path, services
-        self._headers = ((build.HEADER, build.build()),)
+        self._headers = ((BUILD_HEADER, __version__),)
 
     async def open(self) -> None:
         self._answers = {

@@ -6,6 +6,7 @@ So all fields that some version omits, or sets to null, are optional here.
 
 import asyncio
 from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, TypeVar
@@ -14,6 +15,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Struct, field
 
+from weavemesh.api.http_client import RECEIVE_BYTES, Exchange
 from weavemesh.base.types import IPNetwork
 from weavemesh.docker import daemon
 
@@ -160,15 +162,14 @@ async def ask(method: str, path: str, content: object = None) -> Any:
 
     Raises EngineError if dockerd refuses, and OSError if it is starting, ending or hanging.
     """
+    exchange = Exchange(method, path, b"" if content is None else msgspec.json.encode(content), host="docker")
     async with asyncio.timeout(ANSWER_S):
-        status, reader, writer = await _request(method, path, content)
-        try:
-            answer = await reader.read()
-        finally:
-            writer.close()
+        async for _ in _receive(exchange):
+            pass
+    status = exchange.status
     if status == _NOT_FOUND and method != "POST":
         return None
-    decoded = _decode(answer)
+    decoded = _decode(bytes(exchange.body))
     if status >= _BAD_REQUEST:
         raise EngineError(str(decoded.get("message", status)))
     return decoded
@@ -223,36 +224,33 @@ async def events(kind: str, *actions: str) -> AsyncGenerator[str | None, None]:
     The first item is None: from then on, no event is missed.
     """
     filters = quote(msgspec.json.encode({"type": {kind: True}, "event": dict.fromkeys(actions, True)}))
-    async with asyncio.timeout(ANSWER_S):
-        _, reader, writer = await _request("GET", f"/events?filters={filters}")
-    try:
+    exchange = Exchange("GET", f"/events?filters={filters}", b"", host="docker")
+    async with aclosing(_receive(exchange)) as arrivals:
+        async with asyncio.timeout(ANSWER_S):
+            await anext(arrivals)
         yield None
-        while line := await reader.readline():
-            yield _convert(_decode(line), _Event).actor.id
-    finally:
-        writer.close()
+        while True:
+            *lines, exchange.body = exchange.body.split(b"\n")
+            for line in lines:
+                yield _convert(_decode(bytes(line)), _Event).actor.id
+            if len(exchange.body) > EVENT_BYTES_MAX:
+                raise EngineError(f"an event of dockerd is larger than {EVENT_BYTES_MAX} bytes")
+            try:
+                await anext(arrivals)
+            except (StopAsyncIteration, ConnectionError):
+                return
 
 
-async def _request(
-    method: str, path: str, content: object = None
-) -> tuple[int, asyncio.StreamReader, asyncio.StreamWriter]:
-    """Send a request. Returns the status of the answer and the streams.
-
-    With HTTP/1.0, the end of the connection is the end of the answer.
-    """
+async def _receive(exchange: Exchange) -> AsyncGenerator[None, None]:
+    """Send the request. Yields when the head of the response has arrived, and after each further part."""
     if daemon.process_id() is None:
         raise ConnectionError("Docker is not running")
-    body = b"" if content is None else msgspec.json.encode(content)
-    head = f"{method} {path} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {len(body)}"
-    reader, writer = await asyncio.open_unix_connection(daemon.SOCKET, limit=EVENT_BYTES_MAX)
+    reader, writer = await asyncio.open_unix_connection(daemon.SOCKET)
     try:
-        writer.write(head.encode() + b"\r\n\r\n" + body)
-        first = await reader.readline()
-        while await reader.readline() not in (b"\r\n", b""):
-            pass
-        if not first:
-            raise ConnectionResetError("dockerd closed the connection")
-        return int(first.split()[1]), reader, writer
-    except BaseException:
+        writer.write(exchange.request)
+        while not exchange.is_complete:
+            exchange.receive(await reader.read(RECEIVE_BYTES))
+            if exchange.status:
+                yield
+    finally:
         writer.close()
-        raise

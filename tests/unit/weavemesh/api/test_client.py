@@ -151,6 +151,6 @@ def test_only_an_agent_of_another_build_is_noted(tmp_path, monkeypatch):
     noting = ApiClient(tmp_path / SOCKET_NAME, on_other_build=notes.append)
     asked(tmp_path, lambda _: noting.ask(STATUS))
     assert not notes
-    monkeypatch.setattr(client, "build", lambda: "other")
+    monkeypatch.setattr(client, "__version__", "other")
     assert asked(tmp_path, lambda _: noting.ask(STATUS)) == sound_report()
     assert "another build than this command; restart it" in notes[0]

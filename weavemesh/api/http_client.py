@@ -1,0 +1,45 @@
+"""The client side of HTTP/1.1 without I/O, for the local API and for dockerd. A connection carries one request."""
+
+from typing import Final
+
+import h11
+
+RECEIVE_BYTES: Final = 65536
+
+
+class Exchange:
+    """A request with a JSON body, and its response. The caller sends `request`, and passes the reply to `receive`."""
+
+    def __init__(self, method: str, target: str, body: bytes, *, host: str) -> None:
+        self._connection = h11.Connection(h11.CLIENT)
+        headers = [("Host", host), ("Content-Length", str(len(body))), ("Content-Type", "application/json")]
+        events = (h11.Request(method=method, target=target, headers=headers), h11.Data(data=body), h11.EndOfMessage())
+        self.request = b"".join(self._connection.send(event) or b"" for event in events)
+        self.status = 0
+        """0 until the head of the response has arrived."""
+        self.headers: dict[str, str] = {}
+        """With names in lower case."""
+        self.body = bytearray()
+        """As far as it has arrived. The reader of a stream may remove what it has used."""
+        self.is_complete = False
+
+    def receive(self, data: bytes) -> None:
+        """Empty data is the end of the connection. Raises ConnectionError if the response is incomplete or invalid."""
+        self._connection.receive_data(data)
+        while not self.is_complete:
+            try:
+                event = self._connection.next_event()
+            except h11.RemoteProtocolError as error:
+                raise ConnectionError("its answer is not complete") from error
+            match event:
+                case h11.NEED_DATA:
+                    return
+                case h11.Response():
+                    self.status = event.status_code
+                    self.headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in event.headers}
+                case h11.Data():
+                    self.body += event.data
+                case h11.EndOfMessage():
+                    self.is_complete = True
+                case _:
+                    raise ConnectionResetError("it closed the connection")

@@ -1,7 +1,6 @@
 """`weavemesh capture` and `weavemesh mirror`: operators see the packets of pods."""
 
 import signal
-import socket
 import subprocess
 import time
 from contextlib import ExitStack, contextmanager
@@ -122,15 +121,13 @@ def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair):
     assert len(file_of(one, "/run/idle.pcap").read_bytes()) >= 24, "it had begun"
 
 
-@pytest.mark.parametrize("way", ["ssh", "kubectl exec -i", "kubectl exec"])
+@pytest.mark.parametrize("way", ["ssh", "kubectl exec -i"])
 def test_commands_that_follow_something_end_with_their_session(pair, way):
     one, _ = pair
     one.weavemesh("up")
     one.add_pod("idle")
     variables = () if way == "ssh" else ("WEAVEMESH_NODE_NAME=n1",)
     with ExitStack() as stack:
-        runtime = stack.enter_context(one.call(lambda: socket.create_server(("127.0.0.1", 0))))
-        kubelet = stack.enter_context(one.call(lambda: socket.create_connection(runtime.getsockname())))
         commands = []
         for words in ("capture idle", "ui", "flows --follow", "policy watch"):
             line = one.command("env", *variables, str(BIN / "weavemesh"), *words.split())
@@ -151,24 +148,21 @@ def test_commands_that_follow_something_end_with_their_session(pair, way):
         wait_until(are_watching, seconds=60, what="all commands to run")
         for command in commands:
             assert command.stdin and command.stdout
-            (command.stdout if way == "ssh" else command.stdin if way == "kubectl exec -i" else kubelet).close()
+            (command.stdout if way == "ssh" else command.stdin).close()
             command.wait(timeout=60)
 
 
-def test_ui_ends_with_a_session_that_has_ended_before_the_agent_answers(pair):
+@pytest.mark.parametrize("words", ["capture idle", "flows --follow"])
+def test_a_command_that_cannot_notice_the_end_of_kubectl_exec_has_a_time_limit(pair, words):
     one, _ = pair
     one.weavemesh("up")
-    agent = str(one.status()["agent"]["pid"])
-    one.run("kill", "-STOP", agent)
-    with (
-        one.call(lambda: socket.create_server(("127.0.0.1", 0))) as runtime,
-        one.call(lambda: socket.create_connection(runtime.getsockname())) as kubelet,
-        running(one.start("env", "WEAVEMESH_NODE_NAME=n1", str(BIN / "weavemesh"), "ui")) as command,
-    ):
-        wait_until(lambda: one.run("ps", "-eLww", "-o", "args").stdout.count("weavemesh ui") > 1, what="its question")
-        kubelet.close()
-        one.run("kill", "-CONT", agent)
-        command.wait(timeout=60)
+    one.add_pod("idle")
+    program = (
+        "from weavemesh.cli import main; from weavemesh.cli.shared import reader; reader.UNATTENDED_S = 1; main.main()"
+    )
+    line = one.command("env", "WEAVEMESH_NODE_NAME=n1", str(BIN / "python"), "-c", program, *words.split())
+    done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, timeout=120, check=False)
+    assert b"`kubectl exec -i`" in done.stderr
 
 
 @pytest.mark.smoke

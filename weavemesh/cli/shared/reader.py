@@ -1,34 +1,31 @@
 """Ends a command that follows something when nobody reads its output any more.
 
 After a pipe or ssh has ended, the output is closed. Container runtimes keep it open after `kubectl exec` has ended.
-With `-i` they close the input. With `-it` or without options they close nothing, and send no signal. Then the only sign
-is the end of the connection between the kubelet and the runtime. The agent's pod sees it: it has the node's network.
+With `-i` they close the input. With `-it` or without options they close nothing and send no signal, so such a command
+ends after UNATTENDED_S.
 """
 
+import ctypes
 import os
 import select
 import signal
+import stat
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from ipaddress import IPv4Address
-from pathlib import Path
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from weavemesh.base.own_pod import is_in_pod
 
-LOOK_INTERVAL_MS: Final = 2000
-"""Between two looks at the connections of the node."""
+UNATTENDED_S: Final = 3600
+"""Time limit for a command that cannot notice the end of its `kubectl exec`."""
 END_S: Final = 1.0
-"""A program has so long to end by itself. It cannot if it waits for room in its output. `stdio` waits longer."""
+"""Grace period before the child is killed. It cannot end while it waits for room in its output."""
 _PR_SET_PDEATHSIG: Final = 1
 """prctl(2): the process gets a signal when its parent ends."""
 _STDIN, _STDOUT, STDERR = 0, 1, 2
-_ESTABLISHED: Final = "01"
-_LOOPBACK: Final = f"{int.from_bytes(IPv4Address('127.0.0.1').packed, sys.byteorder):08X}"
-_K3S_PORT: Final = 10010
-"""Other runtimes let the kernel choose the port at which they serve `kubectl exec`."""
 
 
 @contextmanager
@@ -38,11 +35,11 @@ def ending_with_reader(output: int = _STDOUT, *, before_exit: Callable[[], None]
         # The plugin for kubectl: on macOS, poll is missing or fails for terminals. The next write ends the command.
         yield
         return
-    streams = _exec_streams()
+    limit_s = _time_limit_s()
     finished, running = os.pipe()
 
     def watch() -> None:
-        if _wait_for_reader_end(streams, output=output, unless=finished):
+        if _wait_for_reader_end(limit_s, output=output, unless=finished):
             before_exit()
             os._exit(1)
 
@@ -61,10 +58,7 @@ def run_while_read(command: Sequence[str]) -> int:
 
     It is a child, and this process waits for it. In the agent's pod, nobody waits for orphans, so they stay as zombies.
     """
-    import ctypes  # not at the top: only `capture` needs them
-    import subprocess
-
-    streams, prctl = _exec_streams(), ctypes.CDLL(None).prctl
+    limit_s, prctl = _time_limit_s(), ctypes.CDLL(None).prctl
     finished, running = os.pipe()
     program = subprocess.Popen(
         command,
@@ -80,41 +74,24 @@ def run_while_read(command: Sequence[str]) -> int:
 
     signal.signal(signal.SIGINT, end)
     signal.signal(signal.SIGTERM, end)
-    if _wait_for_reader_end(streams, output=_STDOUT, unless=finished):
+    if _wait_for_reader_end(limit_s, output=_STDOUT, unless=finished):
         end()
     return status if (status := program.wait()) >= 0 else 1
 
 
-def _wait_for_reader_end(streams: set[tuple[str, str]], *, output: int, unless: int) -> bool:
-    """True when the reader is gone. False if the other end of the pipe `unless` is closed before that."""
+def _wait_for_reader_end(limit_s: float | None, *, output: int, unless: int) -> bool:
+    """True when the reader is gone or the time is over. False if the pipe `unless` is closed before that."""
     watched = select.poll()
     for descriptor in (unless, output, *((_STDIN,) if is_in_pod() else ())):
         watched.register(descriptor, 0)  # only errors: the other end is closed
-    while not (closed := dict(watched.poll(LOOK_INTERVAL_MS if streams else None))):
-        # Look twice: the kernel's list can skip a connection while others change.
-        if not streams & _local_connections() and not streams & _local_connections():
-            return True
-    return unless not in closed
+    return unless not in dict(watched.poll(None if limit_s is None else 1000 * limit_s))
 
 
-def _exec_streams() -> set[tuple[str, str]]:
-    """The connections of which one carries this `kubectl exec`. Empty if the process was started in another way."""
+def _time_limit_s() -> float | None:
+    """The limit if `kubectl exec` has started this process without a pipe as its input. The user is told."""
     has_parent_outside = os.getppid() == 0 and os.getpid() != 1
-    return _local_connections() if is_in_pod() and has_parent_outside else set()
-
-
-def _local_connections() -> set[tuple[str, str]]:
-    """Both ends of the TCP connections within this host that could be between the kubelet and the runtime."""
-    try:
-        first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
-        rows = [line.split()[1:4] for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    except OSError:
-        return set()
-
-    def is_possible(end: str) -> bool:
-        address, _, port = end.partition(":")
-        return address == _LOOPBACK and (first <= int(port, 16) <= last or int(port, 16) == _K3S_PORT)
-
-    return {
-        (near, far) for near, far, state in rows if state == _ESTABLISHED and is_possible(near) and is_possible(far)
-    }
+    if not (is_in_pod() and has_parent_outside) or (sys.stdin and stat.S_ISFIFO(os.fstat(_STDIN).st_mode)):
+        return None
+    with suppress(OSError):
+        print(f"this ends after {UNATTENDED_S // 60} min; `kubectl exec -i` without -t has no limit", file=sys.stderr)
+    return UNATTENDED_S

@@ -11,14 +11,12 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from argparse_manpage.manpage import Manpage
 from setuptools import setup
 from setuptools.command.bdist_wheel import bdist_wheel
 from setuptools.command.build_py import build_py
 
 PROJECT = Path(__file__).resolve().parent
 VERSION = runpy.run_path(str(PROJECT / "scripts" / "version.py"))["version"]()
-MANUAL = Path("build") / "man" / "weavemesh.8"
 SHARED = (
     "deploy/cni/10-weavemesh.conflist",
     "deploy/cni/build.sh",
@@ -60,29 +58,11 @@ class WheelForThisMachine(bdist_wheel):
         return "py3", "none", super().get_tag()[2]
 
 
-def write_manual() -> None:
-    """From the command line's own help, with the sections of deploy/manual.txt."""
-    sys.path.insert(0, str(PROJECT))
-    from weavemesh.cli.parser import parser
-
-    top = parser()
-    top.epilog = None
-    data = {
-        "description": "encrypted network for containers on many hosts",
-        "include": PROJECT / "deploy" / "manual.txt",
-        "manual_section": 8,
-        "manual_title": "System administration",
-    }
-    (PROJECT / MANUAL).parent.mkdir(parents=True, exist_ok=True)
-    (PROJECT / MANUAL).write_text(str(Manpage(top, data, format="single-commands-section")))
-
-
-write_manual()
 setup(
     version=VERSION,
     cmdclass={"build_py": BuildWithExecutable, "bdist_wheel": WheelForThisMachine},
     data_files=[
-        ("share/man/man8", [str(MANUAL)]),
+        ("share/man/man8", ["deploy/weavemesh.8"]),
         ("share/bash-completion/completions", ["weavemesh/cli/shells/weavemesh.bash"]),
         ("share/zsh/site-functions", ["weavemesh/cli/shells/_weavemesh"]),
         ("share/fish/vendor_completions.d", ["weavemesh/cli/shells/weavemesh.fish"]),

@@ -15,10 +15,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from scripts.version import PROJECT, version
-from weavemesh.cli.kubectl import COMMANDS
+from weavemesh.cli.commands import PLUGIN_COMMANDS
 
 NAME = "kubectl_weavemesh"
-LIBRARIES = {"h11": "h11", "msgspec": "msgspec", "yaml": "pyyaml"}
+LIBRARIES = {"click": "click", "h11": "h11", "msgspec": "msgspec", "yaml": "pyyaml"}
 """All that the plugin may import, and the names of their distributions. They have wheels for macOS."""
 ONLY_ON_NODES = ("weavemesh.agent", "weavemesh.kube", "weavemesh.linux.", "weavemesh.remote.ssh", "cryptography")
 """The beginnings of names. A function may import these if the plugin never calls it."""
@@ -63,7 +63,7 @@ def build(output: Path) -> None:
 
 def modules() -> set[Path]:
     """The files of the commands, of all codes of problems, and of what these import."""
-    wanted = [f"weavemesh.cli.{name.replace('-', '_')}" for name in ("kubectl", *COMMANDS)]
+    wanted = [f"weavemesh.cli.{name.replace('-', '_')}" for name in ("kubectl", *PLUGIN_COMMANDS)]
     wanted += [f"weavemesh.{path.parent.name}.codes" for path in PROJECT.glob("weavemesh/*/codes.py")]
     paths: set[Path] = set()
     while wanted:

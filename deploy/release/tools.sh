@@ -3,7 +3,7 @@
 set -eu
 cd "$(dirname "$0")/../.."
 sh scripts/packages.sh
-wanted=$(awk '/^[a-z]/ { keep = /^(argparse-manpage|build|msgspec|packaging|pyproject-hooks|setuptools|wheel)==/ } keep' constraints.txt)
+wanted=$(awk '/^[a-z]/ { keep = /^(build|msgspec|packaging|pyproject-hooks|setuptools|wheel)==/ } keep' constraints.txt)
 [ "$(cat build/tools/made-from 2>/dev/null)" != "$wanted" ] || exit 0
 python3 -m venv --clear build/tools
 echo "$wanted" >build/tools/wanted

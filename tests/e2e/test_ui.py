@@ -13,7 +13,7 @@ from tests.toolkit.agent import logged_internal_errors, share_secret, wait_until
 from tests.toolkit.browser import browser, require_chromium
 from tests.toolkit.lab import BIN, Lab, interrupt, running, wait_until
 from tests.toolkit.login import install, ssh_server
-from weavemesh.cli.main import INTERRUPTED_STATUS
+from weavemesh.cli.shared.program import INTERRUPTED_STATUS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 

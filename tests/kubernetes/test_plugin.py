@@ -28,7 +28,7 @@ from tests.kubernetes.programs import program
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.login import HOME, install
 from tests.toolkit.pages import blocks
-from weavemesh.cli.kubectl import COMMANDS
+from weavemesh.cli.commands import PLUGIN_COMMANDS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -188,7 +188,7 @@ def test_why(laptop, pods):
     assert f"leads to default/{server.name} at tcp/{WEB_PORT}" in through_service
     assert "ingress is allowed" in through_service
     assert list(laptop.answers(f"why {client.name} {server.name} --json")) == [N2]
-    assert "`kubectl weavemesh ps --all`" in laptop.run("why nothing db tcp/80", status=1)
+    assert "`weavemesh ps --all`" in laptop.run("why nothing db tcp/80", status=1)
 
 
 def test_flows(laptop, pods):
@@ -237,7 +237,7 @@ def test_report_version_and_help(laptop, mesh):
     assert laptop.run("version --on all").count(mesh.run(N1, "version").strip()) == NODES
     assert "What to do" in laptop.run("help no-access")
     printed = laptop.run("help").split()
-    assert all(command in printed for command in COMMANDS)
+    assert all(command in printed for command in PLUGIN_COMMANDS)
 
 
 def test_dns_and_ipam(laptop, pods):

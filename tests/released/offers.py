@@ -3,7 +3,6 @@
 A type is a list of alternatives, such as `null | string`. `nothing` means that it can be left out.
 """
 
-import argparse
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stderr, redirect_stdout
@@ -11,11 +10,12 @@ from io import StringIO
 from tempfile import TemporaryDirectory
 from typing import Any, get_args, get_type_hints
 
+import click
 import msgspec
 import yaml
 
 from scripts.json_reference import OUTPUTS
-from scripts.reference import full_report
+from scripts.reference import contexts, full_report
 from tests.released.libraries import libraries
 from tests.toolkit.lab import PROJECT
 from weavemesh.agent.foreground import REPORT_ENV
@@ -23,7 +23,6 @@ from weavemesh.base.declarations import declared
 from weavemesh.base.problem import Code
 from weavemesh.base.request import Request
 from weavemesh.cli.main import main
-from weavemesh.cli.parser import parser
 from weavemesh.cni import request as cni_request
 from weavemesh.config.options import Options, variable
 from weavemesh.config.weavenet import translate
@@ -40,7 +39,7 @@ WEAVE_NET = {
 
 HOW_TO_DEPRECATE = {
     "api": "keep answering the old path with its fields beside the new ones",
-    "commands": "let the old name do the same as the new one, and hide it from the help (argparse.SUPPRESS)",
+    "commands": "let the old name do the same as the new one, and hide it from the help (`hidden=True`)",
     "exit-statuses": "keep the old status, and give the new one only with a new option",
     "files": "keep using the old path if it exists",
     "libraries": "keep the old name in `__all__` beside the new one, and give each new parameter a default",
@@ -70,23 +69,22 @@ def all_offers() -> dict[str, Table]:
 
 def commands() -> Table:
     """All commands, with their options and positional arguments."""
-    return {command.prog: dict(_arguments(command)) for command in parser().walk()}
+    return {context.command_path: dict(_arguments(context)) for context in contexts()}
 
 
-def _arguments(command: argparse.ArgumentParser) -> Iterator[tuple[str, str]]:
+def _arguments(context: click.Context) -> Iterator[tuple[str, str]]:
     position = 0
-    for action in command._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            continue
-        choices = [f"'{choice}'" for choice in action.choices or ()] or ["value"]
-        is_repeatable = isinstance(action, argparse._AppendAction)
-        kinds = {
-            None: choices, 0: ["switch"], "?": ["nothing", *choices], "*": ["nothing", *choices, "several"],
-            "+": [*choices, "several"],
-        }[action.nargs] + ["repeatable"] * is_repeatable  # fmt: skip
-        if not action.option_strings:
+    for parameter in context.command.get_params(context):
+        kinds = [f"'{choice}'" for choice in getattr(parameter.type, "choices", ())] or ["value"]
+        if isinstance(parameter, click.Argument):
             position += 1
-        for name in action.option_strings or [f"argument {position}"]:
+            names = [f"argument {position}"]
+            kinds += ["nothing"] * (not parameter.required) + ["several"] * (parameter.nargs == -1)
+        else:
+            names = parameter.opts
+            kinds = ["switch"] if parameter.is_flag else kinds + ["nothing"] * (parameter.flag_value == "")
+            kinds += ["repeatable"] * parameter.multiple
+        for name in names:
             yield name, " | ".join(sorted(kinds))
 
 

@@ -3,20 +3,18 @@
 import pytest
 
 from scripts.json_reference import OUTPUTS
+from scripts.reference import leaves
 from tests.released.offers import unlike_the_reference
 from tests.released.record import recorded
-from weavemesh.cli.parser import parser
 
 WITH_JSON = {
-    command.prog.removeprefix("weavemesh "): command
-    for command in parser().walk()
-    if "--json" in command._option_string_actions and not command.commands
+    context.command_path.removeprefix("weavemesh "): context.command for context in leaves() if context.command.has_json
 }
 
 
 def test_it_has_each_command_with_json_and_each_of_its_choices():
     for name, command in WITH_JSON.items():
-        choices = [choice for action in command._get_positional_actions() for choice in action.choices or ()]
+        choices = [choice for parameter in command.params for choice in getattr(parameter.type, "choices", ())]
         forms = [f"{name} {choice}".removesuffix(" new") for choice in choices] or [name]
         assert set(forms) <= set(OUTPUTS), "add it to scripts/json_reference.py"
 

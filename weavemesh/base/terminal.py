@@ -7,8 +7,12 @@ import os
 import re
 import sys
 import unicodedata
-from collections.abc import Callable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final, Literal, NamedTuple, TextIO
+
+from weavemesh.base.formatting import printable
 
 Style = Literal["good", "warning", "bad", "quiet", "strong"]
 
@@ -17,8 +21,7 @@ _CODES: Final[dict[Style, str]] = {"good": "32", "warning": "33", "bad": "1;31",
 _COLOUR: Final = r"\x1b\[[0-9;]*m"
 _WORD_OR_COMMAND: Final = r"(?:`[^`]*`|[^ ])+"
 
-rewordings: Final[list[Callable[[str], str]]] = []
-"""Sentences name commands as on a host. A program whose users type something else adds a function here."""
+_indent: Final = ContextVar("indent", default=0)
 
 
 class Styled(NamedTuple):
@@ -41,13 +44,24 @@ def width(stream: TextIO | None = None) -> int | None:
     """The columns of the window of `stream` or of standard output. None for a pipe or a file, which get whole lines."""
     given = os.environ.get("COLUMNS", "")
     if given.isdecimal() and int(given):
-        return int(given)
+        return max(int(given) - _indent.get(), 1)
     stream = stream or sys.stdout
     try:
         # A terminal that nobody has given a size reports 0.
-        return (os.get_terminal_size(stream.fileno()).columns or 80) if _is_terminal(stream) else None
+        columns = (os.get_terminal_size(stream.fileno()).columns or 80) if _is_terminal(stream) else None
     except OSError:
         return None
+    return columns and max(columns - _indent.get(), 1)
+
+
+@contextmanager
+def indented(columns: int) -> Iterator[None]:
+    """Within this block, `width` leaves room for an indent that is added later."""
+    token = _indent.set(columns)
+    try:
+        yield
+    finally:
+        _indent.reset(token)
 
 
 def has_colour(stream: TextIO) -> bool:
@@ -81,11 +95,13 @@ def length(text: str) -> int:
     )
 
 
-def reworded(sentence: str) -> str:
-    """The sentence with its commands as the user of this program types them."""
-    for reword in rewordings:
-        sentence = reword(sentence)
-    return sentence
+def paragraphs(sentences: Iterable[str], *, stream: TextIO | None = None) -> str:
+    """Each sentence escaped and wrapped, with a line end. Its further lines are indented more than its first one."""
+    text = ""
+    for sentence in sentences:
+        indent = len(sentence) - len(sentence.lstrip(" "))
+        text += wrap(printable(sentence[indent:]), first=" " * indent, indent=indent + 2, stream=stream) + "\n"
+    return text
 
 
 def wrap(
@@ -101,7 +117,7 @@ def wrap(
     The first line begins with `first`, which may have colours. The others begin with `indent` spaces, by default as
     many as `first` is long. A word is never broken, and a `command in backticks` only if it is longer than a line.
     """
-    stream, sentence = stream or sys.stdout, reworded(sentence)
+    stream = stream or sys.stdout
     columns, start = width(stream), length(first)
     indent = start if indent is None else indent
     lines = [sentence] if columns is None else _lines(sentence, first_room=columns - start, room=columns - indent)

@@ -1,34 +1,33 @@
-"""Print the script with which a shell completes commands, options and names.
+"""Print the script with which a shell completes commands, options and names."""
 
-Group: programs
-"""
-
-import argparse
 from pathlib import Path
 
+import click
+from click.shell_completion import split_arg_string
+
 from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.completion import candidates
+from weavemesh.cli.shared.result import Result, plain
 
 SCRIPTS = {"bash": "weavemesh.bash", "zsh": "_weavemesh", "fish": "weavemesh.fish"}
-"""In the folder `shells`. At each Tab, they run this command with `--line`."""
+"""In the directory `shells`. At each Tab, they run this command with `--line`."""
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh completion bash > ~/.local/share/bash-completion/completions/weavemesh",
-        more="The Debian package and install.sh install these scripts. Names of hosts, pods and policies are "
-        "completed only for a user who may ask the agent.",
-    )
-    command.add_argument("shell", choices=tuple(SCRIPTS), help="which shell")
-    command.add_argument("--line", help=argparse.SUPPRESS)
+@click.command(
+    cls=Command, example="completion bash > ~/.local/share/bash-completion/completions/weavemesh", has_json=False
+)
+@click.argument("shell", type=click.Choice(list(SCRIPTS)))
+@click.option("--line", hidden=True)
+@click.pass_context
+def completion(context: click.Context, shell: str, line: str | None) -> Result:
+    """Print the script with which a shell completes commands, options and names.
 
-
-def run(arguments: argparse.Namespace) -> int:
-    if arguments.line is None:
-        print((Path(__file__).with_name("shells") / SCRIPTS[arguments.shell]).read_text(encoding="utf-8"), end="")
-        return 0
-    from weavemesh.cli.shared.completing import complete, words_of  # not at the top: it loads the parser
-
-    offer = complete(words_of(arguments.line)[1:] or [""])
-    print(offer.kind, *offer.lines, sep="\n")
-    return 0
+    The Debian package and install.sh install these scripts. Names of hosts, pods and policies are completed only for a
+    user who may ask the agent.
+    """
+    if line is None:
+        return Result(text=[(Path(__file__).with_name("shells") / SCRIPTS[shell]).read_text(encoding="utf-8")])
+    # The dot makes the last word appear even if it is still empty.
+    *before, last = split_arg_string(f"{line}.")
+    kind, lines = candidates(context.find_root().command, context.obj.program, [*before[1:], last[:-1]])
+    return plain(None, [kind, *lines])

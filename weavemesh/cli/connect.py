@@ -1,28 +1,28 @@
-"""Connect the running agent to more hosts.
+"""Connect the running agent to more hosts."""
 
-Group: setup
-"""
+from collections.abc import Sequence
 
-import argparse
+import click
 
+from weavemesh.api.client import ApiClient
+from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_sentences
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.control.requests import CONNECT, ConnectRequest
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh connect host3 host4:7000")
-    command.add_argument("targets", nargs="+", metavar="HOST[:PORT]")
-    command.add_argument("--replace", action="store_true", help="forget all hosts that were given before")
-    command.reaches("several")
-    command.add_json()
+@click.command(cls=Command, example="connect host3 host4:7000", on="several")
+@click.argument("targets", nargs=-1, required=True, metavar="HOST[:PORT]...", shell_complete=completion.HOSTS)
+@click.option("--replace", is_flag=True, help="forget all hosts that were given before")
+@click.pass_obj
+def connect(cli: Invocation, *, targets: Sequence[str], replace: bool) -> Output:
+    """Connect the running agent to more hosts."""
 
+    def ask(agent: ApiClient) -> Result:
+        wanted = normalized(targets, agent)
+        changed = agent.ask(CONNECT, ConnectRequest(targets=wanted, replace=replace))
+        return sentences(changed.sentences or [f"already connecting to {', '.join(wanted)}"])
 
-def run(arguments: argparse.Namespace) -> int:
-    """Add hosts. Hosts that were added before are no error."""
-    client = agent_of(arguments)
-    targets = normalized(arguments.targets, client)
-    changed = client.ask(CONNECT, ConnectRequest(targets=targets, replace=arguments.replace))
-    print_sentences(changed.sentences or (f"already connecting to {', '.join(targets)}",), as_json=arguments.json)
-    return 0
+    return cli.ask(ask)

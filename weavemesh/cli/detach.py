@@ -1,40 +1,35 @@
-"""Disconnect a container, a process or a network namespace from the mesh.
+"""Disconnect a container, a process or a network namespace from the mesh."""
 
-Group: containers
-"""
-
-import argparse
 import asyncio
 from contextlib import ExitStack
 
+import click
+
 from weavemesh.cli.shared.attaching import container_id, docker_container, opened, send
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import print_sentences
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    ifname_option,
+    netns_argument,
+)
+from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cni.manual_attachment import NETWORKS, Attachment
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh detach mycontainer")
-    command.add_argument(
-        "netns", metavar="NETNS|PID|CONTAINER", help="a path, a name of `ip netns`, a process id or a container"
-    )
-    command.add_argument(
-        "--ifname", default="mesh0", metavar="NAME", help="name of the interface in the container (default: mesh0)"
-    )
-    command.add_json()
-
-
-def run(arguments: argparse.Namespace) -> int:
-    """Remove the interface. It is no error if there is none."""
-    container = asyncio.run(docker_container(arguments.netns, None))
+@click.command(cls=Command, example="detach mycontainer")
+@netns_argument
+@ifname_option
+@click.pass_obj
+def detach(cli: Invocation, netns: str, ifname: str) -> Result:
+    """Disconnect a container, a process or a network namespace from the mesh."""
+    container = asyncio.run(docker_container(netns, None))
     if container and container.netns is None:  # a stopped container keeps its address
         ident = container.id
     else:
-        with opened(arguments.netns) as netns:
-            ident = container_id(asyncio.run(docker_container(arguments.netns, netns)), netns)
+        with opened(netns) as descriptor:
+            ident = container_id(asyncio.run(docker_container(netns, descriptor)), descriptor)
     # On a full disk, each request removes its interface and then fails.
     with ExitStack() as each:
         for network in NETWORKS:
-            each.callback(send, arguments, Attachment(network, ident, arguments.ifname).call("DEL"))
-    print_sentences([f"{arguments.netns} is detached"], as_json=arguments.json)
-    return 0
+            each.callback(send, cli.run_dir, Attachment(network, ident, ifname).call("DEL"))
+    return sentences([f"{netns} is detached"])

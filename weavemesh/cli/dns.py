@@ -1,97 +1,85 @@
-"""Add, remove or list names in the mesh.
+"""Add, remove or list names in the mesh."""
 
-Group: containers
-"""
-
-import argparse
+from collections.abc import Sequence
 from ipaddress import IPv4Address
-from typing import TYPE_CHECKING
 
+import click
+
+from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.table import Below, Column, Shorten, host_column, table
+from weavemesh.base.table import Column, Cut, Table, host_column
 from weavemesh.base.terminal import Styled
-from weavemesh.cli.shared.command import Command, address
-from weavemesh.cli.shared.output import agent_of, print_json, print_note, print_sentences
+from weavemesh.cli.shared.command import Group
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    address,
+)
+from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.directory.requests import ask_names
 from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
 
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import Hosts
-
 _COLUMNS = (
-    Column("NAME", Shorten(9, to=24, tail=5)),
+    Column("NAME", Cut(9, to=24, tail=5)),
     Column("ADDRESS"),
     host_column("ADDED ON"),
-    Column("NO ANSWER BECAUSE", Below(1)),
+    Column("NO ANSWER BECAUSE", Cut(1), is_prose=True),
 )
 
 
-def declare(command: Command) -> None:
-    command.has_commands(example="weavemesh dns list")
-    add = command.add_command("add", "add a name for an address")
-    add.runs(
-        _add,
-        example="weavemesh dns add printer 192.168.1.9",
-        more="Hosts and containers have names without it. An address of the mesh gets a name on the host that owns it.",
-    )
-    add.add_argument("name", metavar="NAME", help="the name, with or without the domain of the mesh")
-    add.add_argument("addresses", nargs="+", type=address, metavar="ADDRESS", help="an IPv4 address")
-    remove = command.add_command("remove", "remove a name that was added on this host")
-    remove.runs(_remove, example="weavemesh dns remove printer")
-    remove.add_argument("name", metavar="NAME")
-    remove.add_argument("address", nargs="?", type=address, metavar="ADDRESS", help="only from this one (default: all)")
-    show = command.add_command("list", "list the names that were added, on all hosts")
-    show.runs(_list_names, example="weavemesh dns list", more="`weavemesh ps --all` lists all names.")
-    add.reaches("one")
-    remove.reaches("several")
-    show.reaches("all", _list_on_hosts)
-    for action in (add, remove, show):
-        action.add_json()
+@click.group(cls=Group)
+def dns() -> None:
+    """Add, remove or list names in the mesh."""
 
 
-def _add(arguments: argparse.Namespace) -> int:
-    """Add a name for each address."""
-    for text in arguments.addresses:  # all of them, before the first one is added
+@dns.command(example="dns add printer 192.168.1.9", on="one")
+@click.argument("name", help="the name, with or without the domain of the mesh")
+@click.argument("addresses", nargs=-1, required=True, type=address, metavar="ADDRESS...", help="an IPv4 address")
+@click.pass_obj
+def add(cli: Invocation, name: str, addresses: Sequence[str]) -> Output:
+    """Add a name for an address.
+
+    Hosts and containers have names without it. An address of the mesh gets a name on the host that owns it.
+    """
+    for text in addresses:  # all of them, before the first one is added
         try:
             IPv4Address(text)
         except ValueError as error:
             raise UserError(f"{text!r} is not an IPv4 address", remedy="write it like 10.32.0.7") from error
-    client = agent_of(arguments)
-    sentences = [
-        sentence
-        for address in arguments.addresses
-        for sentence in client.ask(ADD_NAME, NameRequest(name=arguments.name, address=address)).sentences
-    ]
-    print_sentences(sentences, as_json=arguments.json)
-    return 0
+
+    def ask(agent: ApiClient) -> Result:
+        changes = [agent.ask(ADD_NAME, NameRequest(name=name, address=text)) for text in addresses]
+        return sentences(sentence for changed in changes for sentence in changed.sentences)
+
+    return cli.ask(ask)
 
 
-def _remove(arguments: argparse.Namespace) -> int:
-    """Remove a name from one address or from all."""
-    request = NameRequest(name=arguments.name, address=arguments.address)
-    changed = agent_of(arguments).ask(REMOVE_NAME, request)
-    print_sentences(changed.sentences, as_json=arguments.json)
-    return 0
+@dns.command(example="dns remove printer", on="several")
+@click.argument("name", help="the name to remove")
+@click.argument("address", required=False, type=address, help="only from this address (default: all)")
+@click.pass_obj
+def remove(cli: Invocation, name: str, address: str | None) -> Output:
+    """Remove a name that was added on this host."""
+    request = NameRequest(name=name, address=address)
+    return cli.ask(lambda agent: sentences(agent.ask(REMOVE_NAME, request).sentences))
 
 
-def _list_on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    from weavemesh.cli.shared.on_hosts import on_any
+@dns.command("list", example="dns list", on="all")
+@click.pass_obj
+def list_names(cli: Invocation) -> Output:
+    """List the names that were added, on all hosts.
 
-    return on_any(arguments, hosts)
+    `weavemesh ps --all` lists all names.
+    """
 
-
-def _list_names(arguments: argparse.Namespace) -> int:
-    """List the names that were added, on all hosts."""
-    names = ask_names(agent_of(arguments), added=True)
-    if arguments.json:
-        print_json(names)
-    elif names:
+    def ask(agent: ApiClient) -> Result:
+        names = ask_names(agent, added=True)
         count = 4 if any(name.conflict for name in names) else 3
         rows = [
             (name.name, name.addresses[0], name.nickname or name.peer, Styled(name.conflict or "", "warning"))
             for name in names
         ]
-        print(table(_COLUMNS[:count], [row[:count] for row in rows]), end="")
-    else:
-        print_note("no names were added with `weavemesh dns add`; `weavemesh ps --all` lists hosts and containers")
-    return 0
+        program = cli.program.name
+        none = f"no names were added with `{program} dns add`; `{program} ps --all` lists hosts and containers"
+        return Result(names, [Table(_COLUMNS[:count], [row[:count] for row in rows])], if_empty=none)
+
+    return cli.ask_any(ask)

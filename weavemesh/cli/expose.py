@@ -1,31 +1,32 @@
-"""Give this host one more address in the mesh, and print it.
+"""Give this host one more address in the mesh, and print it."""
 
-Group: containers
-"""
+import click
 
-import argparse
-
-from weavemesh.cli.shared.command import Command, address
-from weavemesh.cli.shared.output import agent_of, print_json
+from weavemesh.api.client import ApiClient
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    address,
+)
+from weavemesh.cli.shared.result import Output, Result, plain
 from weavemesh.pods.requests import EXPOSE, ExposeRequest
 
 
-def declare(command: Command) -> None:
-    # `weave expose -h NAME` gives the address a name. `shared.weavenet` explains that this is not possible.
-    command.runs(
-        run,
-        help_flags=["--help"],
-        example="weavemesh expose 10.32.0.99",
-        more="Other machines can then reach pods through this host. Pods see this address as the source. It is kept "
-        "until `weavemesh hide`, also after a restart.",
-    )
-    command.add_argument("address", nargs="?", type=address, metavar="ADDRESS", help="which address (default: any)")
-    command.reaches("several")
-    command.add_json()
+# `weave expose -h NAME` gives the address a name. `shared.weavenet` explains that this is not possible.
+@click.command(
+    cls=Command, example="expose 10.32.0.99", on="several", context_settings={"help_option_names": ["--help"]}
+)
+@click.argument("address", required=False, type=address, help="which address (default: any)")
+@click.pass_obj
+def expose(cli: Invocation, address: str | None) -> Output:
+    """Give this host one more address in the mesh, and print it.
 
+    Other machines can then reach pods through this host. Pods see this address as the source. It is kept until
+    `weavemesh hide`, also after a restart.
+    """
 
-def run(arguments: argparse.Namespace) -> int:
-    """Give this host an address in the mesh, and print it. If it already has one, print that."""
-    answer = agent_of(arguments).ask(EXPOSE, ExposeRequest(address=arguments.address))
-    print_json(answer) if arguments.json else print("\n".join(answer.addresses))
-    return 0
+    def ask(agent: ApiClient) -> Result:
+        answer = agent.ask(EXPOSE, ExposeRequest(address=address))
+        return plain(answer, answer.addresses)
+
+    return cli.ask(ask)

@@ -1,27 +1,27 @@
-"""No longer connect to these hosts.
+"""No longer connect to these hosts."""
 
-Group: setup
-"""
+from collections.abc import Sequence
 
-import argparse
+import click
 
+from weavemesh.api.client import ApiClient
+from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_sentences
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.control.requests import FORGET, ForgetRequest
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh forget host3", more="Open connections stay open.")
-    command.add_argument("targets", nargs="+", metavar="HOST[:PORT]")
-    command.reaches("several")
-    command.add_json()
+@click.command(cls=Command, example="forget host3", on="several")
+@click.argument("targets", nargs=-1, required=True, metavar="HOST[:PORT]...", shell_complete=completion.HOSTS)
+@click.pass_obj
+def forget(cli: Invocation, targets: Sequence[str]) -> Output:
+    """No longer connect to these hosts. Open connections stay open."""
 
+    def ask(agent: ApiClient) -> Result:
+        unwanted = normalized(targets, agent)
+        changed = agent.ask(FORGET, ForgetRequest(targets=unwanted))
+        return sentences(changed.sentences or [f"not connecting to {', '.join(unwanted)}"])
 
-def run(arguments: argparse.Namespace) -> int:
-    """Remove hosts. Hosts that were never added are no error."""
-    client = agent_of(arguments)
-    targets = normalized(arguments.targets, client)
-    changed = client.ask(FORGET, ForgetRequest(targets=targets))
-    print_sentences(changed.sentences or (f"not connecting to {', '.join(targets)}",), as_json=arguments.json)
-    return 0
+    return cli.ask(ask)

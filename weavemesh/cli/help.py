@@ -1,19 +1,18 @@
-"""Explain a command, or a problem by its code.
+"""Explain a command, or a problem by its code."""
 
-Group: diagnosis
-"""
-
-import argparse
 import difflib
 import shutil
 import textwrap
+from collections.abc import Sequence
+
+import click
 
 from weavemesh.base.declarations import declared
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Code
-from weavemesh.base.terminal import reworded
-from weavemesh.cli.parser import entries, parser
 from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Result, plain
 from weavemesh.cli.shared.weavenet import counterpart
 
 ALL_CODES = "problems"
@@ -21,39 +20,51 @@ _COLUMNS_MAX = 100
 _NEAR_MAX = 6
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh help internal-error",
-        more="For the code of a problem, it says what the problem means, how to find the cause, and what to do. "
-        f"`weavemesh help {ALL_CODES}` lists all codes. It needs neither root nor an agent.",
-    )
-    command.set_defaults(is_about_program=True)
-    command.add_argument(
-        "words", nargs="*", metavar="COMMAND|CODE", help="what to explain (default: list all commands)"
-    )
-    command.add_argument("--json", action="store_true", help="print the texts of codes as JSON")
-
-
-def run(arguments: argparse.Namespace) -> int:
-    words = arguments.words
-    if not words or entries(words[:1]):
-        parser(words[:1], program=arguments.program).parse_args([*words, "--help"])  # raises SystemExit
-    codes = all_codes()
-    asked = [code for code in codes if words in ([ALL_CODES], [code.name])]
-    if not asked:
-        raise _unknown(words, codes)
-    if arguments.json:
-        from weavemesh.cli.shared.output import print_json  # not at the top: `weavemesh help` does without the client
-
-        texts = {code.name: {"meaning": code.meaning, "cause": code.cause, "remedy": code.remedy} for code in asked}
-        print_json(texts)
-    elif words == [ALL_CODES]:
-        print(*(_paragraph(code.name, code.meaning) for code in codes), sep="\n")
-        print(reworded("\n`weavemesh help CODE` says how to find the cause, and what to do."))
+def _topics(context: click.Context, _: click.Parameter, typed: str) -> list[str]:
+    words, root = context.params["words"], _root(context)
+    if not words:
+        names = [ALL_CODES, *root.list_commands(context), *(code.name for code in all_codes())]
     else:
-        print(asked[0].name, *(_paragraph(f"{heading}:", text) for heading, text in sections(asked[0])), sep="\n\n")
-    return 0
+        group = root.get_command(context, words[0])
+        names = group.list_commands(context) if isinstance(group, click.Group) and not words[1:] else []
+    return sorted(name for name in names if name.startswith(typed))
+
+
+@click.command(cls=Command, example="help internal-error", needs_node=False)
+@click.argument(
+    "words",
+    nargs=-1,
+    metavar="[COMMAND|CODE]",
+    help="what to explain (default: list all commands)",
+    shell_complete=_topics,
+)
+@click.pass_context
+def help(context: click.Context, words: tuple[str, ...]) -> Result | None:
+    """Explain a command, or a problem by its code.
+
+    For the code of a problem, it says what the problem means, how to find the cause, and what to do. `help problems`
+    lists all codes. It needs neither root nor an agent.
+    """
+    root, program = _root(context), context.obj.program
+    commands = root.list_commands(context)
+    if not words or words[0] in commands:
+        root.invoke(root.make_context(program.name, [*words, "--help"], obj=Invocation(program)))
+        return None
+    codes = all_codes()
+    asked = [code for code in codes if words in ((ALL_CODES,), (code.name,))]
+    if not asked:
+        raise _unknown(words, [*commands, *(code.name for code in codes)], program=program.name)
+    texts = {code.name: {"meaning": code.meaning, "cause": code.cause, "remedy": code.remedy} for code in asked}
+    if words == (ALL_CODES,):
+        more = f"\n`{program.name} help CODE` says how to find the cause, and what to do."
+        return plain(texts, [*(_paragraph(code.name, code.meaning) for code in codes), more])
+    return plain(texts, [asked[0].name, *(_paragraph(f"\n{heading}:", text) for heading, text in sections(asked[0]))])
+
+
+def _root(context: click.Context) -> click.Group:
+    root = context.find_root().command
+    assert isinstance(root, click.Group)
+    return root
 
 
 def all_codes() -> list[Code]:
@@ -68,21 +79,21 @@ def sections(code: Code) -> list[tuple[str, str]]:
 
 def _paragraph(heading: str, text: str) -> str:
     width = min(shutil.get_terminal_size().columns - 2, _COLUMNS_MAX)
-    lines = textwrap.wrap(reworded(text), max(width - 2, 20), break_long_words=False, break_on_hyphens=False)
+    lines = textwrap.wrap(text, max(width - 2, 20), break_long_words=False, break_on_hyphens=False)
     return "\n  ".join([heading, *lines])
 
 
-def _unknown(words: list[str], codes: list[Code]) -> UserError:
+def _unknown(words: Sequence[str], topics: Sequence[str], *, program: str) -> UserError:
     if answer := counterpart(words):
         return UserError(answer[1], remedy=f"type `{answer[0]}`", exit_status=2)
     typed = "-".join(words).lower()
-    names = [ALL_CODES, *(entry.name for entry in entries()), *(code.name for code in codes)]
+    names = [ALL_CODES, *topics]
     near = dict.fromkeys(
         [*difflib.get_close_matches(typed, names, cutoff=0.75), *(name for name in names if typed in name)]
     )
-    lists = f"`weavemesh help` lists the commands, and `weavemesh help {ALL_CODES}` the codes"
+    lists = f"`{program} help` lists the commands, and `{program} help {ALL_CODES}` the codes"
     return UserError(
         f"{' '.join(words)!r} is neither a command nor the code of a problem",
-        remedy=f"try `weavemesh help` with {' or '.join(list(near)[:_NEAR_MAX])}" if near else lists,
+        remedy=f"try `{program} help` with {' or '.join(list(near)[:_NEAR_MAX])}" if near else lists,
         exit_status=2,
     )

@@ -1,22 +1,15 @@
-"""Remove the address that `expose` added.
+"""Remove the address that `expose` added."""
 
-Group: containers
-"""
-
-import argparse
+import click
 
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_sentences
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Output, sentences
 from weavemesh.pods.requests import HIDE
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh hide")
-    command.reaches("several")
-    command.add_json()
-
-
-def run(arguments: argparse.Namespace) -> int:
-    changed = agent_of(arguments).ask(HIDE)
-    print_sentences(changed.sentences or ("this host was not exposed",), as_json=arguments.json)
-    return 0
+@click.command(cls=Command, example="hide", on="several")
+@click.pass_obj
+def hide(cli: Invocation) -> Output:
+    """Remove the address that `expose` added."""
+    return cli.ask(lambda agent: sentences(agent.ask(HIDE).sentences or ["this host was not exposed"]))

@@ -1,72 +1,86 @@
 """The program `kubectl-weavemesh`, which kubectl starts for `kubectl weavemesh`."""
 
-import argparse
-import re
 import sys
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
-from weavemesh.base import terminal
-from weavemesh.cli import main as weavemesh
-from weavemesh.cli.parser import Option, Program
+import click
 
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import Hosts
+from weavemesh.cli.commands import COMMANDS, PLUGIN_COMMANDS
+from weavemesh.cli.shared.command import hosts_option
+from weavemesh.cli.shared.completion import FILES, candidates
+from weavemesh.cli.shared.invocation import Invocation, Program
+from weavemesh.cli.shared.program import root_group, run
+from weavemesh.remote import kubectl
+from weavemesh.remote.hosts import ALL, Hosts
 
-COMMANDS: Final = (
-    *("status", "why", "check", "netcheck", "ui", "report", "version", "help"),
-    *("ps", "dns", "ipam", "flows", "capture", "mirror", "policy", "rotate-key", "rmpeer"),
-)
-"""The others are for plain hosts. On Kubernetes, the DaemonSet does their work."""
+_DIRECTIVES: Final = {"files": ":0", "words": ":4", "folders": ":16"}
+"""The last line of a completion tells kubectl what its shell is to add."""
 
 
-def _nodes(names: Sequence[str], options: Mapping[str, str], _: argparse.Namespace) -> "Hosts":
-    from weavemesh.remote import kubectl  # not at the top: the help does not need it
+def _nodes(cli: Invocation) -> Hosts:
+    options = dict(cli.kubectl_options)
+    namespace = options.pop("--namespace", kubectl.NAMESPACE)
+    passed = [f"{flag}={value}" for flag, value in options.items()]
+    return kubectl.nodes_called(cli.on or [ALL], namespace=namespace, options=passed)
 
-    passed = [f"{name}={value}" for name, value in options.items() if name not in ("--on", "--namespace")]
-    return kubectl.nodes_called(names, namespace=options.get("--namespace", kubectl.NAMESPACE), options=passed)
+
+def _kubectl_option(*flags: str, metavar: str, text: str = "as for kubectl") -> click.Option:
+    def store(context: click.Context, _: click.Parameter, value: str | None) -> None:
+        if value is None:
+            return
+        # As in `-n=NAME`.
+        value = value.removeprefix("=")
+        if not value or value.startswith("-"):
+            raise click.UsageError(f"{flags[0]} needs a value")
+        context.obj.kubectl_options[flags[0]] = value
+
+    complete = FILES if metavar == "FILE" else None
+    return click.Option(flags, metavar=metavar, help=text, callback=store, expose_value=False, shell_complete=complete)
 
 
 PLUGIN: Final = Program(
     name="kubectl weavemesh",
-    description="Shows and explains the network of a cluster that runs weavemesh. It asks the agents of all nodes.",
+    find_hosts=_nodes,
+    on_options={
+        "one": hosts_option("NODE", "the node on which to do this"),
+        "several": hosts_option("NODES", "the nodes on which to do this: names with commas, or all"),
+        "all": hosts_option("NODES", "ask only these nodes, with commas between them"),
+    },
     options=(
-        Option(("--on",), "NODES", "only these nodes, with commas between them"),
-        Option(("--namespace", "-n"), "NAME", "the namespace of the agents, not of your pods (default: weavemesh)"),
-        Option(("--context",), "NAME", "as for kubectl"),
-        Option(("--kubeconfig",), "FILE", "as for kubectl"),
-        Option(("--as",), "USER", "as for kubectl"),
+        _kubectl_option(
+            "--namespace",
+            "-n",
+            metavar="NAME",
+            text="the namespace of the agents, not of your pods (default: weavemesh)",
+        ),
+        _kubectl_option("--context", metavar="NAME"),
+        _kubectl_option("--kubeconfig", metavar="FILE"),
+        _kubectl_option("--as", metavar="USER"),
     ),
-    examples="""\
-examples:
-  kubectl weavemesh status
-  kubectl weavemesh flows --dropped
-  kubectl weavemesh why shop/web-1 shop/db-0 tcp/5432
-  kubectl weavemesh capture shop/web-1 | wireshark -k -i -
-  kubectl weavemesh ui
-""",
-    hosts=_nodes,
-    commands=COMMANDS,
+    is_plugin=True,
+)
+ROOT: Final = root_group(
+    {
+        heading: {name: summary for name, summary in section.items() if name in PLUGIN_COMMANDS}
+        for heading, section in COMMANDS.items()
+    },
+    description="Shows and explains the network of a cluster that runs weavemesh. It asks the agents of all nodes. "
+    "Where a message names a command such as `weavemesh ps`, type `kubectl weavemesh ps`.",
+    example="""\
+kubectl weavemesh status
+kubectl weavemesh flows --dropped
+kubectl weavemesh why shop/web-1 shop/db-0 tcp/5432
+kubectl weavemesh capture shop/web-1 | wireshark -k -i -
+kubectl weavemesh ui""",
 )
 
 
-def _for_plugin(text: str) -> str:
-    """Agents do not know who asks, so they name the commands of a host. This changes only such commands."""
-    text = text.replace("`weavemesh policy apply FILE`", "`kubectl apply -f FILE`")
-    return re.sub(rf"(?<=`)(?=weavemesh ({'|'.join(COMMANDS)})[ `])|^(?=weavemesh help )", "kubectl ", text)
-
-
 def main(argv: Sequence[str] | None = None) -> int:
-    terminal.rewordings.append(_for_plugin)
-    try:
-        return weavemesh.main(argv, program=PLUGIN)
-    finally:
-        terminal.rewordings.remove(_for_plugin)
+    return run(ROOT, PLUGIN, argv)
 
 
 def complete() -> None:
-    """The program `kubectl_complete-weavemesh`, which kubectl starts for the Tab key. The number is for its shell."""
-    from weavemesh.cli.shared import completing
-
-    offer = completing.complete(sys.argv[1:] or [""], program=PLUGIN)
-    print(*offer.lines, {"files": ":0", "words": ":4", "folders": ":16"}[offer.kind], sep="\n")
+    """The program `kubectl_complete-weavemesh`, which kubectl starts for the Tab key."""
+    kind, lines = candidates(ROOT, PLUGIN, sys.argv[1:])
+    print(*lines, _DIRECTIVES[kind], sep="\n")

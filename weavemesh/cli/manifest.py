@@ -2,25 +2,28 @@
 
 The options are checked like those of `weavemesh up`. The cluster secret comes from a file or from standard input, never
 from an argument: all users of a machine can see the arguments of a process.
-
-Group: kubernetes
 """
 
-import argparse
 import re
-import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import click
 from msgspec.structs import replace
 
 import weavemesh
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.version import image_tag
+from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.parameters import (
+    agent_options,
+    given_options,
+)
+from weavemesh.cli.shared.result import Result
 from weavemesh.config.agent_config import check
-from weavemesh.config.options import add_flags, parsed_options, variable
+from weavemesh.config.options import variable
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.kube.manifest import CNI_BIN_DIR, CNI_CONF_DIR, render
 
@@ -34,70 +37,81 @@ _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
 _STDIN_BYTES_MAX: Final = 8192
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh manifest --ipalloc-range 10.64.0.0/12 >weavemesh.yaml",
-        more="Other options can be added to the manifest, as environment variables of the agent.",
-    )
-    command.add_argument(
-        "--encryption-secret",
-        metavar="FILE",
-        help="include the cluster secret from this file (-: from standard input), and keep the output private",
-    )
-    command.add_argument(
-        "--force-weak-secret", action="store_true", default=None, help="accept a secret that a person chose"
-    )
-    command.add_argument(
-        "--own-node-policy",
-        action="store_true",
-        help="include a policy that lets each agent change only its own Node object (Kubernetes 1.30 or newer)",
-    )
-    command.add_argument("--namespace", default="weavemesh", help="namespace of the objects (default: weavemesh)")
-    command.add_argument("--image", help="name of the container image, as in your registry")
-    for option, default, content in (("bin", CNI_BIN_DIR, "executables"), ("conf", CNI_CONF_DIR, "configurations")):
-        command.add_argument(
-            f"--cni-{option}-dir",
-            default=default,
-            metavar="DIR",
-            help=f"where the runtime of each node looks for CNI {content} (default: {default})",
-        )
-    command.add_argument(
-        "--uninstall", action="store_true", help="print the manifest that removes this installation from all nodes"
-    )
-    add_flags(command, only_common=True)
+@click.command(
+    cls=Command,
+    example="manifest --ipalloc-range 10.64.0.0/12 >weavemesh.yaml",
+    has_json=False,
+    params=agent_options(only_common=True),
+)
+@click.option(
+    "--encryption-secret",
+    metavar="FILE",
+    help="include the cluster secret from this file (-: from standard input), and keep the output private",
+    shell_complete=completion.FILES,
+)
+@click.option("--force-weak-secret", is_flag=True, help="accept a secret that a person chose")
+@click.option(
+    "--own-node-policy",
+    is_flag=True,
+    help="include a policy that lets each agent change only its own Node object (Kubernetes 1.30 or newer)",
+)
+@click.option("--namespace", default="weavemesh", metavar="NAME", help="namespace of the objects (default: weavemesh)")
+@click.option("--image", metavar="NAME", help="name of the container image, as in your registry")
+@click.option(
+    "--cni-bin-dir",
+    default=CNI_BIN_DIR,
+    metavar="DIR",
+    help=f"where the runtime of each node looks for CNI executables (default: {CNI_BIN_DIR})",
+)
+@click.option(
+    "--cni-conf-dir",
+    default=CNI_CONF_DIR,
+    metavar="DIR",
+    help=f"where the runtime of each node looks for CNI configurations (default: {CNI_CONF_DIR})",
+)
+@click.option("--uninstall", is_flag=True, help="print the manifest that removes this installation from all nodes")
+def manifest(
+    *,
+    encryption_secret: str | None,
+    force_weak_secret: bool,
+    own_node_policy: bool,
+    namespace: str,
+    image: str | None,
+    cni_bin_dir: str,
+    cni_conf_dir: str,
+    uninstall: bool,
+    **options: Any,
+) -> Result:
+    """Print the Kubernetes manifest that runs weavemesh on all nodes of a cluster.
 
-
-def run(arguments: argparse.Namespace) -> int:
-    given = replace(parsed_options(arguments), force_weak_secret=None)
+    Other options can be added to the manifest, as environment variables of the agent.
+    """
+    given = given_options(options)
     # The default nickname is the name of this machine, which has nothing to do with the nodes.
     node = replace(given, nickname="node")
     check(node, state_dir=Path("/var/lib/weavemesh"), run_dir=Path("/run/weavemesh"), environment={})
     variables = {variable(name): value if isinstance(value, str) else "yes" for name, value in given.given().items()}
     secret = None
-    if arguments.encryption_secret is not None and not arguments.uninstall:
-        secret = _secret(arguments.encryption_secret, force=arguments.force_weak_secret).text()
-        if arguments.force_weak_secret:
+    if encryption_secret is not None and not uninstall:
+        secret = _secret(encryption_secret, force=force_weak_secret).text()
+        if force_weak_secret:
             variables[variable("force_weak_secret")] = "yes"
     # A build between releases names its own image.
-    plain = _plain("uninstall.yaml" if arguments.uninstall else "weavemesh.yaml").replace(
+    plain = _plain("uninstall.yaml" if uninstall else "weavemesh.yaml").replace(
         f"/weavemesh:{weavemesh.NEXT_RELEASE}\n", f"/weavemesh:{image_tag(weavemesh.__version__)}\n"
     )
-    if arguments.own_node_policy and not arguments.uninstall:
+    if own_node_policy and not uninstall:
         plain += "---\n" + _plain("own-node.yaml")
     text = render(
         plain,
-        namespace=_checked(arguments.namespace, _LABEL, "--namespace", "a valid name of a namespace"),
-        image=None
-        if arguments.image is None
-        else _checked(arguments.image, _IMAGE, "--image", "a valid name of an image"),
-        cni_bin_dir=_directory(arguments.cni_bin_dir, "--cni-bin-dir"),
-        cni_conf_dir=_directory(arguments.cni_conf_dir, "--cni-conf-dir"),
-        variables=None if arguments.uninstall else variables,
+        namespace=_checked(namespace, _LABEL, "--namespace", "a valid name of a namespace"),
+        image=None if image is None else _checked(image, _IMAGE, "--image", "a valid name of an image"),
+        cni_bin_dir=_directory(cni_bin_dir, "--cni-bin-dir"),
+        cni_conf_dir=_directory(cni_conf_dir, "--cni-conf-dir"),
+        variables=None if uninstall else variables,
         secret=secret,
     )
-    sys.stdout.write(text)
-    return 0
+    return Result(text=[text])
 
 
 def _secret(file: str, *, force: bool) -> ClusterSecret:

@@ -1,23 +1,23 @@
-"""Show at which addresses other hosts see this host, and the type of its NAT.
+"""Show at which addresses other hosts see this host, and the type of its NAT."""
 
-Group: diagnosis
-"""
+import click
 
-import argparse
-
+from weavemesh.api.client import ApiClient
+from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_json, print_sentences
-from weavemesh.status.explain import netcheck
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Output, Result
+from weavemesh.status import explain
 from weavemesh.status.settled_status import settled_status
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh netcheck")
-    command.reaches("all")
-    command.add_json()
+@click.command(cls=Command, example="netcheck", on="all")
+@click.pass_obj
+def netcheck(cli: Invocation) -> Output:
+    """Show at which addresses other hosts see this host, and the type of its NAT."""
 
+    def ask(agent: ApiClient) -> Result:
+        lines = explain.netcheck(settled_status(agent))
+        return Result(lines, [paragraphs(lines)])
 
-def run(arguments: argparse.Namespace) -> int:
-    sentences = netcheck(settled_status(agent_of(arguments)))
-    print_json(sentences) if arguments.json else print_sentences(sentences, as_json=False)
-    return 0
+    return cli.ask(ask)

@@ -1,45 +1,44 @@
-"""Restrict which containers can connect to each other, and to which networks and domains.
+"""Restrict which containers can connect to each other, and to which networks and domains."""
 
-Group: traffic
-"""
-
-import argparse
 import glob
 import os
 import time
-from functools import partial
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+import click
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, protocol_and_port
-from weavemesh.base.table import Below, Cell, Column, Shorten, host_column, table
-from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.following import end, json_line, news
-from weavemesh.cli.shared.output import Listing, agent_of, print_json, print_note, print_sentences
-from weavemesh.cli.shared.reader import ending_with_reader
+from weavemesh.base.table import Cell, Column, Cut, Table, host_column
+from weavemesh.base.terminal import paragraphs
+from weavemesh.cli.shared import completion
+from weavemesh.cli.shared.command import Group
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.polling import endpoint, updates
+from weavemesh.cli.shared.render import print_note
+from weavemesh.cli.shared.result import Output, Result, plain, sentences
 from weavemesh.policy import requests
-
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import Hosts
+from weavemesh.policy.formats.files import PolicyFiles
 
 _SUFFIXES = (".json", ".yaml", ".yml")
 _FILE_BYTES_MAX = 64 << 20
 """All objects of a large Helm chart have some MiB."""
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 COLUMNS: Final = (
-    Column("NAME", Shorten(8, to=24, tail=10)),
+    Column("NAME", Cut(8, to=24, tail=10)),
     Column("PODS HERE", right=True),
     host_column("APPLIED ON"),
-    Column("SELECTS", Below(1, to=24), Below(7)),
+    Column("SELECTS", Cut(1, to=24), Cut(7), is_prose=True),
 )
 """For the cells of `row`."""
 PAUSE_S: Final = 1.0
 """Packets of the same connection within this time are one line."""
 _POLICY_EXAMPLE = """\
-weavemesh policy apply database.yaml
+policy apply database.yaml
 
   policies:                  # the short form, in database.yaml
     database:
@@ -55,86 +54,110 @@ weavemesh policy apply database.yaml
 """
 
 
-def declare(command: Command) -> None:
-    command.has_commands(example="weavemesh policy apply database.yaml", more="On Kubernetes, use kubectl.")
-    apply = command.add_command("apply", "add network policies to this host, or replace those of the same name")
-    apply.runs(
-        _apply,
-        example=_POLICY_EXAMPLE,
-        more="A file can contain NetworkPolicies, ClusterNetworkPolicies, and policies in a short form, also in lists "
-        "as `kubectl get -o yaml` prints them. Other objects of Kubernetes are skipped. The policies count for "
-        "the containers of this host, and of hosts that run with `--policy-from` and the name of this host.",
-    )
-    apply.add_argument("-f", action="store_true", help=argparse.SUPPRESS)
-    apply.add_argument("--filename", action="append", help=argparse.SUPPRESS)
-    apply.add_argument("-R", "--recursive", action="store_true", help="also read the folders in a folder")
-    apply.add_argument(
-        "files", nargs="*", metavar="FILE", help="YAML or JSON: a file, a folder, or - for standard input"
-    )
-    apply.gets_stray_words = "files"  # `-f one -f other`, as for kubectl
-    delete = command.add_command("delete", "delete network policies that were applied on this host")
-    delete.runs(_delete, example="weavemesh policy delete database")
-    delete.add_argument("names", nargs="+", metavar="POLICY")
-    show = command.add_command("list", "list the network policies that count on this host")
-    show.runs(
-        _list_policies,
-        example="weavemesh policy list",
-        more="After the table, it names each rule that this release cannot put into force, and what it does instead.",
-    )
-    watch = command.add_command("watch", "print connections that network policies deny, until interrupted")
-    watch.runs(
-        _watch,
-        example="weavemesh policy watch",
-        more="It begins with the last ones. A connection is denied on the host of the pod whose policies forbid it, so "
-        "run this there or with --on. The number at the end of a line counts the packets.",
-    )
-    apply.reaches("several", _apply_on_hosts)
-    delete.reaches("several")
-    show.reaches("all", _list_on_hosts)
-    watch.reaches("all", _watch_on_hosts)
-    for action in (apply, delete, show, watch):
-        action.add_json()
+_LOCAL_POLICIES: Final = completion.from_agent(
+    lambda cli: (summary.name for summary in completion.ask(cli, requests.POLICIES) if summary.source == "local")
+)
 
 
-def _apply(arguments: argparse.Namespace) -> int:
-    """Add or replace the policies of some files, all or none."""
-    return _send(arguments, request=_read(arguments))
+@click.group(cls=Group)
+def policy() -> None:
+    """Restrict which containers can connect to each other, and to which networks and domains.
+
+    On Kubernetes, apply and delete policies with kubectl.
+    """
 
 
-def _apply_on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    """The files are those of this machine, and are read once."""
-    from weavemesh.cli.shared.on_hosts import on_each
+@policy.command(example=_POLICY_EXAMPLE, on="several")
+@click.argument(
+    "files",
+    nargs=-1,
+    metavar="FILE...",
+    help="YAML or JSON: a file, a directory, or - for standard input",
+    shell_complete=completion.FILES,
+)
+@click.option("-R", "--recursive", is_flag=True, help="also read the directories in a directory")
+# As for kubectl. `-f` is a switch, so that files keep their order whether or not they follow it.
+@click.option("-f", is_flag=True, hidden=True, expose_value=False)
+@click.option("--filename", multiple=True, hidden=True)
+@click.pass_obj
+def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: Sequence[str]) -> Output:
+    """Add network policies to this host, or replace those of the same name.
 
-    return on_each(arguments, hosts, run=partial(_send, request=_read(arguments)))
+    A file can contain NetworkPolicies, ClusterNetworkPolicies, and policies in a short form, also in lists as `kubectl
+    get -o yaml` prints them. Other Kubernetes objects are skipped. The policies apply to the containers of this host,
+    and of hosts that run with `--policy-from` and the name of this host.
+    """
+    request = _read([*files, *filename], is_recursive=recursive)
+
+    def ask(agent: ApiClient) -> Result:
+        applied = agent.ask(requests.APPLY, request)
+        lines = [f"policy/{name} {outcome}" for name, outcome in applied.policies.items()]
+        warnings = [] if cli.as_json else [f"warning: {problem}" for problem in applied.problems]
+        return Result(applied, [paragraphs(lines)], notes=warnings)
+
+    return cli.ask(ask)
 
 
-def _list_on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    from weavemesh.cli.shared.on_hosts import one_table
-
-    none = "no network policy counts on these hosts"
-    return one_table(arguments, hosts, lambda client: [_listing(client)], columns=COLUMNS, row=row, none=none)
-
-
-def _watch_on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    from weavemesh.cli.shared.on_hosts import follow_each
-
-    return follow_each(arguments, hosts)
+@policy.command(example="policy delete database", on="several")
+@click.argument("names", nargs=-1, required=True, metavar="POLICY...", shell_complete=_LOCAL_POLICIES)
+@click.pass_obj
+def delete(cli: Invocation, names: tuple[str, ...]) -> Output:
+    """Delete network policies that were applied on this host."""
+    return cli.ask(lambda agent: sentences(agent.ask(requests.DELETE, requests.DeleteRequest(names=names)).sentences))
 
 
-def _read(arguments: argparse.Namespace) -> requests.ApplyRequest:
-    """UserError."""
-    from weavemesh.policy.formats.files import PolicyFiles  # not at the top: YAML takes 20 ms to load
+@policy.command("list", example="policy list", on="all")
+@click.pass_obj
+def list_policies(cli: Invocation) -> Output:
+    """List the network policies that apply on this host.
 
-    names = [*arguments.files, *(arguments.filename or ())]
+    After the table, it names each rule that this release cannot enforce, and what it does instead.
+    """
+    how = "kubectl apply -f FILE" if cli.program.is_plugin else "weavemesh policy apply FILE"
+    none = f"no network policy applies on {'these hosts' if cli.has_many_hosts else 'this host'}; `{how}` adds one"
+
+    def ask(agent: ApiClient) -> Result:
+        policies = agent.ask(requests.POLICIES)
+        table = Table(COLUMNS, [row(summary) for summary in policies])
+        unsupported = [
+            f"not supported in {summary.name}: {text}" for summary in policies for text in summary.unsupported
+        ]
+        return Result(policies, [table, paragraphs(unsupported)], if_empty=none)
+
+    return cli.ask(ask)
+
+
+@policy.command(example="policy watch", on="all")
+@click.pass_obj
+def watch(cli: Invocation) -> Output:
+    """Print connections that network policies deny, until interrupted.
+
+    It begins with the last ones. A connection is denied on the host of the pod whose policies forbid it, so run this
+    there or with --on. The number at the end of a line counts the packets.
+    """
+
+    def denials(agent: ApiClient) -> Iterator[Result]:
+        for number, recent in enumerate(updates(agent, requests.DENIALS)):
+            if number or recent.denials:
+                yield plain(list(recent.denials), map(denial_line, recent.denials))
+                time.sleep(PAUSE_S)
+            elif not cli.as_json:
+                yield Result([], notes=["no connection was denied on this host lately; waiting for the next one"])
+
+    return cli.follow(denials)
+
+
+def _read(names: Sequence[str], *, is_recursive: bool) -> requests.ApplyRequest:
+    """The policies in these files of this machine. Raises UserError if there are none, or one is invalid."""
     if not names:
         raise UserError("no file is given", remedy="name one, or - for standard input", exit_status=2)
     files = PolicyFiles()
-    for name in dict.fromkeys(file for given in names for file in _files(given, is_recursive=arguments.recursive)):
+    for name in dict.fromkeys(file for given in names for file in _files(given, is_recursive=is_recursive)):
         files.add(_text(name), name=_shown(name))
     for note in files.notes():
         print_note(note)
     if not files.documents:
-        has_folder = not arguments.recursive and any(map(os.path.isdir, names))
+        has_folder = not is_recursive and any(map(os.path.isdir, names))
         raise UserError(
             f"no network policy is in {', '.join(map(_shown, names))}",
             remedy=f"only files that end in {', '.join(_SUFFIXES)} are read, and inner folders only with -R"
@@ -144,60 +167,9 @@ def _read(arguments: argparse.Namespace) -> requests.ApplyRequest:
     return requests.ApplyRequest(documents=tuple(files.documents))
 
 
-def _send(arguments: argparse.Namespace, *, request: requests.ApplyRequest) -> int:
-    applied = agent_of(arguments).ask(requests.APPLY, request)
-    if arguments.json:
-        print_json(applied)
-    else:
-        print_sentences([f"policy/{name} {outcome}" for name, outcome in applied.policies.items()], as_json=False)
-        for problem in applied.problems:
-            print_note(f"warning: {problem}")
-    return 0
-
-
-def _delete(arguments: argparse.Namespace) -> int:
-    """Delete policies that were applied on this host."""
-    request = requests.DeleteRequest(names=tuple(arguments.names))
-    changed = agent_of(arguments).ask(requests.DELETE, request)
-    print_sentences(changed.sentences, as_json=arguments.json)
-    return 0
-
-
-def _list_policies(arguments: argparse.Namespace) -> int:
-    """List the policies that count on this host."""
-    policies, unsupported, _ = _listing(agent_of(arguments))
-    if arguments.json:
-        print_json(policies)
-    elif policies:
-        print(table(COLUMNS, map(row, policies)), end="")
-        print_sentences(unsupported, as_json=False)
-    else:
-        print_note("no network policy counts on this host; `weavemesh policy apply FILE` adds one")
-    return 0
-
-
-def _listing(client: ApiClient) -> Listing[requests.PolicySummary]:
-    policies = client.ask(requests.POLICIES)
-    notes = [f"not supported in {policy.name}: {text}" for policy in policies for text in policy.unsupported]
-    return Listing(policies, notes)
-
-
-def row(policy: requests.PolicySummary) -> tuple[Cell, ...]:
+def row(summary: requests.PolicySummary) -> tuple[Cell, ...]:
     """The cells for a policy."""
-    return policy.name, policy.pods, _SOURCES.get(policy.source, policy.source), policy.selects
-
-
-@ending_with_reader()
-def _watch(arguments: argparse.Namespace) -> int:
-    """Print the last denied connections, and then new ones until interrupted."""
-    for number, recent in enumerate(news(agent_of(arguments), requests.DENIALS)):
-        for denial in recent.denials:
-            print(json_line(denial) if arguments.json else denial_line(denial), flush=True)
-        if number or recent.denials:
-            time.sleep(PAUSE_S)
-        elif not arguments.json:
-            print_note("no connection was denied on this host lately; waiting for the next one")
-    return 0
+    return summary.name, summary.pods, _SOURCES.get(summary.source, summary.source), summary.selects
 
 
 def denial_line(denial: requests.Denial) -> str:
@@ -207,8 +179,8 @@ def denial_line(denial: requests.Denial) -> str:
     verb = "denied" if denial.dropped else "would be denied"
     why = f"{denial.direction} rules of {', '.join(denial.policies)}" if denial.policies else denial.reason
     count = f"  \N{MULTIPLICATION SIGN}{denial.count}" if denial.count > 1 else ""
-    client = end(denial.client.address, denial.client.name or None)
-    server = end(denial.server.address, denial.server.name or denial.domain)
+    client = endpoint(denial.client.address, denial.client.name or None)
+    server = endpoint(denial.server.address, denial.server.name or denial.domain)
     server = server if denial.group in (None, denial.server.address) else f"{denial.group} → {server}"
     return printable(f"{at}  {client} → {server}  {what}  {verb}: {why}{count}")
 

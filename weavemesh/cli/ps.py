@@ -1,17 +1,17 @@
-"""List the pods and containers of this host.
+"""List the pods and containers of this host."""
 
-Group: containers
-"""
-
-import argparse
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+import click
 
 from weavemesh.api.client import ApiClient
-from weavemesh.base.table import Below, Cell, Column, Drop, Shorten, host_column, table
+from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import width, wrap
+from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import Listing, agent_of, print_json, print_note
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Output, Result
 from weavemesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.pods.model import short_container_id
 from weavemesh.pods.requests import PodStatus
@@ -19,11 +19,8 @@ from weavemesh.policy.stable_labels import telling_labels
 from weavemesh.status.explain import domain_of
 from weavemesh.status.requests import BRIEF, STATUS
 
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import Hosts
-
-_NAME: Final = Column("NAME", Shorten(9, to=24, tail=5))
-COLUMNS: Final = (_NAME, Column("IPV4"), Column("IPV6", Drop(1)), Column("CONTAINER", Shorten(2, to=16), Drop(3)))
+_NAME: Final = Column("NAME", Cut(9, to=24, tail=5))
+COLUMNS: Final = (_NAME, Column("IPV4"), Column("IPV6", Drop(1)), Column("CONTAINER", Cut(2, to=16), Drop(3)))
 """For the cells of `row`."""
 _ALL_COLUMNS: Final = (
     _NAME,
@@ -31,71 +28,51 @@ _ALL_COLUMNS: Final = (
     host_column("HOST", order=3),
     Column("IPV4"),
     Column("IPV6", Drop(2)),
-    Column("LABELS", Below(1, to=44), Below(4, to=24), Below(5)),
+    Column("LABELS", Cut(1, to=44), Cut(4, to=24), Cut(5), is_prose=True),
 )
 _SHORT_LABELS_CHARACTERS: Final = 40
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh ps shop/")
-    command.add_argument(
-        "words", nargs="*", metavar="WORD", help="only those with this in their container, pod or address"
-    )
-    command.add_argument("--all", action="store_true", help="list what runs on all hosts of the mesh, with its labels")
-    command.reaches("all", _on_hosts)
-    command.add_json()
+@click.command(cls=Command, example="ps shop/", on="all")
+@click.argument(
+    "words",
+    nargs=-1,
+    metavar="[WORD]...",
+    help="only those with this in their container, pod or address",
+    shell_complete=completion.ALL_NAMES,
+)
+@click.option("--all", "whole_mesh", is_flag=True, help="list what runs on all hosts of the mesh, with its labels")
+@click.pass_obj
+def ps(cli: Invocation, *, words: Sequence[str], whole_mesh: bool) -> Output:
+    """List the pods and containers of this host."""
+    if whole_mesh:
+        none = (
+            f"{_none('no host, pod or container', words)}; `{cli.program.name} status` shows whether hosts are missing"
+        )
+        return cli.ask_any(lambda agent: _whole_mesh(agent, words)._replace(if_empty=none))
+    none = f"{_none('no pod or container of this host', words)}; `{cli.program.name} ps --all` lists the whole mesh"
+    if cli.has_many_hosts:
+        none = _none("no pod or container of these hosts", words)
+    return cli.ask(lambda agent: _pods(agent, words)._replace(if_empty=none))
 
 
-def run(arguments: argparse.Namespace) -> int:
-    if arguments.all:
-        return _ps_all(arguments)
-    shown = _pods(agent_of(arguments), arguments.words)
-    if arguments.json:
-        print_json(shown)
-        return 0
-    if shown:
-        print(table(COLUMNS, map(row, shown)), end="")
-    else:
-        _note_none("no pod or container of this host", arguments.words, "`weavemesh ps --all` lists the whole mesh")
-    return 0
-
-
-def _on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    from weavemesh.cli.shared.on_hosts import on_any, one_table
-
-    if arguments.all:
-        return on_any(arguments, hosts)
-    words = arguments.words
-    none = _none("no pod or container of these hosts", words)
-    return one_table(
-        arguments, hosts, lambda client: [Listing(_pods(client, words))], columns=COLUMNS, row=row, none=none
-    )
-
-
-def _pods(client: ApiClient, words: Sequence[str]) -> list[PodStatus]:
-    named = _addresses(client, words)
-    return [
+def _pods(agent: ApiClient, words: Sequence[str]) -> Result:
+    named = _addresses(agent, words)
+    pods = [
         pod
-        for pod in client.ask(STATUS, BRIEF).pods
+        for pod in agent.ask(STATUS, BRIEF).pods
         if not words or pod.addresses[0] in named or any(_matches(pod, word) for word in words)
     ]
+    return Result(pods, [Table(COLUMNS, [row(pod) for pod in pods])])
 
 
-def _ps_all(arguments: argparse.Namespace) -> int:
-    """List what runs in the whole mesh."""
-    client = agent_of(arguments)
-    names, words = ask_names(client), arguments.words
-    named = _addresses(client, words)
-    shown = [name for name in names if not words or name.addresses[0] in named or _has_any(name, words)]
-    if arguments.json:
-        print_json(shown)
-    elif shown:
-        print(table(_ALL_COLUMNS, map(_all_row, shown)), end="")
-        if any(_shown_labels(name) != name.labels for name in shown):
-            print(wrap("(+N) counts further labels, such as versions; a pipe or --json has all.", style="quiet"))
-    else:
-        _note_none("no host, pod or container", arguments.words, "`weavemesh status` shows whether hosts are missing")
-    return 0
+def _whole_mesh(agent: ApiClient, words: Sequence[str]) -> Result:
+    named = _addresses(agent, words)
+    names = [name for name in ask_names(agent) if not words or name.addresses[0] in named or _has_any(name, words)]
+    legend = ""
+    if any(_shown_labels(name) != name.labels for name in names):
+        legend = wrap("(+N) counts further labels, such as versions; a pipe or --json has all.", style="quiet") + "\n"
+    return Result(names, [Table(_ALL_COLUMNS, [_all_row(name) for name in names]), legend])
 
 
 def row(pod: PodStatus) -> tuple[Cell, ...]:
@@ -139,10 +116,6 @@ def _addresses(client: ApiClient, words: Sequence[str]) -> set[str]:
 
 def _none(subject: str, words: Sequence[str]) -> str:
     return f"{subject} {'matches ' + ' or '.join(map(repr, words)) if words else 'is in the mesh'}"
-
-
-def _note_none(subject: str, words: Sequence[str], hint: str) -> None:
-    print_note(f"{_none(subject, words)}; {hint}")
 
 
 def _matches(pod: PodStatus, word: str) -> bool:

@@ -2,27 +2,30 @@
 
 The report should contain no secret in the first place. To be sure, all secrets of this host are also searched for in
 the text and replaced.
-
-Group: diagnosis
 """
 
-import argparse
 import os
 import platform
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 
+import click
 import msgspec
 
 from weavemesh import __version__
-from weavemesh.api.agent_process import SOCKET_NAME
-from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.api.client import AgentNotRunning
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import json_text, run_dir, state_dir
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    state_dir_option,
+)
+from weavemesh.cli.shared.remote_program import command_words, run_on_each
+from weavemesh.cli.shared.render import json_text
+from weavemesh.cli.shared.result import Output, Result
 from weavemesh.config.options import OPTIONS_FILE, environment_options, saved_options
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
 from weavemesh.status.requests import REPORT
@@ -38,19 +41,18 @@ _SECRET_CHARACTERS_MIN = 8
 _REDACTED = "[redacted]"
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh report > report.json")
-    command.reaches("all", runs_there=True)
-    command.set_defaults(json=True)
-    command.add_state_dir()
-
-
-def run(arguments: argparse.Namespace) -> int:
-    """Print the report. The exit status is 3 if no agent runs, and 1 if it did not answer."""
-    run, state = run_dir(arguments), state_dir(arguments)
+@click.command(cls=Command, example="report > report.json", on="all", has_json=False)
+@state_dir_option
+@click.pass_obj
+def report(cli: Invocation, state_dir: str | None) -> Output:
+    """Print the data for a bug report as JSON, without secrets."""
+    if cli.hosts is not None:
+        cli.as_json = True
+        return run_on_each(cli.hosts, command_words(), prints_json=True)
+    run, state = cli.run_dir, cli.state_dir(state_dir)
     status, agent, failure = 0, None, None
     try:
-        agent = ApiClient(run / SOCKET_NAME).ask(REPORT)
+        agent = cli.agent(notes_version=False).ask(REPORT)
     except UserError as error:
         status = error.exit_status if isinstance(error, AgentNotRunning) else 1
         failure = str(error)
@@ -65,8 +67,7 @@ def run(arguments: argparse.Namespace) -> int:
             "log": [line for name in reversed(LOG_NAMES) for line in _tail(run / name)][-LOG_LINES_MAX:],
         }
     )
-    sys.stdout.write(redact(text, _secrets(state)))
-    return status
+    return Result(text=[redact(text, _secrets(state))], status=status)
 
 
 def redact(text: str, secrets: Iterator[str]) -> str:
@@ -118,10 +119,8 @@ def _release() -> str:
 
 
 def _libraries() -> dict[str, str]:
-    from importlib.metadata import PackageNotFoundError, version
-
     versions: dict[str, str] = {}
-    for name in ("pyroute2-minimal", "cryptography", "asyncio-dgram", "msgspec", "h11"):
+    for name in ("pyroute2-minimal", "cryptography", "asyncio-dgram", "msgspec", "h11", "click"):
         with suppress(PackageNotFoundError):
             versions[name] = version(name)
     return versions

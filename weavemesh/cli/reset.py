@@ -1,32 +1,27 @@
-"""Like down, but also delete identity and addresses.
+"""Like down, but also delete identity and addresses."""
 
-Group: removal
-"""
-
-import argparse
+import click
 
 from weavemesh.cli.shared import removal
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import print_sentences, state_dir
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    interface_option,
+    state_dir_option,
+)
+from weavemesh.cli.shared.result import Result, sentences
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh reset",
-        more="The next `weavemesh up` starts as a new peer. Nothing is deleted if the state folder contains files of "
-        "other programs.",
-    )
-    command.add_json()
-    command.add_state_dir()
-    command.add_argument("--interface", help="name of the WireGuard device (default: that of the last start)")
+@click.command(cls=Command, example="reset")
+@state_dir_option
+@interface_option
+@click.pass_obj
+def reset(cli: Invocation, state_dir: str | None, interface: str | None) -> Result:
+    """Like down, but also delete identity and addresses.
 
-
-def run(arguments: argparse.Namespace) -> int:
-    """Do the same as `down`, and remove the state folder and our files in the run folder.
-
-    UserError, with nothing removed, if the state folder contains files of other programs.
+    The next `weavemesh up` starts as a new peer. Nothing is deleted if the state directory contains files of other
+    programs.
     """
-    removal.refuse_foreign_files(state_dir(arguments))
-    print_sentences(removal.remove_from_host(arguments), as_json=arguments.json)
-    return 0
+    installed = removal.Installed(cli, state_dir, interface)
+    removal.refuse_foreign_files(installed.state_dir)
+    return sentences(removal.remove_from_host(installed))

@@ -1,29 +1,19 @@
-"""Replace the WireGuard key of this host; no packet is lost.
+"""Replace the WireGuard key of this host; no packet is lost."""
 
-Group: setup
-"""
-
-import argparse
+import click
 
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_sentences
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Output, sentences
 from weavemesh.control.requests import ROTATE_KEY, RotateKeyRequest
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh rotate-key",
-        more="With `weavemesh up --rotate-key-every 30d` this happens automatically.",
-    )
-    command.add_argument(
-        "--force", action="store_true", help="also if that cuts the tunnel to a host whose agent is stopped"
-    )
-    command.reaches("several")
-    command.add_json()
+@click.command(cls=Command, example="rotate-key", on="several")
+@click.option("--force", is_flag=True, help="also if that cuts the tunnel to a host whose agent is stopped")
+@click.pass_obj
+def rotate_key(cli: Invocation, *, force: bool) -> Output:
+    """Replace the WireGuard key of this host; no packet is lost.
 
-
-def run(arguments: argparse.Namespace) -> int:
-    changed = agent_of(arguments).ask(ROTATE_KEY, RotateKeyRequest(force=arguments.force))
-    print_sentences(changed.sentences, as_json=arguments.json)
-    return 0
+    With `weavemesh up --rotate-key-every 30d` this happens automatically.
+    """
+    return cli.ask(lambda agent: sentences(agent.ask(ROTATE_KEY, RotateKeyRequest(force=force)).sentences))

@@ -1,119 +1,88 @@
-"""Show the state of this host and of the mesh, and all problems.
+"""Show the state of this host and of the mesh, and all problems."""
 
-Group: diagnosis
-"""
+from collections.abc import Callable, Mapping
+from typing import Final
 
-import argparse
-import sys
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+import click
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.table import table
+from weavemesh.base.table import Table
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_json
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.render import answers_of, exit_status, render
+from weavemesh.cli.shared.result import Output, Result
+from weavemesh.multicast import requests as multicast_requests
+from weavemesh.multicast import text as multicast_text
+from weavemesh.remote.codes import NO_ACCESS
+from weavemesh.remote.hosts import Hosts
 from weavemesh.status import text
+from weavemesh.status.mesh_text import HostRow, mesh_status
 from weavemesh.status.report import StatusReport
 from weavemesh.status.requests import ALL_FIELDS
 from weavemesh.status.settled_status import settled_status
 
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import AskedHost, Hosts
+_PARTS: Final[Mapping[str, Callable[[StatusReport], Result]]] = {
+    "peers": lambda report: Result(report.peers, text.peers(report)),
+    "connections": lambda report: Result(report.router.connections, text.connections(report)),
+    "targets": lambda report: Result(report.router.targets, text.targets(report)),
+    "ipam": lambda report: Result(report.ipam, text.ipam(report)),
+    "pods": lambda report: Result(report.pods, text.pods(report)),
+}
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh status peers", more="The exit status is 0 only if all is well.")
-    command.add_argument(
-        "part",
-        nargs="?",
-        choices=("peers", "connections", "targets", "ipam", "pods", "multicast"),
-        help="show only this part, in full",
-    )
-    command.reaches("all", _on_hosts)
-    command.add_json()
+@click.command(cls=Command, example="status peers", on="all")
+@click.argument(
+    "part",
+    required=False,
+    type=click.Choice([*_PARTS, "multicast"]),
+    metavar="[PART]",
+    help=f"show only this part, in full: {', '.join(_PARTS)} or multicast",
+)
+@click.pass_obj
+def status(cli: Invocation, part: str | None) -> Output:
+    """Show the state of this host and of the mesh, and all problems.
+
+    The exit status is 0 only if all is well, whichever part is shown.
+    """
+
+    def ask(agent: ApiClient) -> Result:
+        report = settled_status(agent, brief=part in (None, "targets", "pods", "multicast"))
+        if part is None and cli.as_json:
+            fields = agent.ask(ALL_FIELDS)
+            return Result(fields, status=0 if fields["ok"] else 1)
+        if part is None:
+            result = Result(text=[text.overview(report)])
+        else:
+            result = _multicast_groups(agent) if part == "multicast" else _PARTS[part](report)
+        return result._replace(status=0 if report.ok else 1)
+
+    if cli.hosts is not None and not (cli.hosts.is_one or cli.as_json or part):
+        return _row_for_each(cli.hosts, program=cli.program.name)
+    return cli.ask(ask)
 
 
-def run(arguments: argparse.Namespace) -> int:
-    """Print the status. The exit status is 0 only if all is well, whichever part is shown."""
-    client = agent_of(arguments)
-    report = settled_status(client, brief=arguments.part in (None, "targets", "pods", "multicast"))
-    if arguments.json and arguments.part is None:
-        fields = client.ask(ALL_FIELDS)
-        print_json(fields)
-        return 0 if fields["ok"] else 1
-    if arguments.part == "multicast":
-        _print_groups(client, as_json=arguments.json)
-    elif arguments.json:
-        print_json(_values(report, arguments.part))
-    else:
-        sys.stdout.write(_text(report, arguments.part))
-    return 0 if report.ok else 1
+def _row_for_each(hosts: Hosts, *, program: str) -> Result:
+    not_yet = UserError("no answer has come yet", remedy="wait longer")
+    rows = {host: HostRow.without_answer(not_yet, peer=host.peer, has_access=False) for host in hosts}
+
+    def result() -> Result:
+        text = mesh_status([(host.name, row) for host, row in rows.items()], program=program)
+        return Result(text=[text], status=exit_status([row.exit_status for row in rows.values()]))
+
+    try:
+        for host, row in answers_of(hosts, lambda host: HostRow.of(settled_status(host.agent, brief=True))):
+            if isinstance(row, UserError):
+                row = HostRow.without_answer(row, peer=host.peer, has_access=row.problem.code != NO_ACCESS.name)
+            rows[host] = row
+    except KeyboardInterrupt:
+        render(result(), as_json=False)
+        raise
+    return result()
 
 
-def _on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    """Several hosts get a row each."""
-    from weavemesh.cli.shared import on_hosts
-    from weavemesh.remote.codes import NO_ACCESS
-    from weavemesh.remote.hosts import AT_ONCE_MAX, GATHER_S
-    from weavemesh.status.mesh_text import HostRow, MeshStatus
-
-    if arguments.json or arguments.part or hosts.is_one:
-        return on_hosts.on_each(arguments, hosts)
-    mesh, statuses = MeshStatus(len(hosts), name_columns=hosts.name_columns), []
-
-    def ask(host: "AskedHost", tell: Callable[[HostRow], None]) -> None:
-        tell(HostRow.of(settled_status(host.agent, brief=True)))
-
-    def failed(host: "AskedHost", error: UserError) -> HostRow:
-        return HostRow.without_answer(error, peer=host.peer, has_access=error.problem.code != NO_ACCESS.name)
-
-    for gathered in hosts.news(ask, at_once=AT_ONCE_MAX, gather_s=GATHER_S):
-        rows = [(host.name, failed(host, row) if isinstance(row, UserError) else row) for host, row in gathered]
-        print(mesh.add(rows), end="", flush=True)
-        statuses += [row.exit_status for _, row in rows]
-    print(mesh.end(), end="")
-    return on_hosts.exit_status(statuses)
-
-
-def _print_groups(client: ApiClient, *, as_json: bool) -> None:
-    from weavemesh.multicast import requests  # not at the top: the other parts do not need it
-    from weavemesh.multicast import text as multicast
-
-    answer = client.ask(requests.GROUPS)
-    if as_json:
-        print_json(answer)
-        return
-    rows = list(multicast.rows(answer))
-    groups = table(multicast.COLUMNS, rows) if rows else "no pod or container has joined a multicast group\n"
-    sys.stdout.write(groups + multicast.dropped(answer) + text.problem_lines(answer.problems))
-
-
-def _values(report: StatusReport, part: str) -> object:
-    match part:
-        case "peers":
-            return report.peers
-        case "connections":
-            return report.router.connections
-        case "targets":
-            return report.router.targets
-        case "ipam":
-            return report.ipam
-        case _:
-            return report.pods
-
-
-def _text(report: StatusReport, part: str | None) -> str:
-    match part:
-        case "peers":
-            return text.peers(report)
-        case "connections":
-            return text.connections(report)
-        case "targets":
-            return text.targets(report)
-        case "ipam":
-            return text.ipam(report)
-        case "pods":
-            return text.pods(report)
-        case _:
-            return text.overview(report)
+def _multicast_groups(agent: ApiClient) -> Result:
+    answer = agent.ask(multicast_requests.GROUPS)
+    table = Table(multicast_text.COLUMNS, list(multicast_text.rows(answer)))
+    none = "" if table.rows else "no pod or container has joined a multicast group\n"
+    return Result(answer, [table, none, multicast_text.dropped(answer), text.problem_lines(answer.problems)])

@@ -1,26 +1,20 @@
-"""Answer requests on the standard input; `--on` starts this on other hosts.
+"""Answer requests on the standard input; `--on` starts this on other hosts."""
 
-Group: programs
-"""
-
-import argparse
-import gc
+import click
 
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of
+from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.remote import messages, server
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh stdio",
-        more='Each line of the input is a request of the local API, such as {"method": "GET", "target": "/v1/status"}. '
-        f"Each gets one line of JSON. It ends with its input, or if that is silent for {messages.IDLE_S} s.",
-    )
-
-
-def run(arguments: argparse.Namespace) -> int:
-    gc.enable()  # other commands end before there is garbage
-    server.serve(agent_of(arguments))
-    return 0
+@click.command(
+    cls=Command,
+    example="stdio",
+    has_json=False,
+    help="Answer requests on the standard input; `--on` starts this on other hosts.\n\n"
+    'Each line of the input is a request of the local API, such as {"method": "GET", "target": "/v1/status"}. '
+    f"Each gets one line of JSON. It ends with its input, or if that is silent for {messages.IDLE_S} s.",
+)
+@click.pass_obj
+def stdio(cli: Invocation) -> None:
+    server.serve(cli.agent())

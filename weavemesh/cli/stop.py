@@ -1,21 +1,30 @@
-"""Stop the agent; tunnels and pods continue to work.
+"""Stop the agent; tunnels and pods continue to work."""
 
-Group: removal
-"""
+from pathlib import Path
 
-import argparse
+import click
 
-from weavemesh.cli.shared import removal
+from weavemesh.agent.systemd_service import Service
+from weavemesh.api.agent_process import RunningAgent
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import print_sentences, run_dir
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.result import Result, sentences
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh stop && weavemesh up")
-    command.add_json()
+@click.command(cls=Command, example="stop && weavemesh up")
+@click.pass_obj
+def stop(cli: Invocation) -> Result:
+    """Stop the agent; tunnels and pods continue to work."""
+    return sentences(stop_agent(cli.run_dir))
 
 
-def run(arguments: argparse.Namespace) -> int:
-    """Stop the agent as SIGTERM does. It is no error if no agent runs."""
-    print_sentences(removal.stop_agent(run_dir(arguments)), as_json=arguments.json)
-    return 0
+def stop_agent(run: Path) -> list[str]:
+    """Stop it as SIGTERM does, and the systemd service that runs it. It is no error if no agent runs."""
+    agent = RunningAgent.find(run)
+    service = Service.in_charge(run, agent_pid=agent.pid if agent else None)
+    if service is not None:
+        service.stop()
+    done = [agent.end() if agent else "no agent was running"]
+    if service is not None:
+        done.append(service.stopped_sentence)
+    return done

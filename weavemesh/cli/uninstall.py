@@ -1,36 +1,33 @@
-"""Like down, but also remove the containers' interfaces, the Docker networks and the CNI plugin.
+"""Like down, but also remove the containers' interfaces, the Docker networks and the CNI plugin."""
 
-Group: removal
-"""
-
-import argparse
+import click
 
 from weavemesh.cli.shared import removal
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import print_sentences, run_dir
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    interface_option,
+    state_dir_option,
+)
+from weavemesh.cli.shared.result import Result, sentences
+from weavemesh.cli.stop import stop_agent
 from weavemesh.cni import installation
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh uninstall",
-        more="Run it before you delete the program. The Debian package does that. Identity, addresses, secret and "
-        "options stay.",
-    )
-    command.add_json()
-    command.add_state_dir()
-    command.add_argument("--interface", help="name of the WireGuard device (default: that of the last start)")
+@click.command(cls=Command, example="uninstall")
+@state_dir_option
+@interface_option
+@click.pass_obj
+def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> Result:
+    """Like down, but also remove the containers' interfaces, the Docker networks and the CNI plugin.
 
-
-def run(arguments: argparse.Namespace) -> int:
-    """Remove all that would fail without the program. The state, the secret and the options stay."""
+    Run it before you delete the program. The Debian package does that. Identity, addresses, secret and options stay.
+    """
     removal.require_root()
-    sentences = removal.stop_agent(run_dir(arguments))
+    done = stop_agent(cli.run_dir)
     try:
-        sentences += installation.remove_everywhere()
+        done += installation.remove_everywhere()
     finally:  # the package is removed also after a failure, so neither part may depend on the other
-        sentences += removal.remove_network(arguments, keep_pods=False, all_docker_networks=True)
-    sentences += removal.remove_run_files(run_dir(arguments)) + removal.remove_deferred_deletes()
-    print_sentences(sentences, as_json=arguments.json)
-    return 0
+        installed = removal.Installed(cli, state_dir, interface)
+        done += removal.remove_network(installed, keep_pods=False, all_docker_networks=True)
+    return sentences(done + removal.remove_run_files(cli.run_dir) + removal.remove_deferred_deletes())

@@ -3,24 +3,27 @@
 It checks all options before it starts anything. To run the agent in the background, it starts itself again with
 `--foreground` (`weavemesh.agent.background`) and waits until that process is ready. If a systemd service is in charge
 of the agent, it starts that instead (`weavemesh.agent.systemd_service`).
-
-Group: setup
 """
 
-import argparse
 import asyncio
 import errno
 import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+import click
 from msgspec.structs import replace
 
 from weavemesh.agent import systemd_service
+from weavemesh.agent.agent import run_agent
+from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
+from weavemesh.agent.foreground import REPORT_ENV, run_in_foreground
 from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import STARTING_S, ApiClient
@@ -30,16 +33,25 @@ from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
 from weavemesh.base.state_folder import DEFAULT_FOLDER, LOCK_FILE
-from weavemesh.cli.parser import parser
+from weavemesh.cli.shared import completion
+from weavemesh.cli.shared.agent_log import print_to_log
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.output import agent_of, print_note, print_sentences, print_to_log, run_dir, state_dir
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    agent_options,
+    given_options,
+    state_dir_option,
+)
+from weavemesh.cli.shared.render import print_note, render
+from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.config import options, options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing, without_effect
 from weavemesh.config.kept import KEPT, kept_options, last_options
-from weavemesh.config.options import Options, environment_options, merge, parsed_options
+from weavemesh.config.options import Options, environment_options, merge
 from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
+from weavemesh.linux.wireguard.datapath import data_path_change
 from weavemesh.status.requests import BRIEF, STATUS
 
 _CAP_NET_ADMIN = 12
@@ -52,68 +64,92 @@ _NO_RESTART_STATUS = 2
 """systemd does not restart the service after this exit status, which wrong options also have."""
 
 
-def declare(command: Command) -> None:
-    command.runs(
-        run,
-        example="weavemesh up host1 host2:7000 --nickname web3",
-        more="Hosts, address ranges, port, interface, state folder and secret file are kept from the last start. All "
-        "other options count only if they are given again. Where the systemd service is enabled, it starts the "
-        "service, whose options are in /etc/weavemesh/options. A first start without hosts creates a new mesh. "
-        "Hosts that name each other create one mesh together. Each option can also be set as an environment variable: "
-        "--ipalloc-range as WEAVEMESH_IPALLOC_RANGE.",
-    )
-    command.add_argument(
-        "targets", nargs="*", metavar="HOST[:PORT]", help="a host of the mesh; the other hosts are found automatically"
-    )
-    command.add_argument(
-        "--foreground", action="store_true", help="run the agent in this process, as in a systemd service"
-    )
-    command.add_argument("--no-resume", action="store_true", help="do not use the kept hosts and options")
-    command.add_argument(
-        "--wait",
-        type=_seconds,
-        default=30.0,
-        metavar="SECONDS",
-        help="wait at most this long until the agent is ready; 0: do not wait (default: 30)",
-    )
-    command.add_json()
-    command.add_state_dir()
-    options.add_flags(command)
+@dataclass
+class _Start:
+    """The options of `up` that are not those of the agent."""
+
+    cli: Invocation
+    given_state_dir: str | None
+    no_resume: bool
+    wait_s: float
+
+    @property
+    def state_dir(self) -> Path:
+        return self.cli.state_dir(self.given_state_dir)
 
 
-def run(arguments: argparse.Namespace) -> int:
-    from weavemesh.agent.foreground import REPORT_ENV
+def _seconds(text: str) -> float:
+    with suppress(ValueError):
+        if 0 <= float(text) <= 86400:
+            return float(text)
+    raise click.BadParameter("write a number between 0 and 86400")
 
+
+@click.command(cls=Command, example="up host1 host2:7000 --nickname web3", params=agent_options())
+@click.argument(
+    "targets",
+    nargs=-1,
+    metavar="[HOST[:PORT]]...",
+    help="a host of the mesh; the other hosts are found automatically",
+    shell_complete=completion.HOSTS,
+)
+@click.option("--foreground", is_flag=True, help="run the agent in this process, as in a systemd service")
+@click.option("--no-resume", is_flag=True, help="do not use the kept hosts and options")
+@click.option(
+    "--wait",
+    type=_seconds,
+    default=30.0,
+    metavar="SECONDS",
+    help="wait at most this long until the agent is ready; 0: do not wait (default: 30)",
+)
+@state_dir_option
+@click.pass_obj
+def up(
+    cli: Invocation, /, *, foreground: bool, no_resume: bool, wait: float, state_dir: str | None, **given: Any
+) -> Result | None:
+    """Start the agent and join the mesh, or connect a running agent to more hosts.
+
+    Hosts, address ranges, port, interface, state directory and secret file are kept from the last start. All other
+    options apply only if they are given again. Where the systemd service is enabled, it starts the service, whose
+    options are in /etc/weavemesh/options. A first start without hosts creates a new mesh. Hosts that name each other
+    create one mesh together. Each option can also be set as an environment variable: --ipalloc-range as
+    WEAVEMESH_IPALLOC_RANGE.
+    """
+    start = _Start(cli, state_dir, no_resume, wait)
     _check_rights()
-    is_service = arguments.foreground and REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ)
+    is_service = foreground and REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ)
     if is_service:
-        _complete_environment(arguments)
-    written = merge(parsed_options(arguments), environment_options(os.environ))
+        _complete_environment(start)
+    written = merge(given_options(given), environment_options(os.environ))
     if written.secret_file:
         # The agent changes to the root folder, and a later start may come from any folder.
         written = replace(written, secret_file=os.path.abspath(written.secret_file))
     if is_service:
-        return _be_service(arguments, written)
-    if arguments.foreground:
-        return _foreground(_prepare(arguments, written, os.environ))
-    running = RunningAgent.find(run_dir(arguments))
-    service = Service.in_charge(run_dir(arguments), agent_pid=running.pid if running else None)
+        _be_service(start, written)
+        return None
+    if foreground:
+        _foreground(_prepare(start, written, os.environ))
+        return None
+    running = RunningAgent.find(cli.run_dir)
+    service = Service.in_charge(cli.run_dir, agent_pid=running.pid if running else None)
     if running is not None and not (service and service.is_failing):
         runs_it = service is not None and service.unit.main_pid == running.pid
-        _compare_with_running(arguments, written, running.pid, service if runs_it else None)
-        return _connect_running(arguments, written, running.pid)
+        _compare_with_running(start, written, running.pid, service if runs_it else None)
+        return _connect_running(start, written, running.pid)
     if service is not None:
-        return _start_service(arguments, written, service)
+        return _start_service(start, written, service)
     if options_file.variables():
         print_note(f"{options_file.PATH} is not used: it is for the systemd service, which does not run this agent")
-    return _background(arguments, _prepare(arguments, written, os.environ))
+    return _background(start, _prepare(start, written, os.environ))
 
 
-def _configure(arguments: argparse.Namespace, written: Options, environment: Mapping[str, str]) -> AgentConfig:
+def _configure(start: _Start, written: Options, environment: Mapping[str, str]) -> AgentConfig:
     """The configuration of this start. It prints what is kept of the last start, and what is not. UserError."""
-    state = state_dir(arguments)
-    kept = Options() if arguments.no_resume else kept_options(written, state_dir=state, environment=environment)
-    is_state_dir_kept = state != DEFAULT_FOLDER and not (arguments.state_dir or environment.get("WEAVEMESH_STATE_DIR"))
+    state = start.state_dir
+    kept = Options() if start.no_resume else kept_options(written, state_dir=state, environment=environment)
+    is_state_dir_kept = state != DEFAULT_FOLDER and not (
+        start.given_state_dir or environment.get("WEAVEMESH_STATE_DIR")
+    )
     if is_state_dir_kept:
         print_note(f"using the state folder of the last start, {state}")
     if kept.given():
@@ -121,15 +157,15 @@ def _configure(arguments: argparse.Namespace, written: Options, environment: Map
     last = last_options(state)
     if dropped := last.only(last.given().keys() - written.given().keys() - KEPT).arguments():
         print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
-    config = check(merge(written, kept), state_dir=state, run_dir=run_dir(arguments), environment=environment)
+    config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
     for sentence in without_effect(config):
         print_note(sentence)
     return replace(config, written=written, kept=kept, is_state_dir_kept=is_state_dir_kept)
 
 
-def _prepare(arguments: argparse.Namespace, written: Options, environment: Mapping[str, str]) -> AgentConfig:
+def _prepare(start: _Start, written: Options, environment: Mapping[str, str]) -> AgentConfig:
     """The same after a check of the secret, and a warning if the tunnels will be interrupted."""
-    config = _configure(arguments, written, environment)
+    config = _configure(start, written, environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
     if config.datapath != "auto" and (sentence := _data_path_change(config)):
         print_note(sentence)
@@ -149,34 +185,26 @@ def _check_rights() -> None:
 
 def _data_path_change(config: AgentConfig) -> str | None:
     """A warning if this start replaces the tunnel device of the last one, which interrupts the tunnels."""
-    from weavemesh.linux.wireguard.datapath import data_path_change
-
     return asyncio.run(data_path_change(config.interface, config.datapath))
 
 
-def _foreground(config: AgentConfig) -> int:
-    from weavemesh.agent.agent import run_agent
-    from weavemesh.agent.foreground import run_in_foreground
-
+def _foreground(config: AgentConfig) -> None:
     os.chdir("/")  # otherwise the file system of the current folder could not be unmounted
     run_in_foreground(config, config.options, run_agent, environment=os.environ, say=print_to_log)
-    return 0
 
 
-def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
-    from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
-
+def _background(start: _Start, config: AgentConfig) -> Result:
     folders = ["--run-dir", str(config.run_dir)]
     if not config.is_state_dir_kept:
         folders += ["--state-dir", str(config.state_dir)]
-    resume = ["--no-resume"] if arguments.no_resume else []
+    resume = ["--no-resume"] if start.no_resume else []
     starting = StartingAgent.start(
         agent_command([*folders, *resume, *config.written.arguments()]),
         run_dir=config.run_dir,
         environment=agent_environment(os.environ),
     )
     try:
-        outcome = starting.wait(timeout_s=arguments.wait, on_progress=_progress())
+        outcome = starting.wait(timeout_s=start.wait_s, on_progress=_progress())
     except KeyboardInterrupt:
         starting.give_up()
         _interrupted(config)
@@ -185,8 +213,8 @@ def _background(arguments: argparse.Namespace, config: AgentConfig) -> int:
     if isinstance(outcome, Problem):
         raise UserError.of(outcome)
     if isinstance(outcome, NotYet):
-        return _not_ready(arguments, starting.pid, outcome.sentence)
-    return _ready(arguments, [outcome.sentence])
+        return _not_ready(start, starting.pid, outcome.sentence)
+    return _ready(start, [outcome.sentence])
 
 
 def _interrupted(config: AgentConfig) -> None:
@@ -198,36 +226,37 @@ def _interrupted(config: AgentConfig) -> None:
 # With systemd
 
 
-def _start_service(arguments: argparse.Namespace, written: Options, service: Service) -> int:
+def _start_service(start: _Start, written: Options, service: Service) -> Result:
     """Start the service, and wait until its agent is ready. If that start fails, the service stays stopped."""
-    state = service.folder("state") or state_dir(arguments)
-    if arguments.state_dir and state != state_dir(arguments):
+    state = service.folder("state") or start.state_dir
+    if start.given_state_dir and state != start.state_dir:
         raise UserError(f"{service.unit.name} has the state folder {state}", remedy="leave out --state-dir")
-    arguments.state_dir = str(state)
+    start.given_state_dir = str(state)
     effective = _service_options(written, service)
-    config = _prepare(arguments, effective, service.environment)
-    if arguments.no_resume and effective.targets != written.targets:
+    config = _prepare(start, effective, service.environment)
+    if start.no_resume and effective.targets != written.targets:
         print_note(f"the hosts in {service.options_place} count in spite of --no-resume; remove them there")
     print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
-    service.start(StartRequest(options=written.only(KEPT), no_resume=arguments.no_resume, state_dir=str(state)))
+    service.start(StartRequest(options=written.only(KEPT), no_resume=start.no_resume, state_dir=str(state)))
     try:
-        _await_service(arguments, service)
+        _await_service(start, service)
     except KeyboardInterrupt:
         service.stop()
         _interrupted(config)
         raise
-    client = agent_of(arguments)
-    return _await_running(arguments, client, client.ask(STATUS, BRIEF).agent.pid, (), wait_s=0)
+    client = start.cli.agent()
+    return _await_running(start, client, client.ask(STATUS, BRIEF).agent.pid, (), wait_s=0)
 
 
 def _service_options(written: Options, service: Service) -> Options:
     """The options that the service gets. UserError for a written one that the next boot would lose."""
     own = environment_options(service.environment)
     if "--foreground" in (command := service.unit.command):
-        with suppress(UserError, ValueError):
+        with suppress(click.UsageError, ValueError):
             # systemd shows variables in the command without their values.
-            words = [word for word in command[command.index("up") :] if "$" not in word]
-            own = merge(parsed_options(parser(["up"]).parse_args(words)), own)
+            words = [word for word in command[command.index("up") + 1 :] if "$" not in word]
+            parsed = up.make_context("up", words, obj=Invocation(click.get_current_context().obj.program))
+            own = merge(given_options(parsed.params), own)
     effective = _with_request(own, written.only(KEPT))
     if names := set(differing(effective, wanted=merge(written, effective))) - {"targets"}:
         raise UserError(
@@ -250,43 +279,43 @@ def _with_request(own: Options, requested: Options) -> Options:
     return replace(merge(own, requested), targets=targets or None)
 
 
-def _await_service(arguments: argparse.Namespace, service: Service) -> None:
+def _await_service(start: _Start, service: Service) -> None:
     """Return when the agent is ready or will never be, or when the time is over. UserError if it does not answer."""
-    client, began = agent_of(arguments, timeout_s=0), time.monotonic()
+    client, began = start.cli.agent(timeout_s=0), time.monotonic()
     known, on_progress = 0, _progress()
     while (failure := service.failure()) is None:
         waited_s = time.monotonic() - began
         with suppress(UserError):
             readiness = client.ask(READY, Poll(known=known, wait_s=0.0))
-            if readiness.ready or readiness.refusal is not None or waited_s >= arguments.wait:
+            if readiness.ready or readiness.refusal is not None or waited_s >= start.wait_s:
                 return
             known = readiness.known
             if on_progress is not None and readiness.steps:
                 on_progress(readiness.steps[-1])
-        if waited_s > max(arguments.wait, STARTING_S):
+        if waited_s > max(start.wait_s, STARTING_S):
             raise service.not_started(waited_s)
         time.sleep(_SERVICE_POLL_S)
     service.stop()
     raise failure
 
 
-def _complete_environment(arguments: argparse.Namespace) -> None:
+def _complete_environment(start: _Start) -> None:
     try:
         systemd_service.add_skipped_variables(os.environ)
     except UserError as error:
         error.exit_status = _NO_RESTART_STATUS
-        systemd_service.report_failure(run_dir(arguments), error=error)
+        systemd_service.report_failure(start.cli.run_dir, error=error)
         raise
 
 
-def _be_service(arguments: argparse.Namespace, written: Options) -> int:
+def _be_service(start: _Start, written: Options) -> None:
     """Run the agent as the process of the service, in place of one that was started by hand."""
-    run = run_dir(arguments)
+    run = start.cli.run_dir
     request = systemd_service.start_request(run)
-    arguments.no_resume |= request.no_resume
-    arguments.state_dir = arguments.state_dir or request.state_dir
+    start.no_resume |= request.no_resume
+    start.given_state_dir = start.given_state_dir or request.state_dir
     try:
-        config = _configure(arguments, _with_request(written, request.options), os.environ)
+        config = _configure(start, _with_request(written, request.options), os.environ)
         if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):
             raise UserError(
                 f"the service finds no cluster secret in {config.secret_file}",
@@ -299,7 +328,7 @@ def _be_service(arguments: argparse.Namespace, written: Options) -> int:
         running = None if systemd_service.is_container(os.environ) else RunningAgent.find(run)
         if running is not None and Service.in_charge(run, agent_pid=running.pid) is None:
             print_note(f"the service takes over: {running.end()}")
-        return _foreground(replace(config, options_file=environment_options(options_file.variables())))
+        _foreground(replace(config, options_file=environment_options(options_file.variables())))
     except UserError as error:
         if isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EROFS:
             how = "create it and add `ReadWritePaths=` with `systemctl edit`"
@@ -316,17 +345,17 @@ def _be_service(arguments: argparse.Namespace, written: Options) -> int:
 # With a running agent
 
 
-def _compare_with_running(arguments: argparse.Namespace, written: Options, pid: int, service: Service | None) -> None:
+def _compare_with_running(start: _Start, written: Options, pid: int, service: Service | None) -> None:
     """UserError if an option needs a restart. One that is only left out is no error, because `up HOST` adds a host."""
     wanted = written if service is None else _service_options(written, service)
-    if arguments.state_dir and not (state_dir(arguments) / LOCK_FILE).exists():
+    if start.given_state_dir and not (start.state_dir / LOCK_FILE).exists():
         raise UserError(
             f"an agent already runs (process {pid}), with another --state-dir",
             remedy="stop it first with `weavemesh stop`, or choose another --run-dir for a second agent",
         )
-    if arguments.no_resume:
+    if start.no_resume:
         print_note("--no-resume has no effect on a running agent; stop it first with `weavemesh stop`")
-    running = last_options(state_dir(arguments))
+    running = last_options(start.state_dir)
     names = [name for name in differing(running, wanted=merge(wanted, running.only(KEPT))) if name != "targets"]
     if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
         raise UserError(
@@ -340,21 +369,19 @@ def _compare_with_running(arguments: argparse.Namespace, written: Options, pid: 
         )
 
 
-def _connect_running(arguments: argparse.Namespace, given: Options, pid: int) -> int:
+def _connect_running(start: _Start, given: Options, pid: int) -> Result:
     """Connect the running agent to more hosts, and wait until it is ready."""
-    client = agent_of(arguments)
+    client = start.cli.agent()
     if given.targets:
-        targets = normalized(list(given.targets), client)
+        targets = normalized(given.targets, client)
         changed = client.ask(CONNECT, ConnectRequest(targets=targets))
-        sentences = changed.sentences or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
+        done = changed.sentences or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
     else:
-        sentences = (f"the agent already runs (process {pid})",)
-    return _await_running(arguments, client, pid, sentences, wait_s=arguments.wait)
+        done = (f"the agent already runs (process {pid})",)
+    return _await_running(start, client, pid, done, wait_s=start.wait_s)
 
 
-def _await_running(
-    arguments: argparse.Namespace, client: ApiClient, pid: int, sentences: tuple[str, ...], *, wait_s: float
-) -> int:
+def _await_running(start: _Start, client: ApiClient, pid: int, done: Sequence[str], *, wait_s: float) -> Result:
     until, known, last = time.monotonic() + wait_s, 0, "it is starting"
     while True:
         left = max(0.0, until - time.monotonic())
@@ -364,35 +391,32 @@ def _await_running(
         if readiness.refusal is not None:
             raise UserError.of(readiness.refusal)
         if readiness.ready:
-            return _ready(arguments, [*sentences, last])
+            return _ready(start, [*done, last])
         if left == 0.0:
-            if sentences:
-                print_sentences(sentences, as_json=arguments.json)
-            return _not_ready(arguments, pid, last)
+            if done:
+                render(sentences(done), as_json=start.cli.as_json)
+            return _not_ready(start, pid, last)
 
 
-def _ready(arguments: argparse.Namespace, sentences: list[str]) -> int:
-    print_sentences(sentences, as_json=arguments.json)
-    if problem := full_disk(state_dir(arguments)):
-        print_note(str(problem))
-    return 0
+def _ready(start: _Start, done: Sequence[str]) -> Result:
+    problem = full_disk(start.state_dir)
+    return sentences(done, notes=[str(problem)] if problem else [])
 
 
-def _not_ready(arguments: argparse.Namespace, pid: int, waiting_for: str) -> int:
-    if arguments.wait == 0:
-        print_sentences([f"the agent starts (process {pid})"], as_json=arguments.json)
-        return 0
+def _not_ready(start: _Start, pid: int, waiting_for: str) -> Result:
+    if start.wait_s == 0:
+        return sentences([f"the agent starts (process {pid})"])
     raise UserError(
-        f"the agent runs (process {pid}) but is not ready after {arguments.wait:.0f} s: "
-        f"{_first_problem(arguments) or waiting_for}",
+        f"the agent runs (process {pid}) but is not ready after {start.wait_s:.0f} s: "
+        f"{_first_problem(start) or waiting_for}",
         remedy="it keeps trying; see `weavemesh status`, or stop it with `weavemesh stop`",
     )
 
 
-def _first_problem(arguments: argparse.Namespace) -> str | None:
+def _first_problem(start: _Start) -> str | None:
     """The most important problem in the status. It often says more than the step that the agent waits for."""
     try:
-        report = agent_of(arguments).ask(STATUS, BRIEF)
+        report = start.cli.agent().ask(STATUS, BRIEF)
     except UserError:
         return None
     return report.problems[0].sentence if report.problems and report.problems[0] != report.agent.problem else None
@@ -400,10 +424,3 @@ def _first_problem(arguments: argparse.Namespace) -> str | None:
 
 def _progress() -> Callable[[str], None] | None:
     return (lambda step: print_note(f"  {step} …")) if sys.stderr.isatty() else None
-
-
-def _seconds(text: str) -> float:
-    value = float(text)
-    if not 0 <= value <= 86400:
-        raise ValueError("not between 0 and 86400")
-    return value

@@ -1,81 +1,76 @@
-"""Explain the path between two peers or pods, and whether network policies allow a connection.
+"""Explain the path between two peers or pods, and whether network policies allow a connection."""
 
-Group: diagnosis
-"""
-
-import argparse
 import os
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
+import click
 import msgspec
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.own_pod import is_in_pod
-from weavemesh.cli.shared.command import Command, port
-from weavemesh.cli.shared.output import agent_of, print_json, print_sentences
+from weavemesh.base.terminal import paragraphs
+from weavemesh.cli.shared import completion
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    Port,
+    port,
+)
+from weavemesh.cli.shared.remote_program import command_words, output_of
+from weavemesh.cli.shared.result import HostResults, Output, Result
 from weavemesh.multicast import text as multicast
+from weavemesh.remote.hosts import AskedHost
 from weavemesh.status.why import explain
 
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import Hosts
+
+@click.command(cls=Command, example="why shop/web shop/db tcp/5432", on="all")
+@click.argument(
+    "source", metavar="A", help="name or address of a peer, pod or container", shell_complete=completion.ALL_NAMES
+)
+@click.argument(
+    "destination",
+    required=False,
+    metavar="[B]",
+    help="the other end of the path, a domain, a multicast group, or on Kubernetes a Service or node "
+    "(default: this host)",
+    shell_complete=completion.ALL_NAMES,
+)
+@click.argument(
+    "port",
+    required=False,
+    type=port,
+    metavar="[PROTOCOL/PORT]",
+    help="also say which network policies allow or deny connections from A to this port of B",
+)
+@click.pass_obj
+def why(cli: Invocation, source: str, destination: str | None, port: Port | None) -> Output:
+    """Explain the path between two peers or pods, and whether network policies allow a connection."""
+
+    def ask(agent: ApiClient, other: ApiClient | None = None) -> Result:
+        if group := multicast.asked_group(source, destination):
+            return _result(multicast.explain(agent, source, group, port))
+        if destination and "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
+            from weavemesh.kube.why import explain_on_node
+
+            return _result(explain_on_node(agent, source, destination, port))
+        return _result(explain(agent, source, destination, port, other=other))
+
+    if cli.hosts is None or destination is None:
+        return cli.ask(ask)
+    # The host of A explains. That of B adds what its policies say.
+    of_source = cli.hosts.only(cli.hosts.running(source))
+    if cli.hosts.are_nodes:
+        return HostResults(of_source, partial(_in_pod, words=command_words(with_json=True)))
+    other = cli.hosts.running(destination).agent if port else None
+    return HostResults(of_source, lambda host: ask(host.agent, other))
 
 
-def declare(command: Command) -> None:
-    command.runs(run, example="weavemesh why shop/web shop/db tcp/5432")
-    command.add_argument("source", metavar="A", help="name or address of a peer, pod or container")
-    command.add_argument(
-        "destination",
-        nargs="?",
-        metavar="B",
-        help="the other end of the path, a domain, a multicast group, or on Kubernetes a Service or node "
-        "(default: this host)",
-    )
-    command.add_argument(
-        "port",
-        nargs="?",
-        type=port,
-        metavar="PROTOCOL/PORT",
-        help="also say which network policies allow or deny connections from A to this port of B",
-    )
-    command.reaches("all", _on_hosts)
-    command.add_json()
-
-
-def run(arguments: argparse.Namespace, *, other: ApiClient | None = None) -> int:
-    question = (agent_of(arguments), arguments.source, arguments.destination, arguments.port)
-    if group := multicast.asked_group(arguments.source, arguments.destination):
-        sentences = multicast.explain(question[0], arguments.source, group, arguments.port)
-    elif arguments.destination and "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
-        from weavemesh.kube.why import explain_on_node
-
-        sentences = explain_on_node(*question)
-    else:
-        sentences = explain(*question, other=other)
-    return _print(sentences, arguments)
-
-
-def _print(sentences: list[str], arguments: argparse.Namespace) -> int:
-    print_json(sentences) if arguments.json else print_sentences(sentences, as_json=False)
-    return 0
-
-
-def _on_hosts(arguments: argparse.Namespace, hosts: "Hosts") -> int:
-    """The host of A explains. That of B adds what its policies say."""
-    from weavemesh.cli.shared.on_hosts import on_each
-
-    if arguments.destination is None:
-        return on_each(arguments, hosts)  # the path from A to each of them
-    host = hosts.running(arguments.source)
-    if hosts.are_nodes:
-        return on_each(arguments, hosts.only(host), run=_in_pod)
-    other = hosts.running(arguments.destination).agent if arguments.port else None
-    return on_each(arguments, hosts.only(host), run=partial(run, other=other))
-
-
-def _in_pod(arguments: argparse.Namespace) -> int:
+def _in_pod(host: AskedHost, *, words: Sequence[str]) -> Result:
     """B can be a Service. The agent's pod may read those, and the user perhaps not."""
-    from weavemesh.cli.shared.on_hosts import output_there
+    output, _ = output_of(host, words)
+    return _result(msgspec.json.decode(output, type=list[str]))
 
-    output, _ = output_there(arguments.host, [arguments.typed[0], "--json", *arguments.typed[1:]])
-    return _print(msgspec.json.decode(output, type=list[str]), arguments)
+
+def _result(lines: list[str]) -> Result:
+    return Result(lines, [paragraphs(lines)])

@@ -4,7 +4,6 @@ Options have the values that the user gave. `weavemesh.config.agent_config` chec
 cluster secret is not an option, so it is never saved.
 """
 
-import argparse
 import threading
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
@@ -14,6 +13,7 @@ import msgspec
 
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
+from weavemesh.base.state_folder import SealBroken, SealTooNew, read_file, refuse_flipped_bit, remove_file, write_file
 
 DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 
@@ -186,35 +186,19 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return words + list(self.targets or ())
 
 
-_TYPES: Final = {name: get_args(hint)[0] for name, hint in get_type_hints(Options).items()}
+TYPES: Final = {name: get_args(hint)[0] for name, hint in get_type_hints(Options).items()}
 """The type of each option: str, bool or tuple[str, ...]."""
+FLAGS: Final[Mapping[str, Flag]] = {
+    name: flag
+    for name, hint in get_type_hints(Options, include_extras=True).items()
+    for flag in getattr(hint, "__metadata__", ())
+}
+"""For all options except the targets."""
 
 
 def flag_of(name: str) -> str:
     """The command-line flag of an option."""
     return f"--{name.replace('_', '-')}"
-
-
-def add_flags(parser: argparse.ArgumentParser, *, only_common: bool = False) -> None:
-    """Add all options except the targets; with `only_common`, only those that are the same on all nodes."""
-    groups: dict[str, argparse._ArgumentGroup] = {}
-    for name, hint in get_type_hints(Options, include_extras=True).items():
-        for flag in getattr(hint, "__metadata__", ()):
-            if only_common and not flag.is_common:
-                continue
-            if flag.group not in groups:
-                groups[flag.group] = parser.add_argument_group(flag.group)
-            if _TYPES[name] is bool:
-                groups[flag.group].add_argument(flag_of(name), action="store_true", default=None, help=flag.help)
-            else:
-                action = "store" if _TYPES[name] is str else "append"
-                groups[flag.group].add_argument(flag_of(name), action=action, metavar=flag.metavar, help=flag.help)
-
-
-def parsed_options(arguments: argparse.Namespace) -> Options:
-    """The options from a parsed command line."""
-    values = {name: getattr(arguments, name, None) or None for name in Options.__struct_fields__}
-    return msgspec.convert(values, Options)
 
 
 class _Format(msgspec.Struct, frozen=True):
@@ -246,9 +230,9 @@ def environment_options(environment: Mapping[str, str]) -> Options:
         text = environment.get(variable(name), "").strip()
         if not text:
             continue
-        if _TYPES[name] is str:
+        if TYPES[name] is str:
             values[name] = text
-        elif _TYPES[name] is bool:
+        elif TYPES[name] is bool:
             values[name] = _switch(text, variable(name))
         else:
             values[name] = tuple(text.replace(",", " ").split())
@@ -285,9 +269,6 @@ def saved_options(state_dir: Path) -> Options | None:
 
 def last_start(state_dir: Path, *, repair: bool = False) -> LastStart | None:
     """None if there was no start. UserError if the file is damaged and has no copy. `repair` is as for `read_file`."""
-    # Not at the top: it loads hashlib.
-    from weavemesh.base.state_folder import SealBroken, SealTooNew, read_file, refuse_flipped_bit
-
     path = state_dir / OPTIONS_FILE
 
     def decode(content: bytes) -> LastStart:
@@ -316,8 +297,6 @@ def save_options(state_dir: Path, options: Options | None) -> None:
 
 def save_start(state_dir: Path, start: LastStart | None) -> None:
     """Replace the file; None deletes it. UserError."""
-    from weavemesh.base.state_folder import remove_file, write_file
-
     if start is None:
         remove_file(state_dir / OPTIONS_FILE)
     else:

@@ -8,7 +8,7 @@ from typing import Final
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.base.table import Below, Column
+from weavemesh.base.table import Column, Cut
 from weavemesh.base.terminal import wrap
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.requests import ask_names
@@ -24,7 +24,7 @@ COLUMNS: Final = (
     Column("GROUP"),
     Column("SENT", right=True),
     Column("RECEIVED", right=True),
-    Column("MEMBERS", Below(1)),
+    Column("MEMBERS", Cut(1), is_prose=True),
 )
 
 

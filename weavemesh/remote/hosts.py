@@ -2,13 +2,11 @@
 
 import resource
 import threading
-import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain
 from queue import Empty, Queue
 from typing import Final, TypeVar
 
@@ -31,8 +29,8 @@ ALL: Final = "all"
 """Among the names of hosts."""
 AT_ONCE_MAX: Final = 64
 """Hosts that are asked at the same time. Each has a process of ssh or kubectl, with up to 50 MiB."""
-GATHER_S: Final = 1.0
-"""Rows of a table wait so long for those of other hosts, so that they are sorted and their columns align."""
+SLOW_S: Final = 3.0
+"""Hosts count as slow when none has answered for this long."""
 _WAITING_MAX: Final = 1000
 """Results that are not yet printed. Then the hosts wait."""
 _FILES_MAX: Final = 10240
@@ -111,30 +109,37 @@ class Hosts:
             host.disconnect()
 
     def answers(
-        self, ask: Callable[[AskedHost], T], *, at_once: int = AT_ONCE_MAX
+        self,
+        ask: Callable[[AskedHost], T],
+        *,
+        at_once: int = AT_ONCE_MAX,
+        on_slow: Callable[[Sequence[AskedHost]], None] = lambda _: None,
     ) -> Iterator[tuple[AskedHost, T | UserError]]:
         """What `ask` returns or raises for each host, as it comes."""
-        return chain.from_iterable(self.news(lambda host, tell: tell(ask(host)), at_once=at_once))
+        return self.streams(lambda host: [ask(host)], at_once=at_once, on_slow=on_slow)
 
-    def news(
+    def streams(
         self,
-        follow: Callable[[AskedHost, Callable[[T], None]], object],
+        follow: Callable[[AskedHost], Iterable[T]],
         *,
         at_once: int | None = None,
-        gather_s: float = 0.0,
-    ) -> Iterator[list[tuple[AskedHost, T | UserError]]]:
-        """What `follow` tells or raises for each host, as it comes. It runs in a thread. None: for all at once.
+        on_slow: Callable[[Sequence[AskedHost]], None] = lambda _: None,
+    ) -> Iterator[tuple[AskedHost, T | UserError]]:
+        """What `follow` yields or raises for each host, as it comes. It runs in a thread. None: for all at once.
 
-        Each list has what has come within `gather_s`, by the names of the hosts.
+        `on_slow` gets the hosts that are being asked, once in each silence of SLOW_S or more.
         """
         results: Queue[tuple[AskedHost, T | UserError] | None] = Queue(_WAITING_MAX)
-        waiting = deque(self)
+        waiting, asked = deque(self), set[AskedHost]()
 
         def ask(host: AskedHost) -> None:
+            asked.add(host)
             try:
-                follow(host, lambda result: results.put((host, result)))
+                for result in follow(host):
+                    results.put((host, result))
             except Exception as error:  # noqa: BLE001 - one host must not end the command for all
                 results.put((host, as_user_error(error)))
+            asked.remove(host)
             if len(self) > AT_ONCE_MAX:
                 host.disconnect()
 
@@ -148,12 +153,16 @@ class Hosts:
         for _ in range(workers):
             threading.Thread(target=work, name="host", daemon=True).start()
         while workers:
-            gathered, until = [results.get()], time.monotonic() + gather_s
-            with suppress(Empty):
-                while gathered.count(None) < workers and len(gathered) < _WAITING_MAX:
-                    gathered.append(results.get(timeout=max(until - time.monotonic(), 0)))
-            workers -= gathered.count(None)
-            yield sorted(filter(None, gathered), key=lambda result: result[0].name)
+            try:
+                result = results.get(timeout=SLOW_S)
+            except Empty:
+                if slow := [host for host in self if host in asked]:
+                    on_slow(slow)
+                result = results.get()
+            if result is None:
+                workers -= 1
+            else:
+                yield result
 
     def first(self) -> AskedHost:
         """One whose agent answers. UserError of the first host if there is none."""

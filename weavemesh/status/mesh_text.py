@@ -7,7 +7,7 @@ from weavemesh.base.codes import REFUSED
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable
 from weavemesh.base.problem import UNKNOWN, Problem
-from weavemesh.base.table import Brief, Cell, Column, Drop, Shorten, Table, host_column
+from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.status.codes import PEER_UNREACHABLE
 from weavemesh.status.report import StatusReport
@@ -16,6 +16,16 @@ NAMED_MAX: Final = 3
 """As many of the hosts that have the same problem are named."""
 PROBLEMS_MAX: Final = 20
 """The others are counted. Each host gets its first problem shown before any gets its second."""
+_COLUMNS: Final = (
+    host_column("HOST", order=3),
+    Column("STATE"),
+    Column("TUNNELS", right=True),
+    Column("PODS", right=True),
+    Column("POLICIES", Drop(4), right=True),
+    Column("ADDRESS", Drop(2)),
+    Column("UPTIME", Drop(2)),
+    Column("VERSION", Cut(1, to=14)),
+)
 
 
 class HostRow(NamedTuple):
@@ -60,83 +70,68 @@ class HostRow(NamedTuple):
         return HostRow(cells, [error.problem], error.exit_status, has_answered=False, peer=peer, has_access=has_access)
 
 
-class MeshStatus:
-    """Takes the answers of hosts as they come."""
+_Rows = Sequence[tuple[str, HostRow]]
+"""With the names of their hosts."""
 
-    def __init__(self, count: int, *, name_columns: int) -> None:
-        self._rows: list[tuple[str, HostRow]] = []
-        self._table = Table(
-            [
-                host_column("HOST", order=3, expected=name_columns),
-                Column("STATE", expected=len("2 problems")),
-                Column("TUNNELS", right=True, expected=2 * len(str(count)) + len(" of ")),
-                Column("PODS", right=True),
-                Column("POLICIES", Drop(4), right=True),
-                Column("ADDRESS", Drop(2), expected=len("10.32.128.1")),
-                Column("UPTIME", Drop(2), expected=len("59 min 59 s")),
-                Column("VERSION", Brief(1, lambda version: version.partition("+")[0]), Shorten(6, to=14)),
-            ]
+
+def mesh_status(rows: _Rows, *, program: str) -> str:
+    """The table, the problems and the verdict. `program` is what the user types before `help`."""
+    table = str(Table(_COLUMNS, [(host, *row.cells) for host, row in sorted(rows, key=lambda pair: pair[0])]))
+    down = _down(rows)
+    groups = _same_problems(rows, down)
+    lines = [line for group in groups[:PROBLEMS_MAX] for line in _lines(group, program=program)]
+    if len(groups) > PROBLEMS_MAX:
+        lines += ["", wrap(f"{len(groups) - PROBLEMS_MAX} more problems are left out; ask one host with --on.")]
+    count, well = len(rows), _count_well(rows, set(down.values()))
+    if well == count:
+        verdict = Styled(f"All is well on {count} {'host' if count == 1 else 'hosts'}.", "good")
+    else:
+        verdict = Styled(
+            f"{count - well} of {count} hosts {'needs' if count - well == 1 else 'need'} attention.", "bad"
         )
+    return table + "".join(f"{line}\n" for line in (*lines, "", verdict))
 
-    def add(self, rows: Sequence[tuple[str, HostRow]]) -> str:
-        """The lines for the hosts with these names."""
-        self._rows += rows
-        return self._table.add([host, *row.cells] for host, row in rows)
 
-    def end(self) -> str:
-        """What follows the last row."""
-        down = self._down()
-        groups = self._same_problems(down)
-        lines = [line for group in groups[:PROBLEMS_MAX] for line in _lines(group)]
-        if len(groups) > PROBLEMS_MAX:
-            lines += ["", wrap(f"{len(groups) - PROBLEMS_MAX} more problems are left out; ask one host with --on.")]
-        count, well = len(self._rows), self._count_well(set(down.values()))
-        if well == count:
-            verdict = Styled(f"All is well on {count} {'host' if count == 1 else 'hosts'}.", "good")
-        else:
-            verdict = Styled(
-                f"{count - well} of {count} hosts {'needs' if count - well == 1 else 'need'} attention.", "bad"
-            )
-        return self._table.note() + "".join(f"{line}\n" for line in (*lines, "", verdict))
+def _down(rows: _Rows) -> dict[str, str]:
+    """The peers of the hosts that have not answered, and that no host with an answer reaches. By host name."""
+    answers = [row for _, row in rows if row.has_answered]
+    down = {}
+    for host, row in rows:
+        if not row.has_answered:
+            peers = {answer.unreachable.get(row.peer or host.rpartition("@")[2]) for answer in answers}
+            if len(peers) == 1 and (peer := peers.pop()):
+                down[host] = peer
+    return down
 
-    def _down(self) -> dict[str, str]:
-        """The peers of the hosts that have not answered, and that no host with an answer reaches. By host name."""
-        answers = [row for _, row in self._rows if row.has_answered]
-        down = {}
-        for host, row in self._rows:
-            if not row.has_answered:
-                peers = {answer.unreachable.get(row.peer or host.rpartition("@")[2]) for answer in answers}
-                if len(peers) == 1 and (peer := peers.pop()):
-                    down[host] = peer
-        return down
 
-    def _count_well(self, down: set[str]) -> int:
-        """A host is well if it only misses those that are down. If it misses the majority, it may be cut off itself."""
-        answers = [row for _, row in self._rows if row.has_answered]
-        excused = down if len(down) <= len(answers) else set()
-        return sum(
-            not row.exit_status
-            or (bool(row.problems) and all(problem.peers and excused >= {*problem.peers} for problem in row.problems))
-            for row in answers
-        )
+def _count_well(rows: _Rows, down: set[str]) -> int:
+    """A host is well if it only misses those that are down. If it misses the majority, it may be cut off itself."""
+    answers = [row for _, row in rows if row.has_answered]
+    excused = down if len(down) <= len(answers) else set()
+    return sum(
+        not row.exit_status
+        or (bool(row.problems) and all(problem.peers and excused >= {*problem.peers} for problem in row.problems))
+        for row in answers
+    )
 
-    def _same_problems(self, down: Mapping[str, str]) -> list[dict[str, Problem]]:
-        """For each problem, how its hosts have it. Those of hosts without an answer come first.
 
-        That ssh or kubectl does not reach a host that is `down` says nothing new.
-        """
-        entries = [
-            (row.has_answered, position, host, problem)
-            for host, row in self._rows
-            for position, problem in enumerate(row.problems)
-            if host not in down or row.has_access
-        ]
-        groups: dict[object, dict[str, Problem]] = {}
-        for has_answered, _, host, problem in sorted(entries, key=lambda entry: entry[:3]):
-            # Each host has its own words and times for a problem with a third one. So has ssh for each host.
-            about_peers = (problem.code, problem.peers) if problem.peers else problem
-            groups.setdefault(about_peers if has_answered else problem.remedy or problem, {}).setdefault(host, problem)
-        return list(groups.values())
+def _same_problems(rows: _Rows, down: Mapping[str, str]) -> list[dict[str, Problem]]:
+    """For each problem, how its hosts have it. Those of hosts without an answer come first.
+
+    That ssh or kubectl does not reach a host that is `down` says nothing new.
+    """
+    entries = [
+        (row.has_answered, position, host, problem)
+        for host, row in rows
+        for position, problem in enumerate(row.problems)
+        if host not in down or row.has_access
+    ]
+    groups: dict[object, dict[str, Problem]] = {}
+    for has_answered, _, host, problem in sorted(entries, key=lambda entry: entry[:3]):
+        # Each host has its own words and times for a problem with a third one. So has ssh for each host.
+        about_peers = (problem.code, problem.peers) if problem.peers else problem
+        groups.setdefault(about_peers if has_answered else problem.remedy or problem, {}).setdefault(host, problem)
+    return list(groups.values())
 
 
 def some_names(names: Sequence[str]) -> str:
@@ -147,7 +142,7 @@ def some_names(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMED_MAX]) + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
 
 
-def _lines(group: dict[str, Problem]) -> list[str]:
+def _lines(group: dict[str, Problem], *, program: str) -> list[str]:
     names, first = list(group), next(iter(group.values()))
     sentences = [first.sentence]
     if len({problem.sentence for problem in group.values()}) > 1:
@@ -157,5 +152,5 @@ def _lines(group: dict[str, Problem]) -> list[str]:
     if first.remedy:
         lines.append(wrap(printable(first.remedy), first="   Remedy: "))
     if first.code not in (UNKNOWN, REFUSED.name):
-        lines.append(wrap(printable(f"weavemesh help {first.code}"), first="     Help: ", style="quiet"))
+        lines.append(wrap(printable(f"{program} help {first.code}"), first="     Help: ", style="quiet"))
     return lines

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from weavemesh.base.formatting import duration, printable, round_trip, size, title
 from weavemesh.base.problem import UNKNOWN, Problem
-from weavemesh.base.table import Below, Brief, Cell, Column, Drop, Shorten, host_column, table
-from weavemesh.base.terminal import Style, Styled, width, wrap
+from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
+from weavemesh.base.terminal import Style, Styled, paragraphs, width, wrap
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import report as model
@@ -228,14 +228,14 @@ class _Names:
         return Column("ID") if is_needed else Column("ID", Drop(1))
 
 
-def peers(report: StatusReport) -> str:
+def peers(report: StatusReport) -> list[str | Table]:
     """One line for each peer, this host first, and then the problems of peers."""
     names, removed = _Names(report), removed_peers(report.peers, report.ipam)
     is_one_version = len({peer.version for peer in report.peers}) == 1
     columns = (
         host_column("PEER", order=2),
-        Column("TUNNEL", Shorten(2, to=25), Shorten(9, to=21)),
-        Column("ENDPOINT", Shorten(5, to=21, tail=10), Drop(8)),
+        Column("TUNNEL", Cut(2, to=25), Cut(9, to=21)),
+        Column("ENDPOINT", Cut(5, to=21, tail=10), Drop(8)),
         Column("SEEN", Drop(6)),
         Column("HANDSHAKE", Drop(2)),
         Column("RTT", Drop(9), right=True),
@@ -263,13 +263,13 @@ def peers(report: StatusReport) -> str:
         for problem in report.problems
         if problem.peers or (problem.code == UNKNOWN and problem not in report.own_problems)
     ]
-    return table(columns, rows) + problem_lines(about_peers) + _indirect(report, names)
+    return [Table(columns, rows), problem_lines(about_peers), _indirect(report, names)]
 
 
 def _indirect(report: StatusReport, names: _Names) -> str:
     """One line for each path in the mesh that is not direct."""
     removed = removed_peers(report.peers, report.ipam)
-    lines = _sentences(
+    lines = paragraphs(
         f"{names.alone(path.origin)} -> {names.alone(path.peer)}: "
         + ("no path" if path.relay is None else f"relay {names.alone(path.relay)}")
         + f" ({path.reason})"
@@ -314,28 +314,29 @@ def _tunnel(peer: PeerStatus, names: _Names) -> Styled:
     return Styled(peer.tunnel + via, "good" if is_live else "bad")
 
 
-def connections(report: StatusReport) -> str:
+def connections(report: StatusReport) -> list[str | Table]:
     """One line for each control link, established ones first, and then the paths of packets."""
     order = sorted(
         report.router.connections, key=lambda link: (_STATES.index(link.state), link.nickname or "", link.address)
     )
     if not order:
-        return "no connections\n"
+        return ["no connections\n"]
     names = _Names(report)
     columns = (
         Column(""),
         host_column("PEER", order=4),
-        Column("ADDRESS", Shorten(5, to=21, tail=10)),
+        Column("ADDRESS", Cut(5, to=21, tail=10)),
         Column("STATE"),
         Column("RTT", Drop(6), right=True),
         Column("SINCE", Drop(3)),
         names.id_column(),
-        Column("INFO", Brief(2, lambda info: info.removesuffix(_TLS)), Below(2, to=len("encrypted")), Below(8)),
+        Column("INFO", Cut(2, to=len("encrypted")), Cut(8), is_prose=True),
     )
-    return table(columns, [_connection_row(link, names) for link in order]) + _paths(report, names)
+    return [Table(columns, [_connection_row(link, names) for link in order]), *_paths(report, names)]
 
 
 def _connection_row(link: model.ConnectionStatus, names: _Names) -> list[Cell]:
+    encrypted = "encrypted" if width() else f"encrypted{_TLS}"
     return [
         "->" if link.outbound else "<-",
         names.cell(link.peer),
@@ -344,22 +345,22 @@ def _connection_row(link: model.ConnectionStatus, names: _Names) -> list[Cell]:
         _NOTHING if link.rtt_ms is None else round_trip(link.rtt_ms),
         _NOTHING if link.since_s is None else duration(link.since_s),
         Styled(link.peer or _NOTHING, "quiet"),
-        link.reason or (f"encrypted{_TLS}" if link.state == "established" else ""),
+        link.reason or (encrypted if link.state == "established" else ""),
     ]
 
 
-def _paths(report: StatusReport, names: _Names) -> str:
+def _paths(report: StatusReport, names: _Names) -> list[str | Table]:
     """One line for each path from this host."""
     removed = removed_peers(report.peers, report.ipam)
     columns = (
         host_column("PATH TO", order=2),
-        Column("VIA", Shorten(2, to=20)),
-        Column("ENDPOINT", Shorten(3, to=21, tail=10), Drop(7)),
+        Column("VIA", Cut(2, to=20)),
+        Column("ENDPOINT", Cut(3, to=21, tail=10), Drop(7)),
         Column("RTT", Drop(8), right=True),
         Column("LOSS", Drop(6), right=True),
         Column("MTU", Drop(5)),
         Column("SINCE", Drop(4)),
-        Column("WHY NOT DIRECT", Below(1)),
+        Column("WHY NOT DIRECT", Cut(1), is_prose=True),
     )
     rows: list[list[Cell]] = [
         [
@@ -375,8 +376,7 @@ def _paths(report: StatusReport, names: _Names) -> str:
         for peer in report.peers
         if not peer.ourselves and peer.name not in removed and (peer.via is not None or peer.why_not_direct)
     ]
-    count = len(columns) if width() is None or any(row[-1] for row in rows) else -1
-    return f"\n{table(columns[:count], [row[:count] for row in rows])}" if rows else ""
+    return ["\n", Table(columns, rows)] if rows else []
 
 
 def _mtu(peer: PeerStatus) -> str:
@@ -391,17 +391,17 @@ def _via(peer: PeerStatus, names: _Names) -> Styled:
     return Styled("direct", "good") if peer.via == "direct" else Styled(f"relay {names.alone(peer.via)}", "warning")
 
 
-def targets(report: StatusReport) -> str:
+def targets(report: StatusReport) -> list[str | Table]:
     """One line for each target. As in Weave Net, the first column has only the address."""
     if not report.router.targets:
-        return "no targets\n"
+        return ["no targets\n"]
     names = _Names(report)
     columns = (
-        Column("TARGET", Shorten(9, to=24, tail=10)),
+        Column("TARGET", Cut(9, to=24, tail=10)),
         Column("STATE"),
         host_column("PEER"),
         names.id_column(),
-        Column("INFO", Below(2)),
+        Column("INFO", Cut(2), is_prose=True),
     )
     rows = [
         (
@@ -413,14 +413,14 @@ def targets(report: StatusReport) -> str:
         )
         for target in sorted(report.router.targets, key=lambda target: target.address)
     ]
-    return table(columns, rows)
+    return [Table(columns, rows)]
 
 
 def _retry(retry_in_s: float | None) -> str | None:
     return None if retry_in_s is None else f"next try in {duration(retry_in_s)}"
 
 
-def ipam(report: StatusReport) -> str:
+def ipam(report: StatusReport) -> list[str | Table]:
     """The owners of addresses, this host first, as in Weave Net. Then the waiting pods and the problems."""
     own = report.agent.name
     order = sorted(report.ipam.entries, key=lambda entry: (entry.peer != own, entry.nickname, entry.peer))
@@ -432,7 +432,7 @@ def ipam(report: StatusReport) -> str:
         Column("SHARE", Drop(4), right=True),
         Column("STATE"),
         names.id_column(),
-        Column("BLOCKS", Below(0, to=16), Below(6)),
+        Column("BLOCKS", Cut(0, to=16), Cut(6), is_prose=True),
     )
     rows = [_ipam_row(entry, names, is_removed=entry.peer in removed) for entry in order]
     lines = [f"{wait.title or wait.ident} waits for an address: {wait.reason}" for wait in report.ipam.pending]
@@ -441,8 +441,8 @@ def ipam(report: StatusReport) -> str:
         f"{duration(gone.free_in_s)} at the earliest"
         for gone in report.ipam.gone
     ]
-    text = _sentences([head]) + (table(columns, rows) if rows else "") + _sentences(lines)
-    return text + problem_lines(report.problems[:1] if report.ipam.has_left else report.ipam.findings)
+    problems = report.problems[:1] if report.ipam.has_left else report.ipam.findings
+    return [paragraphs([head]), Table(columns, rows), paragraphs(lines), problem_lines(problems)]
 
 
 def _ipam_row(entry: model.IpamEntry, names: _Names, *, is_removed: bool) -> list[Cell]:
@@ -460,27 +460,23 @@ def _ipam_row(entry: model.IpamEntry, names: _Names, *, is_removed: bool) -> lis
     ]
 
 
-def pods(report: StatusReport) -> str:
+def pods(report: StatusReport) -> list[str | Table]:
     """One line for each pod."""
     if not report.pods:
-        return "no pods\n"
+        return ["no pods\n"]
     columns = (
-        Column("POD", Shorten(4, to=24, tail=5)),
-        Column("ADDRESSES", Brief(2, lambda addresses: addresses.partition(",")[0], hides="IPv6 addresses")),
+        Column("POD", Cut(4, to=24, tail=5)),
+        Column("ADDRESSES", Cut(2, to=len("10.128.128.128, …"))),
         Column("INTERFACE"),
-        Column("ATTACHMENT", Shorten(1, to=32, tail=5), Drop(3)),
+        Column("ATTACHMENT", Cut(1, to=32, tail=5), Drop(3)),
     )
     rows = [[pod.pod or _NOTHING, _list(pod.addresses), pod.host_interface, pod.ident] for pod in report.pods]
-    return table(columns, rows)
+    return [Table(columns, rows)]
 
 
 def problem_lines(problems: Iterable[Problem]) -> str:
     lines = "".join(wrap(printable(str(problem)), first=f"{Styled('!', 'bad')} ") + "\n" for problem in problems)
     return f"\n{lines}" if lines else ""
-
-
-def _sentences(sentences: Iterable[str]) -> str:
-    return "".join(wrap(printable(sentence), indent=2) + "\n" for sentence in sentences)
 
 
 def _ago(seconds: float | None) -> str:

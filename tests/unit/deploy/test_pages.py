@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.reference import FOLDER, pages
+from scripts.reference import FOLDER, MANUAL, manual_page, pages
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.config.options import Options, variable
 from weavemesh.config.weavenet import translate
@@ -26,6 +26,10 @@ MIGRATING = DOCS / "guides" / "migrating-from-weave-net.md"
 @pytest.mark.parametrize("name", pages())
 def test_the_reference_is_up_to_date(name):
     assert (FOLDER / name).read_text().split() == pages()[name].split(), "run `make docs`"
+
+
+def test_the_manual_page_is_up_to_date():
+    assert MANUAL.read_text() == manual_page(), "run `make docs`"
 
 
 @pytest.mark.parametrize("name", PAGES)

@@ -19,8 +19,8 @@ from scripts.json_reference import HostAnswer, HostError
 from tests.unit.weavemesh.local_api import while_serving
 from tests.unit.weavemesh.program import PROJECT
 from tests.unit.weavemesh.sample import SampleAgent
+from weavemesh.cli.commands import PLUGIN_COMMANDS
 from weavemesh.cli.help import all_codes
-from weavemesh.cli.kubectl import COMMANDS
 
 AS_ON_MACOS = """
 import os, select, signal, socket, sys
@@ -116,7 +116,7 @@ def output(programs, folder, *words):
 def test_it_has_nothing_of_the_agent(wheel):
     with zipfile.ZipFile(wheel) as archive:
         names = [name.removeprefix("kubectl_weavemesh/") for name in archive.namelist() if ".dist-info/" not in name]
-    assert sorted(requirements(wheel)) == ["h11", "msgspec", "pyyaml"]
+    assert sorted(requirements(wheel)) == ["click", "h11", "msgspec", "pyyaml"]
     assert [name for name in names if re.search(r"gossip|/(agent|kube|cni|tunnel|share)/|/service.py", name)] == []
     linux = {Path(name).stem for name in names if "/linux/" in name}
     assert linux <= {"__init__", "codes", "interface_names"}
@@ -143,7 +143,7 @@ def test_each_module_can_be_imported(programs, tmp_path):
 
 
 def test_all_commands_are_tried():
-    assert {line.split()[0] for line in LINES} | {"ui"} == set(COMMANDS)
+    assert {line.split()[0] for line in LINES} | {"ui"} == set(PLUGIN_COMMANDS)
 
 
 @pytest.mark.slow

@@ -4,7 +4,6 @@ The agent gets the same requests as from a container runtime. So it checks, show
 any pod.
 """
 
-import argparse
 import json
 import os
 import re
@@ -18,7 +17,6 @@ from pathlib import Path
 from weavemesh.api.client import AgentNotRunning
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import program_error
-from weavemesh.cli.shared.output import run_dir
 from weavemesh.cni.frame import Answer, FrameError, decode_answer, encode_request
 from weavemesh.docker import engine_api
 from weavemesh.docker.engine_api import Container
@@ -129,9 +127,9 @@ def _not_root() -> UserError:
     return UserError("only root can attach and detach", remedy="run it as root")
 
 
-def send(arguments: argparse.Namespace, call: tuple[Mapping[str, str], bytes], netns: int | None = None) -> Answer:
+def send(run_dir: Path, call: tuple[Mapping[str, str], bytes], netns: int | None = None) -> Answer:
     """Send a CNI request to the agent, as a container runtime does. UserError if it fails."""
-    path = run_dir(arguments) / CNI_SOCKET
+    path = run_dir / CNI_SOCKET
     request = encode_request(*call, has_netns=netns is not None)
     try:
         with socket.socket(socket.AF_UNIX) as connection:

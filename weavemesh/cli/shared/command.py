@@ -1,187 +1,212 @@
-"""The parser of one command, with the arguments that several commands have."""
+"""click's commands and groups, with the options that all of ours share, and with examples in their help."""
 
-import argparse
+import importlib
 import re
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from itertools import pairwise, takewhile
+from typing import Any, Final
+
+import click
+from click.shell_completion import CompletionItem
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.terminal import Styled
+from weavemesh.cli.shared import completion
+from weavemesh.cli.shared.invocation import Invocation, Reach
+from weavemesh.cli.shared.remote_program import command_words, pass_through, run_on_each
+from weavemesh.cli.shared.render import render
+from weavemesh.cli.shared.result import Output
 
-if TYPE_CHECKING:
-    from weavemesh.remote.hosts import Hosts
+EXIT_STATUSES: Final = {
+    "0": "all is well",
+    "1": "there is a problem",
+    "2": "the command was used wrongly",
+    "3": "no agent runs on this host",
+}
 
-EXIT_STATUSES = (
-    "0 all is well",
-    "1 there is a problem",
-    "2 the command was used wrongly",
-    "3 no agent runs on this host",
+
+def hosts_option(metavar: str, text: str, *, hidden: bool = False) -> click.Option:
+    """The option `--on`. All its occurrences count."""
+
+    def store(context: click.Context, _: click.Parameter, values: Sequence[str]) -> None:
+        for value in values:
+            names = [name.strip() for name in value.split(",") if name.strip()]
+            if not names or value.startswith("-"):
+                raise click.UsageError("--on needs a value")
+            context.obj.on += names
+
+    return click.Option(
+        ["--on"],
+        metavar=metavar,
+        help=text,
+        multiple=True,
+        hidden=hidden,
+        callback=store,
+        expose_value=False,
+        shell_complete=completion.host_list,
+    )
+
+
+def _store_json(context: click.Context, _: click.Parameter, is_given: bool) -> None:  # noqa: FBT001
+    context.obj.as_json |= is_given
+
+
+def _store_run_dir(context: click.Context, _: click.Parameter, directory: str | None) -> None:
+    context.obj.given_run_dir = directory
+
+
+JSON_OPTION: Final = click.Option(["--json"], is_flag=True, help="print JSON", callback=_store_json, expose_value=False)
+_RUN_DIR_OPTION: Final = click.Option(
+    ["--run-dir"],
+    metavar="DIR",
+    help="sockets and log of the agent (default: /run/weavemesh)",
+    callback=_store_run_dir,
+    expose_value=False,
+    shell_complete=completion.DIRECTORIES,
 )
-
-Run = Callable[[argparse.Namespace], int]
-"""Does what a command is for, and returns the exit status. It may raise UserError."""
+_HIDDEN_ON_OPTION: Final = hosts_option("HOST", "", hidden=True)
 
 
-class Reach(NamedTuple):
-    """What `--on` does with a command."""
+class SectionOption(click.Option):
+    """An option that the help lists under a heading of its own."""
 
-    hosts: Literal["one", "several", "all"] = "one"
-    """For how many it can run. The plugin for kubectl takes "all" by itself; for the others, the user names them."""
-    runs_there: bool = True
-    """It needs more of the host than its agent, so it runs there as a program."""
-    run: Callable[[argparse.Namespace, "Hosts"], int] | None = None
-    """Called once, in place of the command's function for each host."""
+    def __init__(self, *declarations: Any, section: str, **settings: Any) -> None:
+        super().__init__(*declarations, **settings)
+        self.section = section
 
 
-class UsageError(UserError):
-    """The command line is wrong."""
+class Command(click.Command):
+    """Its function returns an `Output`, which is then printed, or None."""
 
-    def __init__(self, command: argparse.ArgumentParser, sentence: str, *, meant: Sequence[str] = ()) -> None:
-        if meant:
-            sentence += f" (did you mean {' or '.join(f'`{word}`' for word in meant)}?)"
-        super().__init__(sentence, remedy=f"see `{command.prog} --help`", exit_status=2)
-        self.usage = command.format_usage()
-
-
-class Command(argparse.ArgumentParser):
-    """Its declaration begins with `runs` or `has_commands`. It raises UsageError instead of ending the process."""
-
-    def __init__(self, **settings: Any) -> None:
-        super().__init__(**settings, formatter_class=_Formatter, allow_abbrev=False, add_help=False)
-        self.commands: dict[str, Command] = {}
-        """Those below this one."""
-        self.gets_stray_words: str | None = None
-        """The name of a positional argument whose words may also stand between the options."""
-
-    def runs(self, run: Run, *, example: str, more: str = "", help_flags: Sequence[str] = ("-h", "--help")) -> None:
-        """Name the function of the command. `more` follows the summary in its help."""
-        statuses = "".join(f"\n  {status}" for status in EXIT_STATUSES)
-        self._describe(more, f"example: {example}\n\nexit status:{statuses}", help_flags)
-        self.set_defaults(run=run, reach=Reach(), json=False, is_about_program=False)
-        self.add_argument("--run-dir", metavar="DIR", help="sockets and log of the agent (default: /run/weavemesh)")
-
-    def reaches(
+    def __init__(
         self,
-        hosts: Literal["one", "several", "all"],
-        run: Callable[[argparse.Namespace, "Hosts"], int] | None = None,
-        *,
-        runs_there: bool = False,
+        *arguments: Any,
+        example: str,
+        on: Reach | None = None,
+        has_json: bool = True,
+        needs_node: bool = True,
+        **settings: Any,
     ) -> None:
-        """Say what `--on` does with it: see `Reach`. Without this, it runs as a program on one host."""
-        self.set_defaults(reach=Reach(hosts, runs_there, run))
-        if hosts == "one":
-            self.add_argument("--on", metavar="HOST", help="do this on another host")
-        elif hosts == "all" and self.prog.startswith("kubectl "):
-            self.add_argument("--on", metavar="NODES", help="ask only these nodes, with commas between them")
+        """`example` follows the name of the program.
+
+        With `on`, the function handles `Invocation.hosts`. Without it, `--on` runs the whole command on one other host.
+        Unless a command `needs_node`, the kubectl plugin runs it locally by default.
+        """
+        super().__init__(*arguments, **settings)
+        self.example, self.on, self.has_json, self.needs_node = example, on, has_json, needs_node
+        self.params += [JSON_OPTION, _RUN_DIR_OPTION] if has_json else [_RUN_DIR_OPTION]
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        program = ctx.obj.program
+        on = program.on_options[self.on] if self.on else _HIDDEN_ON_OPTION
+        parameters = super().get_params(ctx)
+        # The last one is --help.
+        return [*parameters[:-1], on, *program.options, parameters[-1]]
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Unlike click, accept a negative number as an argument, and refuse an option as the value of another."""
+        options = {
+            flag: option for option in self.get_params(ctx) if isinstance(option, click.Option) for flag in option.opts
+        }
+        words = list(takewhile(lambda word: word != "--", args))
+        unknown = [word for word in words if word.startswith("-") and word.partition("=")[0] not in options]
+        ctx.ignore_unknown_options = all(re.fullmatch(r"-[\d.]*", word) for word in unknown)
+        for flag, value in pairwise(words):
+            needs_value = flag in options and not options[flag].is_flag and options[flag].flag_value != ""
+            if needs_value and value.partition("=")[0] in options and not ctx.resilient_parsing:
+                ctx.fail(f"{flag} needs a value")
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> int:
+        """Find the hosts, run the function, and print its output. Returns the exit status."""
+        cli: Invocation = ctx.obj
+        if cli.as_json and not self.has_json:
+            raise click.NoSuchOption("--json", ctx=ctx)
+        if not cli.on and cli.program.is_plugin and self.needs_node and self.on != "all":
+            more = ", or use `--on all`" if self.on == "several" else ""
+            raise UserError("this command needs a node", remedy=f"name it with --on{more}", exit_status=2)
+        if cli.on or (cli.program.is_plugin and self.needs_node):
+            cli.hosts = ctx.with_resource(closing(cli.program.find_hosts(cli)))
+        if cli.has_many_hosts and self.on in (None, "one"):
+            raise UserError("this command is for one host at a time", remedy="name one with --on", exit_status=2)
+
+        output: Output | None
+        if cli.hosts is None or self.on is not None:
+            output = super().invoke(ctx)
+        elif cli.as_json:
+            output = run_on_each(cli.hosts, command_words(with_json=True), prints_json=True)
         else:
-            self.add_argument("--on", metavar="HOSTS", help="do this on other hosts: names with commas, or all")
+            output = pass_through(cli.hosts.listed[0], command_words())
+        return 0 if output is None else render(output, as_json=cli.as_json)
 
-    def has_commands(self, *, example: str, more: str = "") -> None:
-        """Make it a command that only has others below it."""
-        self._describe(more, f"example: {example}", ("-h", "--help"))
-        self._below = self.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=Command)
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        sections = defaultdict(list)
+        for option in self.get_params(ctx):
+            if isinstance(option, click.Option) and (record := option.get_help_record(ctx)):
+                sections[option.section if isinstance(option, SectionOption) else "Options"].append(record)
+        for heading in sorted(sections, key=lambda heading: heading != "Options"):
+            with formatter.section(heading):
+                formatter.write_dl(sections[heading])
 
-    def _describe(self, more: str, epilog: str, help_flags: Sequence[str]) -> None:
-        if self.prog.startswith("kubectl "):
-            # The plugin asks all nodes by default.
-            epilog = epilog.replace("example: ", "example: kubectl ").replace(" --on all", "")
-        self.description, self.epilog = f"{self.description} {more}".strip(), epilog
-        self.add_argument(*help_flags, action="help", help="show this help message and exit")
-
-    def add_command(self, name: str, summary: str) -> "Command":
-        """Add a command below this one. The summary begins in lower case, and has no full stop."""
-        description = f"{summary[0].upper()}{summary[1:]}."
-        self.commands[name] = self._below.add_parser(name, help=summary, description=description)
-        return self.commands[name]
-
-    def walk(self) -> list["Command"]:
-        """This command and all below it."""
-        return [self, *(command for below in self.commands.values() for command in below.walk())]
-
-    def add_json(self) -> None:
-        self.add_argument("--json", action="store_true", help="print JSON")
-
-    def add_state_dir(self) -> None:
-        self.add_argument(
-            "--state-dir",
-            metavar="DIR",
-            help="identity and addresses; kept for later commands (default: /var/lib/weavemesh)",
-        )
-
-    def add_cni_folders(self) -> None:
-        self.add_argument(
-            "--bin-dir", default="/opt/cni/bin", metavar="DIR", help="folder of CNI executables (default: /opt/cni/bin)"
-        )
-        self.add_argument(
-            "--conf-dir",
-            default="/etc/cni/net.d",
-            metavar="DIR",
-            help="folder of CNI configurations (default: /etc/cni/net.d)",
-        )
-
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        # argparse would report unknown arguments with the usage of the whole program, not with that of the command.
-        arguments, unknown = super().parse_known_args(args, namespace)
-        if self.gets_stray_words:
-            words = [word for word in unknown if word == "-" or not word.startswith("-")]
-            setattr(arguments, self.gets_stray_words, [*getattr(arguments, self.gets_stray_words), *words])
-            unknown = [word for word in unknown if word not in words]
-        if unknown:
-            flags = [
-                flag for action in self._actions if action.help != argparse.SUPPRESS for flag in action.option_strings
-            ]
-            meant = similar(unknown[0].partition("=")[0], flags) if unknown[0].startswith("-") else ()
-            raise UsageError(self, f"unrecognized arguments: {' '.join(unknown)}", meant=meant)
-        return arguments, unknown
-
-    def _check_value(self, action: argparse.Action, value: Any) -> None:
-        if action.choices is not None and value not in action.choices:
-            raise self.unknown_word(str(value), [str(choice) for choice in action.choices])
-
-    def unknown_word(self, word: str, choices: Sequence[str]) -> UsageError:
-        """The error for a word in place of one of these."""
-        meant = similar(word, choices)
-        return UsageError(
-            self, f"{word!r} is unknown" if meant else f"{word!r} is none of {', '.join(choices)}", meant=meant
-        )
-
-    def error(self, message: str) -> NoReturn:
-        raise UsageError(self, message)
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        write_epilog(formatter, example=f"{ctx.obj.program.name} {self.example}")
 
 
-def similar(word: str, choices: Sequence[str]) -> list[str]:
-    """The choices that somebody who has typed this word may have meant.
-
-    >>> similar("stauts", ["status", "stop"]), similar("--drop", ["--dropped", "--pod"]), similar("x", ["ps"])
-    (['status'], ['--dropped'], [])
-    """
-    import difflib  # not at the top: only errors need it
-
-    def bare(text: str) -> str:
-        return text.lstrip("-").lower()
-
-    by_bare = {bare(choice): choice for choice in choices}
-    begun = [choice for choice in choices if len(bare(word)) > 1 and bare(choice).startswith(bare(word))]
-    close = difflib.get_close_matches(bare(word), by_bare, n=2, cutoff=0.7)
-    return (begun or [by_bare[choice] for choice in close])[:3]
+def write_epilog(formatter: click.HelpFormatter, *, example: str) -> None:
+    with formatter.section("Example"):
+        # click does not rewrap a paragraph that begins with \b.
+        formatter.write_text("\b\n" + example.replace("\n\n", "\n\n\b\n"))
+    with formatter.section("Exit status"):
+        formatter.write_dl(list(EXIT_STATUSES.items()))
 
 
-class _Formatter(argparse.HelpFormatter):
-    """Wraps text, but leaves text that already has several lines as it is."""
+class Group(click.Group):
+    """A command that only has others below it."""
 
-    def _fill_text(self, text: str, width: int, indent: str) -> str:
-        return text if "\n" in text else super()._fill_text(text, width, indent)
+    command_class = Command
+
+    def __init__(self, *arguments: Any, **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        self.no_args_is_help = False
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        program = ctx.obj.program
+        return [program.on_options["all"], *program.options, *super().get_params(ctx)]
 
 
-def port(text: str) -> tuple[str, int | None]:
-    """The type of an argument such as tcp/80."""
-    match = re.fullmatch(r"(tcp|udp|sctp)/(\d{1,5})|icmp|icmpv6", text)
-    if match is None or int(match[2] or 0) > 65535:
-        raise argparse.ArgumentTypeError("write it like tcp/80, udp/53 or icmp")
-    return match[1] or text, int(match[2]) if match[2] else None
+class LazyGroup(Group):
+    """Imports a command only when it is chosen. `a-b` is the function `a_b` of the module `a_b` in `package`."""
 
+    def __init__(
+        self, *arguments: Any, package: str, sections: Mapping[str, Mapping[str, str]], **settings: Any
+    ) -> None:
+        """`sections` has the summary of each command, by heading."""
+        super().__init__(*arguments, **settings)
+        self._package, self._sections = package, sections
+        self._summaries = {name: summary for section in sections.values() for name, summary in section.items()}
 
-def address(text: str) -> str:
-    """The type of an address. It drops the prefix length, which Weave Net requires and weavemesh knows."""
-    if not (host := text.partition("/")[0]):
-        raise argparse.ArgumentTypeError("write it like 10.32.0.7")
-    return host
+    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
+        return list(self._summaries)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in self._summaries:
+            if ctx.resilient_parsing:
+                return None
+            raise click.NoSuchCommand(cmd_name, possibilities=self._summaries, ctx=ctx)
+        name = cmd_name.replace("-", "_")
+        command: click.Command = getattr(importlib.import_module(f"{self._package}.{name}"), name)
+        return command
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
+        width = max(map(len, self._summaries))
+        for heading, section in self._sections.items():
+            if section:
+                with formatter.section(str(Styled(heading, "strong"))):
+                    formatter.write_dl([(name.ljust(width), summary) for name, summary in section.items()])
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
+        names = [name for name in self._summaries if name.startswith(incomplete)]
+        options = click.Command.shell_complete(self, ctx, incomplete)
+        return [*(CompletionItem(name, help=self._summaries[name]) for name in names), *options]

@@ -5,23 +5,25 @@ This also works if the agent was killed, hangs, or never ran. It finds the proce
 If a systemd service is in charge of the agent, it stops that (`weavemesh.agent.systemd_service`).
 """
 
-import argparse
 import asyncio
 import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from weavemesh.agent import systemd_service
-from weavemesh.agent.systemd_service import Service
-from weavemesh.api.agent_process import RunningAgent
+from weavemesh.agent.cleanup import remove_everything, restore_settings
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
 from weavemesh.base.state_folder import LOCK_FILE, StateFolder, is_state_name
-from weavemesh.cli.shared.output import run_dir, state_dir
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.stop import stop_agent
+from weavemesh.cni import deferred_deletes
 from weavemesh.config.folders import forget_state_dir
 from weavemesh.config.kept import last_options
 from weavemesh.config.options import OPTIONS_FILE, environment_options
+from weavemesh.docker import driver as docker
 
 SEALED_HEAD = b"weavemesh-state "
 """First bytes of the files that `weavemesh.base.state_folder` writes."""
@@ -41,6 +43,24 @@ RUN_FILES = (
 _SOCKETS = ("agent.sock", "agent.sock.new", "cni.sock", "cni.sock.new")
 
 
+class Installed(NamedTuple):
+    """Where to look. The state directory is looked up late, so that a damaged record cannot prevent the stop."""
+
+    cli: Invocation
+    given_state_dir: str | None
+    given_interface: str | None = None
+
+    @property
+    def state_dir(self) -> Path:
+        return self.cli.state_dir(self.given_state_dir)
+
+    @property
+    def interface(self) -> str:
+        """The name of the WireGuard device at the last start. Unreadable options must not prevent its removal."""
+        given = self.given_interface or environment_options(os.environ).interface
+        return given or last_options(self.state_dir).interface or "wm0"
+
+
 def refuse_foreign_files(state: Path) -> None:
     if foreign := _foreign_files(state):
         raise UserError(
@@ -49,13 +69,13 @@ def refuse_foreign_files(state: Path) -> None:
         )
 
 
-def remove_from_host(arguments: argparse.Namespace) -> list[str]:
+def remove_from_host(installed: Installed) -> list[str]:
     """Remove everything of weavemesh from this host, except its secret. Returns sentences that say what was done.
 
     UserError.
     """
-    state, run = state_dir(arguments), run_dir(arguments)
-    sentences = down(arguments)
+    state, run = installed.state_dir, installed.cli.run_dir
+    sentences = down(installed)
     if state.is_dir():
         with StateFolder.open(state):  # fails if an agent with another run folder uses it
             removed = _empty(state)
@@ -67,44 +87,23 @@ def remove_from_host(arguments: argparse.Namespace) -> list[str]:
     return sentences + remove_deferred_deletes()
 
 
-def stop_agent(run: Path) -> list[str]:
-    agent = RunningAgent.find(run)
-    service = Service.in_charge(run, agent_pid=agent.pid if agent else None)
-    if service is not None:
-        service.stop()
-    sentences = [agent.end() if agent else "no agent was running"]
-    if service is not None:
-        sentences.append(service.stopped_sentence)
-    return sentences
-
-
 def require_root() -> None:
     if os.geteuid() != 0:
         raise UserError("only root can remove tunnels", remedy="try: sudo weavemesh …")
 
 
-def down(arguments: argparse.Namespace, *, keep_pods: bool = False) -> list[str]:
+def down(installed: Installed, *, keep_pods: bool = False) -> list[str]:
     require_root()
-    return stop_agent(run_dir(arguments)) + remove_network(arguments, keep_pods=keep_pods, all_docker_networks=False)
+    return stop_agent(installed.cli.run_dir) + remove_network(installed, keep_pods=keep_pods, all_docker_networks=False)
 
 
-def remove_network(arguments: argparse.Namespace, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
-    from weavemesh.agent.cleanup import remove_everything, restore_settings
-    from weavemesh.docker import driver as docker
-
+def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
     removed = asyncio.run(docker.remove_networks(also_of_users=all_docker_networks))
-    removed += asyncio.run(remove_everything(_interface(arguments), keep_pods=keep_pods))
-    removed += restore_settings(run_dir(arguments))
+    removed += asyncio.run(remove_everything(installed.interface, keep_pods=keep_pods))
+    removed += restore_settings(installed.cli.run_dir)
     for name in _SOCKETS:
-        (run_dir(arguments) / name).unlink(missing_ok=True)
+        (installed.cli.run_dir / name).unlink(missing_ok=True)
     return removed or ["there were no tunnels, routes or rules to remove"]
-
-
-def _interface(arguments: argparse.Namespace) -> str:
-    """The name of the WireGuard device at the last start. Unreadable options must not prevent its removal."""
-    if arguments.interface:
-        return str(arguments.interface)
-    return environment_options(os.environ).interface or last_options(state_dir(arguments)).interface or "wm0"
 
 
 def _foreign_files(state: Path) -> list[str]:
@@ -159,8 +158,6 @@ def remove_run_files(run: Path) -> list[str]:
 
 def remove_deferred_deletes() -> list[str]:
     """Remove the requests that the CNI executable has stored for the next agent."""
-    from weavemesh.cni import deferred_deletes
-
     if not deferred_deletes.FOLDER.is_dir():
         return []
     shutil.rmtree(deferred_deletes.FOLDER, ignore_errors=True)  # it may be a mount

@@ -1,15 +1,15 @@
-"""Tables give way in the stated order, and a pipe gets everything."""
+"""Columns shrink in the stated order, and a pipe gets everything."""
 
 import pytest
 
-from weavemesh.base.table import Below, Brief, Column, Drop, Shorten, Table, table
+from weavemesh.base.table import Column, Cut, Drop, StreamingTable, Table
 from weavemesh.base.terminal import Styled, length
 
 COLUMNS = (
-    Column("NAME", Brief(2, lambda text: text.partition(" (")[0]), Shorten(4, to=12, tail=5)),
+    Column("NAME", Cut(2, to=24, tail=5), Cut(4, to=12, tail=5)),
     Column("N", right=True),
     Column("ID", Drop(1)),
-    Column("INFO", Below(3)),
+    Column("INFO", Cut(3), is_prose=True),
 )
 ROWS = (
     ("coredns-5d78c9869d-x7k2p (10.32.0.2)", 7, "aa:bb:cc:dd:ee:ff", "no answer for 3 s"),
@@ -20,7 +20,7 @@ NOTE = "A wider window or --json adds ID."
 
 def lines(monkeypatch, width, columns=COLUMNS, rows=ROWS):
     monkeypatch.setenv("COLUMNS", str(width))
-    return table(columns, rows).splitlines()
+    return str(Table(columns, rows)).splitlines()
 
 
 def test_a_pipe_gets_all_columns_in_full(monkeypatch):
@@ -31,21 +31,16 @@ def test_a_pipe_gets_all_columns_in_full(monkeypatch):
     ]
 
 
-def test_columns_give_way_in_their_order(monkeypatch):
+def test_columns_shrink_in_their_order(monkeypatch):
     assert lines(monkeypatch, 79) == lines(monkeypatch, "")
     assert lines(monkeypatch, 78)[1::2] == ["coredns-5d78c9869d-x7k2p (10.32.0.2)    7  no answer for 3 s", NOTE]
-    assert lines(monkeypatch, 50)[1] == "coredns-5d78c9869d-x7k2p    7  no answer for 3 s"
+    assert lines(monkeypatch, 50)[1] == "coredns-5d78c9869d-x….0.2)    7  no answer for 3 s"
     assert lines(monkeypatch, 30)[:4] == [
         "NAME                   N  INFO",
-        "coredns-5d78c…x7k2p    7",
+        "coredns-5d78c….0.2)    7",
         "    no answer for 3 s",
         "web                  120  ok",
     ]
-
-
-def test_a_small_column_stays_if_a_large_one_must_go_anyway(monkeypatch):
-    columns = [Column("A"), Column("B", Drop(1)), Column("C", Drop(2))]
-    assert lines(monkeypatch, 40, columns, [("a", "b", "c" * 40)])[:2] == ["A  B", "a  b"]
 
 
 @pytest.mark.parametrize("name", ["x" * 90, "東京" * 30], ids=["narrow", "wide"])
@@ -60,11 +55,10 @@ def test_cells_cannot_control_the_terminal_and_colours_take_no_room(monkeypatch)
     assert lines(monkeypatch, 80, [Column(""), Column("")], rows) == ["\x1b[32ma\\x1b\x1b[0m  b\\n", "c      d"]
 
 
-def test_rows_that_come_one_by_one_get_headers_again_only_if_the_columns_change(monkeypatch):
-    monkeypatch.setenv("COLUMNS", "20")
-    growing = Table([Column("A", expected=4), Column("B", Drop(1)), Column("C")])
-    assert growing.add([]) == "A     B  C\n"
-    assert growing.add([("aaaaaa", "b", "c")]) == "aaaaaa  b  c\n"
-    assert (growing.add([("a", "b", "c")]), growing.note()) == ("a       b  c\n", "")
-    assert growing.add([("a", "b" * 20, "c")]) == "A       C\na       c\n"
-    assert growing.note().endswith("B.\n")
+def test_rows_that_come_one_by_one_have_one_header(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "40")
+    stream = StreamingTable([Column("A", Cut(2, to=8), expected=4), Column("B", Drop(1)), Column("C")])
+    assert stream.add([]) == "A     B  C\n"
+    assert stream.add([("aaaaaa", "b", "c")]) == "aaaaaa  b  c\n"
+    assert stream.add([("a", "b", "c")]) == "a       b  c\n"
+    assert stream.add([("a" * 50, "b", "c")]) == f"{'a' * 33}…  b  c\n"

@@ -12,22 +12,22 @@ from contextlib import suppress
 
 import pytest
 
+from tests.unit.weavemesh.cli.commands import CONTEXTS
 from tests.unit.weavemesh.local_api import while_serving
 from tests.unit.weavemesh.program import PROJECT
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api.agent_process import SOCKET_NAME
-from weavemesh.cli.main import main
-from weavemesh.cli.parser import parser
-from weavemesh.cli.shared import completing
+from weavemesh.cli.main import ROOT, WEAVEMESH, main
+from weavemesh.cli.shared import completion
 from weavemesh.directory.requests import NameStatus
 
 HOSTILE = ("$(touch ran)", "`touch ran`", "x;touch ran", "x\nfiles", "x\ty", "x\x1b[2J", "-x", "x*", "~x", "x'", "é")
 PROGRAM = f"""#!{sys.executable}
 import sys
 sys.path.insert(0, {str(PROJECT)!r})
-from weavemesh.cli.main import main
-from weavemesh.cli.shared import completing
-completing.ANSWER_S = 60
+from weavemesh.cli.main import ROOT, WEAVEMESH, main
+from weavemesh.cli.shared import completion
+completion.ANSWER_S = 60
 sys.exit(main())
 """
 BASH_COMPLETION = "/usr/share/bash-completion/bash_completion"
@@ -60,7 +60,7 @@ def agent():
 
 
 def words(line):
-    return [line.partition("\t")[0] for line in completing.complete(completing.words_of(line)).lines]
+    return [line.partition("\t")[0] for line in completion.candidates(ROOT, WEAVEMESH, line.split(" "))[1]]
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def words(line):
         ("sta", ["status"]),
         ("policy ", ["apply", "delete", "list", "watch"]),
         ("status --json p", ["peers", "pods"]),
-        ("status --run-dir /x 'pe", ["peers"]),
+        ("status --run-dir /x pe", ["peers"]),
         ("status peers ", []),
         ("policy apply --f", []),
         ("flows --dr", ["--dropped"]),
@@ -84,8 +84,8 @@ def test_what_follows_from_the_parser(line, expected):
 
 
 def test_each_command_and_its_help_are_offered():
-    for command in parser().walk()[1:]:
-        line = command.prog.removeprefix("weavemesh ")
+    for command in list(CONTEXTS)[1:]:
+        line = command.removeprefix("weavemesh ")
         assert line.split()[-1] in words(line)
         assert words(f"{line} --hel") == ["--help"]
 
@@ -106,12 +106,12 @@ def test_each_command_and_its_help_are_offered():
 )
 def test_the_agent_gives_names_and_hostile_ones_are_left_out(tmp_path, monkeypatch, line, expected):
     monkeypatch.setenv("WEAVEMESH_RUN_DIR", str(tmp_path))
-    monkeypatch.setattr(completing, "ANSWER_S", 60)
+    monkeypatch.setattr(completion, "ANSWER_S", 60)
     assert while_serving(tmp_path, agent(), lambda: words(line)) == expected
 
 
 def test_an_agent_that_does_not_answer_gives_no_names_and_no_error(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(completing, "ANSWER_S", 0.01)
+    monkeypatch.setattr(completion, "ANSWER_S", 0.01)
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(tmp_path / SOCKET_NAME))
         silent.listen()

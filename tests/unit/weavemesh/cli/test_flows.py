@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.cli import commands
 from tests.unit.weavemesh.sample import SampleAgent
 from tests.unit.weavemesh.sample_flow_api import FLOW
-from weavemesh.base.table import table
+from weavemesh.base.table import Table
 from weavemesh.cli.flows import COLUMNS, row
 from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flows
@@ -128,7 +128,7 @@ def test_news_are_printed_until_the_agent_ends(tmp_path, capsys):
     ],
 )
 def test_cells(flow, cell, text):
-    assert table(COLUMNS[cell : cell + 1], [row(flow)[cell : cell + 1]]).splitlines()[1] == text
+    assert str(Table(COLUMNS[cell : cell + 1], [row(flow)[cell : cell + 1]])).splitlines()[1] == text
 
 
 def test_a_multicast_group_is_named_once_and_need_not_answer(tmp_path, capsys):

@@ -4,23 +4,24 @@ import json
 import re
 from importlib import import_module
 
+import click
 import pytest
 
+from tests.unit.weavemesh.cli.commands import CONTEXTS
 from tests.unit.weavemesh.program import PROJECT
 from weavemesh.base.problem import UNKNOWN, Code
 from weavemesh.cli.help import ALL_CODES, all_codes
 from weavemesh.cli.main import main
-from weavemesh.cli.parser import parser
 
 CODES = all_codes()
 NAMES = [code.name for code in CODES]
-TOP = parser()
+COMMANDS = {path.split()[1] for path in list(CONTEXTS)[1:]}
 
 
 def test_the_names_of_codes_are_distinct_and_well_formed():
     assert [name for name in NAMES if NAMES.count(name) > 1] == []
     assert [name for name in NAMES if not re.fullmatch(r"[a-z][a-z0-9]*(-[a-z0-9]+)*", name)] == []
-    assert not {*TOP.commands, ALL_CODES, UNKNOWN} & set(NAMES)
+    assert not {*COMMANDS, ALL_CODES, UNKNOWN} & set(NAMES)
 
 
 @pytest.mark.parametrize("code", CODES, ids=NAMES)
@@ -28,12 +29,13 @@ def test_the_texts_are_sentences_and_name_only_commands_and_options_that_exist(c
     for text in (code.meaning, code.cause, code.remedy):
         assert text.endswith(".") and text.count("`") % 2 == 0
         for line in re.findall(r"`(?:sudo )?weavemesh ([^`|>]*)", text):
-            command, words = TOP, line.split()
-            while command.commands and words:
-                command = command.commands[words.pop(0)]
-            assert {word for word in words if word.startswith("--")} <= set(command._option_string_actions)
-            if command.prog == "weavemesh help":
-                assert all(word in (*NAMES, *TOP.commands, ALL_CODES) or word.isupper() for word in words)
+            path, words = "weavemesh", line.split()
+            while isinstance(CONTEXTS[path].command, click.Group) and words:
+                path += f" {words.pop(0)}"
+            flags = {flag for option in CONTEXTS[path].command.get_params(CONTEXTS[path]) for flag in option.opts}
+            assert {word for word in words if word.startswith("--")} <= flags
+            if path == "weavemesh help":
+                assert all(word in (*NAMES, *COMMANDS, ALL_CODES) or word.isupper() for word in words)
 
 
 def test_each_code_is_used():

@@ -11,7 +11,6 @@ from tests.unit.weavemesh.local_api import while_serving
 from tests.unit.weavemesh.program import PROJECT
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.cli import kubectl, main
-from weavemesh.cli.parser import parser
 
 KUBECTL = f"""#!/bin/sh
 folder=$(dirname "$0")
@@ -160,17 +159,18 @@ def test_a_wrong_namespace_is_named(cluster, capsys, listed, sentence):
     assert all(text in printed for text in (sentence, "namespace shop", "namespace of the agents", "shop/NAME"))
 
 
-def test_no_help_advises_what_the_plugin_does_by_default():
-    for command in parser(program=kubectl.PLUGIN).walk():
-        if (reach := command.get_default("reach")) and reach.hosts == "all":
-            assert not re.search(r"--on all|commas, or all", " ".join(command.format_help().split())), command.prog
+@pytest.mark.parametrize("command", ["status", "ui", "policy list"])
+def test_no_help_advises_what_the_plugin_does_by_default(command, capsys):
+    assert kubectl.main([*command.split(), "--help"]) == 0
+    text = " ".join(capsys.readouterr().out.split())
+    assert f"Example: kubectl weavemesh {command}" in text and not re.search(r"--on all|commas, or all", text)
 
 
-def test_remedies_name_commands_as_the_user_types_them(cluster, capsys):
+def test_the_plugins_own_hints_name_commands_as_the_user_types_them(cluster, capsys):
     cluster.has(pod("down-a", "n1"), pod("b", "n2"))
     cluster.run("status")
     assert "Help: kubectl weavemesh help no-access" in capsys.readouterr().out
-    cluster.run("mirror nothing --to n1 --on n2")
+    cluster.run("ps nothing --on n2")
     assert "`kubectl weavemesh ps --all`" in capsys.readouterr().err
     cluster.run("help problems")
     printed = " ".join(capsys.readouterr().out.split())

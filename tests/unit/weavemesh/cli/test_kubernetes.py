@@ -5,10 +5,8 @@ import time
 import pytest
 
 from tests.unit.weavemesh.program import starting
-from weavemesh.agent import cleanup
-from weavemesh.cli import kubernetes
+from weavemesh.cli.kubernetes import uninstall
 from weavemesh.cli.main import main
-from weavemesh.cli.shared import removal
 from weavemesh.cni import installation
 
 FOLDERS = ("--run-dir", "--state-dir", "--bin-dir", "--conf-dir")
@@ -45,9 +43,9 @@ def test_the_executables_stay_while_there_are_pods(tmp_path, monkeypatch, capsys
         assert not pods and binary.exists() and not retired.exists()
         return ["removed the tunnel device wm0"]
 
-    monkeypatch.setattr(cleanup, "pods_left", pods_left)
-    monkeypatch.setattr(removal, "remove_from_host", remove_from_host)
-    monkeypatch.setattr(kubernetes, "POD_POLL_S", 0.01)
+    monkeypatch.setattr(uninstall, "pods_left", pods_left)
+    monkeypatch.setattr(uninstall, "remove_from_host", remove_from_host)
+    monkeypatch.setattr(uninstall, "POD_POLL_S", 0.01)
     monkeypatch.setattr(installation, "RESULTS", tmp_path / "results")
     (tmp_path / "results").mkdir()
     (tmp_path / "results" / "weavemesh-1-eth0").write_text('{"networkName": "weavemesh"}')

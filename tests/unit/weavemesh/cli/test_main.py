@@ -3,25 +3,25 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from tests.unit.weavemesh.program import PROJECT
 from weavemesh.base.errors import missing_package
-from weavemesh.cli.main import main
+from weavemesh.base.state_folder import DEFAULT_FOLDER
+from weavemesh.cli.main import WEAVEMESH, main
+from weavemesh.cli.shared.invocation import Invocation
 
 SLOW = (
     "asyncio",
     "cryptography",
-    "pyroute2.netlink",
-    "hashlib",
+    "pyroute2",
     "ssl",
-    "subprocess",
-    "tempfile",
-    "logging",
+    "yaml",
     "weavemesh.cli.up",
 )
-"""Modules that `weavemesh status` does not need. Each import takes milliseconds."""
+"""Modules that a client of the agent does not need. Each import takes tens of milliseconds."""
 
 
 def weavemesh(*words, check=False):
@@ -58,10 +58,10 @@ def test_without_an_agent_a_command_fails(typed, tmp_path, capsys):
 
 
 def test_an_error_with_a_code_of_its_own_names_its_help(monkeypatch, capsys):
-    def fail(_):
+    def fail():
         raise missing_package("some", needed_by="it")
 
-    monkeypatch.setattr("weavemesh.cli.version.run", fail)
+    monkeypatch.setattr("weavemesh.cli.version.version.callback", fail)
     assert main(["version"]) == 1
     assert capsys.readouterr().err.splitlines()[1:] == ["see also `weavemesh help missing-package`"]
 
@@ -72,11 +72,12 @@ def test_the_module_can_be_run_as_the_command(tmp_path):
     assert done.stderr.startswith("weavemesh: no weavemesh agent runs here")
 
 
-def test_status_does_not_import_slow_modules(tmp_path):
+@pytest.mark.parametrize("words", ["status", "kubernetes alive", "kubernetes ready"])
+def test_frequent_commands_do_not_import_slow_modules(tmp_path, words):
     program = (
         "import sys\n"
         "from weavemesh.cli.main import main\n"
-        f"assert main(['status', '--run-dir', {str(tmp_path)!r}]) == 3\n"
+        f"assert main([*{words.split()}, '--run-dir', {str(tmp_path)!r}]) == 3\n"
         f"print([name for name in {SLOW!r} if name in sys.modules])\n"
     )
     environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
@@ -131,3 +132,16 @@ def test_a_short_path_is_completed_and_all_characters_can_be_printed():
     command = [sys.executable, "-P", "-X", "utf8", "-c", program]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     assert done.stdout.splitlines()[-1] == "/usr/bin:/bin:/usr/sbin:/sbin k\\xf6ln"
+
+
+def test_directories_come_from_the_option_then_the_variable_then_the_default(monkeypatch):
+    cli = Invocation(WEAVEMESH, given_run_dir="run")
+    monkeypatch.setenv("WEAVEMESH_RUN_DIR", "/elsewhere")
+    monkeypatch.setenv("WEAVEMESH_STATE_DIR", "/state")
+    assert (cli.run_dir, cli.state_dir(), cli.state_dir("/given")) == (
+        Path.cwd() / "run",
+        Path("/state"),
+        Path("/given"),
+    )
+    monkeypatch.delenv("WEAVEMESH_STATE_DIR")
+    assert cli.state_dir() == DEFAULT_FOLDER

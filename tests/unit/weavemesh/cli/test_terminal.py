@@ -50,7 +50,7 @@ def in_terminal(folder, command, *, columns=80, agent=None, **environment):
 @pytest.mark.parametrize("command", COMMANDS)
 def test_no_line_is_wider_than_80_columns(tmp_path, command):
     lines = in_terminal(tmp_path, command).splitlines()
-    assert len(lines) > 1 and not lines[0].startswith(("weavemesh:", "Traceback", "usage")), lines
+    assert len(lines) > 1 and not lines[0].startswith(("weavemesh:", "Traceback", "Usage")), lines
     assert [line for line in lines if length(line) > 80] == []
 
 
@@ -83,7 +83,7 @@ def test_flows_keep_who_whom_port_and_verdict_and_grow_with_the_window(tmp_path,
     narrow = shown(tmp_path, capsys, monkeypatch, "flows", columns=80)
     assert narrow.split()[:4] == ["SOURCE", "DESTINATION", "PORT", "VERDICT"]
     assert re.search(r"shop/tool +shop/db-0 +tcp/5432\s+denied by shop/database", narrow)
-    assert "A wider window or --json adds TIME, STATE, addresses, PACKETS, BYTES." in narrow
+    assert "A wider window or --json adds TIME, STATE, PACKETS, BYTES." in narrow
     wide = shown(tmp_path, capsys, monkeypatch, "flows", columns=240)
     assert f"{CHECKOUT} (10.32.0.2)  {DNS} (10.40.0.3) via 10.96.0.10:53" in wide and "wider window" not in wide
 

@@ -6,21 +6,20 @@ import shlex
 
 import pytest
 
+from tests.unit.weavemesh.cli.commands import parse
 from weavemesh.cli.main import main
-from weavemesh.cli.parser import parser
 from weavemesh.cli.shared import weavenet
 
 
 @pytest.mark.parametrize(
     ("typed", "shown"),
-    [("", "weavemesh [-h]"), ("help", "weavemesh [-h]"), ("help cni install", "weavemesh cni install")],
+    [("", "weavemesh [OPTIONS]"), ("help", "weavemesh [OPTIONS]"), ("help cni install", "weavemesh cni install")],
 )
 def test_help_is_printed(typed, shown, capsys):
-    with pytest.raises(SystemExit) as ended:
-        main(typed.split())
+    assert main(typed.split()) == 0
     out, err = capsys.readouterr()
-    assert ended.value.code == 0 and err == ""
-    assert out.startswith(f"usage: {shown}")
+    assert err == ""
+    assert out.startswith(f"Usage: {shown}")
 
 
 @pytest.mark.parametrize(
@@ -38,7 +37,7 @@ def test_a_usage_error_shows_the_usage_of_its_command(typed, command, capsys):
     assert main(typed.split()) == 2
     out, err = capsys.readouterr()
     assert out == ""
-    assert err.startswith(f"usage: {command} [-h]")
+    assert err.startswith(f"Usage: {command} [OPTIONS]")
     assert err.splitlines()[-1].endswith(f"; see `{command} --help`")
 
 
@@ -75,7 +74,7 @@ def test_a_command_of_weave_net_is_answered_with_the_one_to_use(typed, ours, cap
     assert out == "" and len(err.splitlines()) == 1
     answer = re.search(r"; type `weavemesh (.*)`$", err)
     assert answer and answer[1] == ours
-    parser().parse_args(answer[1].split())
+    parse(f"weavemesh {answer[1]}")
     assert "secret'" not in err
 
 
@@ -86,8 +85,8 @@ def test_docker_commands_of_weave_net_refer_to_docker(typed, capsys):
 
 
 def test_an_address_may_have_a_prefix_length():
-    assert parser().parse_args(["expose", "10.32.1.9/24"]).address == "10.32.1.9"
-    assert parser().parse_args(["attach", "c1", "--address", "10.32.1.4/12"]).address == "10.32.1.4"
+    assert parse("weavemesh expose 10.32.1.9/24").params["address"] == "10.32.1.9"
+    assert parse("weavemesh attach c1 --address 10.32.1.4/12").params["address"] == "10.32.1.4"
 
 
 def test_the_doctests_pass():
@@ -100,10 +99,9 @@ def test_the_doctests_pass():
         ("stauts", "did you mean `status`?"),
         ("--on host2 flow", "did you mean `flows`?"),
         ("dns lsit", "did you mean `list`?"),
-        ("flows --drop", "did you mean `--dropped`?"),
-        ("status peer", "did you mean `peers`?"),
-        ("status weather", "is none of peers, "),
-        ("status --on", "--on needs a value"),
+        ("flows --drop", "did you mean `--dropped`"),
+        ("status peer", "'peers'"),
+        ("flows --pod --json", "--pod needs a value"),
         ("--on -oProxyCommand=x status", "--on needs a value"),
     ],
 )

@@ -14,7 +14,7 @@ from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.program import PROJECT
 from tests.unit.weavemesh.sample import SampleAgent, sound_report
 from weavemesh.cli.main import main
-from weavemesh.remote import client, ssh
+from weavemesh.remote import client, hosts, ssh
 
 PROGRAMS = {
     "ssh": """
@@ -72,6 +72,7 @@ def mesh(tmp_path_factory, monkeypatch, capsys):
     monkeypatch.setenv("WEAVEMESH_RUN_DIR", str(folder / "laptop"))
     monkeypatch.delenv(ssh.VARIABLE, raising=False)
     monkeypatch.setattr(ssh, "START_S", 10 * client.START_S)  # the machine may be slow
+    monkeypatch.setattr(hosts, "SLOW_S", 10 * client.START_S)
     mesh, stack, loop = Mesh(folder, capsys), AsyncExitStack(), asyncio.new_event_loop()
     listening, finished = threading.Event(), asyncio.Event()
 

@@ -2,12 +2,17 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
+from contextlib import contextmanager
 
+import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample_flow_api import FLOW
+from tests.unit.weavemesh.sample_large import large_agent
+from weavemesh.base.terminal import length
 from weavemesh.flows.requests import Flows
 
 
@@ -46,15 +51,56 @@ def test_events_are_rows_or_lines_of_json(mesh):
     assert [list(line)[1] for line in lines if line["host"] == "n2"] == ["answer", "answer", "error"]
 
 
-def test_a_row_appears_while_another_host_hangs_and_a_closed_pipe_ends_all(mesh):
+@pytest.mark.parametrize("columns", [80, 120, 300])
+@pytest.mark.parametrize(
+    ("command", "header"), [("status", "TUNNELS"), ("ps", "IPV4"), ("flows", "SOURCE"), ("status peers", "TUNNEL")]
+)
+def test_hosts_with_long_and_short_cells_share_one_table(mesh, monkeypatch, command, header, columns):
+    large = large_agent()
+    mesh.agents["n1"].state = replace(mesh.agents["n1"].state, pods=large.state.pods)
+    mesh.agents["n1"].flow_api.held = large.flow_api.held
+    monkeypatch.setenv("COLUMNS", str(columns))
+    lines = mesh.run(f"--on n1,n2 {command}", on="n1")[1].splitlines()
+    assert [number for number, line in enumerate(lines) if header in line.split()] == [0]
+    assert {line.split()[0] for line in lines if line} >= {"HOST", "n1", "n2"}
+    assert max(map(length, lines)) <= columns
+
+
+@contextmanager
+def with_a_slow_host(mesh, line):
+    """The process of a command for n2 and for a host that never answers. It must leave no ssh behind."""
     os.mkfifo(mesh.folder / "alive")
     mesh.login_script("slow", 'exec sleep 600 3>"$FOLDER/alive"')
-    program = "from weavemesh.remote import ssh; ssh.START_S = 600; from weavemesh.cli.main import main; exit(main())"
-    command = [sys.executable, "-c", program, "--on", "slow,n2", "ps"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as process, (mesh.folder / "alive").open() as alive:
-        assert [process.stdout.readline().split()[0] for _ in range(2)] == [b"HOST", b"n2"]
+    program = (
+        "import signal; from weavemesh.remote import hosts, ssh; from weavemesh.cli.main import main\n"
+        "ssh.START_S, hosts.SLOW_S = 600, 0.1; signal.signal(signal.SIGINT, signal.default_int_handler); exit(main())"
+    )
+    command = [sys.executable, "-c", program, "--on", "slow,n2", *line.split()]
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with subprocess.Popen(command, text=True, **streams) as process, (mesh.folder / "alive").open() as alive:
+        yield process
+        assert alive.read() == ""
+
+
+@pytest.mark.parametrize("command", ["ps", "status"])
+def test_a_slow_host_is_named_and_ctrl_c_prints_the_others(mesh, command):
+    with with_a_slow_host(mesh, command) as process:
+        assert "waiting for slow …\n" in process.stderr
+        process.send_signal(signal.SIGINT)
+        assert [process.stdout.readline().split()[0] for _ in range(2)] == ["HOST", "n2"]
+        assert process.wait() == 130
+
+
+def test_a_closed_pipe_ends_the_wait_for_a_slow_host(mesh):
+    with with_a_slow_host(mesh, "ps") as process:
         process.stdout.close()
-        assert (process.wait(), alive.read()) == (1, "")
+        assert process.wait() == 1
+
+
+def test_a_line_of_json_does_not_wait_for_a_slow_host(mesh):
+    with with_a_slow_host(mesh, "ps --json") as process:
+        assert json.loads(process.stdout.readline())["host"] == "n2"
+        process.send_signal(signal.SIGINT)
 
 
 def test_files_are_read_here_and_once(mesh):

@@ -5,6 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
+from tests.unit.weavemesh.status.parts import as_text
 from tests.unit.weavemesh.status.reports import report_of
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
@@ -49,7 +50,7 @@ def test_peer_has_one_problem_that_names_it(peer, code):
     report = report_of(peers=(OURS, SECOND, peer))
     assert not report.ok
     assert [(problem.code, problem.peers) for problem in report.problems] == [(code, (peer.name,))]
-    assert report.problems[0].sentence in text.peers(report)
+    assert report.problems[0].sentence in as_text(text.peers(report))
 
 
 def test_peers_with_the_same_cause_are_one_problem():
@@ -121,7 +122,7 @@ def test_report_of_an_earlier_release_shows_the_problems_of_peers():
     (problem,) = fields["problems"]
     fields["problems"] = [{"sentence": problem["sentence"], "remedy": problem["remedy"]}]
     report = msgspec.convert(fields | {"field_of_another_release": 1}, StatusReport)
-    assert problem["sentence"] in text.overview(report) and problem["sentence"] in text.peers(report)
+    assert problem["sentence"] in text.overview(report) and problem["sentence"] in as_text(text.peers(report))
 
 
 def test_removed_peer_may_be_unreachable():
@@ -134,7 +135,7 @@ def test_removed_peer_may_be_unreachable():
     report = report_of(peers=(ours, second, lost), ipam=replace(sample.ipam(), entries=entries, gone=(gone,)))
     assert report.ok and report.encryption.peers == report.encryption.live_tunnels == 1
     assert any("of 1 peers" in sentence for sentence in explain.netcheck(report))
-    for shown in (text.overview(report), text.peers(report), text.ipam(report)):
+    for shown in (text.overview(report), as_text(text.peers(report)), as_text(text.ipam(report))):
         assert "removed" in shown and "dropped" not in shown and "unreachable" not in shown
 
 
@@ -201,7 +202,7 @@ def test_many_problems_of_the_ring_do_not_hide_that_of_an_honest_host():
     findings.append(Problem(sentence="its clock is wrong", remedy="", peers=(sample.B,)))
     report = report_of(ipam=replace(sample.ipam(), findings=tuple(findings)))
     assert report.problems[0] == findings[-1] and len(report.problems) == PROBLEMS_MAX + 1
-    assert all(finding.sentence in text.ipam(report) for finding in findings)
+    assert all(finding.sentence in as_text(text.ipam(report)) for finding in findings)
 
 
 def test_only_some_shared_names_are_shown():

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from tests.unit.weavemesh.sample import A, B, C, ailing_report, peers, sound_report
+from tests.unit.weavemesh.status.parts import as_text
 from weavemesh.status import text as status_text
 from weavemesh.status.report import PathStatus
 
@@ -185,15 +186,15 @@ n4 (dddddddddddddddd) was removed; others use its addresses in 2 h at the earlie
     ],
 )
 def test_output(report, render, text):
-    assert render(report) == text
+    assert as_text(render(report)) == text
 
 
 def test_single_host_has_no_connections_and_targets():
     report = sound_report()
     router = msgspec.structs.replace(report.router, connections=(), targets=())
     alone = msgspec.structs.replace(report, router=router, peers=report.peers[:1])
-    assert status_text.connections(alone) == "no connections\n"
-    assert status_text.targets(alone) == "no targets\n"
+    assert as_text(status_text.connections(alone)) == "no connections\n"
+    assert as_text(status_text.targets(alone)) == "no targets\n"
     assert "    Connections: 0\n          Peers: 1 (with 2 established connections)\n" in status_text.overview(alone)
 
 
@@ -202,7 +203,7 @@ def test_nickname_cannot_send_terminal_codes():
     report = msgspec.structs.replace(
         sound_report(), peers=(ours, msgspec.structs.replace(second, nickname="\x1b[2Jn2\nn3"))
     )
-    text = status_text.peers(report)
+    text = as_text(status_text.peers(report))
     assert "\x1b" not in text
     assert "\\x1b[2Jn2\\nn3  live" in text
     assert len(text.splitlines()) == 3
@@ -224,11 +225,11 @@ def test_indirect_paths_and_error_counts_are_shown():
         counters={"forged": 3, "stale": 9, "hurried": 0},
     )
     shown = msgspec.structs.replace(report, router=router)
-    assert "n1 -> n2: relay n3 (no UDP answer)\nn2 -> n1: no path (down)\n" in status_text.peers(shown)
+    assert "n1 -> n2: relay n3 (no UDP answer)\nn2 -> n1: no path (down)\n" in as_text(status_text.peers(shown))
     assert "        Refused: 3 forged\n" in status_text.overview(shown)
 
 
 def test_table_of_peers_counts_many_blocks():
     report = sound_report()
     first = msgspec.structs.replace(report.peers[0], owned=("10.32.0.0/13", "10.40.0.0/14", "10.44.0.0/15"))
-    assert "10.32.0.0/13 and 2 more" in status_text.peers(msgspec.structs.replace(report, peers=(first,)))
+    assert "10.32.0.0/13 and 2 more" in as_text(status_text.peers(msgspec.structs.replace(report, peers=(first,))))

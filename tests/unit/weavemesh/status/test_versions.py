@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
+from tests.unit.weavemesh.status.parts import as_text
 from tests.unit.weavemesh.status.reports import report_of
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.status import text
@@ -44,7 +45,7 @@ def test_the_problem_names_both_ends_and_fails_the_status():
     peers = running("0.4.1", "0.2.0", "0.4.0")
     report = report_of(peers=peers, versions=problems(peers))
     assert not report.ok
-    assert f"! {N2} runs release 0.2, but {N1} and {N3} run release 0.4, and only" in text.peers(report)
+    assert f"! {N2} runs release 0.2, but {N1} and {N3} run release 0.4, and only" in as_text(text.peers(report))
 
 
 @pytest.mark.parametrize("absent", [{"reachable": False}, {"foremost": False}, {"secrets": ()}])
@@ -59,11 +60,11 @@ def test_hosts_that_are_away_or_may_be_invented_do_not_count(absent):
 def test_a_claim_that_is_no_version_is_neither_shown_nor_judged(claim):
     peers = running("0.2.0", claim)
     assert not problems(peers)
-    assert text.peers(report_of(peers=peers)).splitlines()[2].endswith("  invalid")
+    assert as_text(text.peers(report_of(peers=peers))).splitlines()[2].endswith("  invalid")
 
 
 def test_a_version_of_an_unknown_form_is_shown():
-    lines = text.peers(report_of(peers=running("0.2.0", "2027.1", None))).splitlines()
+    lines = as_text(text.peers(report_of(peers=running("0.2.0", "2027.1", None)))).splitlines()
     assert [line.split()[-1] for line in lines] == ["VERSION", "0.2.0", "2027.1", "-"]
 
 

@@ -1,0 +1,62 @@
+"""The list of all commands, so that the help and the Tab key need not import their modules."""
+
+from typing import Final
+
+COMMANDS: Final = {
+    "Set up a mesh": {
+        "up": "start the agent and join the mesh, or connect it to more hosts",
+        "secret": "create the cluster secret, show its fingerprint, or replace it",
+        "connect": "connect the running agent to more hosts",
+        "forget": "no longer connect to these hosts",
+        "rotate-key": "replace the WireGuard key of this host; no packet is lost",
+    },
+    "See its state, and find problems": {
+        "status": "show the state of this host and of the mesh, and all problems",
+        "check": "send test packets between pods, and show where they stop",
+        "why": "explain the path and the policies between two peers or pods",
+        "netcheck": "show how other hosts see this host, and the type of its NAT",
+        "ui": "show hosts, pods and their connections in a browser",
+        "report": "print the data for a bug report as JSON, without secrets",
+        "help": "explain a command, or a problem by its code",
+        "version": "print the version",
+    },
+    "Connect containers, and manage names and addresses": {
+        "ps": "list the pods and containers of this host",
+        "attach": "connect a container, process or network namespace to the mesh",
+        "detach": "disconnect it again",
+        "cni": "install or remove the CNI plugin for container runtimes",
+        "dns": "add, remove or list names in the mesh",
+        "dns-args": "print the options with which a new container looks up names",
+        "expose": "give this host one more address in the mesh, and print it",
+        "hide": "remove the address that `expose` added",
+        "ipam": "allocate, release or look up addresses",
+    },
+    "Watch and restrict traffic": {
+        "flows": "list the connections of pods and containers, and what is denied",
+        "capture": "write the packets of a pod or container to standard output",
+        "mirror": "copy the packets of a pod or container to a collector",
+        "policy": "restrict which containers, networks and domains can connect",
+    },
+    "Run on Kubernetes": {
+        "manifest": "print the manifest that runs weavemesh on all nodes of a cluster",
+        "kubernetes": "commands that the pods of weavemesh run",
+    },
+    "Stop and remove": {
+        "stop": "stop the agent; tunnels and pods continue to work",
+        "down": "stop the agent and remove the tunnels, but keep the identity",
+        "reset": "like down, but also delete identity and addresses",
+        "uninstall": "like down, but also remove the Docker networks and CNI plugin",
+        "rmpeer": "remove a host that will not come back, to free its addresses",
+    },
+    "For shells and other programs": {
+        "completion": "print the script with which a shell completes commands and names",
+        "stdio": "answer the requests of `--on` on standard input",
+    },
+}
+"""The summary of each command, by its heading in `weavemesh --help`."""
+
+PLUGIN_COMMANDS: Final = (
+    *("status", "why", "check", "netcheck", "ui", "report", "version", "help"),
+    *("ps", "dns", "ipam", "flows", "capture", "mirror", "policy", "rotate-key", "rmpeer"),
+)
+"""Those of `kubectl weavemesh`. The others are for plain hosts. On Kubernetes, the DaemonSet does their work."""

@@ -1,0 +1,24 @@
+"""The commands that the pods of weavemesh run on Kubernetes. The logic is in `weavemesh.kube`.
+
+Each has a module of its own, so that the probes, which run all the time, do not import the agent.
+"""
+
+import click
+
+from weavemesh.cli.shared.command import LazyGroup
+
+_COMMANDS = {
+    "agent": "run the agent of this node",
+    "wireguard": "run wireguard-go for the agent if the kernel has no WireGuard",
+    "alive": "check whether the agent of this node answers (liveness probe)",
+    "ready": "check whether this node is in the mesh (startup probe)",
+    "uninstall": "remove weavemesh from this node when its pods are deleted",
+}
+
+
+@click.group(cls=LazyGroup, package=__name__, sections={"Commands": _COMMANDS})
+def kubernetes() -> None:
+    """Commands that the pods of weavemesh run on Kubernetes (see `weavemesh manifest`).
+
+    Options of `weavemesh up` are set as environment variables. The API server names the other nodes.
+    """

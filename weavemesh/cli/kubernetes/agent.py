@@ -1,0 +1,60 @@
+"""Runs the agent in the pod of a node, and installs the CNI plugin there."""
+
+import os
+import sys
+from pathlib import Path
+
+import click
+
+from weavemesh.agent.agent import run_agent
+from weavemesh.cli.shared.agent_log import print_steps, print_to_log
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.parameters import (
+    bin_dir_option,
+    conf_dir_option,
+    state_dir_option,
+)
+from weavemesh.cli.shared.removal import Installed, remove_from_host
+from weavemesh.cni import installation
+from weavemesh.config.options import environment_options
+from weavemesh.config.weavenet import translate
+from weavemesh.kube.agent import Folders, Installer, run_on_node
+
+
+@click.command(cls=Command, example="kubernetes agent", has_json=False)
+@state_dir_option
+@bin_dir_option
+@conf_dir_option
+@click.pass_obj
+def agent(cli: Invocation, *, state_dir: str | None, bin_dir: str, conf_dir: str) -> None:
+    """Run the agent of this node."""
+    variables, notes = translate(os.environ)
+    os.environ.update(variables)
+    print_steps(notes)
+    environment = dict(os.environ)  # the agent removes the secret from os.environ, and a restart needs it
+    folders = Folders(cli.state_dir(state_dir), cli.run_dir)
+    executables, configurations = Path(bin_dir), Path(conf_dir)
+    chain, missing = installation.chained_plugins(executables, in_container=True)
+    installer = Installer(
+        executables=lambda: print_steps(
+            installation.install_executables(executables) + installation.install_loopback(executables)
+        ),
+        configuration=lambda: print_steps(
+            [*missing.values(), *installation.install_configuration(configurations, force=True, chain=chain)]
+        ),
+        missing_plugins=tuple(missing),
+    )
+    restart = run_on_node(
+        environment_options(os.environ),
+        folders,
+        environment=os.environ,
+        installer=installer,
+        run_agent=run_agent,
+        say=print_to_log,
+    )
+    if restart == "left":
+        removed = remove_from_host(Installed(cli, state_dir))
+        print_steps(["this peer has left the mesh and starts again as a new peer", *removed])
+    if restart is not None:
+        os.execve(sys.executable, sys.orig_argv, environment)

@@ -1,0 +1,14 @@
+"""The liveness probe of the agent's pod."""
+
+import click
+
+from weavemesh.api.requests import READY
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.invocation import Invocation
+
+
+@click.command(cls=Command, example="kubernetes alive", has_json=False)
+@click.pass_obj
+def alive(cli: Invocation) -> None:
+    """Check whether the agent of this node answers (liveness probe)."""
+    cli.agent().ask(READY)

@@ -1,0 +1,88 @@
+"""Options and types of arguments that several commands have."""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import click
+import msgspec
+
+from weavemesh.cli.shared.command import SectionOption
+from weavemesh.cli.shared.completion import DIRECTORIES, FILES, HOSTS
+from weavemesh.config.options import FLAGS, TYPES, Options, flag_of
+
+state_dir_option: Final = click.option(
+    "--state-dir",
+    metavar="DIR",
+    help="identity and addresses; kept for later commands (default: /var/lib/weavemesh)",
+    shell_complete=DIRECTORIES,
+)
+interface_option: Final = click.option(
+    "--interface", metavar="NAME", help="name of the WireGuard device (default: that of the last start)"
+)
+bin_dir_option: Final = click.option(
+    "--bin-dir",
+    default="/opt/cni/bin",
+    metavar="DIR",
+    help="directory of CNI executables (default: /opt/cni/bin)",
+    shell_complete=DIRECTORIES,
+)
+conf_dir_option: Final = click.option(
+    "--conf-dir",
+    default="/etc/cni/net.d",
+    metavar="DIR",
+    help="directory of CNI configurations (default: /etc/cni/net.d)",
+    shell_complete=DIRECTORIES,
+)
+netns_argument: Final = click.argument(
+    "netns", metavar="NETNS|PID|CONTAINER", help="a path, a name of `ip netns`, a process id or a container"
+)
+ifname_option: Final = click.option(
+    "--ifname", default="mesh0", metavar="NAME", help="name of the interface in the container (default: mesh0)"
+)
+
+
+def agent_options(*, only_common: bool = False) -> list[click.Parameter]:
+    """All options of the agent; with `only_common`, those that are the same on all nodes."""
+    completers: Mapping[str | None, Callable[..., Any]] = {"FILE": FILES, "HOST": HOSTS}
+    return [
+        SectionOption(
+            [flag_of(name)],
+            section=flag.group.capitalize(),
+            is_flag=TYPES[name] is bool,
+            multiple=TYPES[name] not in (bool, str),
+            metavar=flag.metavar or name.upper(),
+            help=flag.help,
+            shell_complete=completers.get(flag.metavar),
+        )
+        for name, flag in FLAGS.items()
+        if flag.is_common or not only_common
+    ]
+
+
+def given_options(values: Mapping[str, Any]) -> Options:
+    """The options of the agent among the parsed parameters of a command."""
+    return msgspec.convert({name: values.get(name) or None for name in Options.__struct_fields__}, Options)
+
+
+class Port(NamedTuple):
+    protocol: str
+    number: int | None
+
+    def __str__(self) -> str:
+        return self.protocol if self.number is None else f"{self.protocol}/{self.number}"
+
+
+def port(text: str) -> Port:
+    """The type of an argument such as tcp/80."""
+    match = re.fullmatch(r"(tcp|udp|sctp)/(\d{1,5})|icmp|icmpv6", text)
+    if match is None or int(match[2] or 0) > 65535:
+        raise click.BadParameter("write it like tcp/80, udp/53 or icmp")
+    return Port(match[1] or text, int(match[2]) if match[2] else None)
+
+
+def address(text: str) -> str:
+    """The type of an address. It drops the prefix length, which Weave Net requires and weavemesh knows."""
+    if not (host := text.partition("/")[0]):
+        raise click.BadParameter("write it like 10.32.0.7")
+    return host

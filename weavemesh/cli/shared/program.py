@@ -1,0 +1,140 @@
+"""Runs a command line, and turns errors into a line and an exit status."""
+
+import errno
+import io
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import click
+
+from weavemesh import __version__
+from weavemesh.base import codes
+from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.problem import UNKNOWN
+from weavemesh.base.terminal import Styled, wrap
+from weavemesh.cli.shared.command import JSON_OPTION, LazyGroup, write_epilog
+from weavemesh.cli.shared.invocation import Invocation, Program
+from weavemesh.cli.shared.weavenet import counterpart
+
+INTERRUPTED_STATUS: Final = 130
+"""128 + SIGINT, as in shells."""
+_WITHOUT_HELP: Final = (codes.WRONG_USAGE.name, codes.REFUSED.name, UNKNOWN)
+"""The help for these codes says no more than the error itself."""
+_SYSTEM_DIRECTORIES: Final = ("/usr/sbin", "/sbin")
+"""iptables and other programs are here. `su` and cron leave these directories out of PATH."""
+
+
+class _Root(LazyGroup):
+    def __init__(self, *arguments: Any, example: str, **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        self._example = example
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        name = ctx.obj.program.name
+        formatter.write_paragraph()
+        formatter.write_text(f"`{name} help COMMAND` explains one command, and `{name} help CODE` a problem.")
+        write_epilog(formatter, example=self._example)
+
+
+def root_group(sections: Mapping[str, Mapping[str, str]], *, description: str, example: str) -> click.Group:
+    """The group with the commands of a program."""
+
+    @click.group(
+        cls=_Root,
+        package="weavemesh.cli",
+        sections=sections,
+        help=description,
+        example=example,
+        params=[JSON_OPTION],
+        invoke_without_command=True,
+        context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    )
+    @click.version_option(__version__, message="weavemesh %(version)s")
+    @click.pass_context
+    def root(context: click.Context) -> int:
+        if context.invoked_subcommand is None:
+            if context.obj.as_json:
+                context.fail("the command is missing")
+            print(context.get_help())
+        return 0
+
+    return root
+
+
+def run(root: click.Group, program: Program, argv: Sequence[str] | None) -> int:
+    """Run a command (None: with the arguments of this process) and return its exit status."""
+    _prepare()
+    try:
+        status = _invoke(root, program, list(sys.argv[1:] if argv is None else argv))
+        sys.stdout.flush()
+    except UserError as error:
+        first = Styled("weavemesh:", "bad").on(sys.stderr)
+        _print_error(wrap(str(error), first=f"{first} ", indent=2, stream=sys.stderr))
+        if error.problem.code not in _WITHOUT_HELP:
+            _print_error(f"see also `{program.name} help {error.problem.code}`")
+        return error.exit_status
+    except KeyboardInterrupt:
+        _print_error("weavemesh: interrupted")
+        return INTERRUPTED_STATUS
+    except PermissionError as error:
+        _print_error(f"weavemesh: no permission for {error.filename or 'this'}; {permission_remedy()}")
+        return 1
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            _print_error(f"weavemesh: no space left for {error.filename or 'the output'}; free some space on that disk")
+        elif not isinstance(error, BrokenPipeError):  # the reader has ended, as in `weavemesh status | head`
+            raise
+        return 1
+    finally:
+        _drop_unwritable_output()
+    return status
+
+
+def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
+    """Raises UserError for wrong usage. For a command of Weave Net, it names the command to use."""
+    try:
+        with root.make_context(program.name, list(words), obj=Invocation(program)) as context:
+            return int(root.invoke(context))
+    except click.exceptions.Exit as end:
+        return end.exit_code
+    except click.UsageError as error:
+        if not program.is_plugin and (answer := counterpart(words)):
+            replacement, reason = answer
+            raise UserError(reason, remedy=f"type `{replacement}`", exit_status=2) from error
+        path = error.ctx.command_path if error.ctx else program.name
+        if error.ctx:
+            _print_error(error.ctx.get_usage())
+        sentence = error.format_message().rstrip(".")
+        if isinstance(error, click.NoSuchCommand | click.NoSuchOption) and error.possibilities:
+            meant = " or ".join(f"`{word}`" for word in error.possibilities)
+            sentence = f"{error.message.rstrip('.')} (did you mean {meant}?)"
+        raise UserError(sentence, remedy=f"see `{path} --help`", exit_status=2) from error
+
+
+def _print_error(line: str) -> None:
+    with suppress(OSError):  # the exit status still tells
+        print(line, file=sys.stderr)
+
+
+def _drop_unwritable_output() -> None:
+    """Otherwise Python fails when it flushes at exit, and replaces the exit status."""
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        try:
+            stream.flush()
+        except OSError:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
+def _prepare() -> None:
+    """Complete PATH, and make sure that all characters can be printed."""
+    path = os.environ.get("PATH", os.defpath).split(os.pathsep)
+    os.environ["PATH"] = os.pathsep.join([*path, *(more for more in _SYSTEM_DIRECTORIES if more not in path)])
+    sys.stdout = sys.stdout or open(os.devnull, "w")  # noqa: SIM115 - None if the caller has closed it
+    if (own := sys.__stdout__) and own is sys.stdout and isinstance(own.buffer, io.RawIOBase):
+        # With PYTHONUNBUFFERED, Python ignores that a full disk has taken only a part of a write.
+        sys.stdout = open(own.fileno(), "w", 1, own.encoding, closefd=False)  # noqa: SIM115
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # the terminal may lack characters of a nickname

@@ -1,0 +1,96 @@
+"""Runs the present command as a program on other hosts, if it needs more of a host than its agent."""
+
+import sys
+import time
+from collections.abc import Sequence
+from typing import Final
+
+import click
+import msgspec
+
+from weavemesh.api.client import ANSWER_BYTES_MAX
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable, program_error
+from weavemesh.cli.shared.render import print_note
+from weavemesh.cli.shared.result import HostResults, Result, plain
+from weavemesh.remote import codes, messages
+from weavemesh.remote.hosts import AskedHost, Hosts, naming
+
+PROGRAM_S: Final = 120.0
+"""Time limit for a command whose output is collected."""
+_LINE_BYTES_MAX: Final = 65536
+"""A longer line is printed in parts."""
+
+
+def command_words(*, with_json: bool = False) -> list[str]:
+    """The present command with the arguments that the user gave, but without those that choose the hosts."""
+    context = click.get_current_context()
+    words = context.command_path.removeprefix(context.obj.program.name).split()
+    words += ["--json"] if with_json else []
+    words += [f"--run-dir={context.obj.given_run_dir}"] if context.obj.given_run_dir else []
+    arguments: list[str] = []
+    for parameter in context.command.params:
+        name = str(parameter.name)
+        if name not in context.params or context.get_parameter_source(name) != click.ParameterSource.COMMANDLINE:
+            continue
+        values = context.params[name] if parameter.multiple or parameter.nargs == -1 else [context.params[name]]
+        if not isinstance(parameter, click.Option):
+            arguments += map(str, values)
+        elif parameter.is_flag:
+            words.append(parameter.opts[-1])
+        else:
+            words += [f"{parameter.opts[-1]}={value}" for value in values]
+    return [*words, "--", *arguments] if arguments else words
+
+
+def run_on_each(hosts: Hosts, words: Sequence[str], *, prints_json: bool) -> HostResults:
+    """Collect the output of each host."""
+
+    def ask(host: AskedHost) -> Result:
+        output, status = output_of(host, words)
+        if not prints_json:
+            return plain(None, map(printable, output.splitlines()))._replace(status=status)
+        try:
+            return Result(msgspec.Raw(msgspec.json.format(output, indent=-1)), status=status)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise UserError("its answer is not JSON", remedy="run the command without --json") from error
+
+    return HostResults(hosts, ask)
+
+
+def output_of(host: AskedHost, words: Sequence[str]) -> tuple[str, int]:
+    """The output and the exit status of a command on this host. Raises UserError if it fails without output."""
+    output, notes, deadline = bytearray(), bytearray(), time.monotonic() + PROGRAM_S
+
+    def take(message: messages.Output) -> None:
+        output.extend(message.output)
+        notes.extend(message.notes)
+        if len(output) + len(notes) > ANSWER_BYTES_MAX or time.monotonic() > deadline:
+            raise UserError("the command does not end", remedy="run it on the host itself", code=codes.NO_ACCESS)
+
+    status = host.run(words, take)
+    if output or not status:
+        return output.decode(errors="replace"), status
+    said = notes.decode(errors="replace")
+    own = [line.removeprefix("weavemesh: ") for line in said.splitlines() if line.startswith("weavemesh: ")]
+    raise UserError(own[-1] if own else program_error(said, status=status), remedy="", exit_status=status)
+
+
+def pass_through(host: AskedHost, words: Sequence[str], *, is_binary: bool = False) -> Result:
+    """Run a command on one host, and print its output as it comes. The result has only the exit status."""
+    unfinished = {False: b"", True: b""}
+
+    def take(message: messages.Output) -> None:
+        if is_binary:
+            sys.stdout.buffer.write(message.output)
+            sys.stdout.buffer.flush()
+        for is_note, content in ((False, b"" if is_binary else message.output), (True, message.notes)):
+            *lines, rest = (unfinished[is_note] + content).split(b"\n")
+            if rest and (len(rest) > _LINE_BYTES_MAX or message.exit_status is not None):
+                lines, rest = [*lines, rest], b""
+            unfinished[is_note] = rest
+            for line in (line.decode(errors="replace") for line in lines):
+                print_note(line) if is_note else print(printable(line), flush=True)
+
+    with naming(host):
+        return Result(status=host.run(words, take))

@@ -132,7 +132,7 @@ def test_a_user_who_cannot_read_the_folders(pair):
     one.run("install", "-d", "-m", "700", "/var/lib/weavemesh", "/run/bin")
     # The user changes after the imports, because only root may be able to read Python and the project.
     program = "import os, sys, weavemesh.cli.main as cli;"
-    program += "import weavemesh.config.folders; cli.parser(); os.seteuid(65534); sys.exit(cli.main())"
+    program += "cli.ROOT.get_command(None, sys.argv[1]); os.seteuid(65534); sys.exit(cli.main())"
     for command in ("reset", "down --leave", "cni install --bin-dir /run/bin"):
         result = one.run(str(BIN / "python"), "-c", program, *command.split(), check=False)
         assert result.returncode == 1

@@ -24,11 +24,7 @@ PROGRAMS = {"weavemesh": main.main, "kubectl weavemesh": kubectl.main}
 def observed(tmp_path_factory, monkeypatch, capfd):
     def observed(line, program=main.main):
         def run(words):
-            try:
-                status = program(words)
-            except SystemExit as end:
-                status = end.code
-            return status, capfd.readouterr().out
+            return program(words), capfd.readouterr().out
 
         folder = tmp_path_factory.mktemp("line")
         monkeypatch.chdir(folder)

@@ -193,7 +193,7 @@ class LazyGroup(Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in self._summaries:
             if ctx.resilient_parsing:
-                return None
+                return click.Command(cmd_name)  # nothing can follow it
             raise click.NoSuchCommand(cmd_name, possibilities=self._summaries, ctx=ctx)
         name = cmd_name.replace("-", "_")
         command: click.Command = getattr(importlib.import_module(f"{self._package}.{name}"), name)

@@ -49,7 +49,8 @@ def agent_options(*, only_common: bool = False) -> list[click.Parameter]:
         SectionOption(
             [flag_of(name)],
             section=flag.group.capitalize(),
-            is_flag=TYPES[name] is bool,
+            # With False, click would make the value optional.
+            is_flag=True if TYPES[name] is bool else None,
             multiple=TYPES[name] not in (bool, str),
             metavar=flag.metavar or name.upper(),
             help=flag.help,

@@ -56,7 +56,7 @@ def root_group(sections: Mapping[str, Mapping[str, str]], *, description: str, e
     @click.pass_context
     def root(context: click.Context) -> int:
         if context.invoked_subcommand is None:
-            if context.obj.as_json:
+            if context.obj.as_json or not (context.obj.on or context.obj.kubectl_options):
                 context.fail("the command is missing")
             print(context.get_help())
         return 0
@@ -96,7 +96,7 @@ def run(root: click.Group, program: Program, argv: Sequence[str] | None) -> int:
 def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
     """Raises UserError for wrong usage. For a command of Weave Net, it names the command to use."""
     try:
-        with root.make_context(program.name, list(words), obj=Invocation(program)) as context:
+        with root.make_context(program.name, list(words) or ["--help"], obj=Invocation(program)) as context:
             return int(root.invoke(context))
     except click.exceptions.Exit as end:
         return end.exit_code

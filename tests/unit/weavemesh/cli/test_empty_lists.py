@@ -13,7 +13,7 @@ async def no_policies(_):
 @pytest.mark.parametrize(
     ("command", "note"),
     [
-        ("policy list", "no network policy counts on this host"),
+        ("policy list", "no network policy applies on this host"),
         ("dns list", "no names were added"),
         ("ps nothing", "no pod or container of this host matches 'nothing'"),
         ("ps --all", "no host, pod or container is in the mesh"),

@@ -133,9 +133,8 @@ def test_why_explains_no_path_to_the_outside(tmp_path, capsys):
 
 
 def test_the_example_in_the_help_is_a_valid_policy(capsys):
-    with pytest.raises(SystemExit):
-        main(["policy", "apply", "--help"])
-    example = capsys.readouterr().out.partition("database.yaml\n")[2].partition("exit status")[0]
+    assert main(["policy", "apply", "--help"]) == 0
+    example = capsys.readouterr().out.partition("database.yaml\n")[2].partition("Exit status")[0]
     policy, payment = read(yaml.safe_load(example), is_local=True)
     assert payment.domains
     assert (policy.name, policy.ingress is None, policy.egress) == ("database", False, None)

@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.weavemesh.cli.commands import run
 from tests.unit.weavemesh.sample import SampleAgent, ailing_report, sound_report
+from tests.unit.weavemesh.status.parts import as_text
 from weavemesh.status import text
 from weavemesh.status.report import StatusReport
 
@@ -23,7 +24,7 @@ def test_the_exit_status_says_whether_all_is_well(tmp_path, report, status, caps
 def test_every_part_is_printed_as_text_and_json(tmp_path, part, capsys):
     report = sound_report()
     assert run(tmp_path, SampleAgent(state=report), "status", part) == 0
-    assert capsys.readouterr().out == getattr(text, part)(report)
+    assert capsys.readouterr().out == as_text(getattr(text, part)(report))
     assert run(tmp_path, SampleAgent(state=report), "status", part, "--json") == 0
     values = json.loads(capsys.readouterr().out)
     whole = json.loads(msgspec.json.encode(report))

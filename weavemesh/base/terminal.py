@@ -21,6 +21,8 @@ _CODES: Final[dict[Style, str]] = {"good": "32", "warning": "33", "bad": "1;31",
 _COLOUR: Final = r"\x1b\[[0-9;]*m"
 _WORD_OR_COMMAND: Final = r"(?:`[^`]*`|[^ ])+"
 
+_WIDE_COLUMNS: Final = 120
+
 _indent: Final = ContextVar("indent", default=0)
 
 
@@ -52,6 +54,11 @@ def width(stream: TextIO | None = None) -> int | None:
     except OSError:
         return None
     return columns and max(columns - _indent.get(), 1)
+
+
+def is_narrow() -> bool:
+    """Whether the output goes to a window in which tables should have short cells."""
+    return (width() or _WIDE_COLUMNS) < _WIDE_COLUMNS
 
 
 @contextmanager

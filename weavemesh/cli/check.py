@@ -6,7 +6,7 @@ import click
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.table import Column, Cut, Table
-from weavemesh.base.terminal import Styled, width
+from weavemesh.base.terminal import Styled, is_narrow
 from weavemesh.check.requests import CHECK, CheckReport, CheckRequest
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
@@ -50,10 +50,10 @@ def check(cli: Invocation, peers: tuple[str, ...]) -> Output:
 
 
 def _text(report: CheckReport) -> str:
-    """A window gets the IDs of peers only if their names are not unique."""
+    """A narrow window gets the IDs of peers only if their names are not unique."""
     lines = (*report.lines, *report.names)
     names = [re.sub(r" \([a-z2-7]{16}\)$", "", line.destination) for line in lines]
-    if width() is None or len(set(names)) < len(names):
+    if not is_narrow() or len(set(names)) < len(names):
         names = [line.destination for line in lines]
     rows = [("", _RESULTS[line.ok], name, line.sentence) for line, name in zip(lines, names, strict=True)]
     problems = (f"\n{labelled(problem_fields(problem), label_columns=len('Problem'))}" for problem in report.problems)

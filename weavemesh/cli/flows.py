@@ -13,7 +13,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port, size
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table
-from weavemesh.base.terminal import Style, Styled, width
+from weavemesh.base.terminal import Style, Styled, is_narrow
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.find_pod import pod_of_this_host
@@ -41,8 +41,6 @@ _BOTH_ENDS: Final = (
     "each host reports its own verdict: what the server's host denies is allowed, but unanswered, on the client's "
     "host; `{why} CLIENT SERVER PORT` asks both"
 )
-_WIDE_COLUMNS: Final = 120
-"""In a narrower window, an endpoint with a name is shown without its address."""
 MISSED_INTERVAL_S: Final = 1.0
 """Between two lines about missed events."""
 NAMES_INTERVAL_S: Final = 2.0
@@ -121,7 +119,7 @@ def _result(cli: Invocation, shown: list[Flow], *, notes: Sequence[str], hints: 
     if cli.has_many_hosts and any(_is_unanswered(flow) or flow.verdict == "denied" for flow in shown):
         why = "kubectl weavemesh why" if cli.program.is_plugin else "weavemesh --on all why"
         hints = [*hints, _BOTH_ENDS.format(why=why)]
-    is_wide = (width() or _WIDE_COLUMNS) >= _WIDE_COLUMNS
+    is_wide = not is_narrow()
     return Result(shown, [Table(COLUMNS, [row(flow, is_wide=is_wide) for flow in shown])], notes=notes, hints=hints)
 
 
@@ -194,7 +192,7 @@ def _is_unanswered(flow: Flow) -> bool:
 
 
 def row(flow: Flow, *, is_wide: bool = True) -> tuple[Cell, ...]:
-    """The cells for a flow."""
+    """The cells for a flow. Unless the table `is_wide`, an endpoint with a name is shown without its address."""
     now, at = time.localtime(), time.localtime(flow.at)
     is_today = now[:3] == at[:3]
     several = f" \N{MULTIPLICATION SIGN}{flow.connections}" if (flow.connections or 1) > 1 else ""

@@ -51,6 +51,7 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
         if group := multicast.asked_group(source, destination):
             return _result(multicast.explain(agent, source, group, port))
         if destination and "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
+            # The kubectl plugin lacks this module.
             from weavemesh.kube.why import explain_on_node
 
             return _result(explain_on_node(agent, source, destination, port))

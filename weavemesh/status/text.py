@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from weavemesh.base.formatting import duration, printable, round_trip, size, title
 from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
-from weavemesh.base.terminal import Style, Styled, paragraphs, width, wrap
+from weavemesh.base.terminal import Style, Styled, is_narrow, paragraphs, wrap
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import report as model
@@ -336,7 +336,7 @@ def connections(report: StatusReport) -> list[str | Table]:
 
 
 def _connection_row(link: model.ConnectionStatus, names: _Names) -> list[Cell]:
-    encrypted = "encrypted" if width() else f"encrypted{_TLS}"
+    encrypted = "encrypted" if is_narrow() else f"encrypted{_TLS}"
     return [
         "->" if link.outbound else "<-",
         names.cell(link.peer),

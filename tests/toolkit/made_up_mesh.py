@@ -19,9 +19,9 @@ from weavemesh.directory.model import Entry
 from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flow, Flows
 from weavemesh.ipam.requests import Holder
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.requests import Judgement
 from weavemesh.remote import codes
@@ -156,7 +156,7 @@ class MadeUpAgent(DirectClient):
     def policies_judge(self, request):
         ends = [self._end(address) for address in (request.client, request.server)]
         egress, ingress = (
-            judge(Policies(read(POLICY)), *ends, request.protocol, request.port, side) for side in DIRECTIONS
+            evaluate(Policies(read(POLICY)), *ends, request.protocol, request.port, side) for side in DIRECTIONS
         )
         return Judgement(egress=egress, ingress=ingress, in_mesh=all(end.entry for end in ends))
 
@@ -165,7 +165,7 @@ class MadeUpAgent(DirectClient):
 
     def _end(self, text):
         address, pod = IPv4Address(text), self._pod(text)
-        return End(address, pod and Entry(address, pod.name, "pod", pod.namespace, pod.labels))
+        return Endpoint(address, pod and Entry(address, pod.name, "pod", pod.namespace, pod.labels))
 
 
 def _peer(number: int, place: str) -> PeerStatus:

@@ -28,8 +28,8 @@ from weavemesh.multicast.model import Member
 from weavemesh.multicast.own_pods import Pod
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.pods.model import PodAddress
+from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.rules import PolicyRules
-from weavemesh.policy.in_force import InForce
 from weavemesh.policy.model import Policies
 
 MESH = IPv4Network("10.32.0.0/12")
@@ -171,7 +171,7 @@ class GroupLab:
                 own=own_host,
                 hosts=hosts,
                 pods=pods,
-                in_force=_in_force(
+                compiled=_compiled(
                     policies, hosts, {pod.address.ipv4: entries.get(str(pod.address.ipv4)) for pod in pods}
                 ),
                 prefix=IPV6_PREFIX,
@@ -237,9 +237,9 @@ def _has_route_for_groups(place: NetworkNamespace) -> bool:
     return "ff00::/8" in place.run("ip", "-6", "route", "show", "table", "local").stdout
 
 
-def _in_force(
+def _compiled(
     policies: Policies, hosts: Mapping[PeerName, HostMembers], own: Mapping[IPv4Address, Entry | None]
-) -> InForce:
+) -> CompiledPolicies:
     rules, networks = PolicyRules(is_enforced=True), (MESH, embedded_network(IPV6_PREFIX, MESH))
     rules.set_mesh(networks)
     rules.set_policies(policies)
@@ -247,4 +247,4 @@ def _in_force(
         rules.set_pods(peer, list(host.entries.values()))
     rules.set_own(own)
     table = rules.table()
-    return InForce(policies, networks, own, rules.numbers, table.groups if table else {})
+    return CompiledPolicies(policies, networks, own, rules.numbers, table.groups if table else {})

@@ -5,9 +5,9 @@ from ipaddress import IPv4Address, ip_address
 
 from tests.toolkit.policy_evaluator import Cluster, Connection
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Node, Policies
 
 
@@ -47,13 +47,15 @@ def judged(
     """Whether the product allows each connection. `unknown`: addresses of pods that nobody has described yet."""
     policies, entries = policies_of(cluster), entries_of(cluster)
 
-    def end(address: str) -> End:
+    def end(address: str) -> Endpoint:
         names = tuple(name for name, addresses in cluster.answers.items() if address in addresses)
-        return End(ip_address(address), None if address in unknown else entries.get(address), address in entries, names)
+        return Endpoint(
+            ip_address(address), None if address in unknown else entries.get(address), address in entries, names
+        )
 
     return {
         one: all(
-            judge(policies, end(one.client), end(one.server), one.protocol.lower(), one.port, direction).allowed
+            evaluate(policies, end(one.client), end(one.server), one.protocol.lower(), one.port, direction).allowed
             for direction in DIRECTIONS
         )
         for one in connections

@@ -5,14 +5,14 @@ from ipaddress import IPv4Address, ip_address
 from gossip import PeerName
 from weavemesh.directory.service import Directory
 from weavemesh.policy.domains import DomainAddresses
-from weavemesh.policy.ends import Ends
+from weavemesh.policy.endpoints import Endpoints
 
 
 class AddressReuse:
     """An address stays allowed while nothing uses it, because a stopped container may come back with it."""
 
-    def __init__(self, directory: Directory, ends: Ends, domains: DomainAddresses) -> None:
-        self._directory, self._ends, self._domains = directory, ends, domains
+    def __init__(self, directory: Directory, endpoints: Endpoints, domains: DomainAddresses) -> None:
+        self._directory, self._endpoints, self._domains = directory, endpoints, domains
         self._titles: dict[bytes, str | None] = {}
         """Of the users of the allowed addresses of the mesh. None until one is known."""
         domains.learned.on_allowed = self._note
@@ -20,7 +20,7 @@ class AddressReuse:
 
     def _note(self, packed: bytes) -> None:
         address = ip_address(packed)
-        if packed not in self._titles and any(address in network for network in self._ends.networks()):
+        if packed not in self._titles and any(address in network for network in self._endpoints.networks()):
             self._titles[packed] = self._title(packed)
 
     def _review(self, host: PeerName) -> None:

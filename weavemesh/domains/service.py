@@ -35,7 +35,7 @@ class DomainService(Service):
         self._host, self._policy = host, policy
         self._domains = self._policy.domains
         self._domains.holder = self
-        self._reuse = AddressReuse(host.directory, self._policy.ends, self._domains)
+        self._reuse = AddressReuse(host.directory, self._policy.endpoints, self._domains)
         self._follower = OnDemand(self._build_follower)
         self._of_host = _resolvers_of_host()
         self._resolvers = self.resolvers()
@@ -105,7 +105,7 @@ class DomainService(Service):
         pods = [pod.address for pod in self._host.directory.pods().values()]
         if self._is_started and (pods or self._follower.built):
             resolvers = frozenset((*self._resolvers, *map(ip_address, self._policy.sources.resolvers)))
-            self._follower.get().follow(pods, mesh=self._policy.ends.networks(), resolvers=resolvers)
+            self._follower.get().follow(pods, mesh=self._policy.endpoints.networks(), resolvers=resolvers)
         if self._resolvers != before:
             self._domains.resolvers_changed.notify()
 

@@ -104,7 +104,7 @@ class Collector:
         """The connections that the kernel holds now, and the last ones that policies deny. UserError."""
         try:
             totals = await self._totals()
-            shown = await asyncio.to_thread(_shown, totals, self._policy.ends.senders())
+            shown = await asyncio.to_thread(_shown, totals, self._policy.endpoints.senders())
         except OSError as error:
             raise _unusable(error) from error
         names, now = _Names(self._directory), time.time()
@@ -214,7 +214,7 @@ class Collector:
 
     def _with_domain(self, flow: Flow, ends: _Ends | None) -> Flow:
         """As late as possible: the agent may read a DNS answer after the connection has begun."""
-        domain = ends and self._policy.ends.name_asked(*ends)
+        domain = ends and self._policy.endpoints.name_asked(*ends)
         return replace(flow, domain=domain) if domain else flow
 
     def _pods(self) -> frozenset[bytes]:

@@ -135,9 +135,9 @@ class Forwarder:
 
     async def _apply(self) -> Problem | None:
         """Returns why there are no rules although the mesh has members. Raises TimeoutError and OSError."""
-        in_force, prefix, hosts = self._policy.basis(), self._host.pool.ula, self._members.hosts()
+        compiled, prefix, hosts = self._policy.basis(), self._host.pool.ula, self._members.hosts()
         own = hosts.get(self._host.identity.name)
-        if in_force is None or prefix is None or own is None or not self._pods.is_read:
+        if compiled is None or prefix is None or own is None or not self._pods.is_read:
             return None  # what an earlier agent has made stays until all is known
         receivers = [host for host in hosts.values() if host.members]
         sends = bool(self._pods.by_index) and any(host is not own for host in receivers)
@@ -157,7 +157,7 @@ class Forwarder:
             self._is_removed, self._checked_at = False, -inf
             vxlan = await asyncio.to_thread(device.make, own.address, addresses)
         pods = tuple(self._pods.by_index.values())
-        facts = plan.Facts(own=own, hosts=hosts, pods=pods, in_force=in_force, prefix=prefix, vxlan=vxlan)
+        facts = plan.Facts(own=own, hosts=hosts, pods=pods, compiled=compiled, prefix=prefix, vxlan=vxlan)
         if self._facts is None or hosts is not self._facts.hosts:
             self._host.mesh.save_soon()  # the next agent must know the members of a host whose agent is dead
         if facts != self._facts:

@@ -10,11 +10,11 @@ from gossip import PeerName
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import admission, receiving
 from weavemesh.multicast.all_members import HostMembers
+from weavemesh.multicast.ingress import Ingress
 from weavemesh.multicast.kept import Kept
 from weavemesh.multicast.own_pods import Pod
 from weavemesh.multicast.sending import Restrictions, Sending
-from weavemesh.policy.groups import Ingress
-from weavemesh.policy.in_force import InForce
+from weavemesh.policy.enforce.compiled import CompiledPolicies
 
 NAME: Final = f"{nft.PREFIX}multicast-copies"
 
@@ -26,7 +26,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     hosts: Mapping[PeerName, HostMembers]
     """With this one."""
     pods: Collection[Pod]
-    in_force: InForce
+    compiled: CompiledPolicies
     prefix: IPv6Network
     """Of the IPv6 addresses in the mesh."""
     vxlan: int
@@ -50,9 +50,9 @@ class Planner:
         sending = Sending(self._kept, vxlan=facts.vxlan, is_enforced=self._is_enforced)
         sending.add_common([own, *with_members])
         for pod in facts.pods:
-            sending.add_pod(pod, self._restrictions.of(pod, facts.in_force, facts.prefix), own, with_members)
+            sending.add_pod(pod, self._restrictions.of(pod, facts.compiled, facts.prefix), own, with_members)
         members = {member: pods[member.address] for member in own.members if member.address in pods}
-        ingress = self._ingress.rules(facts.in_force, [member.address for member in members])
+        ingress = self._ingress.rules(facts.compiled, [member.address for member in members])
         chains, maps = receiving.parts(
             members, ingress, vxlan=facts.vxlan, is_enforced=self._is_enforced, kept=self._kept
         )
@@ -62,7 +62,7 @@ class Planner:
             (*sending.sets.values(), *maps),
             ingress.sets,
             family="netdev",
-            groups=facts.in_force.groups if ingress.sets else {},
+            groups=facts.compiled.groups if ingress.sets else {},
         )
         senders = others if members else ()
         return admission.table(senders, interface=self._interface, prefix=facts.prefix, kept=self._kept), copying

@@ -12,11 +12,11 @@ from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import device
 from weavemesh.multicast.addresses import Group
+from weavemesh.multicast.ingress import ALLOWED_CHAIN, DENIED_CHAIN, IngressRules, log_denial
 from weavemesh.multicast.kept import Kept
 from weavemesh.multicast.model import Member
 from weavemesh.multicast.own_pods import Pod
 from weavemesh.multicast.sending import NOT_CARRIED, SUFFIXES, audience, group_sets, in_sets
-from weavemesh.policy import groups as policy
 
 RECEIVED: Final = "received"
 """A set that counts for each group."""
@@ -28,9 +28,7 @@ _FIRST, _MEMBERS, _LAST = -10, 0, 10
 Parts = tuple[list[nft.Chain], list[nft.Map]]
 
 
-def parts(
-    members: Mapping[Member, Pod], ingress: policy.IngressRules, *, vxlan: int, is_enforced: bool, kept: Kept
-) -> Parts:
+def parts(members: Mapping[Member, Pod], ingress: IngressRules, *, vxlan: int, is_enforced: bool, kept: Kept) -> Parts:
     """The chains and maps. `vxlan` is the index of the device."""
     received = kept(_all_groups, tuple(members))
     first = (
@@ -97,10 +95,10 @@ def _verdicts(members: Mapping[Member, Pod], *, is_enforced: bool) -> Parts:
         (frames.is_later_fragment(version), frames.datagram_in(version, noted.name), deliver)
         for version, noted in datagrams.items()
     )
-    last = nft.ACCEPT if is_enforced else nft.goto(policy.ALLOWED_CHAIN)
+    last = nft.ACCEPT if is_enforced else nft.goto(ALLOWED_CHAIN)
     chains = [
-        nft.Chain(policy.ALLOWED_CHAIN, (*noting, (deliver,), (nft.ACCEPT,))),
-        nft.Chain(policy.DENIED_CHAIN, ((nft.COUNTER,), policy.log_denial("ingress"), (last,))),
+        nft.Chain(ALLOWED_CHAIN, (*noting, (deliver,), (nft.ACCEPT,))),
+        nft.Chain(DENIED_CHAIN, ((nft.COUNTER,), log_denial("ingress"), (last,))),
         nft.Chain("later-fragment", (*following, (nft.ACCEPT,))),
     ]
     deliveries: dict[tuple[nft.Value, ...], nft.Value] = {

@@ -18,21 +18,21 @@ from weavemesh.base.types import IPAddress
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import device
+from weavemesh.multicast import egress as policy
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.all_members import HostMembers
+from weavemesh.multicast.ingress import log_denial
 from weavemesh.multicast.kept import Kept
 from weavemesh.multicast.model import Member
 from weavemesh.multicast.own_pods import Pod
 from weavemesh.peers.ipv6 import embedded_address
-from weavemesh.policy import group_egress as policy
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.names import hashed
-from weavemesh.policy.groups import log_denial
-from weavemesh.policy.in_force import InForce
 from weavemesh.policy.model import Policies, Policy
 
 SUFFIXES: Final = {4: "", 6: "-6"}
-"""End the names of sets, by the version of IP."""
+"""Endpoint the names of sets, by the version of IP."""
 SENT: Final = "sent"
 """A set that counts for each group. The chain of this name counts the packets to groups without members."""
 FOREIGN_SOURCE, DENIED = "foreign-source", "denied-out"
@@ -198,11 +198,11 @@ class Restrictions:
         self._egress = policy.Egress(Policies())
         self._by_policies: dict[object, _Restricted] = {}
 
-    def of(self, pod: Pod, in_force: InForce, prefix: IPv6Network) -> _Restricted | None:
+    def of(self, pod: Pod, compiled: CompiledPolicies, prefix: IPv6Network) -> _Restricted | None:
         """None if the pod may send everything."""
-        if in_force.policies is not self._egress.policies:
-            self._egress, self._by_policies = policy.Egress(in_force.policies), {}
-        policies = policy.egress_policies(in_force, pod.address.ipv4)
+        if compiled.policies is not self._egress.policies:
+            self._egress, self._by_policies = policy.Egress(compiled.policies), {}
+        policies = policy.egress_policies(compiled, pod.address.ipv4)
         if policies == ():
             return None
         key = prefix, None if policies is None else tuple(id(restricting) for restricting in policies)
@@ -239,7 +239,7 @@ def _judged(restricted: _Restricted, host: HostMembers, here: PeerName) -> list[
     for member in host.members:
         for version in set(map(version_of, member.groups)):
             address = member.address if version == 4 else embedded_address(restricted.prefix, member.address)
-            end = End(address, host.entries.get(member.address), is_mesh=True)
+            end = Endpoint(address, host.entries.get(member.address), is_mesh=True)
             allowed = restricted.egress.allowed(restricted.policies, end)
             alike.setdefault((version, allowed, member.slot // _PAGE_SLOTS), {})[address] = member
     copies = []

@@ -28,7 +28,7 @@ from weavemesh.multicast.own_members import OwnMembers
 from weavemesh.multicast.own_pods import OwnPods
 from weavemesh.pods.model import AttachmentSpec, WiredPod
 from weavemesh.pods.service import PodService
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.model import Direction
 from weavemesh.policy.service import PolicyService
 
@@ -125,11 +125,11 @@ class MulticastService(Service):
         chain = "denied-in" if direction == "ingress" else "denied-out"
         return await self._active.copying.counted(chain) if self._active else 0
 
-    def members(self, group: IPAddress) -> list[End]:
+    def members(self, group: IPAddress) -> list[Endpoint]:
         """See `GroupRules`."""
         return [
-            End(
-                self._policy.ends.of_version(group.version, member.address),
+            Endpoint(
+                self._policy.endpoints.of_version(group.version, member.address),
                 host.entries.get(member.address),
                 is_mesh=True,
             )
@@ -195,7 +195,7 @@ class MulticastService(Service):
         entry = host.entries.get(member.address)
         return requests.MemberStatus(
             name=None if entry is None else entry.title,
-            address=str(self._policy.ends.of_version(version, member.address)),
+            address=str(self._policy.endpoints.of_version(version, member.address)),
             host=self._directory.nickname(host.peer),
             peer=host.peer,
         )

@@ -4,14 +4,14 @@ from msgspec.structs import replace
 
 from weavemesh.base.formatting import protocol_and_port
 from weavemesh.policy import model
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 
 
 def advised(
     decision: Decision,
     policies: model.Policies,
-    ends: tuple[End, End],
+    ends: tuple[Endpoint, Endpoint],
     port: tuple[str, int | None],
     *,
     name: str | None,
@@ -39,7 +39,7 @@ def advised(
     )
 
 
-def node_at(policies: model.Policies, end: End) -> model.Node | None:
+def node_at(policies: model.Policies, end: Endpoint) -> model.Node | None:
     """The node of Kubernetes with this address. Nodes are known only while a policy selects some."""
     return next((node for node in policies.nodes if str(end.address) in node.addresses), None)
 

@@ -16,8 +16,8 @@ from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.directory.service import Directory
 from weavemesh.policy import codes, model
 from weavemesh.policy.domains import DomainAddresses
-from weavemesh.policy.ends import End, Ends
-from weavemesh.policy.judge import judge
+from weavemesh.policy.endpoints import Endpoint, Endpoints
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.node_dns_cache import cache_addresses
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.sources import PolicySources
@@ -38,8 +38,10 @@ Nameservers = tuple[IPAddress, ...] | None
 class DomainCheck:
     """In Kubernetes, policies see the pod behind the DNS Service."""
 
-    def __init__(self, directory: Directory, sources: PolicySources, ends: Ends, domains: DomainAddresses) -> None:
-        self._directory, self._sources, self._ends, self._domains = directory, sources, ends, domains
+    def __init__(
+        self, directory: Directory, sources: PolicySources, endpoints: Endpoints, domains: DomainAddresses
+    ) -> None:
+        self._directory, self._sources, self._endpoints, self._domains = directory, sources, endpoints, domains
         self._dns_pod: Entry | None = None
         self._searched_at = -inf
 
@@ -74,7 +76,7 @@ class DomainCheck:
     async def problems_before_start(self) -> list[Problem]:
         """Those of the containers that run, and those that containers will have which the policies select."""
         running = await self.problems()
-        address = IPv4Address(self._ends.networks()[0][-1])
+        address = IPv4Address(self._endpoints.networks()[0][-1])
         examples = (_example(policy, address) for policy in self._sources.policies.policies if policy.domains)
         subjects = {problem.subject for problem in running}
         return running + [
@@ -98,8 +100,8 @@ class DomainCheck:
         """None if the pod may ask one of its resolvers."""
 
         def denial() -> Decision | None:
-            client, servers = End(pod.address, pod, True), self._servers(nameservers)
-            decisions = [judge(policies, client, server, "udp", port, "egress") for server, port in servers]
+            client, servers = Endpoint(pod.address, pod, True), self._servers(nameservers)
+            decisions = [evaluate(policies, client, server, "udp", port, "egress") for server, port in servers]
             return None if any(decision.allowed for decision in decisions) else next(iter(decisions), None)
 
         if self._sources.is_node and denial() and time.monotonic() >= self._searched_at + SEARCH_INTERVAL_S:
@@ -107,25 +109,27 @@ class DomainCheck:
             self._dns_pod = await self._search()
         return denial()
 
-    def _servers(self, nameservers: Nameservers) -> list[tuple[End, int]]:
+    def _servers(self, nameservers: Nameservers) -> list[tuple[Endpoint, int]]:
         """The resolvers with their ports, the usual one first."""
         holder = self._domains.holder
         if nameservers is not None:
-            return [(replace(self._ends.at(address), is_resolver=True), _PORT) for address in nameservers]
+            return [(replace(self._endpoints.at(address), is_resolver=True), _PORT) for address in nameservers]
         if not self._sources.is_node:
             addresses = holder.resolvers() if holder else ()
-            ends = sorted(map(self._ends.at, addresses), key=lambda end: (not end.address.is_link_local, end.is_mesh))
+            ends = sorted(
+                map(self._endpoints.at, addresses), key=lambda end: (not end.address.is_link_local, end.is_mesh)
+            )
             return [(replace(end, is_resolver=True), _PORT) for end in ends]
         # A cache gets all queries, so a rule for the DNS pods allows none. Pods ask it at the address of the Service if
         # it has that. Otherwise the kubelet gives them one of its own, and on AKS the node uses the other one.
         if caches := cache_addresses():
             of_service = [cache for cache in caches if not cache.is_link_local]
             for_pods = [cache for cache in caches if not holder or cache not in holder.host_resolvers()]
-            return [(End(cache), _PORT) for cache in of_service or for_pods or caches]
-        address = IPv4Address(self._ends.networks()[0][-1])
+            return [(Endpoint(cache), _PORT) for cache in of_service or for_pods or caches]
+        address = IPv4Address(self._endpoints.networks()[0][-1])
         usual = Entry(address, "coredns", "pod", _NAMESPACES[0], _USUAL_LABELS, (NamedPort("dns", "UDP", _PORT),))
         pod = self._dns_pod or usual
-        return [(End(pod.address, pod, True), _dns_port(pod) or _PORT)]
+        return [(Endpoint(pod.address, pod, True), _dns_port(pod) or _PORT)]
 
     async def _search(self) -> Entry | None:
         for host in self._directory.hosts():

@@ -20,8 +20,8 @@ from weavemesh.linux.resolv_conf import has_route
 from weavemesh.policy import learned
 from weavemesh.policy.advice import advised, node_at
 from weavemesh.policy.domain_check import WITHOUT_DEFAULT_ROUTE, bypassed
-from weavemesh.policy.ends import End
-from weavemesh.policy.judge import judge
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.model import Direction, Domains, plain_name
 from weavemesh.policy.requests import ConnectionRequest, Decision, Judgement
 
@@ -42,7 +42,7 @@ class Explanation:
 
     def __init__(self, host: Host, policy: "PolicyService", request: ConnectionRequest) -> None:
         self._host, self._directory, self._policy, self._request = host, host.directory, policy, request
-        self._policies, self._ends = policy.sources.policies, policy.ends
+        self._policies, self._endpoints = policy.sources.policies, policy.endpoints
 
     async def judgement(self) -> Judgement:
         """UserError if an end has an unknown name."""
@@ -50,7 +50,7 @@ class Explanation:
         if (name := await self._domain()) is not None:
             return await self._of_domain(client, name)
         server = await self._end(self._request.server)
-        name = None if server.is_mesh else self._ends.name_asked(client.address, server.address)
+        name = None if server.is_mesh else self._endpoints.name_asked(client.address, server.address)
         egress = self._decide(client, server, "egress", name=name)
         notes = (
             [f"{client.title} has got {server.address} for {name}"] if name else self._of_node(client, server, egress)
@@ -74,21 +74,21 @@ class Explanation:
         if (decision := self._decide(client, server, "ingress")).allowed is not None:
             return decision
         policies = await self._policy.sources.published(host)
-        return judge(policies, client, server, self._request.protocol, self._request.port, "ingress")
+        return evaluate(policies, client, server, self._request.protocol, self._request.port, "ingress")
 
-    async def _end(self, text: str) -> End:
+    async def _end(self, text: str) -> Endpoint:
         with suppress(ValueError):
-            return self._ends.at(ip_address(text))
+            return self._endpoints.at(ip_address(text))
         node = next((node for node in self._policies.nodes if node.name == text and node.addresses), None)
         if node is not None and not await entries_called(self._directory, text):
-            return self._ends.at(ip_address(node.addresses[0]))
-        return self._ends.at(await address_of(self._directory, self._host.pool, text))
+            return self._endpoints.at(ip_address(node.addresses[0]))
+        return self._endpoints.at(await address_of(self._directory, self._host.pool, text))
 
-    def _decide(self, client: End, server: End, direction: Direction, *, name: str | None = None) -> Decision:
+    def _decide(self, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None = None) -> Decision:
         if decision := self._decided_elsewhere(client, server, direction):
             return decision
         port = self._request.protocol, self._request.port
-        decision = judge(self._policies, client, server, *port, direction)
+        decision = evaluate(self._policies, client, server, *port, direction)
         if direction == "egress":
             decision = advised(decision, self._policies, (client, server), port, name=name)
         if not decision.allowed and not self._policy.is_enforced:
@@ -97,7 +97,7 @@ class Explanation:
             )
         return decision
 
-    def _decided_elsewhere(self, client: End, server: End, direction: Direction) -> Decision | None:
+    def _decided_elsewhere(self, client: Endpoint, server: Endpoint, direction: Direction) -> Decision | None:
         """The decision if it does not depend on the policies of this host."""
         subject = client if direction == "egress" else server
         user, sender = self._directory.user(subject.address), self._directory.user(client.address)
@@ -120,18 +120,18 @@ class Explanation:
     def _title(self, host: PeerName) -> str:
         return title(nickname=self._host.membership.nicknames().get(host), name=host)
 
-    def _of_node(self, client: End, server: End, egress: Decision) -> list[str]:
+    def _of_node(self, client: Endpoint, server: Endpoint, egress: Decision) -> list[str]:
         """Rules with networks can treat the addresses of a node differently."""
         if (node := node_at(self._policies, server)) is None:
             return []
         notes = [f"{server.address} is an address of the node {node.name}"]
         for address in node.addresses:
-            other = self._decide(client, self._ends.at(ip_address(address)), "egress")
+            other = self._decide(client, self._endpoints.at(ip_address(address)), "egress")
             if other.allowed != egress.allowed:
                 notes.append(f"to its address {address}, {other.line('egress')}")
         return notes
 
-    def _of_route(self, client: End, server: End, egress: Decision) -> list[str]:
+    def _of_route(self, client: Endpoint, server: Endpoint, egress: Decision) -> list[str]:
         """Whether the connection passes the policies at all."""
         idents = (ident for ident, pod in self._directory.pods().items() if pod == client.entry)
         is_judged = (
@@ -139,7 +139,7 @@ class Explanation:
         )
         return [] if is_judged or not egress.policies else [f"but {bypassed([client.title])}"]
 
-    def _of_outside(self, client: End, server: End) -> list[str]:
+    def _of_outside(self, client: Endpoint, server: Endpoint) -> list[str]:
         """What becomes of the packets if an end is outside the mesh, whatever the policies allow."""
         if not client.is_mesh:
             if not server.is_mesh:
@@ -155,7 +155,7 @@ class Explanation:
             return [f"{no_tunnel}; they follow the routes of this host"]
         return [f"{no_tunnel}, and this host has no route to it, so they do not arrive"]
 
-    def _host_of(self, end: End) -> PeerName | None:
+    def _host_of(self, end: Endpoint) -> PeerName | None:
         user = self._directory.user(end.address)
         return None if user is None else user[0]
 
@@ -171,7 +171,7 @@ class Explanation:
             return None
         return None if self._host.pool.address_of(text) or await entries_called(self._directory, text) else name
 
-    async def _of_domain(self, client: End, name: str) -> Judgement:
+    async def _of_domain(self, client: Endpoint, name: str) -> Judgement:
         known = await asyncio.to_thread(_addresses_of, self._policy.domains.learned.records(), name)
         addresses = known or await _look_up(name)
         naming = self._naming(client, name)
@@ -180,7 +180,7 @@ class Explanation:
                 f"nothing in the mesh is called {self._request.server!r}, and this host finds no address for it in DNS",
                 remedy="check the name; `weavemesh ps --all` shows those of the mesh",
             )
-        ends = [self._ends.at(address) for address in addresses[:ADDRESSES_MAX] or [_NO_ADDRESS]]
+        ends = [self._endpoints.at(address) for address in addresses[:ADDRESSES_MAX] or [_NO_ADDRESS]]
         ends = [replace(end, names=(name, *end.names)) for end in ends]
         decisions = [self._decide(client, end, "egress", name=name) for end in ends]
         server, egress = min(zip(ends, decisions, strict=True), key=lambda pair: bool(pair[1].allowed))
@@ -201,7 +201,7 @@ class Explanation:
         egress = egress if client.is_mesh else _outside(client.title)
         return Judgement(egress=egress, ingress=ingress, in_mesh=False, notes=tuple(notes))
 
-    async def _of_look_ups(self, client: End, name: str, *, known: str | None, notes: list[str]) -> list[str]:
+    async def _of_look_ups(self, client: Endpoint, name: str, *, known: str | None, notes: list[str]) -> list[str]:
         """The notes for a name that a policy of the client allows. `known` are the addresses that the rules have."""
         user = self._directory.user(client.address)
         if user is not None and user[0] != self._host.identity.name:
@@ -216,12 +216,12 @@ class Explanation:
             notes = [*notes, f"{waiting}; its addresses are allowed with the first answer"]
         return notes + await self._of_resolvers(client)
 
-    def _naming(self, client: End, name: str | None = None) -> bool:
+    def _naming(self, client: Endpoint, name: str | None = None) -> bool:
         """Whether a policy of the client names this domain, or any."""
         selecting = [] if client.entry is None else self._policies.selecting(client.entry)
         return any(Domains(policy.domains).matches(name) if name else policy.domains for policy in selecting)
 
-    async def _of_resolvers(self, client: End) -> list[str]:
+    async def _of_resolvers(self, client: Endpoint) -> list[str]:
         """Why look-ups of the client may allow nothing."""
         assert client.entry is not None, "a policy selects it"
         notes = [str(problem) for problem in await self._policy.domain_check.get().denied_questions([client.entry])]

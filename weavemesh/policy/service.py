@@ -16,9 +16,9 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.host import Host
 from weavemesh.policy import codes, requests
 from weavemesh.policy.domains import DomainAddresses
-from weavemesh.policy.ends import Ends
+from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce import kernel_table
-from weavemesh.policy.in_force import GroupRules, InForce
+from weavemesh.policy.enforce.compiled import CompiledPolicies, GroupRules
 from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Direction
 from weavemesh.policy.sources import KUBERNETES, LOCAL, PolicySources, Source
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from weavemesh.policy.enforce.enforcer import Enforcer
     from weavemesh.policy.explanation import Explanation
 
-_NO_POLICIES: Final = InForce()
+_NO_POLICIES: Final = CompiledPolicies()
 
 
 class NotEnforced(UserError):
@@ -42,7 +42,7 @@ class PolicyService(Service):
         self._host, self._directory = host, host.directory
         self.is_enforced = host.config.policy == "enforce"
         self.domains = DomainAddresses()
-        self.sources, self.ends = PolicySources(host), Ends(host, self.domains)
+        self.sources, self.endpoints = PolicySources(host), Endpoints(host, self.domains)
         self._enforcer = OnDemand(self._build_enforcer)
         self.domain_check = OnDemand(self._build_domain_check)
         self._keeps_earlier_rules = False
@@ -57,19 +57,19 @@ class PolicyService(Service):
     def _build_enforcer(self) -> "Enforcer":
         from weavemesh.policy.enforce.enforcer import Enforcer  # not at the top: most agents have no policies
 
-        enforcer = Enforcer(self._host, self.sources, self.ends, self.domains, is_enforced=self.is_enforced)
+        enforcer = Enforcer(self._host, self.sources, self.endpoints, self.domains, is_enforced=self.is_enforced)
         enforcer.compiled.watch(self.compiled.notify)
         return enforcer
 
     def _build_domain_check(self) -> "DomainCheck":
         from weavemesh.policy.domain_check import DomainCheck  # not at the top: few policies name domains
 
-        return DomainCheck(self._directory, self.sources, self.ends, self.domains)
+        return DomainCheck(self._directory, self.sources, self.endpoints, self.domains)
 
     def _has_domains(self) -> bool:
         return any(policy.domains for policy in self.sources.policies.policies)
 
-    def basis(self) -> InForce | None:
+    def basis(self) -> CompiledPolicies | None:
         """What the rules are made of. None while that is not known: the rules of an earlier agent must then stay."""
         if enforcer := self._needed_enforcer():
             return enforcer.basis

@@ -6,9 +6,9 @@ import pytest
 
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
 from weavemesh.directory.model import Entry
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.judge import judge
 from weavemesh.policy.model import DIRECTIONS, Policies
 
 RECIPES = recipes()
@@ -43,12 +43,12 @@ def decisions(connection, *applied):
         tuple(policy for recipe in applied for policy in read(recipe.document, is_local=not is_kubernetes))
     )
     client, server = (end(name, is_kubernetes=is_kubernetes) for name in names)
-    return [judge(policies, client, server, protocol, int(port) if port else None, one) for one in DIRECTIONS]
+    return [evaluate(policies, client, server, protocol, int(port) if port else None, one) for one in DIRECTIONS]
 
 
 def end(name, *, is_kubernetes):
     if name in OUTSIDE:
-        return End(ip_address(OUTSIDE[name]))
+        return Endpoint(ip_address(OUTSIDE[name]))
     address = IPv4Address("10.32.0.2") + list(PODS).index(name)
     namespace, labels = PODS[name]
     entry = (
@@ -56,4 +56,4 @@ def end(name, *, is_kubernetes):
         if is_kubernetes
         else Entry(address, name, "container", "", labels)
     )
-    return End(address, entry, is_mesh=True)
+    return Endpoint(address, entry, is_mesh=True)

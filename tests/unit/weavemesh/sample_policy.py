@@ -1,11 +1,11 @@
 """Stand-ins for the service for network policies."""
 
-from weavemesh.policy.ends import Ends
+from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.requests import RecentDenials
 from weavemesh.policy.service import PolicyService
 
 
-class SampleEnds(Ends):
+class SampleEndpoints(Endpoints):
     """The first three bytes of an address name its host, and the first two the host that has given it."""
 
     def __init__(self) -> None: ...
@@ -22,7 +22,7 @@ class SamplePolicies(PolicyService):
     denied_packets = 0
 
     def __init__(self) -> None:
-        self.ends = SampleEnds()
+        self.endpoints = SampleEndpoints()
 
     async def in_force_for(self, ident): ...
 

@@ -10,7 +10,7 @@
 - Each domain, each selector of nodes and the resolvers have a set for each version of IP. A connection that a domain
   allows passes the chain `allowed-domain`, which notes that its address is in use.
 
-`weavemesh.policy.judge` explains the same decisions to people.
+`weavemesh.policy.evaluation` explains the same decisions to people.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -27,10 +27,10 @@ from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain
 from weavemesh.policy import model
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.members import Known, Members, PortMembers
 from weavemesh.policy.enforce.names import USED_SETS, Addresses, address_set, hashed, name_of, unique_names
-from weavemesh.policy.judge import judge
+from weavemesh.policy.evaluation import evaluate
 
 LOG_GROUP: Final = 6783
 """The group of NFLOG for denied packets. Their prefix is "in" or "out", with "-reply" for those to the client."""
@@ -329,11 +329,11 @@ class Compiler:
         if side is not EGRESS or entry.kind != "container":
             return []
         if (key := tuple(selecting)) not in self._dns_rules:
-            pod, server = End(entry.address, entry, True), End(_MESH_DNS, is_resolver=True)
+            pod, server = Endpoint(entry.address, entry, True), Endpoint(_MESH_DNS, is_resolver=True)
             self._dns_rules[key] = [
                 (nft.l4proto(protocol), nft.ct_target(_MESH_DNS, _DNS), side.allow)
                 for protocol in _DNS_FIELDS
-                if judge(self.policies, pod, server, protocol, _DNS, "egress").allowed
+                if evaluate(self.policies, pod, server, protocol, _DNS, "egress").allowed
             ]
         return self._dns_rules[key]
 

@@ -23,10 +23,10 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.policy.advice import advised
-from weavemesh.policy.ends import End, Ends
+from weavemesh.policy.endpoints import Endpoint, Endpoints
+from weavemesh.policy.enforce.compiled import GroupRules
 from weavemesh.policy.enforce.compiler import LOG_GROUP
-from weavemesh.policy.in_force import GroupRules
-from weavemesh.policy.judge import judge
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.model import Direction
 from weavemesh.policy.requests import Denial, DeniedEnd, RecentDenials
 from weavemesh.policy.sources import PolicySources
@@ -52,8 +52,8 @@ _Key = tuple[object, ...]
 class _Denied(Struct, frozen=True):
     """Packets between two addresses, of one protocol and to one port."""
 
-    client: End | IPAddress
-    server: End | IPAddress
+    client: Endpoint | IPAddress
+    server: Endpoint | IPAddress
     """Only the address if it has yet to be looked up."""
     sender: Lineage
     protocol: str
@@ -72,10 +72,15 @@ class Denials:
     """The connections that were denied last on this host."""
 
     def __init__(
-        self, sources: PolicySources, ends: Ends, *, is_enforced: bool, set_noisy: Callable[[Iterable[str]], None]
+        self,
+        sources: PolicySources,
+        endpoints: Endpoints,
+        *,
+        is_enforced: bool,
+        set_noisy: Callable[[Iterable[str]], None],
     ) -> None:
         """`set_noisy` gets the hosts that need a limit of their own in the kernel."""
-        self._sources, self._ends, self._is_enforced, self._set_noisy = sources, ends, is_enforced, set_noisy
+        self._sources, self._endpoints, self._is_enforced, self._set_noisy = sources, endpoints, is_enforced, set_noisy
         self._denied: dict[_Key, _Denied] = {}
         """In the order of the last packet."""
         self._room = FairShare[_Key](limit=KEPT_MAX)
@@ -114,11 +119,11 @@ class Denials:
         client, server, port = (destination, source, source_port) if reply else (source, destination, destination_port)
         direction, group = _DIRECTIONS[prefix], server if server.is_multicast else None
         if group is not None and direction == "ingress" and logged.mark:
-            server = self._ends.of_version(group.version, IPv4Address(logged.mark))
+            server = self._endpoints.of_version(group.version, IPv4Address(logged.mark))
         key = (client, server, group, packet.protocol_name, port, direction)
         before = self._denied.pop(key, None)  # the last one comes last
         self.count += 1
-        sender = self._ends.senders()(source)
+        sender = self._endpoints.senders()(source)
         if self._lookups.take(sender, time.monotonic()):
             ends = self._kept(client), self._kept(server)
             if before is not None and any(map(_has_changed_hands, (before.client, before.server), ends)):
@@ -141,9 +146,9 @@ class Denials:
             self._forget_oldest(lost)
         self._news.notify()
 
-    def _kept(self, address: IPAddress) -> End | IPAddress:
+    def _kept(self, address: IPAddress) -> Endpoint | IPAddress:
         """What has the address now. It may be gone when somebody asks."""
-        end = self._ends.at(address)
+        end = self._endpoints.at(address)
         labels, ports = ({}, ()) if end.entry is None else (end.entry.labels, end.entry.ports)
         size = 128 * (len(labels) + len(ports)) + sum(map(len, (*labels, *labels.values())))
         return end if size <= DETAILS_BYTES_MAX else address
@@ -188,16 +193,16 @@ class Denials:
     def _explain_each(self, denied: _Denied, groups: GroupRules | None) -> list[Denial]:
         """The sender's host logs a packet to a group once, however many members it does not reach."""
         members = groups.members(denied.group) if groups and denied.group and denied.direction == "egress" else []
-        client = denied.client.address if isinstance(denied.client, End) else denied.client
+        client = denied.client.address if isinstance(denied.client, Endpoint) else denied.client
         each = [self._explain(replace(denied, server=member)) for member in members if member.address != client]
         return [denial for denial in each if denial.policies][:MEMBERS_MAX] or each[:1] or [self._explain(denied)]
 
     def _explain(self, denied: _Denied) -> Denial:
         """With the policies in force now."""
         ends = denied.client, denied.server
-        client, server = (end if isinstance(end, End) else self._ends.at(end) for end in ends)
-        decision = judge(self._sources.policies, client, server, denied.protocol, denied.port, denied.direction)
-        domain = self._ends.name_asked(client.address, server.address)
+        client, server = (end if isinstance(end, Endpoint) else self._endpoints.at(end) for end in ends)
+        decision = evaluate(self._sources.policies, client, server, denied.protocol, denied.port, denied.direction)
+        domain = self._endpoints.name_asked(client.address, server.address)
         if denied.direction == "egress" and denied.group is None:
             port = denied.protocol, denied.port
             decision = advised(decision, self._sources.policies, (client, server), port, name=domain)
@@ -221,12 +226,12 @@ class Denials:
         )
 
 
-def _has_changed_hands(before: End | IPAddress, now: End | IPAddress) -> bool:
+def _has_changed_hands(before: Endpoint | IPAddress, now: Endpoint | IPAddress) -> bool:
     """Whether the pod that had an address no longer has it."""
-    if not isinstance(before, End) or not isinstance(now, End) or before.entry is None:
+    if not isinstance(before, Endpoint) or not isinstance(now, Endpoint) or before.entry is None:
         return False
     return now.entry is None or (now.entry.title, now.entry.uid) != (before.entry.title, before.entry.uid)
 
 
-def _named(end: End) -> DeniedEnd:
+def _named(end: Endpoint) -> DeniedEnd:
     return DeniedEnd(address=str(end.address), name=None if end.entry is None else end.entry.title)

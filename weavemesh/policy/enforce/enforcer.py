@@ -25,13 +25,13 @@ from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.policy import codes
 from weavemesh.policy.domain_sets import DomainSets
 from weavemesh.policy.domains import DomainAddresses
-from weavemesh.policy.ends import Ends
+from weavemesh.policy.endpoints import Endpoints
+from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.compiler import MARK_MASK
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.kernel_table import NAME
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
-from weavemesh.policy.in_force import InForce
 from weavemesh.policy.model import Direction, Policies
 from weavemesh.policy.sources import KUBERNETES, PolicySources
 
@@ -63,10 +63,10 @@ class Enforcer:
     """Enforces the policies of all sources on this host."""
 
     def __init__(
-        self, host: Host, sources: PolicySources, ends: Ends, domains: DomainAddresses, *, is_enforced: bool
+        self, host: Host, sources: PolicySources, endpoints: Endpoints, domains: DomainAddresses, *, is_enforced: bool
     ) -> None:
         """With `is_enforced` off, denied packets are counted and logged, but pass."""
-        self._directory, self._peers, self._sources, self._ends = host.directory, host.peers, sources, ends
+        self._directory, self._peers, self._sources, self._endpoints = host.directory, host.peers, sources, endpoints
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
         self._guard = table_guard()
@@ -78,10 +78,10 @@ class Enforcer:
         self._domains_basis: object = None
         """What `_follow_domains` has read last."""
         self._guard.live = self._domain_sets.live
-        self.denials = Denials(sources, ends, is_enforced=is_enforced, set_noisy=self._set_noisy)
+        self.denials = Denials(sources, endpoints, is_enforced=is_enforced, set_noisy=self._set_noisy)
         self._compiled: Policies | None = None
         """Those that the rules follow now."""
-        self.basis: InForce | None = None
+        self.basis: CompiledPolicies | None = None
         """What the rules were made of last. None before the first time."""
         self.compiled = Notifier[()]("news for network policies")
         """`basis` is another one."""
@@ -219,7 +219,7 @@ class Enforcer:
         policies = self._sources.policies
         is_new = policies is not self._compiled
         if policies.policies:
-            self._rules.set_mesh(self._ends.networks())
+            self._rules.set_mesh(self._endpoints.networks())
         if is_new and await asyncio.to_thread(self._rules.set_policies, policies):
             self._labels.restart()
         await self._labels.complete()
@@ -236,14 +236,16 @@ class Enforcer:
         table = await asyncio.to_thread(self._rules.table) if is_new else self._rules.table()
         self._guard.declare(table)
         self._compiled = policies
-        self.basis = InForce(policies, self._ends.networks(), own, self._rules.numbers, table.groups if table else {})
+        self.basis = CompiledPolicies(
+            policies, self._endpoints.networks(), own, self._rules.numbers, table.groups if table else {}
+        )
         self.compiled.notify()
 
     async def _follow_domains(self, policies: Policies) -> None:
         """Find the pods whose answers must be held, and the domains that their policies name."""
         await self._domain_sets.load()
         pods = [*self._directory.pods().values()]
-        if (basis := (policies, pods, self._ends.networks())) == self._domains_basis:
+        if (basis := (policies, pods, self._endpoints.networks())) == self._domains_basis:
             return
         self._domains_basis = basis
         named = {id(policy): domains for policy in policies.policies if (domains := policy.domains)}
@@ -253,7 +255,7 @@ class Enforcer:
             for policy in (*policies.selecting(pod), *policies.undecided(pod)):
                 if id(policy) in named:
                     patterns.update(named[id(policy)])
-                    held.update((pod.address, self._ends.of_version(6, pod.address)))
+                    held.update((pod.address, self._endpoints.of_version(6, pod.address)))
         titles = {pod.address: pod.title for pod in pods}
         self._domain_sets.follow(frozenset(patterns), titles, applied_sets=self._guard.applied_sets())
         self._domains.set_pods(frozenset(held))

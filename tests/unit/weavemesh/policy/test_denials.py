@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import dpkt
 
-from tests.unit.weavemesh.sample_policy import SampleEnds
+from tests.unit.weavemesh.sample_policy import SampleEndpoints
 from weavemesh.directory.model import Entry
 from weavemesh.linux.netlink.nflog import LoggedPacket
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce import denials
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.model import Pods, Policies, Policy, PortRange, Rule
@@ -23,9 +23,9 @@ HTTP_ONLY = Policy(
 )
 
 
-class TwoPods(SampleEnds):
+class TwoPods(SampleEndpoints):
     def at(self, address):
-        return End(address, next((pod for pod in (WEB, DB) if pod.address == address), None))
+        return Endpoint(address, next((pod for pod in (WEB, DB) if pod.address == address), None))
 
 
 def packet(source, source_port, destination, port, *, prefix="in"):

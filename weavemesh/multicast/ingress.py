@@ -1,11 +1,8 @@
-"""Network policies for packets to multicast groups. Pure.
+"""Compiles the ingress rules for packets to multicast groups. Pure.
 
 A member gets such a packet if the same packet to its own address would be allowed. The kernel tracks no connections
-for them, and one packet has many receivers. So the rules differ from those for connections:
-
-- `weavemesh.policy.group_egress` judges at once, because the host of a sender knows all members.
-- `Ingress` compiles chains for the family `netdev`, because any pod may be the sender. They judge a packet once for
-  each member, whose IPv4 address is then the packet's mark.
+for these packets, and one packet has many receivers. So the chains are of the family `netdev`, and run once for each
+member, whose IPv4 address is then the packet's mark.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,9 +18,9 @@ from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.policy import model
 from weavemesh.policy.enforce import compiler
+from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.members import PortMembers
 from weavemesh.policy.enforce.names import describe
-from weavemesh.policy.in_force import InForce
 
 
 def log_denial(direction: model.Direction) -> nft.Rule:
@@ -64,7 +61,7 @@ class IngressRules(Struct, frozen=True):
     """Parts of a table."""
 
     verdicts: Mapping[IPv4Address, nft.Part] = {}
-    """The verdict that judges a packet, for each member that policies restrict."""
+    """The verdict that filters a packet, for each member that policies restrict."""
     chains: tuple[nft.Chain, ...] = ()
     maps: tuple[nft.Map, ...] = ()
     sets: tuple[nft.Set, ...] = ()
@@ -77,14 +74,14 @@ class Ingress:
         self._compiler = compiler.Compiler(model.Policies(), (), is_enforced=True)
         self._pods: dict[IPv4Address, compiler.PodChains] = {}
 
-    def rules(self, in_force: InForce, members: Sequence[IPv4Address]) -> IngressRules:
-        """For these members. The elements of the sets are in `in_force.groups`."""
-        if not members or not in_force.policies.policies:
+    def rules(self, compiled: CompiledPolicies, members: Sequence[IPv4Address]) -> IngressRules:
+        """For these members. The elements of the sets are in `compiled.groups`."""
+        if not members or not compiled.policies.policies:
             return IngressRules()
-        families = tuple(map(compiler.Family, in_force.networks))
-        if not in_force.policies.has_rules_of(self._compiler.policies) or self._compiler.families != families:
-            self._compiler, self._pods = compiler.Compiler(in_force.policies, families, is_enforced=True), {}
-        self._pods = {address: self._pod(address, in_force.own.get(address)) for address in members}
+        families = tuple(map(compiler.Family, compiled.networks))
+        if not compiled.policies.has_rules_of(self._compiler.policies) or self._compiler.families != families:
+            self._compiler, self._pods = compiler.Compiler(compiled.policies, families, is_enforced=True), {}
+        self._pods = {address: self._pod(address, compiled.own.get(address)) for address in members}
         host = self._compiler.host(self._pods.values())
         maps, sets = [self._verdicts(f"to-passed{family.suffix}") for family in families], []
         ports = self._named_ports()
@@ -95,7 +92,7 @@ class Ingress:
                         nft.Map(name + family.suffix, (nft.MARK, nft.INET_SERVICE), None, ports.get(selected, {}))
                     )
                 else:
-                    number, comment = in_force.numbers[selected], describe(selected)
+                    number, comment = compiled.numbers[selected], describe(selected)
                     sets.append(nft.Set(name + family.suffix, (family.type,), number, family.prefix, comment))
         verdicts = {address: pod.verdicts["to-pods"][1] for address, pod in self._pods.items() if pod.chains}
         return IngressRules(verdicts, host.chains, tuple(maps), tuple(sets))

@@ -1,4 +1,4 @@
-"""What this host knows of the addresses at the ends of connections."""
+"""What this host knows about the endpoints of connections."""
 
 from collections.abc import Callable
 from ipaddress import IPv4Address
@@ -18,7 +18,7 @@ OUTSIDE: Final = ("outside",)
 """In place of a lineage, for addresses that no host owns."""
 
 
-class End(Struct, frozen=True):
+class Endpoint(Struct, frozen=True):
     """The client or the server of a connection."""
 
     address: IPAddress
@@ -42,7 +42,7 @@ class End(Struct, frozen=True):
         return str(self.address) if self.entry is None else self.entry.title
 
 
-class Ends:
+class Endpoints:
     """Looks up addresses."""
 
     def __init__(self, host: Host, domains: DomainAddresses) -> None:
@@ -50,12 +50,12 @@ class Ends:
         self._directory, self._pool, self._peers = host.directory, host.pool, host.peers
         self._owners = Owners({})
 
-    def at(self, address: IPAddress) -> End:
+    def at(self, address: IPAddress) -> Endpoint:
         """What has this address now."""
         user = self._directory.user(address)
         is_mesh = any(address in network for network in self.networks())
         names, is_resolver = self._domains.names_at(address), address in self._domains.resolvers
-        return End(address, None if user is None else user[1], is_mesh, names, is_resolver)
+        return Endpoint(address, None if user is None else user[1], is_mesh, names, is_resolver)
 
     def name_asked(self, pod: IPAddress, address: IPAddress) -> str | None:
         """The name for which a pod of this host has got the address lately, with or without a policy."""

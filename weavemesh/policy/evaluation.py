@@ -1,7 +1,7 @@
 """Says whether a connection is allowed in one direction, and which policies decide that. Pure.
 
-The kernel applies the same policies by the rules of `enforce.rules`. This is for people: `weavemesh why`, and
-the names of the policies behind a denied packet.
+The kernel applies the same policies by the rules of `enforce.rules`. This module serves `weavemesh why`, names the
+policies behind a denied packet, and decides which members of a multicast group a pod may send to.
 """
 
 from collections.abc import Sequence
@@ -11,35 +11,40 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.policy import model
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
 _NAMES_MAX: Final = 3
-"""As many policies are named in a sentence."""
+"""Maximum number of policies to name in a sentence."""
 
 
-def judge(
-    policies: model.Policies, client: End, server: End, protocol: str, port: int | None, direction: model.Direction
+def evaluate(
+    policies: model.Policies,
+    client: Endpoint,
+    server: Endpoint,
+    protocol: str,
+    port: int | None,
+    direction: model.Direction,
 ) -> Decision:
-    """Judge a new connection by the ingress policies of the server or by the egress policies of the client.
+    """Evaluate a new connection by the ingress policies of the server or by the egress policies of the client.
 
     `port` is the server's; None if the protocol has none. A host can always connect to its own pods: the caller knows
-    that. A pod that connects to its own address is judged only if it does so through a Service.
+    that. A pod that connects to its own address is evaluated only if it does so through a Service.
     """
     subject, peer = (server, client) if direction == "ingress" else (client, server)
     connection = _Connection(policies, direction, subject, peer, server, protocol, port)
     return (
-        _judge_unknown(connection)
-        or _judge_in_order(connection, "admin")
-        or _judge_isolation(connection)
-        or _judge_in_order(connection, "baseline")
+        _evaluate_unknown(connection)
+        or _evaluate_in_order(connection, "admin")
+        or _evaluate_isolation(connection)
+        or _evaluate_in_order(connection, "baseline")
         or Decision(True, (), f"no policy restricts {connection.title}")
     )
 
 
-def is_peer(peer: model.Peer, end: End, policies: model.Policies) -> bool:
-    """Whether the peer of a rule means this end."""
+def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
+    """Whether the peer of a rule selects this endpoint."""
     if isinstance(peer, model.Network):
         is_excepted = any(end.address in ip_network(block) for block in peer.excepted)
         return end.address in ip_network(peer.block) and not is_excepted
@@ -55,10 +60,10 @@ def is_peer(peer: model.Peer, end: End, policies: model.Policies) -> bool:
 class _Connection(Struct, frozen=True):
     policies: model.Policies
     direction: model.Direction
-    subject: End
-    """The end whose policies decide."""
-    peer: End
-    server: End
+    subject: Endpoint
+    """The endpoint whose policies decide."""
+    peer: Endpoint
+    server: Endpoint
     protocol: str
     port: int | None
 
@@ -82,7 +87,7 @@ class _Connection(Struct, frozen=True):
         return has_peer and self._has_port(rule)
 
     def may_match(self, rule: model.Rule) -> bool:
-        """Whether that depends on labels or named ports of the other end that are not known yet."""
+        """Whether that depends on labels or named ports of the other endpoint that are not known yet."""
         entry = self.peer.entry
         is_unknown = self.peer.is_unknown or (
             entry is not None and not model.has_known_namespace(entry, self.policies.namespaces)
@@ -112,7 +117,7 @@ class _Connection(Struct, frozen=True):
         )
 
 
-def _judge_unknown(connection: _Connection) -> Decision | None:
+def _evaluate_unknown(connection: _Connection) -> Decision | None:
     """A pod whose labels are not known yet is closed if a policy could select it."""
     entry, policies = connection.subject.entry, connection.policies
     if entry is None and not connection.subject.is_unknown:
@@ -129,7 +134,7 @@ def _judge_unknown(connection: _Connection) -> Decision | None:
     )
 
 
-def _judge_in_order(connection: _Connection, tier: model.Tier) -> Decision | None:
+def _evaluate_in_order(connection: _Connection, tier: model.Tier) -> Decision | None:
     """The first rule that matches decides. None if the next tier does."""
     for policy, rules in sorted(connection.deciding(tier), key=lambda pair: (pair[0].priority, pair[0].name)):
         for number, rule in enumerate(rules, start=1):
@@ -151,7 +156,7 @@ def _judge_in_order(connection: _Connection, tier: model.Tier) -> Decision | Non
     return None
 
 
-def _judge_isolation(connection: _Connection) -> Decision | None:
+def _evaluate_isolation(connection: _Connection) -> Decision | None:
     """Policies without an order. None if there is none for this pod and direction."""
     isolating = [(policy.name, rules) for policy, rules in connection.deciding("namespace")]
     if not isolating:
@@ -179,7 +184,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _selection(connection: _Connection) -> tuple[str, str]:
-    """What to do first, if anything, and the other end as a rule would select it."""
+    """What to do first, if anything, and the other endpoint as a rule would select it."""
     entry = connection.peer.entry
     if entry is None or entry.kind not in ("pod", "container"):
         return "", f"the network {ip_network(connection.peer.address)}"

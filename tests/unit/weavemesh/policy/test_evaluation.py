@@ -6,9 +6,9 @@ import pytest
 import yaml
 
 from weavemesh.directory.model import Entry, NamedPort
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.judge import judge
 from weavemesh.policy.model import Policies
 from weavemesh.policy.requests import Decision
 
@@ -18,14 +18,14 @@ NAMESPACES = {"shop": {"team": "a"}, "ops": {"team": "b"}}
 def pod(number, title, *ports, **labels):
     namespace, name = title.split("/")
     address = IPv4Address(f"10.32.0.{number}")
-    return End(address, Entry(address, name, "pod", namespace, labels, ports), is_mesh=True)
+    return Endpoint(address, Entry(address, name, "pod", namespace, labels, ports), is_mesh=True)
 
 
 DB = pod(1, "shop/db", NamedPort("sql", "TCP", 5432), app="db")
 WEB = pod(2, "shop/web", NamedPort("sql", "TCP", 80), app="web", tier="front")
 PROMETHEUS = pod(3, "ops/prometheus", app="prometheus")
-OUTSIDE = End(ip_address("198.51.100.7"))
-UNKNOWN = End(ip_address("10.32.0.99"), is_mesh=True)
+OUTSIDE = Endpoint(ip_address("198.51.100.7"))
+UNKNOWN = Endpoint(ip_address("10.32.0.99"), is_mesh=True)
 
 ONLY_WEB = """
 kind: NetworkPolicy
@@ -55,7 +55,7 @@ spec:
 def verdict(*documents, client=WEB, server=DB, protocol="tcp", port=5432, direction="ingress"):
     objects = [yaml.safe_load(one) for one in documents]
     policies = Policies(tuple(policy for one in objects for policy in read(one)), NAMESPACES)
-    return judge(policies, client, server, protocol, port, direction)
+    return evaluate(policies, client, server, protocol, port, direction)
 
 
 def test_without_a_policy_everything_is_allowed():
@@ -153,4 +153,4 @@ UNLABELLED = "give shop/client a label that stays, such as app=NAME, and add an 
 )
 def test_remedy_names_labels_that_outlast_a_deployment(labels, advice):
     policies = Policies(tuple(read(yaml.safe_load(ONLY_WEB))), NAMESPACES)
-    assert advice in judge(policies, pod(9, "shop/client", **labels), DB, "tcp", 5432, "ingress").remedy
+    assert advice in evaluate(policies, pod(9, "shop/client", **labels), DB, "tcp", 5432, "ingress").remedy

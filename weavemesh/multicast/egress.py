@@ -1,7 +1,7 @@
 """What egress policies let a pod send to a member of a multicast group, for all ports at once. Pure.
 
 The host of a sender knows all members, so it judges them before any packet is sent. It decides as
-`weavemesh.policy.judge` does for one port. A policy may have thousands of ports, so they are the bits of a number.
+`weavemesh.policy.evaluation` does for one port. A policy may have thousands of ports, so they are the bits of a number.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -15,9 +15,9 @@ from msgspec import Struct
 from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import NamedPort
 from weavemesh.policy import model
-from weavemesh.policy.ends import End
-from weavemesh.policy.in_force import InForce
-from weavemesh.policy.judge import is_peer
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.enforce.compiled import CompiledPolicies
+from weavemesh.policy.evaluation import is_peer
 
 Packets = int
 """Kinds of packets: a bit for each port of UDP, and the bit OTHERS."""
@@ -30,9 +30,9 @@ _KINDS_MAX: Final = 256
 """Of members. For so many, a policy keeps its decisions, which need up to 26 kB."""
 
 
-def egress_policies(in_force: InForce, sender: IPv4Address) -> tuple[model.Policy, ...] | None:
+def egress_policies(compiled: CompiledPolicies, sender: IPv4Address) -> tuple[model.Policy, ...] | None:
     """The policies that restrict what a pod of this host sends, in order. None if it is closed for lack of labels."""
-    entry, policies = in_force.own.get(sender), in_force.policies
+    entry, policies = compiled.own.get(sender), compiled.policies
     if entry is None:
         return None if any(policy.egress is not None for policy in policies.policies) else ()
     own = (policy for policy in policies.selecting(entry) if policy.egress is not None)
@@ -48,7 +48,7 @@ class Egress:
         self.policies = policies
         self._prepared: dict[int, _Policy] = {}
 
-    def allowed(self, policies: Sequence[model.Policy] | None, member: End) -> Packets:
+    def allowed(self, policies: Sequence[model.Policy] | None, member: Endpoint) -> Packets:
         """What a pod with these `egress_policies` may send to a member."""
         if policies is None:
             return NOTHING
@@ -131,7 +131,7 @@ class _Policy:
                     self._lengths[network.version].add(network.prefixlen)
         self._for_kind = lru_cache(_KINDS_MAX)(self._decide)
 
-    def decided(self, member: End) -> Mapping[model.Action, Packets]:
+    def decided(self, member: Endpoint) -> Mapping[model.Action, Packets]:
         """The packets for which the first rule that matches has each action."""
         address, entry = member.address, member.entry
         blocks = {ip_network((address.packed, length), strict=False) for length in self._lengths[address.version]}

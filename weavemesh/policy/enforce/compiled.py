@@ -9,14 +9,14 @@ from msgspec import Struct
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.directory.model import Entry
 from weavemesh.linux.nftables.elements import Group
-from weavemesh.policy.ends import End
+from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.model import Direction, Policies
 
 if TYPE_CHECKING:
     from weavemesh.policy.enforce.members import Members
 
 
-class InForce(Struct, frozen=True):
+class CompiledPolicies(Struct, frozen=True):
     """The policies as they were compiled last. No part changes later."""
 
     policies: Policies = Policies()
@@ -33,10 +33,10 @@ class GroupRules(Protocol):
     """What applies the policies to multicast groups."""
 
     async def in_force(self) -> None:
-        """Return when the kernel has rules that follow the present `InForce`. UserError if it does not take them."""
+        """Return when the kernel has rules for the present policies. Raises UserError if it refuses them."""
 
     async def denied(self, direction: Direction) -> int:
         """The packets that were denied since all rules were last replaced."""
 
-    def members(self, group: IPAddress) -> list[End]:
+    def members(self, group: IPAddress) -> list[Endpoint]:
         """Some members of a group, on any host."""

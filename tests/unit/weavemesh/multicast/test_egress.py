@@ -8,10 +8,10 @@ from tests.toolkit.policy_cases import POD_ADDRESSES
 from tests.toolkit.policy_clusters import PORTS, ClusterGenerator
 from tests.toolkit.policy_product import entries_of, policies_of
 from tests.toolkit.simulator import each_seed
-from weavemesh.policy.ends import End
-from weavemesh.policy.group_egress import OTHERS, Egress, egress_policies
-from weavemesh.policy.in_force import InForce
-from weavemesh.policy.judge import judge
+from weavemesh.multicast.egress import OTHERS, Egress, egress_policies
+from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.enforce.compiled import CompiledPolicies
+from weavemesh.policy.evaluation import evaluate
 
 
 @each_seed(1)
@@ -21,12 +21,12 @@ def test_it_agrees_with_the_judge_also_while_labels_are_unknown(seed):
     for _ in range(100):
         cluster = generator.cluster(policies_max=10)
         policies, entries = policies_of(cluster), entries_of(cluster)
-        client, egress = End(sender, entries[str(sender)], is_mesh=True), Egress(policies)
-        own = egress_policies(InForce(policies, own={sender: client.entry}), sender)
+        client, egress = Endpoint(sender, entries[str(sender)], is_mesh=True), Egress(policies)
+        own = egress_policies(CompiledPolicies(policies, own={sender: client.entry}), sender)
         names = tuple(name for name, addresses in cluster.answers.items() if len(addresses) == 2)
         for address, is_known in product((*POD_ADDRESSES[1], *POD_ADDRESSES[4]), (True, False)):
-            member = End(ip_address(address), entries[address] if is_known else None, True, names)
+            member = Endpoint(ip_address(address), entries[address] if is_known else None, True, names)
             allowed = egress.allowed(own, member)
             for port in (None, 0, *PORTS, 65535):
-                decision = judge(policies, client, member, "icmp" if port is None else "udp", port, "egress")
+                decision = evaluate(policies, client, member, "icmp" if port is None else "udp", port, "egress")
                 assert bool(allowed & (OTHERS if port is None else 1 << port)) == decision.allowed, (member, port, own)

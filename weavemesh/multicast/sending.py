@@ -1,7 +1,7 @@
 """The rules that copy what pods send to groups: one copy for each host with members. Pure.
 
 A copy names its *audience* in its source MAC address: all members of its host, or the slots of those that the sender's
-egress rules allow. So a member that the sender's host has not judged yet gets nothing from a restricted sender.
+egress rules allow. So a member that the sender's host has not evaluated yet gets nothing from a restricted sender.
 """
 
 import re
@@ -18,9 +18,9 @@ from weavemesh.base.types import IPAddress
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.multicast import device
-from weavemesh.multicast import egress as policy
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.all_members import HostMembers
+from weavemesh.multicast.egress import EVERYTHING, NOTHING, OTHERS, PORTS, UDP, Egress, Packets, egress_policies
 from weavemesh.multicast.ingress import log_denial
 from weavemesh.multicast.kept import Kept
 from weavemesh.multicast.model import Member
@@ -29,7 +29,7 @@ from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.names import hashed
-from weavemesh.policy.model import Policies, Policy
+from weavemesh.policy.model import Policies
 
 SUFFIXES: Final = {4: "", 6: "-6"}
 """Endpoint the names of sets, by the version of IP."""
@@ -85,7 +85,7 @@ def in_sets(sets: Mapping[int, nft.Map]) -> list[nft.Part]:
 class _Copy(Struct, frozen=True):
     """Some members of one host, which may all get the same."""
 
-    allowed: policy.Packets
+    allowed: Packets
     groups: nft.Map
     is_for_them: nft.Part
     addressing: nft.Part
@@ -97,8 +97,7 @@ class _Restricted(Struct, frozen=True, eq=False):
     """The pods with the same egress policies."""
 
     name: str
-    policies: tuple[Policy, ...] | None
-    egress: policy.Egress
+    egress: Egress
     prefix: IPv6Network
 
 
@@ -130,39 +129,39 @@ class Sending:
         names = [] if restricted and self._is_enforced else ["send"]
         if restricted is not None:
             if restricted.name not in self.chains:
-                by_host = (self._kept(_judged, restricted, host, own.peer) for host in (*others, own))
+                by_host = (self._kept(_to_allowed, restricted, host, own.peer) for host in (*others, own))
                 self._add_restricted(restricted.name, by_host)
             names.append(restricted.name)
         chain = self._kept(_from_pod, pod, tuple(names))
         self.chains[chain.name] = chain
 
     def _add_restricted(self, name: str, by_host: Iterable[Iterable[_Copy]]) -> None:
-        alike: dict[policy.Packets, list[_Copy]] = {}
+        alike: dict[Packets, list[_Copy]] = {}
         for copy in (copy for copies in by_host for copy in copies):
             alike.setdefault(copy.allowed, []).append(copy)
         rules: list[nft.Rule] = []
         for allowed, copies in sorted(alike.items()):
-            if allowed == policy.EVERYTHING:
+            if allowed == EVERYTHING:
                 rules += self._copying(copies) if self._is_enforced else ()
             else:
                 rules.append((self._add_filter(hashed(name, hex(allowed)), allowed, copies),))
         self._add(name, rules)
 
-    def _add_filter(self, name: str, allowed: policy.Packets, copies: Collection[_Copy]) -> nft.Part:
+    def _add_filter(self, name: str, allowed: Packets, copies: Collection[_Copy]) -> nft.Part:
         """Chains that copy only some packets. Returns the jump to them."""
         rules: list[nft.Rule] = []
         passing, noting = nft.goto(f"{name}/allowed"), []
-        if allowed != policy.NOTHING:
+        if allowed != NOTHING:
             for version, suffix in SUFFIXES.items():
                 datagrams = self.sets[name + suffix] = frames.datagrams(name + suffix, version)
                 rules.append((frames.is_later_fragment(version), frames.datagram_in(version, datagrams.name), passing))
                 noting.append((frames.note_datagram(version, datagrams.name),))
             self._add(f"{name}/allowed", [*noting, *(self._copying(copies) if self._is_enforced else ())])
         rules += ((frames.is_later_fragment(version), nft.RETURN) for version in SUFFIXES)
-        if udp := allowed & policy.UDP:
-            rules.append((nft.l4proto("udp"), self._add_ports(udp, 0, policy.PORTS)))
+        if udp := allowed & UDP:
+            rules.append((nft.l4proto("udp"), self._add_ports(udp, 0, PORTS)))
             rules.append((frames.has_mark(_ALLOWED_PORT), frames.set_mark(0), passing))
-        rules += [(nft.no(nft.l4proto("udp")), passing)] if allowed & policy.OTHERS else []
+        rules += [(nft.no(nft.l4proto("udp")), passing)] if allowed & OTHERS else []
         for copy in copies:
             # A pod gets its own packets from its own kernel. That is no denial.
             others = [] if copy.alone is None else [nft.no(frames.addresses_in(copy.alone))]
@@ -195,19 +194,21 @@ class Restrictions:
     """Sorts the pods of this host by their egress policies."""
 
     def __init__(self) -> None:
-        self._egress = policy.Egress(Policies())
+        self._policies = Policies()
         self._by_policies: dict[object, _Restricted] = {}
 
     def of(self, pod: Pod, compiled: CompiledPolicies, prefix: IPv6Network) -> _Restricted | None:
         """None if the pod may send everything."""
-        if compiled.policies is not self._egress.policies:
-            self._egress, self._by_policies = policy.Egress(compiled.policies), {}
-        policies = policy.egress_policies(compiled, pod.address.ipv4)
-        if policies == ():
+        if compiled.policies is not self._policies:
+            self._policies, self._by_policies = compiled.policies, {}
+        sender = compiled.own.get(pod.address.ipv4)
+        policies = egress_policies(self._policies, sender)
+        if not policies:
             return None
-        key = prefix, None if policies is None else tuple(id(restricting) for restricting in policies)
+        key = prefix, None if sender is None else tuple(map(id, policies))
         if key not in self._by_policies:
-            self._by_policies[key] = _Restricted(hashed("send", policies), policies, self._egress, prefix)
+            name = hashed("send", None if sender is None else policies)
+            self._by_policies[key] = _Restricted(name, Egress(self._policies, sender), prefix)
         return self._by_policies[key]
 
 
@@ -230,18 +231,22 @@ def _all_groups(hosts: tuple[HostMembers, ...]) -> dict[int, nft.Map]:
 
 
 def _to_everyone(host: HostMembers) -> list[_Copy]:
-    copies = (_copy(host, version, policy.EVERYTHING, host.members, EVERYONE) for version in SUFFIXES)
+    copies = (_copy(host, version, EVERYTHING, host.members, EVERYONE) for version in SUFFIXES)
     return [copy for copy in copies if copy.groups.elements]
 
 
-def _judged(restricted: _Restricted, host: HostMembers, here: PeerName) -> list[_Copy]:
-    alike: dict[tuple[int, policy.Packets, int], dict[IPAddress, Member]] = {}
-    for member in host.members:
-        for version in set(map(version_of, member.groups)):
-            address = member.address if version == 4 else embedded_address(restricted.prefix, member.address)
-            end = Endpoint(address, host.entries.get(member.address), is_mesh=True)
-            allowed = restricted.egress.allowed(restricted.policies, end)
-            alike.setdefault((version, allowed, member.slot // _PAGE_SLOTS), {})[address] = member
+def _to_allowed(restricted: _Restricted, host: HostMembers, here: PeerName) -> list[_Copy]:
+    by_address = {
+        member.address if version == 4 else embedded_address(restricted.prefix, member.address): member
+        for member in host.members
+        for version in set(map(version_of, member.groups))
+    }
+    endpoints = (
+        Endpoint(address, host.entries.get(member.address), is_mesh=True) for address, member in by_address.items()
+    )
+    alike: dict[tuple[int, Packets, int], dict[IPAddress, Member]] = {}
+    for (address, member), allowed in zip(by_address.items(), restricted.egress.allowed(endpoints), strict=True):
+        alike.setdefault((address.version, allowed, member.slot // _PAGE_SLOTS), {})[address] = member
     copies = []
     for (version, allowed, _), members in alike.items():
         copy = _copy(host, version, allowed, members.values(), audience([member.slot for member in members.values()]))
@@ -256,7 +261,7 @@ def _alone(name: str, version: int, members: Mapping[IPAddress, Member]) -> nft.
     return nft.Map(name, (frames.ADDRESS_TYPES[version],) * 2, None, dict.fromkeys(pairs))
 
 
-def _copy(host: HostMembers, version: int, allowed: policy.Packets, members: Iterable[Member], to: bytes) -> _Copy:
+def _copy(host: HostMembers, version: int, allowed: Packets, members: Iterable[Member], to: bytes) -> _Copy:
     name = f"to-{host.address}" if to == EVERYONE else f"to-{host.address}-slots-{to[1:].hex()}"
     groups = group_sets(name, set[Group]().union(*(member.groups for member in members)))[version]
     addressing = frames.set_ether(daddr=device.mac_of(host.address), saddr=to)

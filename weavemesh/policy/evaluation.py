@@ -46,8 +46,7 @@ def evaluate(
 def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
     """Whether the peer of a rule selects this endpoint."""
     if isinstance(peer, model.Network):
-        is_excepted = any(end.address in ip_network(block) for block in peer.excepted)
-        return end.address in ip_network(peer.block) and not is_excepted
+        return peer.contains(end.address)
     if isinstance(peer, model.Domains):
         return any(map(peer.matches, end.names))
     if isinstance(peer, model.Nodes):
@@ -55,6 +54,11 @@ def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
     if isinstance(peer, model.Resolvers):
         return end.is_resolver
     return end.entry is not None and not end.is_unknown and peer.matches(end.entry, policies.namespaces)
+
+
+def has_known_labels(end: Endpoint, policies: model.Policies) -> bool:
+    """False for what may be a pod whose labels, or those of its namespace, have not arrived yet."""
+    return not end.is_unknown and (end.entry is None or model.has_known_namespace(end.entry, policies.namespaces))
 
 
 class _Connection(Struct, frozen=True):
@@ -83,16 +87,11 @@ class _Connection(Struct, frozen=True):
 
     def matches(self, rule: model.Rule) -> bool:
         """Whether the rule is about this connection."""
-        has_peer = rule.peers is None or any(map(self._is_peer, rule.peers))
-        return has_peer and self._has_port(rule)
+        return self._has_port(rule) and (rule.peers is None or any(map(self._is_peer, rule.peers)))
 
     def may_match(self, rule: model.Rule) -> bool:
         """Whether that depends on labels or named ports of the other endpoint that are not known yet."""
-        entry = self.peer.entry
-        is_unknown = self.peer.is_unknown or (
-            entry is not None and not model.has_known_namespace(entry, self.policies.namespaces)
-        )
-        if not is_unknown:
+        if has_known_labels(self.peer, self.policies):
             return False
         has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
         if self.direction == "egress" and self.protocol in rule.named_protocols:

@@ -14,10 +14,12 @@ If no tier decides, the connection is allowed.
 
 from collections.abc import Mapping
 from functools import cached_property
+from ipaddress import ip_network
 from typing import Final, Literal
 
 from msgspec import Struct
 
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.directory.model import Entry, Labels
 from weavemesh.policy.selector import EVERYTHING, Selector
 
@@ -64,12 +66,21 @@ def has_known_namespace(entry: Entry, namespaces: Mapping[str, Labels]) -> bool:
     return entry.kind != "pod" or not namespaces or entry.namespace in namespaces
 
 
-class Network(Struct, frozen=True):
+class Network(Struct, frozen=True, dict=True):
     """Addresses, those of pods included."""
 
     block: str
     """In CIDR notation, without host bits."""
     excepted: tuple[str, ...] = ()
+
+    def contains(self, address: IPAddress) -> bool:
+        """Whether the address is in the block and in none of the exceptions."""
+        block, excepted = self._parsed
+        return address in block and not any(address in network for network in excepted)
+
+    @cached_property
+    def _parsed(self) -> tuple[IPNetwork, list[IPNetwork]]:
+        return ip_network(self.block), [ip_network(block) for block in self.excepted]
 
 
 class Domains(Struct, frozen=True):

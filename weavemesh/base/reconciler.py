@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
+from weavemesh.base import codes
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
@@ -12,6 +13,7 @@ from weavemesh.base.problem import Problem
 RETRY_S: Final = 0.05
 """The back-off after a failed pass. It doubles with each further failure."""
 RETRY_S_MAX: Final = 2.0
+_CRASHED: Final = codes.INTERNAL_ERROR("the agent had an internal error, and tries again", remedy="see its log")
 
 
 class Reconciler:
@@ -82,11 +84,16 @@ class Reconciler:
         self._woken.clear()
         self._hurried.clear()
         try:
-            self.problems = tuple(await self._reconcile() or ())
-        except BaseException:
+            problems = tuple(await self._reconcile() or ())
+        except BaseException as error:
             self._woken.set()
+            if isinstance(error, Exception):  # those who wait must not hang while it keeps failing
+                self._end(generation, (_CRASHED,))
             raise
-        self._attempted = generation
+        self._end(generation, problems)
+
+    def _end(self, generation: int, problems: tuple[Problem, ...]) -> None:
+        self.problems, self._attempted = problems, generation
         if not self.problems:
             self._applied = generation
         self.passes.notify()

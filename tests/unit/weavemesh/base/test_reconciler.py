@@ -129,6 +129,7 @@ def test_the_next_run_repeats_a_pass_that_raised_an_exception():
         reconciler.wake()
         with pytest.raises(RuntimeError):
             await reconciler.run()
+        assert [problem.code for problem in await reconciler.wait_attempted()] == ["internal-error"]
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             task = group.create_task(reconciler.run())
             await reconciler.wait_applied()

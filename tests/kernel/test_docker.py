@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.unit.weavemesh.sample_directory import SampleDirectory
-from tests.unit.weavemesh.sample_policy import SamplePolicies
+from tests.unit.weavemesh.sample_policy import SampleEnforcer
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
 from weavemesh.api.http_server import HttpRequest
 from weavemesh.base.keyed_lock import KeyedLock
@@ -30,7 +30,7 @@ def play(machine, scenario):
     async def main():
         async with running(open_pool(Disk(), ipv6_range=IPv6Network("fd57::/96"))) as pool:
             wiring = PodWiring()
-            addresses = PodAddresses(pool, SampleDirectory(), SamplePolicies())
+            addresses = PodAddresses(pool, SampleDirectory(), SampleEnforcer())
             docker = Plugin(addresses=addresses, wiring=wiring, lock=KeyedLock(), mtu=1420)
 
             async def ask(method, **content):

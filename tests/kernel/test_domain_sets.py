@@ -15,14 +15,15 @@ from pyroute2.netlink.nfnetlink.nfctsocket import IPCTNL_MSG_CT_DELETE
 from tests.toolkit.policy_exchange import MESH, PodHost
 from weavemesh.base.supervision import supervise
 from weavemesh.directory.model import Entry
+from weavemesh.domains import learned
+from weavemesh.domains.learned import IDLE_S, Learned
+from weavemesh.domains.sets import SWEEP_S, DomainSets
 from weavemesh.linux.netlink import conntrack, sockets
-from weavemesh.policy import learned
-from weavemesh.policy.domain_sets import SWEEP_S, DomainSets
+from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.enforcer import table_guard
 from weavemesh.policy.enforce.names import address_set
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.learned import IDLE_S, Learned
 from weavemesh.policy.model import Policies
 
 pytestmark = pytest.mark.root
@@ -75,9 +76,9 @@ class Agent:
     """What the enforcer does."""
 
     def __init__(self, site):
-        self._site, self._rules, self.guard = site, PolicyRules(is_enforced=True), table_guard()
-        self.sets = DomainSets(Learned(), site.folder, clock=lambda: site.now)
-        self.guard.live = self.sets.live
+        self._site, self._rules = site, PolicyRules(is_enforced=True)
+        self.sets = DomainSets(site.folder, table=kernel_table.NAME, clock=lambda: site.now)
+        self.guard = table_guard(self.sets.live)
         self._rules.set_mesh((MESH,))
         self._rules.set_own({site.entry.address: site.entry})
 

@@ -24,12 +24,12 @@ from tests.toolkit.policy_packets import CONNECTIONS, GATEWAY, PolicyLab
 from tests.toolkit.policy_product import entries_of, judged, policies_of
 from tests.toolkit.simulator import each_seed
 from weavemesh.base.supervision import supervise
+from weavemesh.domains.patterns import plain_name
+from weavemesh.domains.sets import DomainSets
 from weavemesh.peers.ipv6 import embedded_network
-from weavemesh.policy.domain_sets import DomainSets
+from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.enforcer import table_guard
 from weavemesh.policy.enforce.rules import PolicyRules
-from weavemesh.policy.learned import Learned
-from weavemesh.policy.model import plain_name
 
 pytestmark = pytest.mark.root
 
@@ -86,8 +86,8 @@ def enforcing(lab):
 def _enforcing(lab, host, folder):
     rules = PolicyRules(is_enforced=True)
     rules.set_mesh((MESH, embedded_network(IPV6_PREFIX, MESH)))
-    guard, domains = table_guard(), DomainSets(Learned(), folder)
-    guard.live = domains.live
+    domains = DomainSets(folder, table=kernel_table.NAME)
+    guard = table_guard(domains.live)
     started = SimpleQueue[tuple[asyncio.AbstractEventLoop, asyncio.Task[None]]]()
 
     async def run():

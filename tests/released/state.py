@@ -22,12 +22,12 @@ from weavemesh.config.options import saved_options
 from weavemesh.connectivity.answered_peers import read_answered
 from weavemesh.credentials.identity import Identity
 from weavemesh.directory import service as names
+from weavemesh.domains import address_file
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
 from weavemesh.mirror import saved as saved_mirrors
 from weavemesh.multicast import model as groups
 from weavemesh.pods import delegated
 from weavemesh.pods.model import GATEWAY_IPV4
-from weavemesh.policy import domain_file
 from weavemesh.policy import sources as policies
 
 STATE = "/var/lib/weavemesh"
@@ -198,7 +198,7 @@ def copy(recorded: Path, target: Path) -> None:
         (target / file.name).touch(mode=0o600)
         (target / file.name).write_bytes(file.read_bytes())
     # The addresses of domains are kept until the next boot, so the copy must be one of this boot.
-    if (domains := target / domain_file.NAME).exists():
+    if (domains := target / address_file.NAME).exists():
         recorded_boot = seal((recorded.parent / "boot-id").read_bytes())
         domains.write_bytes(domains.read_bytes().replace(recorded_boot, seal(BOOT_ID.read_bytes())))
 
@@ -310,5 +310,5 @@ def stored(folder: StateFolder) -> dict[str, Any]:
         "answered": read_answered(folder),
         "delegated": plain(delegated._load(folder.path)),
         "groups": plain(groups.decode(folder.read(groups.ATTACHMENT) or b"")),
-        "domains": plain(domain_file.DomainFile(folder.path).read(now=0)),
+        "domains": plain(address_file.AddressFile(folder.path).read(now=0)),
     }

@@ -29,9 +29,14 @@ from weavemesh.kubelets.service import KubeletService
 from weavemesh.metrics.service import MetricsService
 from weavemesh.mirror.service import MirrorService
 from weavemesh.multicast.service import MulticastService
+from weavemesh.pods.model import GATEWAY_IPV4
 from weavemesh.pods.service import PodService
 from weavemesh.pods.service_nat import ServiceNat
+from weavemesh.policy.endpoints import Endpoints
+from weavemesh.policy.enforce import kernel_table
+from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.service import PolicyService
+from weavemesh.policy.sources import PolicySources
 from weavemesh.status.kernel import KernelStatus
 from weavemesh.status.service import StatusService
 
@@ -66,13 +71,43 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     # Filled at the end. Three services read it: they gather the status, the readiness and the API of all others.
     services: list[Service] = []
 
-    policy = PolicyService(host)
-    domains = DomainService(host, policy=policy)
-    lost_files = LostFiles(host, sources=policy.sources)
-    pods = PodService(config, pool=pool, directory=directory, kernel=kernel, policy=policy, mtu=host.mesh.own.mtu)
+    domains = DomainService(
+        directory,
+        host.peers,
+        pool,
+        folder=host.folder.path,
+        tunnel=config.interface,
+        policy_table=kernel_table.NAME,
+        mesh_dns=None if config.dns_domain is None else GATEWAY_IPV4,
+    )
+    sources = PolicySources(
+        config, directory=directory, peers=host.peers, mesh=host.mesh.core, pool=pool, folder=host.folder
+    )
+    endpoints = Endpoints(directory, host.peers, pool, domains)
+    enforcer = Enforcer(
+        sources,
+        endpoints,
+        domains,
+        directory=directory,
+        peers=host.peers,
+        mesh=host.mesh.core,
+        is_enforced=config.policy == "enforce",
+    )
+    lost_files = LostFiles(host, sources=sources)
+    pods = PodService(config, pool=pool, directory=directory, kernel=kernel, enforcer=enforcer, mtu=host.mesh.own.mtu)
     service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)
     cni = CniService(config, folder=host.folder, pods=pods)
-    multicast = MulticastService(host, pods=pods, policy=policy)
+    multicast = MulticastService(host, pods=pods, enforcer=enforcer, endpoints=endpoints)
+    policy = PolicyService(
+        own_name=host.identity.name,
+        directory=directory,
+        pool=pool,
+        sources=sources,
+        endpoints=endpoints,
+        enforcer=enforcer,
+        domains=domains,
+        groups=multicast,
+    )
     status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
     lifecycle = Lifecycle(
         host,
@@ -91,7 +126,8 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
 
     services += [
         # Policies are enforced before pods are recovered, and pods have their addresses before the mesh gives any away.
-        policy,
+        sources,
+        enforcer,
         domains,
         lost_files,
         pods,
@@ -111,8 +147,9 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         FlowService(host, pods=pods, policy=policy),
         MirrorService(directory=directory, pool=pool, folder=host.folder, policy=policy),
         multicast,
+        policy,
         KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses),
-        Leftovers(pods=pods, policy=policy),
+        Leftovers(pods=pods, enforcer=enforcer),
         KernelStatus(),
         status,
         CheckService(host, perform=cni.perform, report=status.report),

@@ -27,7 +27,7 @@ from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables import ruleset
 from weavemesh.pods.service import PodService
-from weavemesh.policy.service import PolicyService
+from weavemesh.policy.enforce.enforcer import Enforcer
 
 KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
     "dns": "inet",
@@ -44,7 +44,6 @@ KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
     "services": "inet",
 }
 """All tables of this release, without the prefix. Whoever declares one also removes it when it is no longer needed."""
-POLICIES_CHECK_S: Final = 0.5
 RETRY_S: Final = 10.0
 
 _GENERATION: Final = re.compile(r"-[a-z]$")
@@ -54,17 +53,16 @@ _GENERATION: Final = re.compile(r"-[a-z]$")
 class Leftovers(Service):
     """Removes them once, after this agent's own rules are applied: until then, they may be what protects the pods."""
 
-    def __init__(self, *, pods: PodService, policy: PolicyService) -> None:
-        self._pods, self._policy = pods, policy
+    def __init__(self, *, pods: PodService, enforcer: Enforcer) -> None:
+        self._pods, self._enforcer = pods, enforcer
         self._problems: tuple[Problem, ...] = ()
 
     async def run(self) -> None:
         await self._pods.wait_filtered()
-        while self._policy.basis() is None:  # noqa: ASYNC110  # it has several causes, and ends soon after the start
-            await asyncio.sleep(POLICIES_CHECK_S)
+        await self._enforcer.changed.wait_until(lambda: self._enforcer.compiled)
         while True:
             try:
-                await self._policy.wait_applied()
+                await self._enforcer.wait_applied()
                 removed = await rtnetlink.in_thread(remove_interfaces) + await _remove_tables()
                 break
             except FAILURES as error:

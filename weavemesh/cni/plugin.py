@@ -35,7 +35,7 @@ from weavemesh.pods.addresses import InvalidAddress, PodAddresses
 from weavemesh.pods.delegated import DelegatedPods
 from weavemesh.pods.model import CHECK_NETWORK, AttachmentSpec, InterfaceExists, PodAddress, WiringFailed, host_ifname
 from weavemesh.pods.wiring import PodWiring
-from weavemesh.policy.service import NotEnforced
+from weavemesh.policy.enforce.enforcer import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
 """Another peer answers a request for addresses in milliseconds. Container runtimes wait a minute or two for an ADD."""

@@ -28,9 +28,10 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
+from weavemesh.base.types import IPNetwork
 from weavemesh.control import codes
 from weavemesh.peers.codes import WRONG_CLOCK
-from weavemesh.peers.ipv6 import ipv6_prefix
+from weavemesh.peers.ipv6 import embedded_network, ipv6_prefix
 from weavemesh.peers.pass_budget import PassBudget
 
 RING_CHANNEL: Final = "ipam"
@@ -150,6 +151,11 @@ class AddressPool(Service):
     def ula(self) -> IPv6Network | None:
         """The /96 of the pods' IPv6 addresses; None before there is an address ring."""
         return ipv6_prefix(self._ipv6_range, self.allocator.ring_id) or self.former_ula
+
+    def networks(self) -> tuple[IPNetwork, ...]:
+        """The IPv4 range of the mesh, and the IPv6 range that embeds it once that is known."""
+        universe, ula = self.allocator.universe, self.ula
+        return (universe,) if ula is None else (universe, embedded_network(ula, universe))
 
     async def run(self) -> None:
         """Run until cancelled. Callers that still wait for the disk then get an error."""

@@ -38,7 +38,7 @@ from weavemesh.pods.addresses import PodAddresses
 from weavemesh.pods.model import DOCKER_IDENT, WiringFailed, gateway_of, host_ifname
 from weavemesh.pods.titles import title_of
 from weavemesh.pods.wiring import PodWiring
-from weavemesh.policy.service import NotEnforced
+from weavemesh.policy.enforce.enforcer import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
 RESTART_S = 5.0

@@ -10,3 +10,11 @@ ANSWERS_NOT_HELD = Code(
     "6783 and the log group 6785. The files in /proc/net/netfilter list those in use, with process ids.",
     remedy="Load the modules, or let the other program use another number. The agent tries again.",
 )
+DOMAIN_ADDRESSES_FULL = Code(
+    name="domain-addresses-full",
+    meaning="A pod has got more addresses for the domains in network policies than this host keeps. Its connections to "
+    "further addresses are denied. Those that it has stay allowed, and so do those of other pods.",
+    cause="The limit is 32,768 addresses for a pod. If all pods together have 131,072, it is 1,024. Such a pod loses "
+    "the addresses whose TTL is over and that nobody has needed for 5 minutes, which makes room.",
+    remedy="Allow the networks of these servers in place of their names, or find out why the pod asks for so many.",
+)

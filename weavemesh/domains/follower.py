@@ -23,7 +23,6 @@ from weavemesh.linux.netlink.nflog import PacketLog
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.rules import Part
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.policy.domains import DomainAddresses
 
 RENEW_S: Final = table.ALIVE_S / 4
 LOG_DELAY_S: Final = 0.05
@@ -39,8 +38,10 @@ _NOT_HELD: Final = "rules with domains allow no new addresses"
 class Follower:
     """Only what is missing for holding answers is a problem. Without the log, other pods just have no names."""
 
-    def __init__(self, domains: DomainAddresses, *, tunnel: str) -> None:
-        self._domains, self.reader = domains, Reader(domains)
+    def __init__(self, reader: Reader, *, tunnel: str) -> None:
+        self._reader = reader
+        self._has_had_pods = False
+        """The log is opened, and the table made, for the first pod."""
         self._guard = NftTableGuard(table.NAME, takes_over=True)
         self._guard.replaced.watch(_renew)
         self._wanted = table.Wanted(
@@ -58,11 +59,16 @@ class Follower:
         self._changed = Notifier[()]("a change of the pods with domains")
 
     def follow(
-        self, pods: Collection[IPAddress], *, mesh: tuple[IPNetwork, ...], resolvers: frozenset[IPAddress]
+        self,
+        pods: Collection[IPAddress],
+        *,
+        held: frozenset[IPAddress],
+        mesh: tuple[IPNetwork, ...],
+        resolvers: frozenset[IPAddress],
     ) -> None:
-        """Follow the look-ups of these pods at these resolvers."""
-        held = self._domains.pods()
-        self.reader.set_pods(pods, held)
+        """Follow the lookups of these pods at these resolvers, and hold the responses to the addresses `held`."""
+        self._has_had_pods |= bool(pods)
+        self._reader.set_pods(pods, held)
         self._wanted = replace(self._wanted, mesh=mesh, resolvers=resolvers, held=held)
         self._declare()
 
@@ -70,8 +76,8 @@ class Follower:
         """Why answers are not held."""
         return (*self._failures.values(), *self._guard.problems)[:1] if self._wanted.held else ()
 
-    async def in_force(self) -> None:
-        """Return when the answers are held. UserError if they cannot be."""
+    async def wait_applied(self) -> None:
+        """Return when the responses are held. Raises UserError if they cannot be."""
 
         def is_settled() -> bool:
             return bool(self._failures or not self._wanted.held or (self._declared and self._declared.queue))
@@ -90,7 +96,7 @@ class Follower:
 
     async def run(self) -> None:
         """Until cancelled. The table then stays, and lets all packets pass."""
-        await supervision.supervise(self._read_log, self._guard.run, self._hold, self.reader.learn_late)
+        await supervision.supervise(self._read_log, self._guard.run, self._hold, self._reader.learn_late)
 
     def _declare(self) -> None:
         wanted = self._wanted if self._wanted.held else replace(self._wanted, queue=None)
@@ -100,6 +106,7 @@ class Follower:
         self._changed.notify()
 
     async def _read_log(self) -> None:
+        await self._changed.wait_until(lambda: self._has_had_pods)
         if lack := features.problem_without(features.LOG, features.LIMIT, effect=_NOT_HELD):
             self._failures["log"] = lack
             self._changed.notify()
@@ -114,7 +121,7 @@ class Follower:
                 self._failures.pop("log", None)
                 self._has_log = True
                 self._declare()
-                await self.reader.read(packets)
+                await self._reader.read(packets)
 
     async def _hold(self) -> None:
         """The queue is opened for the first pod that needs it."""
@@ -134,7 +141,7 @@ class Follower:
         self._wanted = replace(self._wanted, queue=statement)
         self._declare()
         async with asyncio.TaskGroup() as group:
-            group.create_task(self.reader.hold(queue))
+            group.create_task(self._reader.hold(queue))
             while True:
                 await self._changed.wait_until(lambda: self._wanted.held)
                 _renew()

@@ -7,7 +7,6 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Collection, Sequence
-from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from gossip.token_bucket import TokenBucket
@@ -17,9 +16,9 @@ from weavemesh.domains import table
 from weavemesh.domains.lookups import Lookups
 from weavemesh.domains.message import Answer
 from weavemesh.domains.packet import Packet
+from weavemesh.domains.sets import DomainSets
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.linux.netlink.nfqueue import PacketQueue, Verdict
-from weavemesh.policy.domains import DomainAddresses
 
 OVERDUE_S: Final = 2.0
 """An answer that has waited so long for earlier ones no longer waits for its own addresses: the kernel is too busy."""
@@ -60,8 +59,8 @@ class _Pod:
 class Reader:
     """Pods are known by the last 4 bytes of an address, which are the same in IPv4 and IPv6."""
 
-    def __init__(self, domains: DomainAddresses) -> None:
-        self._domains = domains
+    def __init__(self, sets: DomainSets) -> None:
+        self._sets = sets
         self._pods: dict[bytes, _Pod] = {}
         self._held: frozenset[bytes] = frozenset()
         self._log: PacketLog | None = None
@@ -70,7 +69,7 @@ class Reader:
         self._has_late = asyncio.Event()
 
     def name_asked(self, pod: IPAddress, address: IPAddress) -> str | None:
-        """See `Holder`."""
+        """The last name for which a pod has resolved the address. Any thread may call this."""
         known = self._pods.get(pod.packed[-4:])
         seen = known.lookups.names.get(address.packed) if known else None
         return seen.name if seen else None
@@ -189,7 +188,6 @@ class Reader:
 
     async def _learn(self, answers: Sequence[tuple[_Pod, Answer]]) -> None:
         learning = [
-            self._domains.learn(answer.name, tuple(map(ip_address, answer.addresses)), answer.ttl_s, pod=pod.address)
-            for pod, answer in answers
+            self._sets.learn(pod.address.packed, answer.name, answer.addresses, answer.ttl_s) for pod, answer in answers
         ]
         await (learning[0] if len(learning) == 1 else asyncio.gather(*learning))

@@ -1,117 +1,149 @@
-"""Knows the resolvers that count, and starts to follow look-ups with the first pod."""
+"""Follows the DNS lookups of this host's pods, and allows the addresses of the domains that network policies name.
+
+It knows nothing of policies. The enforcer tells it the patterns, and the pods whose DNS responses must be held until
+their addresses are in the kernel's sets.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from ipaddress import IPv4Address, ip_address
+from pathlib import Path
+from typing import Final
 
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
-from weavemesh.base.on_demand import OnDemand
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress
+from weavemesh.control.address_pool import AddressPool
+from weavemesh.directory.service import Directory
+from weavemesh.domains.follower import Follower
+from weavemesh.domains.reader import Reader
 from weavemesh.domains.reuse import AddressReuse
-from weavemesh.host import Host
+from weavemesh.domains.sets import DomainSets
 from weavemesh.linux import resolv_conf
-from weavemesh.pods.model import GATEWAY_IPV4
-from weavemesh.policy.service import PolicyService
-
-if TYPE_CHECKING:
-    from weavemesh.domains.follower import Follower
+from weavemesh.peers.table import PeerTable
 
 RESOLVER_FILES: Final = (resolv_conf.PATH, "/run/systemd/resolve/resolv.conf")
 """If the first one names only systemd-resolved, container runtimes give pods the second one."""
 CHECK_INTERVAL_S: Final = 2.0
-"""Between two looks at these files, while answers are held."""
+"""Interval between two reads of these files, while responses are held."""
 IDLE_INTERVAL_S: Final = 60.0
 
 
 class DomainService(Service):
-    """The `Holder` of the network policies. It is ready when the answers are held that must be."""
+    """It is ready when the responses are held that must be. It changes nothing in the kernel before the first pod."""
 
-    def __init__(self, host: Host, *, policy: PolicyService) -> None:
-        self._host, self._policy = host, policy
-        self._domains = self._policy.domains
-        self._domains.holder = self
-        self._reuse = AddressReuse(host.directory, self._policy.endpoints, self._domains)
-        self._follower = OnDemand(self._build_follower)
-        self._of_host = _resolvers_of_host()
-        self._resolvers = self.resolvers()
-        """As they were at the last notification."""
-        self._is_started = False
+    def __init__(
+        self,
+        directory: Directory,
+        peers: PeerTable,
+        pool: AddressPool,
+        *,
+        folder: Path,
+        tunnel: str,
+        policy_table: str,
+        mesh_dns: IPv4Address | None,
+    ) -> None:
+        """`mesh_dns` is the address at which pods reach the mesh's DNS server. None if that server is off."""
+        self._directory, self._peers, self._pool, self._mesh_dns = directory, peers, pool, mesh_dns
+        self.sets = DomainSets(folder, table=policy_table)
+        self._reuse = AddressReuse(directory, pool, self.sets)
+        self._reader = Reader(self.sets)
+        self._follower = Follower(self._reader, tunnel=tunnel)
+        self.host_resolvers = _host_resolvers()
+        """The resolvers of the host that pods can reach."""
+        self.resolvers = self._current_resolvers()
+        """The same, and the addresses of the mesh's DNS server."""
+        self.resolvers_changed = Notifier[()]("a change of the resolvers")
+        self._cluster_resolvers: frozenset[IPAddress] = frozenset()
+        self._held: frozenset[IPAddress] = frozenset()
         self._held_changed = asyncio.Event()
-        self._domains.pods_changed.watch(self._held_changed.set)
-        for changed in (host.directory.own_changed, self._policy.sources.changed, self._domains.pods_changed):
-            changed.watch(self._review)
-        host.peers.watch(self._review_resolvers)
+        self._is_started = False
+        directory.own_changed.watch(self._refresh)
+        peers.watch(self._on_peers_changed)
 
-    def _build_follower(self) -> "Follower":
-        from weavemesh.domains.follower import Follower  # not at the top: a host may have no pods
+    def follow(
+        self,
+        patterns: frozenset[str],
+        *,
+        held: frozenset[IPAddress],
+        cluster_resolvers: Iterable[str],
+        applied_sets: Collection[str] | None,
+    ) -> None:
+        """Set what the policies need, before their table has the sets for these patterns.
 
-        return Follower(self._domains, tunnel=self._host.config.interface)
-
-    def resolvers(self) -> Collection[IPAddress]:
-        """See `Holder`."""
-        own = (GATEWAY_IPV4, self._host.peers.own_address) if self._host.config.dns_domain is not None else ()
-        return self._of_host.union(filter(None, own))
-
-    def host_resolvers(self) -> Collection[IPAddress]:
-        """See `Holder`."""
-        return self._of_host
+        `held` has the IPv4 and IPv6 addresses of the pods whose responses must be held. `cluster_resolvers` are the DNS
+        servers of the Kubernetes cluster. `applied_sets` are the sets that the kernel has, if that is known.
+        """
+        titles = {pod.address: pod.title for pod in self._directory.pods().values()}
+        self.sets.follow(patterns, titles, applied_sets=applied_sets)
+        resolvers = frozenset(map(ip_address, cluster_resolvers))
+        if (held, resolvers) != (self._held, self._cluster_resolvers):
+            self._held, self._cluster_resolvers = held, resolvers
+            self._held_changed.set()
+            self._refresh()
 
     def name_asked(self, pod: IPAddress, address: IPAddress) -> str | None:
-        """See `Holder`."""
-        return self._follower.built.reader.name_asked(pod, address) if self._follower.built else None
+        """The last name for which a pod has resolved the address, with or without a policy. For any thread."""
+        return self._reader.name_asked(pod, address)
 
-    async def in_force(self) -> None:
-        """See `Holder`."""
-        if self._is_started and self._domains.pods():
-            self._review()
-            await self._follower.get().in_force()
+    async def wait_applied(self) -> None:
+        """Return when the responses to the pods of the last `follow` are held. Raises UserError if they cannot be."""
+        if self._is_started and self._held:
+            self._refresh()
+            await self._follower.wait_applied()
+
+    async def open(self) -> None:
+        await self.sets.load()
 
     async def run(self) -> None:
-        await supervision.supervise(self._follow, self._watch_files)
+        await supervision.supervise(self.sets.run, self._follower.run, self._watch_files)
 
     async def ready(self) -> None:
         self._is_started = True
-        self._review()
+        self._refresh()
         with suppress(UserError):  # the status says why
-            await self.in_force()
+            await self.wait_applied()
 
     async def problems(self) -> Iterable[Problem]:
-        return self._follower.built.problems() if self._follower.built else ()
-
-    async def _follow(self) -> None:
-        await (await self._follower.wait()).run()
+        return (*self.sets.problems(), *self._follower.problems())
 
     async def _watch_files(self) -> None:
         while True:
+            await self._directory.own_changed.wait_until(self._directory.pods)
             with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL_S if self._domains.pods() else IDLE_INTERVAL_S):
+                async with asyncio.timeout(CHECK_INTERVAL_S if self._held else IDLE_INTERVAL_S):
                     await self._held_changed.wait()
             self._held_changed.clear()
-            self._review()
+            self._refresh()
 
-    def _review_resolvers(self) -> None:
-        if self.resolvers() != self._resolvers:
-            self._review()
+    def _current_resolvers(self) -> frozenset[IPAddress]:
+        own = (self._mesh_dns, self._peers.own_address) if self._mesh_dns else ()
+        return self.host_resolvers.union(filter(None, own))
 
-    def _review(self) -> None:
+    def _on_peers_changed(self) -> None:
+        if self._current_resolvers() != self.resolvers:
+            self._refresh()
+
+    def _refresh(self) -> None:
         # Also for each new pod: its runtime has just read the files.
-        self._of_host = _resolvers_of_host()
-        before, self._resolvers = self._resolvers, self.resolvers()
-        pods = [pod.address for pod in self._host.directory.pods().values()]
-        if self._is_started and (pods or self._follower.built):
-            resolvers = frozenset((*self._resolvers, *map(ip_address, self._policy.sources.resolvers)))
-            self._follower.get().follow(pods, mesh=self._policy.endpoints.networks(), resolvers=resolvers)
-        if self._resolvers != before:
-            self._domains.resolvers_changed.notify()
+        self.host_resolvers = _host_resolvers()
+        before, self.resolvers = self.resolvers, self._current_resolvers()
+        if self._is_started:
+            self._follower.follow(
+                [pod.address for pod in self._directory.pods().values()],
+                held=self._held,
+                mesh=self._pool.networks(),
+                resolvers=self.resolvers | self._cluster_resolvers,
+            )
+        if self.resolvers != before:
+            self.resolvers_changed.notify()
 
 
-def _resolvers_of_host() -> frozenset[IPAddress]:
-    """Those that pods can reach."""
+def _host_resolvers() -> frozenset[IPAddress]:
     servers = (server for path in RESOLVER_FILES for server in resolv_conf.read(path).servers)
     return frozenset(
         server

@@ -15,10 +15,10 @@ import msgspec
 
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
+from weavemesh.domains.node_dns_cache import cache_addresses
 from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, services_in
 from weavemesh.kube.services import Service
 from weavemesh.policy.codes import CLUSTER_DNS_UNKNOWN
-from weavemesh.policy.node_dns_cache import cache_addresses
 
 NAMESPACES: Final = ("kube-system", "openshift-dns")
 DNS_PORT: Final = 53

@@ -24,7 +24,7 @@ from weavemesh.kubelets.table import NAME, table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.pods.addresses import PodAddresses
-from weavemesh.policy.nodes import NodePeer, node_peers
+from weavemesh.policy.nodes import NodePeer, NodePeers
 from weavemesh.tunnel.apply import Kernel
 
 INTERVAL_S: Final = 10.0
@@ -45,6 +45,7 @@ class KubeletService(Service):
         self._kernel, self._probes, self._addresses = kernel, probes, addresses
         self._table = NftTableGuard(NAME, takes_over=True)
         self._nodes: Mapping[str, requests.NodeAddresses] | None = None
+        self._node_peers = NodePeers(host.mesh.core, host.peers, host.pool, own_node=host.config.node)
         self._peers: Mapping[str, NodePeer] = {}
         self._plan = Plan()
         self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S, resync_s=INTERVAL_S)
@@ -109,7 +110,7 @@ class KubeletService(Service):
         device = await self._kernel.observe(with_routes=False)
         local = await self._kernel.host_addresses()
         nodes = self._nodes
-        self._peers = node_peers(self._host, {name: node.peer for name, node in nodes.items()}, self._peers)
+        self._peers = self._node_peers.confirmed({name: node.peer for name, node in nodes.items()}, self._peers)
         own_node = nodes.get((self._config.node or "").partition("/")[2])
         own_kubelet = kubelet_addresses(own_node) if own_node else []
         self._plan = plan(

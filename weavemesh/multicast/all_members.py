@@ -8,10 +8,11 @@ from msgspec import Struct
 
 from gossip import FairShare, PeerName
 from weavemesh.directory.model import Entry
-from weavemesh.host import Host
+from weavemesh.directory.service import Directory
 from weavemesh.multicast import model
 from weavemesh.multicast.addresses import Group
 from weavemesh.multicast.model import Member, Members
+from weavemesh.peers.table import PeerTable
 
 MEMBERSHIPS_MAX: Final = 100_000
 """In the mesh. Each may need some 300 bytes on each host with pods."""
@@ -35,17 +36,20 @@ class HostMembers(Struct, frozen=True, eq=False):
 class AllMembers:
     """Reads a document when it has changed and is needed."""
 
-    def __init__(self, host: Host) -> None:
-        self._directory, self._peers = host.directory, host.peers
+    def __init__(self, directory: Directory, peers: PeerTable) -> None:
+        self._directory, self._peers = directory, peers
         self._hosts: dict[PeerName, HostMembers] = {}
-        self._stale = set(host.directory.hosts())
+        self._stale: set[PeerName] | None = None
+        """The hosts whose documents must be read again. None: all, because none has been needed yet."""
         self._room = FairShare[PeerName](limit=MEMBERSHIPS_MAX)
         self._refused: set[PeerName] = set()
         """The hosts whose members have no room."""
-        host.directory.host_changed.watch(self._stale.add)
+        directory.host_changed.watch(self.changed)
 
     def hosts(self) -> Mapping[PeerName, HostMembers]:
         """All hosts that have an address, this one included. It is the same object as long as none changes."""
+        if self._stale is None:
+            self._stale = {self._peers.own_name, *self._directory.hosts()}
         used, before = self._room.used, self._hosts
         hosts = dict(before) if self._stale else before
         while self._stale:
@@ -58,9 +62,10 @@ class AllMembers:
             self._hosts = hosts
         return self._hosts
 
-    def own_changed(self) -> None:
-        """The members on this host have changed."""
-        self._stale.add(self._peers.own_name)
+    def changed(self, peer: PeerName) -> None:
+        """The members on a host may have changed."""
+        if self._stale is not None:
+            self._stale.add(peer)
 
     def of_group(self, group: Group) -> Iterator[tuple[HostMembers, Member]]:
         """The members of one group."""

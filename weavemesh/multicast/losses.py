@@ -7,7 +7,7 @@ from math import inf
 from typing import Final
 
 from weavemesh.base.problem import Problem
-from weavemesh.host import Host
+from weavemesh.directory.service import Directory
 from weavemesh.linux.nftables.rules import Value
 from weavemesh.multicast import admission, codes, receiving, requests, sending
 from weavemesh.multicast.forwarder import Forwarder
@@ -19,8 +19,8 @@ SHOWN_S: Final = 60.0
 class Losses:
     """The counters begin at 0 when an agent starts."""
 
-    def __init__(self, host: Host, forwarder: Forwarder) -> None:
-        self._directory, self._admitting, self._copying = host.directory, forwarder.admitting, forwarder.copying
+    def __init__(self, directory: Directory, forwarder: Forwarder) -> None:
+        self._directory, self._admitting, self._copying = directory, forwarder.admitting, forwarder.copying
         self._counted: dict[object, int] = {}
         self._grown_at: dict[object, float] = {}
 

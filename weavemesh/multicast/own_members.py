@@ -5,7 +5,7 @@ then. A group that no answer confirms is forgotten.
 """
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
@@ -19,6 +19,7 @@ from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.host import Host
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
@@ -36,7 +37,8 @@ START_PAUSES_S: Final = (1.0, 2.0, 4.0, 8.0)
 """Between the first queries of an agent. After `weavemesh down`, pods are connected again only a moment later."""
 QUERIES: Final = 3
 """A group is forgotten when so many queries in a row have not confirmed it."""
-ANSWER_S: Final = 0.5
+RESPONSE_S: Final = 0.5
+"""How long pods have to respond to a query."""
 PUBLISH_INTERVAL_S: Final = 0.05
 PUBLISH_BURST, PUBLISH_PER_SECOND = 50, 2
 """Each time, a file is written and all hosts change their rules. A pod can join and leave much more often."""
@@ -53,13 +55,18 @@ class OwnMembers:
         """`saved` is what an earlier agent has stored. Its members count until the pods have answered."""
         self._host, self._pods = host, pods
         self.members = model.decode(saved)
-        self.changed = Notifier[()]("news of a multicast group")
+        self.changed = Notifier[()]("a change of the members on this host")
         self._joined: dict[int, dict[Group, bool]] | None = None
         """By the index of the interface: each group, and whether a report has confirmed it since the last query."""
         self._slots = Slots(self.members, model.decode_resting(saved), asyncio.get_running_loop().time())
         self._doubted: set[int] = set()
-        """The interfaces that are to be asked."""
-        self._is_due, self._is_listening, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        """The interfaces that are to be queried."""
+        self._queries: dict[int, int] = {}
+        """For the interfaces that are being queried, the number of queries so far."""
+        self._is_listening = False
+        self._querier = Reconciler(self._query_round, delay=self._wait_for_responses)
+        self._publisher = Reconciler(self._publish, interval_s=PUBLISH_INTERVAL_S, delay=self._wait_for_rate)
+        self._publish_rate = TokenBucket(capacity=PUBLISH_BURST, per_second=PUBLISH_PER_SECOND)
         self._refused: list[IPv4Address] = []
         """The pods that do not get all their groups."""
         self._log_problem: Problem | None = None
@@ -88,7 +95,12 @@ class OwnMembers:
         """Follow the reports until cancelled."""
         try:
             await supervision.supervise(
-                self._listen, self._guard.run, self._ask, self._ask_all, self._publish, self._file.run
+                self._listen,
+                self._guard.run,
+                self._querier.run,
+                self._doubt_regularly,
+                self._publisher.run,
+                self._file.run,
             )
         finally:
             await self._file.save_now()
@@ -98,9 +110,9 @@ class OwnMembers:
         if self._joined is None:
             saved = {member.address: member.groups for member in self.members.members}
             self._joined = {index: dict.fromkeys(saved.get(pod.address.ipv4, ()), True) for index, pod in pods.items()}
-            self._has_news.set()
+            self._publisher.wake()
         if any(groups for index, groups in self._joined.items() if index not in pods):
-            self._has_news.set()
+            self._publisher.wake()
         self._joined = {index: self._joined.get(index, {}) for index in pods}
         self._guard.declare(reports.table() if pods and features.has(features.LOG, features.LIMIT) else None)
 
@@ -112,7 +124,7 @@ class OwnMembers:
 
     def _doubt(self, indexes: Collection[int]) -> None:
         self._doubted.update(indexes)
-        self._is_due.set()
+        self._querier.wake()
 
     async def _listen(self) -> None:
         await self._pods.changed.wait_until(lambda: self._pods.by_index)
@@ -120,13 +132,13 @@ class OwnMembers:
             try:
                 with PacketLog(reports.LOG_GROUP, delay_s=LOG_DELAY_S) as log:
                     self._log_problem = None
-                    self._is_listening.set()
+                    self._is_listening = True
                     self._doubt(self._pods.by_index)
                     while True:
                         self._read(await log.receive())
                         await asyncio.sleep(0)  # `receive` does not wait while there are more
             except UserError as error:
-                self._is_listening.clear()
+                self._is_listening = False
                 sentence = f"pods cannot join multicast groups: {error.sentence}"
                 self._log_problem = replace(error.problem, sentence=sentence)
                 await asyncio.sleep(RETRY_S)
@@ -152,9 +164,9 @@ class OwnMembers:
             elif change != "may leave" and (count <= model.GROUPS_MAX or group in groups):
                 groups[group] = True
             if len(groups) != count:
-                self._has_news.set()
+                self._publisher.wake()
 
-    async def _ask_all(self) -> None:
+    async def _doubt_regularly(self) -> None:
         await self._pods.changed.wait_until(lambda: self._pods.is_read)
         for pause_s in START_PAUSES_S if self._pods.by_index else ():
             await asyncio.sleep(pause_s)
@@ -164,31 +176,38 @@ class OwnMembers:
             await asyncio.sleep(QUERY_INTERVAL_S)
             self._doubt(self._pods.by_index)
 
-    async def _ask(self) -> None:
-        while True:
-            await self._is_due.wait()
-            await self._is_listening.wait()
-            await self._guard.wait_applied()
-            await self._pods.read()
-            doubted, self._doubted = self._doubted, set()
-            self._is_due.clear()
-            await self._confirm({index: groups for index, groups in (self._joined or {}).items() if index in doubted})
+    async def _wait_for_responses(self) -> None:
+        if self._queries:
+            await asyncio.sleep(RESPONSE_S)
 
-    async def _confirm(self, asked: dict[int, dict[Group, bool]]) -> None:
-        for groups in asked.values():
-            groups.update(dict.fromkeys(groups, False))
-        for _ in range(QUERIES):
-            for index, groups in asked.items():
-                self._query(index, groups)
-                await asyncio.sleep(0)  # the answers must not pile up
-            await asyncio.sleep(ANSWER_S)
-            asked = {index: groups for index, groups in asked.items() if not all(groups.values())}
-            if not asked:
-                return
-        for groups in asked.values():
-            for group in [group for group, is_confirmed in groups.items() if not is_confirmed]:
-                del groups[group]
-        self._has_news.set()
+    async def _query_round(self) -> None:
+        if not self._is_listening:
+            return  # all pods are queried when the log is open
+        await self._guard.wait_applied()
+        await self._pods.refresh()
+        joined = self._joined or {}
+        self._end_queries(joined)
+        for index in self._doubted - self._queries.keys():
+            self._doubted.remove(index)
+            if index in joined:
+                joined[index].update(dict.fromkeys(joined[index], False))
+                self._queries[index] = 0
+        for index in self._queries:
+            self._queries[index] += 1
+            self._query(index, joined[index])
+            await asyncio.sleep(0)  # the responses must not pile up
+        if self._queries:
+            self._querier.wake()
+
+    def _end_queries(self, joined: Mapping[int, dict[Group, bool]]) -> None:
+        """Stop querying the pods that have confirmed all their groups, or have had their last query."""
+        for index, count in [*self._queries.items()]:
+            unconfirmed = [group for group, is_confirmed in joined.get(index, {}).items() if not is_confirmed]
+            if not unconfirmed or count == QUERIES:
+                del self._queries[index]
+                for group in unconfirmed:
+                    del joined[index][group]
+                    self._publisher.wake()
 
     def _query(self, index: int, groups: dict[Group, bool]) -> None:
         source = self._host.pool.address_of(HOST_IDENT)
@@ -200,23 +219,22 @@ class OwnMembers:
             # The pod was not asked, perhaps because of a firewall, so its silence says nothing.
             groups.update({group: True for group in groups if version_of(group) == version})
 
+    async def _wait_for_rate(self) -> None:
+        now = asyncio.get_running_loop().time()
+        await asyncio.sleep(self._publish_rate.ready_at(now, count=1) - now)
+
     async def _publish(self) -> None:
-        clock = asyncio.get_running_loop().time
-        rate = TokenBucket(capacity=PUBLISH_BURST, per_second=PUBLISH_PER_SECOND)
-        while True:
-            await self._has_news.wait()
-            self._has_news.clear()
-            if (allowed := self._allowed()) != self.members:
-                self.members = allowed
-                self._file.changed()
-                # First on disk: the next agent would take back what is not, until the pods have answered.
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(SAVE_S):
-                        await self._file.save_now()
-                self._host.directory.attach(model.ATTACHMENT, model.encode(allowed))
-                self.changed.notify()
-                rate.spend(clock(), count=1)
-            await asyncio.sleep(max(PUBLISH_INTERVAL_S, rate.ready_at(clock(), count=1) - clock()))
+        if (allowed := self._allowed()) == self.members:
+            return
+        self.members = allowed
+        self._file.changed()
+        # First on disk: the next agent would take back what is not, until the pods have answered.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SAVE_S):
+                await self._file.save_now()
+        self._host.directory.attach(model.ATTACHMENT, model.encode(allowed))
+        self.changed.notify()
+        self._publish_rate.spend(asyncio.get_running_loop().time(), count=1)
 
     def _allowed(self) -> Members:
         """The members within the limits. Notes which pods exceed them."""

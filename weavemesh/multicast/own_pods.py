@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
-from weavemesh.host import Host
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.multicast import codes, routes
 from weavemesh.pods.model import AttachmentSpec, PodAddress, WiredPod, WiringFailed
@@ -18,9 +18,10 @@ from weavemesh.pods.service import PodService
 
 SET_UP_S: Final = 10.0
 """Docker moves the pod's end into the container, and configures it, within this time."""
-SET_UP_INTERVAL_S: Final = 0.05
+INTERVAL_S: Final = 0.05
+"""Between two passes: many pods often start together."""
 DELAY_S: Final = 1.0
-"""Until the mesh has groups, new pods are read after this time. At once, that would make an ADD 15 % slower."""
+"""Of `wake_later`. Reading the pods during each CNI ADD would make it 15 % slower."""
 
 
 class Pod(Struct, frozen=True):
@@ -37,23 +38,20 @@ class Pod(Struct, frozen=True):
 class OwnPods:
     """The pods as the kernel has them."""
 
-    def __init__(self, host: Host, pods: PodService) -> None:
-        self._service = pods
+    def __init__(self, service: PodService) -> None:
+        self._service = service
         self.by_index: Mapping[int, Pod] = {}
         self.is_read = False
-        self.changed = Notifier[()]("news of a pod")
+        self.changed = Notifier[()]("a change of the pods' interfaces")
         self._mtu = 0xFFFF
         """The largest packet that all members have been able to receive."""
         self._routed: dict[Pod, int | None] = {}
         """The pods that have their routes, with the MTU of these."""
         self._seen_at: dict[Pod, float] = {}
         self._problems: dict[Pod, Problem] = {}
-        self._reading = asyncio.Lock()
-        self._is_due = asyncio.Event()
-        self._is_due.set()
-        self.has_groups = asyncio.Event()
-        """Set with the first member in the mesh."""
-        host.directory.own_changed.watch(self.wake)
+        self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
+        self._timer: asyncio.TimerHandle | None = None
+        self.wake()
 
     def problems(self) -> list[Problem]:
         """For the first pod whose routes cannot be set: the others usually have the same reason."""
@@ -61,7 +59,18 @@ class OwnPods:
 
     def wake(self) -> None:
         """Pods may have come or gone."""
-        self._is_due.set()
+        self._reconciler.wake()
+
+    def wake_later(self) -> None:
+        """The same, if nobody needs to know at once."""
+        loop = asyncio.get_running_loop()
+        if self._timer is None or self._timer.when() <= loop.time():
+            self._timer = loop.call_later(DELAY_S, self.wake)
+
+    async def refresh(self) -> None:
+        """Return when `by_index` is up to date."""
+        self.wake()
+        await self._reconciler.wait_attempted()
 
     def limit_mtu(self, mtu: int) -> None:
         """Let pods send no larger packets to groups, but fragments. A member with a smaller MTU would drop them."""
@@ -71,38 +80,31 @@ class OwnPods:
 
     async def run(self) -> None:
         """Follow changes until cancelled."""
-        clock = asyncio.get_running_loop().time
-        while True:
-            is_waiting = any(clock() < self._seen_at[pod] + SET_UP_S for pod in self._unrouted())
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SET_UP_INTERVAL_S if is_waiting else None):
-                    await self._is_due.wait()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(DELAY_S if self.by_index and not is_waiting else 0):
-                    await self.has_groups.wait()
-            self._is_due.clear()
-            await self.read()
-            for pod in self._unrouted():
-                await self._route(pod)
-            await asyncio.sleep(SET_UP_INTERVAL_S)  # many pods often start together
+        await self._reconciler.run()
 
-    async def read(self) -> None:
-        """Bring `by_index` up to date."""
-        async with self._reading:
-            try:
-                pods = await self._listed()
-            except (WiringFailed, OSError):
-                return  # an interface has just gone, and the next change calls this again
-            if pods != self.by_index or not self.is_read:
-                now = asyncio.get_running_loop().time()
-                # Only the pods of an earlier agent may lack routes. The others got them when they were attached.
-                new = [pod for pod in pods.values() if pod not in self._seen_at] if self.is_read else []
-                self._routed |= dict.fromkeys(new)
-                self.by_index, self.is_read = pods, True
-                self._seen_at = {pod: self._seen_at.get(pod, now) for pod in pods.values()}
-                self._routed = {pod: mtu for pod, mtu in self._routed.items() if pod in self._seen_at}
-                self._problems = {pod: problem for pod, problem in self._problems.items() if pod in self._seen_at}
-                self.changed.notify()
+    async def _reconcile(self) -> None:
+        await self._read()
+        for pod in self._unrouted():
+            await self._route(pod)
+        now = asyncio.get_running_loop().time()
+        is_setting_up = any(now < self._seen_at[pod] + SET_UP_S for pod in self._unrouted())
+        self._reconciler.resync_s = INTERVAL_S if is_setting_up else None
+
+    async def _read(self) -> None:
+        try:
+            pods = await self._listed()
+        except (WiringFailed, OSError):
+            return  # an interface has just gone, and the next change calls this again
+        if pods != self.by_index or not self.is_read:
+            now = asyncio.get_running_loop().time()
+            # Only the pods of an earlier agent may lack routes. The others got them when they were attached.
+            new = [pod for pod in pods.values() if pod not in self._seen_at] if self.is_read else []
+            self._routed |= dict.fromkeys(new)
+            self.by_index, self.is_read = pods, True
+            self._seen_at = {pod: self._seen_at.get(pod, now) for pod in pods.values()}
+            self._routed = {pod: mtu for pod, mtu in self._routed.items() if pod in self._seen_at}
+            self._problems = {pod: problem for pod, problem in self._problems.items() if pod in self._seen_at}
+            self.changed.notify()
 
     async def _listed(self) -> dict[int, Pod]:
         links = await self._service.links()

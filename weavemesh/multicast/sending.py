@@ -17,6 +17,7 @@ from gossip import PeerName
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.names import hashed
 from weavemesh.multicast import device
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.all_members import HostMembers
@@ -28,7 +29,6 @@ from weavemesh.multicast.own_pods import Pod
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.compiled import CompiledPolicies
-from weavemesh.policy.enforce.names import hashed
 from weavemesh.policy.model import Policies
 
 SUFFIXES: Final = {4: "", 6: "-6"}

@@ -1,98 +1,82 @@
-"""Starts the parts of multicast when they are needed, and answers the requests about it.
+"""Carries packets to multicast groups, and answers the requests about them.
 
-A host with pods listens for joins. The rest starts with the first member in the mesh.
+A host with pods listens for joins. The forwarder starts with the first member in the mesh.
 """
 
-import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
-from weavemesh.base.on_demand import OnDemand
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.host import Host
-from weavemesh.linux.nftables import rules as nft_rules
-from weavemesh.linux.nftables import ruleset
-from weavemesh.multicast import device, model, requests
+from weavemesh.multicast import model, requests
 from weavemesh.multicast.addresses import Group, version_of
 from weavemesh.multicast.all_members import AllMembers, HostMembers
+from weavemesh.multicast.forwarder import Forwarder
+from weavemesh.multicast.losses import Losses
 from weavemesh.multicast.own_members import OwnMembers
 from weavemesh.multicast.own_pods import OwnPods
 from weavemesh.pods.model import AttachmentSpec, WiredPod
 from weavemesh.pods.service import PodService
-from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.endpoints import Endpoint, Endpoints
+from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.model import Direction
-from weavemesh.policy.service import PolicyService
-
-if TYPE_CHECKING:
-    from weavemesh.multicast.forwarder import Forwarder
-    from weavemesh.multicast.losses import Losses
 
 EXPLAINED_MAX: Final = 256
-"""As many members of a group are judged to explain a denied packet."""
+"""Maximum number of members to evaluate in order to explain a denied packet."""
 
 
 class MulticastService(Service):
     """It is also the `GroupRules` of the network policies."""
 
-    def __init__(self, host: Host, *, pods: PodService, policy: PolicyService) -> None:
-        self._host, self._directory, self._policy = host, host.directory, policy
-        self._other_filters = pods.other_filters
+    def __init__(self, host: Host, *, pods: PodService, enforcer: Enforcer, endpoints: Endpoints) -> None:
+        self._name, self._directory, self._endpoints = host.identity.name, host.directory, endpoints
         saved = b""
         with suppress(UserError):  # the pods tell their groups again
             saved = host.folder.read(model.ATTACHMENT) or b""
-        self._pods = OwnPods(host, pods)
+        self._pods = OwnPods(pods)
         self._own = OwnMembers(host, self._pods, saved)
         # Already in the first document, so that no other host stops sending.
         host.directory.attach(model.ATTACHMENT, model.encode(self._own.members))
-        self._all = OnDemand(lambda: AllMembers(host))
-        self._forwarder = OnDemand(self._build_forwarder)
-        self._losses = OnDemand(self._build_losses)
+        self._all = AllMembers(host.directory, host.peers)
+        self._forwarder = Forwarder(
+            host, members=self._all, pods=self._pods, enforcer=enforcer, other_filters=pods.other_filters
+        )
+        self._losses = Losses(host.directory, self._forwarder)
         self._had_pods = False
-        self._policy.groups = self
         host.directory.host_changed.watch(self._look_for_members)
+        host.directory.own_changed.watch(self._on_own_entries_changed)
         self._pods.changed.watch(self._on_pods_changed)
         self._own.changed.watch(self._on_own_members_changed)
 
-    def _build_forwarder(self) -> "Forwarder":
-        from weavemesh.multicast.forwarder import Forwarder  # not at the top: most meshes have no groups
-
-        self._pods.has_groups.set()
-        return Forwarder(
-            self._host, self._all.get(), self._pods, policy=self._policy, other_filters=self._other_filters
-        )
-
-    def _build_losses(self) -> "Losses":
-        from weavemesh.multicast.losses import Losses
-
-        return Losses(self._host, self._forwarder.get())
-
-    @property
-    def _active(self) -> "Forwarder | None":
-        forwarder = self._forwarder.built
-        return forwarder if forwarder is not None and forwarder.is_active else None
-
     async def open(self) -> None:
-        if await asyncio.to_thread(_has_traces):  # the rules of an earlier agent continue, or are removed
-            self._forwarder.get()
+        await self._forwarder.open()
 
     async def run(self) -> None:
-        await supervision.supervise(self._pods.run, self._own.run, self._forward)
-
-    async def _forward(self) -> None:
-        await (await self._forwarder.wait()).run()
+        await supervision.supervise(self._pods.run, self._own.run, self._forwarder.run)
 
     def _look_for_members(self, peer: PeerName) -> None:
-        if self._forwarder.built is None and self._pods.by_index and self._directory.attachment(peer, model.ATTACHMENT):
-            self._forwarder.get()
+        if (
+            not self._forwarder.is_started
+            and self._pods.by_index
+            and self._directory.attachment(peer, model.ATTACHMENT)
+        ):
+            self._pods.wake()
+            self._forwarder.start()
+
+    def _on_own_entries_changed(self) -> None:
+        if self._forwarder.is_started or not self._had_pods:
+            self._pods.wake()
+        else:
+            self._pods.wake_later()
 
     def _on_pods_changed(self) -> None:
         had_pods, self._had_pods = self._had_pods, bool(self._pods.by_index)
@@ -100,40 +84,40 @@ class MulticastService(Service):
             self._look_for_members(peer)
 
     def _on_own_members_changed(self) -> None:
-        self._all.get().own_changed()
-        self._forwarder.get().wake()
+        self._all.changed(self._name)
+        self._forwarder.start()
 
     async def finish_pod(self, spec: AttachmentSpec, wired: WiredPod | None) -> None:
-        """A program may join a group, or send to one, as soon as it starts."""
-        self._pods.wake()
+        """Prepare a pod whose interface exists: its process may join a group, or send to one, as soon as it starts."""
         if wired is not None:
             await self._pods.route_new(spec, wired)
-        if self._forwarder.built or not self._had_pods:
-            await self._pods.read()
-            with suppress(UserError):  # the status says why
-                await self.in_force()
+        if not self._forwarder.is_started and self._had_pods:
+            self._pods.wake_later()
+            return
+        await self._pods.refresh()
+        # Without its rules, the pod only takes no part in groups. The status says why.
+        with suppress(UserError):
+            await self.wait_applied()
 
     # For network policies
 
-    async def in_force(self) -> None:
-        """See `GroupRules`."""
-        if self._forwarder.built is not None:
-            await self._forwarder.built.in_force()
+    async def wait_applied(self) -> None:
+        """Return when the kernel has the rules for the compiled policies. Raises UserError if it refuses them."""
+        await self._forwarder.wait_applied()
 
     async def denied(self, direction: Direction) -> int:
-        """See `GroupRules`."""
-        chain = "denied-in" if direction == "ingress" else "denied-out"
-        return await self._active.copying.counted(chain) if self._active else 0
+        """The packets that policies have denied since all rules were last replaced."""
+        return await self._forwarder.copying.counted("denied-in" if direction == "ingress" else "denied-out")
 
     def members(self, group: IPAddress) -> list[Endpoint]:
-        """See `GroupRules`."""
+        """Some members of a multicast group, on any host."""
         return [
             Endpoint(
-                self._policy.endpoints.of_version(group.version, member.address),
+                self._endpoints.of_version(group.version, member.address),
                 host.entries.get(member.address),
                 is_mesh=True,
             )
-            for host, member in islice(self._all.get().of_group(group.packed), EXPLAINED_MAX)
+            for host, member in islice(self._all.of_group(group.packed), EXPLAINED_MAX)
         ]
 
     # For people
@@ -155,23 +139,23 @@ class MulticastService(Service):
         return [("Multicast", f"{groups} with {members}")]
 
     def _summary(self) -> requests.MulticastStatus:
-        members = [member for host in self._answering() for member in host.members] if self._active else []
+        members = [member for host in self._answering() for member in host.members] if self._forwarder.is_active else []
         groups = set[Group]().union(*(member.groups for member in members))
         return requests.MulticastStatus(groups=len(groups), members=len(members))
 
     def _answering(self) -> list[HostMembers]:
         """The others still get their packets: their agents may be dead while their pods run."""
-        return [host for host in self._all.get().hosts().values() if host.members and self._directory.at(host.address)]
+        return [host for host in self._all.hosts().values() if host.members and self._directory.at(host.address)]
 
     async def problems(self) -> Iterable[Problem]:
-        return await self._problems() if self._active else ()
+        return await self._problems() if self._forwarder.is_active else ()
 
     async def _problems(self) -> tuple[Problem, ...]:
-        of_kernel = (*self._active.problems(), *await self._losses.get().problems()) if self._active else ()
+        of_kernel = (*self._forwarder.problems(), *await self._losses.problems()) if self._forwarder.is_active else ()
         return (*self._own.problems(), *self._pods.problems(), *of_kernel)
 
     async def _groups(self, _: Nothing) -> requests.Groups:
-        losses = self._losses.get() if self._active else None
+        losses = self._losses if self._forwarder.is_active else None
         sent, received = [await losses.by_group(name) if losses else {} for name in ("sent", "received")]
         members: dict[Group, list[requests.MemberStatus]] = {}
         for host in self._answering():
@@ -195,15 +179,7 @@ class MulticastService(Service):
         entry = host.entries.get(member.address)
         return requests.MemberStatus(
             name=None if entry is None else entry.title,
-            address=str(self._policy.endpoints.of_version(version, member.address)),
+            address=str(self._endpoints.of_version(version, member.address)),
             host=self._directory.nickname(host.peer),
             peer=host.peer,
         )
-
-
-def _has_traces() -> bool:
-    """Whether the kernel has the device, or the table that copies packets."""
-    with suppress(ruleset.NftablesError):
-        if any(name.startswith(f"{nft_rules.PREFIX}multicast") for name in ruleset.tables("netdev")):
-            return True
-    return device.is_present()

@@ -17,7 +17,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.pods.model import PodAddress, short_container_id
 from weavemesh.pods.titles import in_use
-from weavemesh.policy.service import PolicyService
+from weavemesh.policy.enforce.enforcer import Enforcer
 
 
 class InvalidAddress(UserError):
@@ -31,7 +31,7 @@ class PodAddresses:
         self,
         pool: AddressPool,
         directory: Directory,
-        policy: PolicyService,
+        enforcer: Enforcer,
         *,
         protect: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
@@ -39,7 +39,7 @@ class PodAddresses:
         self._protect = protect
         self._pool = pool
         self._directory = directory
-        self._policy = policy
+        self._enforcer = enforcer
 
     async def allocate(self, ident: str, wanted: Sequence[IPAddress], *, deadline_s: float) -> PodAddress:
         """Allocate an address, or return the one that `ident` already has.
@@ -113,7 +113,7 @@ class PodAddresses:
         """Like `durable`, and wait for the packet filter and the policies of `ident`. NotDurable, NotEnforced."""
         if self._protect is not None:
             await self._protect()
-        await asyncio.gather(self.durable(), self._policy.in_force_for(ident))
+        await asyncio.gather(self.durable(), self._enforcer.wait_for_pod(ident))
 
     async def release(self, ident: str) -> None:
         """Release the address of `ident`, if it has one, and wait until this is on disk.

@@ -35,7 +35,7 @@ from weavemesh.pods.ipv6_presence import Ipv6Presence
 from weavemesh.pods.model import IPAM_PREFIX, AttachmentSpec, PodAddress, PodLink, WiredPod, WiringFailed, host_ifname
 from weavemesh.pods.recovery import PodRecovery
 from weavemesh.pods.wiring import PodWiring
-from weavemesh.policy.service import NotEnforced, PolicyService
+from weavemesh.policy.enforce.enforcer import Enforcer, NotEnforced
 from weavemesh.tunnel.apply import Kernel
 
 CHECK_INTERVAL_S = 30.0
@@ -56,7 +56,7 @@ class PodService(Service):
         pool: AddressPool,
         directory: Directory,
         kernel: Kernel,
-        policy: PolicyService,
+        enforcer: Enforcer,
         mtu: int,
     ) -> None:
         self._config, self._pool = config, pool
@@ -64,7 +64,7 @@ class PodService(Service):
         self._kernel = kernel
         self.mtu = mtu
         self.wiring = PodWiring()
-        self.addresses = PodAddresses(pool, directory, policy, protect=self._protect)
+        self.addresses = PodAddresses(pool, directory, enforcer, protect=self._protect)
         self.lock = KeyedLock()
         """By ident, for all who add and delete pods."""
         self.stopped: dict[str, str] = {}

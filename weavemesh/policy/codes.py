@@ -59,14 +59,6 @@ CLUSTER_DNS_UNKNOWN = Code(
     remedy="Apply the whole manifest of this release, or create the Service in `kube-system`.",
     follows=(POLICIES_OUTDATED,),
 )
-DOMAIN_ADDRESSES_FULL = Code(
-    name="domain-addresses-full",
-    meaning="A pod has got more addresses for the domains in network policies than this host keeps. Its connections to "
-    "further addresses are denied. Those that it has stay allowed, and so do those of other pods.",
-    cause="The limit is 32,768 addresses for a pod. If all pods together have 131,072, it is 1,024. Such a pod loses "
-    "the addresses whose TTL is over and that nobody has needed for 5 minutes, which makes room.",
-    remedy="Allow the networks of these servers in place of their names, or find out why the pod asks for so many.",
-)
 DNS_DENIED = Code(
     name="dns-denied",
     meaning="Network policies name domains for some pods, but deny their DNS questions. So these pods find no address, "

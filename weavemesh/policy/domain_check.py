@@ -14,11 +14,11 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.directory.service import Directory
+from weavemesh.domains.node_dns_cache import cache_addresses
+from weavemesh.domains.service import DomainService
 from weavemesh.policy import codes, model
-from weavemesh.policy.domains import DomainAddresses
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.evaluation import evaluate
-from weavemesh.policy.node_dns_cache import cache_addresses
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.sources import PolicySources
 from weavemesh.policy.stable_labels import stable_labels
@@ -39,7 +39,7 @@ class DomainCheck:
     """In Kubernetes, policies see the pod behind the DNS Service."""
 
     def __init__(
-        self, directory: Directory, sources: PolicySources, endpoints: Endpoints, domains: DomainAddresses
+        self, directory: Directory, sources: PolicySources, endpoints: Endpoints, domains: DomainService
     ) -> None:
         self._directory, self._sources, self._endpoints, self._domains = directory, sources, endpoints, domains
         self._dns_pod: Entry | None = None
@@ -53,9 +53,9 @@ class DomainCheck:
             for ident, pod in pods.items()
             if ident.startswith(WITHOUT_DEFAULT_ROUTE) and any(policy.domains for policy in policies.selecting(pod))
         ]
-        return [*([bypassed(bypassing)] if bypassing else []), *await self.denied_questions(pods.values())]
+        return [*([bypassed(bypassing)] if bypassing else []), *await self.denied_queries(pods.values())]
 
-    async def denied_questions(self, pods: Iterable[Entry]) -> list[Problem]:
+    async def denied_queries(self, pods: Iterable[Entry]) -> list[Problem]:
         """One for each rule or set of policies that denies the queries of such pods, and one for ignored resolvers."""
         policies = self._sources.policies
         alike: dict[tuple[tuple[str, ...], Nameservers], list[Entry]] = {}
@@ -79,19 +79,17 @@ class DomainCheck:
         address = IPv4Address(self._endpoints.networks()[0][-1])
         examples = (_example(policy, address) for policy in self._sources.policies.policies if policy.domains)
         subjects = {problem.subject for problem in running}
-        return running + [
-            problem for problem in await self.denied_questions(examples) if problem.subject not in subjects
-        ]
+        return running + [problem for problem in await self.denied_queries(examples) if problem.subject not in subjects]
 
     def _nameservers(self, pod: Entry) -> Nameservers:
-        details, holder = self._directory.details(pod), self._domains.holder
-        if details is None or holder is None:
+        details = self._directory.details(pod)
+        if details is None:
             return None
         if details.dns_policy == "Default":
-            return tuple(sorted(holder.host_resolvers(), key=str)) or None
+            return tuple(sorted(self._domains.host_resolvers, key=str)) or None
         if details.dns_policy != "None":
             return None
-        direct = {str(address): address for address in (*holder.resolvers(), *cache_addresses())}
+        direct = {str(address): address for address in (*self._domains.resolvers, *cache_addresses())}
         if any(server in self._sources.resolvers and server not in direct for server in details.nameservers):
             return None
         return tuple(direct[server] for server in details.nameservers if server in direct)
@@ -111,11 +109,10 @@ class DomainCheck:
 
     def _servers(self, nameservers: Nameservers) -> list[tuple[Endpoint, int]]:
         """The resolvers with their ports, the usual one first."""
-        holder = self._domains.holder
         if nameservers is not None:
             return [(replace(self._endpoints.at(address), is_resolver=True), _PORT) for address in nameservers]
         if not self._sources.is_node:
-            addresses = holder.resolvers() if holder else ()
+            addresses = self._domains.resolvers
             ends = sorted(
                 map(self._endpoints.at, addresses), key=lambda end: (not end.address.is_link_local, end.is_mesh)
             )
@@ -124,7 +121,7 @@ class DomainCheck:
         # it has that. Otherwise the kubelet gives them one of its own, and on AKS the node uses the other one.
         if caches := cache_addresses():
             of_service = [cache for cache in caches if not cache.is_link_local]
-            for_pods = [cache for cache in caches if not holder or cache not in holder.host_resolvers()]
+            for_pods = [cache for cache in caches if cache not in self._domains.host_resolvers]
             return [(Endpoint(cache), _PORT) for cache in of_service or for_pods or caches]
         address = IPv4Address(self._endpoints.networks()[0][-1])
         usual = Entry(address, "coredns", "pod", _NAMESPACES[0], _USUAL_LABELS, (NamedPort("dns", "UDP", _PORT),))

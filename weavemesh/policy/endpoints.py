@@ -8,11 +8,13 @@ from msgspec import Struct
 
 from gossip import Lineage
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.index import Owners
 from weavemesh.directory.model import Entry
-from weavemesh.host import Host
-from weavemesh.peers.ipv6 import embedded_address, embedded_network
-from weavemesh.policy.domains import DomainAddresses
+from weavemesh.directory.service import Directory
+from weavemesh.domains.service import DomainService
+from weavemesh.peers.ipv6 import embedded_address
+from weavemesh.peers.table import PeerTable
 
 OUTSIDE: Final = ("outside",)
 """In place of a lineage, for addresses that no host owns."""
@@ -45,26 +47,24 @@ class Endpoint(Struct, frozen=True):
 class Endpoints:
     """Looks up addresses."""
 
-    def __init__(self, host: Host, domains: DomainAddresses) -> None:
-        self._domains = domains
-        self._directory, self._pool, self._peers = host.directory, host.pool, host.peers
+    def __init__(self, directory: Directory, peers: PeerTable, pool: AddressPool, domains: DomainService) -> None:
+        self._directory, self._peers, self._pool, self._domains = directory, peers, pool, domains
         self._owners = Owners({})
 
     def at(self, address: IPAddress) -> Endpoint:
         """What has this address now."""
         user = self._directory.user(address)
         is_mesh = any(address in network for network in self.networks())
-        names, is_resolver = self._domains.names_at(address), address in self._domains.resolvers
+        names, is_resolver = self._domains.sets.learned.names_at(address.packed), address in self._domains.resolvers
         return Endpoint(address, None if user is None else user[1], is_mesh, names, is_resolver)
 
     def name_asked(self, pod: IPAddress, address: IPAddress) -> str | None:
         """The name for which a pod of this host has got the address lately, with or without a policy."""
-        return self._domains.holder.name_asked(pod, address) if self._domains.holder else None
+        return self._domains.name_asked(pod, address)
 
     def networks(self) -> tuple[IPNetwork, ...]:
         """Those of the mesh: the one for IPv4, and the one for IPv6 that embeds it, if there is one."""
-        universe, ula = self._pool.allocator.universe, self._pool.ula
-        return (universe,) if ula is None else (universe, embedded_network(ula, universe))
+        return self._pool.networks()
 
     def of_version(self, version: int, address: IPv4Address) -> IPAddress:
         """An address of the mesh, or the IPv6 address that belongs to it."""

@@ -4,7 +4,7 @@ import asyncio
 import socket
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,21 +12,22 @@ from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import title
 from weavemesh.base.types import IPAddress
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.names import is_dns_name
 from weavemesh.directory.search import address_of, entries_called
-from weavemesh.host import Host
+from weavemesh.directory.service import Directory
+from weavemesh.domains import learned
+from weavemesh.domains.patterns import plain_name
+from weavemesh.domains.service import DomainService
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import has_route
-from weavemesh.policy import learned
 from weavemesh.policy.advice import advised, node_at
-from weavemesh.policy.domain_check import WITHOUT_DEFAULT_ROUTE, bypassed
-from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.domain_check import WITHOUT_DEFAULT_ROUTE, DomainCheck, bypassed
+from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.evaluation import evaluate
-from weavemesh.policy.model import Direction, Domains, plain_name
+from weavemesh.policy.model import Direction, Domains
 from weavemesh.policy.requests import ConnectionRequest, Decision, Judgement
-
-if TYPE_CHECKING:
-    from weavemesh.policy.service import PolicyService
+from weavemesh.policy.sources import PolicySources
 
 LOOKUP_S: Final = 6.0
 """The C library asks the second resolver after 5 s, and a client waits 10 s for the agent."""
@@ -40,9 +41,23 @@ _DNS_PORTS: Final = (53, 853)
 class Explanation:
     """For one request."""
 
-    def __init__(self, host: Host, policy: "PolicyService", request: ConnectionRequest) -> None:
-        self._host, self._directory, self._policy, self._request = host, host.directory, policy, request
-        self._policies, self._endpoints = policy.sources.policies, policy.endpoints
+    def __init__(
+        self,
+        request: ConnectionRequest,
+        *,
+        own_name: PeerName,
+        directory: Directory,
+        pool: AddressPool,
+        sources: PolicySources,
+        endpoints: Endpoints,
+        domains: DomainService,
+        domain_check: DomainCheck,
+        is_enforced: bool,
+    ) -> None:
+        self._request, self._is_enforced = request, is_enforced
+        self._own_name, self._directory, self._pool = own_name, directory, pool
+        self._sources, self._policies, self._endpoints = sources, sources.policies, endpoints
+        self._domains, self._domain_check = domains, domain_check
 
     async def judgement(self) -> Judgement:
         """UserError if an end has an unknown name."""
@@ -55,7 +70,7 @@ class Explanation:
         notes = (
             [f"{client.title} has got {server.address} for {name}"] if name else self._of_node(client, server, egress)
         )
-        may_be_service = self._policy.sources.is_node and server.address.is_private and not (server.is_mesh or notes)
+        may_be_service = self._sources.is_node and server.address.is_private and not (server.is_mesh or notes)
         if may_be_service:
             service = "if this is the address of a Service, ask about one of its pods instead"
             egress = replace(egress, remedy="; ".join(filter(None, (egress.remedy, service))))
@@ -73,7 +88,7 @@ class Explanation:
         client, server = await self._end(self._request.client), await self._end(self._request.server)
         if (decision := self._decide(client, server, "ingress")).allowed is not None:
             return decision
-        policies = await self._policy.sources.published(host)
+        policies = await self._sources.published(host)
         return evaluate(policies, client, server, self._request.protocol, self._request.port, "ingress")
 
     async def _end(self, text: str) -> Endpoint:
@@ -82,7 +97,7 @@ class Explanation:
         node = next((node for node in self._policies.nodes if node.name == text and node.addresses), None)
         if node is not None and not await entries_called(self._directory, text):
             return self._endpoints.at(ip_address(node.addresses[0]))
-        return self._endpoints.at(await address_of(self._directory, self._host.pool, text))
+        return self._endpoints.at(await address_of(self._directory, self._pool, text))
 
     def _decide(self, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None = None) -> Decision:
         if decision := self._decided_elsewhere(client, server, direction):
@@ -91,7 +106,7 @@ class Explanation:
         decision = evaluate(self._policies, client, server, *port, direction)
         if direction == "egress":
             decision = advised(decision, self._policies, (client, server), port, name=name)
-        if not decision.allowed and not self._policy.is_enforced:
+        if not decision.allowed and not self._is_enforced:
             decision = replace(
                 decision, sentence=f"{decision.sentence}, but with `--policy observe` nothing is dropped"
             )
@@ -106,10 +121,10 @@ class Explanation:
         host, entry = user
         if direction == "ingress" and sender is not None and sender[0] == host and sender[1].kind == "host":
             return Decision(True, (), "a host can always connect to its own pods")
-        if host == self._host.identity.name or (self._policy.sources.is_node and entry.kind == "pod"):
+        if host == self._own_name or (self._sources.is_node and entry.kind == "pod"):
             return None  # all nodes of Kubernetes have the same policies
         name = self._title(host)
-        everywhere = "`kubectl weavemesh`" if self._policy.sources.is_node else "`--on all`"
+        everywhere = "`kubectl weavemesh`" if self._sources.is_node else "`--on all`"
         return Decision(
             None,
             (),
@@ -118,7 +133,7 @@ class Explanation:
         )
 
     def _title(self, host: PeerName) -> str:
-        return title(nickname=self._host.membership.nicknames().get(host), name=host)
+        return title(nickname=self._directory.nickname(host), name=host)
 
     def _of_node(self, client: Endpoint, server: Endpoint, egress: Decision) -> list[str]:
         """Rules with networks can treat the addresses of a node differently."""
@@ -149,7 +164,7 @@ class Explanation:
         if server.is_mesh:
             return []
         no_tunnel = f"no tunnel carries packets to {server.address}, even if it is behind another host"
-        if (host := self._host_of(client)) != self._host.identity.name:
+        if (host := self._host_of(client)) != self._own_name:
             return [f"{no_tunnel}; they follow the routes of {self._title(host) if host else 'their host'}"]
         if has_route([str(server.address)]):
             return [f"{no_tunnel}; they follow the routes of this host"]
@@ -169,10 +184,10 @@ class Explanation:
         )
         if "." not in name or not is_dns_name(name) or name.rpartition(".")[2].isdigit() or is_of_mesh:
             return None
-        return None if self._host.pool.address_of(text) or await entries_called(self._directory, text) else name
+        return None if self._pool.address_of(text) or await entries_called(self._directory, text) else name
 
     async def _of_domain(self, client: Endpoint, name: str) -> Judgement:
-        known = await asyncio.to_thread(_addresses_of, self._policy.domains.learned.records(), name)
+        known = await asyncio.to_thread(_addresses_of, self._domains.sets.learned.records(), name)
         addresses = known or await _look_up(name)
         naming = self._naming(client, name)
         if not addresses and not naming:
@@ -194,7 +209,7 @@ class Explanation:
         if naming and egress.allowed:
             notes = await self._of_look_ups(client, name, known=listed if known else None, notes=notes)
         notes += self._of_route(client, server, egress)
-        is_own = self._host_of(client) == self._host.identity.name
+        is_own = self._host_of(client) == self._own_name
         if addresses and is_own and not has_route([str(address) for address in addresses]):
             notes.append(f"this host has no route to {name}, so packets do not arrive")
         ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(name)
@@ -204,7 +219,7 @@ class Explanation:
     async def _of_look_ups(self, client: Endpoint, name: str, *, known: str | None, notes: list[str]) -> list[str]:
         """The notes for a name that a policy of the client allows. `known` are the addresses that the rules have."""
         user = self._directory.user(client.address)
-        if user is not None and user[0] != self._host.identity.name:
+        if user is not None and user[0] != self._own_name:
             notes = [
                 *notes,
                 f"to see what {client.title} has looked up, run the same command on {self._title(user[0])}",
@@ -224,12 +239,11 @@ class Explanation:
     async def _of_resolvers(self, client: Endpoint) -> list[str]:
         """Why look-ups of the client may allow nothing."""
         assert client.entry is not None, "a policy selects it"
-        notes = [str(problem) for problem in await self._policy.domain_check.get().denied_questions([client.entry])]
+        notes = [str(problem) for problem in await self._domain_check.denied_queries([client.entry])]
         asked: set[IPAddress] = set()
         with suppress(OSError):
             asked = await asyncio.to_thread(_asked_resolvers, client.address)
-        holder = self._policy.domains.holder
-        counting = {*(holder.resolvers() if holder else ()), *map(ip_address, self._policy.sources.resolvers)}
+        counting = {*self._domains.resolvers, *map(ip_address, self._sources.resolvers)}
         if others := sorted(map(str, asked - counting)):
             better = " or ".join(sorted(map(str, counting))[:ADDRESSES_MAX]) or "one that the host names"
             notes.append(

@@ -21,6 +21,7 @@ from msgspec import Struct
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.directory.model import Entry, Labels
+from weavemesh.domains.patterns import patterns_of
 from weavemesh.policy.selector import EVERYTHING, Selector
 
 Direction = Literal["ingress", "egress"]
@@ -92,22 +93,6 @@ class Domains(Struct, frozen=True):
     def matches(self, name: str) -> bool:
         """Whether one of them means this name."""
         return any(pattern in self.names for pattern in patterns_of(name))
-
-
-def plain_name(name: str) -> str:
-    """A name of DNS in lower case, without a dot at its end."""
-    return name.lower().removesuffix(".")
-
-
-def patterns_of(name: str) -> list[str]:
-    """All that `Domains` can have for this name.
-
-    >>> patterns_of("API.example.com.")
-    ['api.example.com', '*.example.com', '*.com']
-    """
-    # A dot within a label is written `\.`, and does not begin a domain (RFC 1035 §5.1).
-    labels = plain_name(name).replace("\\\\", "?").replace("\\.", "?").split(".")
-    return [".".join(labels), *(".".join(("*", *labels[start:])) for start in range(1, len(labels)))]
 
 
 class Node(Struct, frozen=True):

@@ -11,10 +11,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from gossip import PeerName
-from weavemesh.host import Host
+from gossip import Mesh, PeerName
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.peers.summary import summary_of
+from weavemesh.peers.table import PeerTable
 from weavemesh.policy.model import Node
 from weavemesh.policy.requests import NodeDetails
 
@@ -30,21 +31,39 @@ class NodePeer(Struct, frozen=True):
     ipv6: str | None
 
 
-def node_peers(host: Host, annotated: Mapping[str, str], before: Mapping[str, NodePeer]) -> dict[str, NodePeer]:
-    """The confirmed peers by the names of their nodes. `annotated` has the peer that each node names.
+class NodePeers:
+    """Finds the peers of nodes."""
 
-    A peer of `before` stays until another one is confirmed, or it contradicts. So a rule that denies a node has no gap
-    while an agent restarts, or while an annotation is wrong.
-    """
-    confirmed = {}
-    for name, claimed in annotated.items():
-        earlier = before.get(name)
-        peer = _confirmed(host, name, PeerName(claimed), None)
-        if peer is None and earlier is not None:
-            peer = _confirmed(host, name, PeerName(earlier.name), earlier.ipv4) if host.peers.ranges else earlier
-        if peer is not None:
-            confirmed[name] = peer
-    return confirmed
+    def __init__(self, mesh: Mesh, peers: PeerTable, pool: AddressPool, *, own_node: str | None) -> None:
+        """`own_node` is "cluster/name"."""
+        self._mesh, self._peers, self._pool = mesh, peers, pool
+        self._cluster = (own_node or "").partition("/")[0]
+
+    def confirmed(self, annotated: Mapping[str, str], before: Mapping[str, NodePeer]) -> dict[str, NodePeer]:
+        """The confirmed peers by the names of their nodes. `annotated` has the peer that each node names.
+
+        A peer of `before` stays until another one is confirmed, or it contradicts. So a rule that denies a node has no
+        gap while an agent restarts, or while an annotation is wrong.
+        """
+        confirmed = {}
+        for name, claimed in annotated.items():
+            earlier = before.get(name)
+            peer = self._confirm(name, PeerName(claimed), None)
+            if peer is None and earlier is not None:
+                peer = self._confirm(name, PeerName(earlier.name), earlier.ipv4) if self._peers.ranges else earlier
+            if peer is not None:
+                confirmed[name] = peer
+        return confirmed
+
+    def _confirm(self, node: str, peer: PeerName, address: str | None) -> NodePeer | None:
+        """The peer, if it is on this node and owns its address. `address` is taken while it tells none."""
+        view = self._mesh.peer(peer)
+        summary = None if view is None else summary_of(view)
+        if summary is not None:
+            if summary.node != f"{self._cluster}/{node}":
+                return None
+            address = summary.overlay_ipv4 or address
+        return None if address is None else _if_owned(peer, address, self._peers.owned(peer), self._pool.ula)
 
 
 def with_mesh_addresses(nodes: Mapping[str, NodeDetails], peers: Mapping[str, NodePeer]) -> tuple[Node, ...]:
@@ -54,18 +73,6 @@ def with_mesh_addresses(nodes: Mapping[str, NodeDetails], peers: Mapping[str, No
         Node(name, node.labels, tuple(dict.fromkeys((*node.addresses, *in_mesh.get(name, ())))))
         for name, node in sorted(nodes.items())
     )
-
-
-def _confirmed(host: Host, node: str, peer: PeerName, address: str | None) -> NodePeer | None:
-    """The peer, if it is on this node and owns its address. `address` is taken while it tells none."""
-    view = host.mesh.core.peer(peer)
-    summary = None if view is None else summary_of(view)
-    if summary is not None:
-        cluster = (host.config.node or "").partition("/")[0]
-        if summary.node != f"{cluster}/{node}":
-            return None
-        address = summary.overlay_ipv4 or address
-    return None if address is None else _if_owned(peer, address, host.peers.owned(peer), host.pool.ula)
 
 
 @lru_cache(maxsize=NODES_MAX)

@@ -6,7 +6,7 @@ state files nor other releases depend on `weavemesh.policy.model`.
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache, partial
 from logging import WARNING
 from math import inf
@@ -16,21 +16,26 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import UNPROVEN, PeerName, is_peer_name
+from gossip import UNPROVEN, Mesh, PeerName, is_peer_name
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
+from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory import document
 from weavemesh.directory.model import Labels, split_labels
-from weavemesh.host import Host
+from weavemesh.directory.service import Directory
 from weavemesh.peers.summary import summary_of
+from weavemesh.peers.table import PeerTable
 from weavemesh.policy import codes
+from weavemesh.policy.formats.read import read, split
 from weavemesh.policy.model import Policies, Policy
-from weavemesh.policy.nodes import NodePeer, node_peers, with_mesh_addresses
+from weavemesh.policy.nodes import NodePeer, NodePeers, with_mesh_addresses
 from weavemesh.policy.requests import NodeDetails
 
 FILE: Final = "policies"
@@ -133,18 +138,27 @@ class _Saved(Struct, frozen=True):
         return replace(self.sources[name], namespaces=namespaces)
 
 
-class PolicySources:
+class PolicySources(Service):
     """Keeps the policies of each source. A change is on disk after `save`."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(
+        self,
+        config: AgentConfig,
+        *,
+        directory: Directory,
+        peers: PeerTable,
+        mesh: Mesh,
+        pool: AddressPool,
+        folder: StateFolder,
+    ) -> None:
         """UserError if the file cannot be used."""
-        self._directory, self._mesh, self._peers = host.directory, host.mesh.core, host.peers
-        self._host = host
-        self._policy_from = host.config.policy_from
+        self._directory, self._mesh, self._peers = directory, mesh, peers
+        self._nodes = NodePeers(mesh, peers, pool, own_node=config.node)
+        self._policy_from = config.policy_from
         """The names or nicknames of the hosts to obey."""
-        self.is_node = host.directory.is_node
+        self.is_node = directory.is_node
         """In Kubernetes, where nobody applies policies by hand."""
-        saved = _load(host.folder)
+        saved = _load(folder)
         self.hosts = {name: peer for name, peer in saved.hosts.items() if name in self._policy_from}
         """The other hosts whose policies count here, by the names that the operator wrote. A nickname is looked up only
         once, so that no other host can take the place of the first one."""
@@ -158,7 +172,7 @@ class PolicySources:
         self.changed = Notifier[()]("a change of network policies")
         self._file = Autosave(
             lambda: msgspec.json.encode(replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)),
-            lambda content: host.folder.write(FILE, content),
+            lambda content: folder.write(FILE, content),
         )
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
@@ -167,11 +181,11 @@ class PolicySources:
         self._cached = {name: self._directory.policies(self.hosts[name]) for name in self.hosts.keys() & self._sources}
         """What the cache has of these hosts. It may be older than the file, so it counts only when it is confirmed."""
         self._publish()
-        host.directory.host_changed.watch(self._on_host_changed)
+        directory.host_changed.watch(self._on_host_changed)
         self._search_at: float | None = -inf
         """The earliest time for the next search for hosts. None: it is scheduled."""
-        host.peers.watch(self._on_peers_changed)
-        host.peers.watch(self._follow_node_peers)
+        peers.watch(self._on_peers_changed)
+        peers.watch(self._follow_node_peers)
         for name in self.hosts:
             self._follow(name)
 
@@ -184,11 +198,9 @@ class PolicySources:
     def _cluster(self) -> Source:
         return self._sources.get(KUBERNETES, Source())
 
-    def problems(self) -> Iterator[Problem]:
-        """What is wrong now."""
-        yield from filter(None, (self._disk_problem(), *map(self._problem_of, self._policy_from)))
-        for problems in self._invalid.values():
-            yield from problems
+    async def problems(self) -> Iterable[Problem]:
+        of_hosts = filter(None, (self._disk_problem(), *map(self._problem_of, self._policy_from)))
+        return (*of_hosts, *(problem for problems in self._invalid.values() for problem in problems))
 
     def _disk_problem(self) -> Problem | None:
         if (error := self._file.problem) is None:
@@ -224,7 +236,7 @@ class PolicySources:
         self._change(KUBERNETES, source, reading)
 
     def _peers_of(self, source: Source) -> dict[str, NodePeer]:
-        return node_peers(self._host, {name: node.peer for name, node in source.nodes.items()}, self._node_peers)
+        return self._nodes.confirmed({name: node.peer for name, node in source.nodes.items()}, self._node_peers)
 
     def _follow_node_peers(self) -> None:
         if (peers := self._peers_of(self._cluster)) != self._node_peers:
@@ -238,8 +250,6 @@ class PolicySources:
 
         UserError if one of them is invalid; then nothing has changed.
         """
-        from weavemesh.policy.formats.read import read, split  # not at the top: most agents have no policies
-
         kept = self._local()
         outcomes: dict[str, Outcome] = {}
         for written in (single for several in documents for single in split(several)):
@@ -405,8 +415,6 @@ class PolicySources:
 
 def _read(content: msgspec.Raw, *, is_local: bool) -> tuple[Policy, ...]:
     """The policies in one object. UserError, DecodeError."""
-    from weavemesh.policy.formats.read import read  # not at the top: most agents have no policies
-
     return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local)
 
 

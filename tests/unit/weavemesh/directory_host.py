@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from gossip import Mesh, PeerName
 from tests.toolkit.memory_links import MemoryNetwork
-from tests.unit.weavemesh.local_api import host_with
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, said
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.state_folder import StateFolder
@@ -106,14 +105,6 @@ class Host:
     def say_bytes(self, peer: PeerName, content: bytes) -> None:
         self.documents.said[peer] = content
         self.documents.on_document(peer)
-
-    def parts(self, directory, pool, **options):
-        """The object from which services are built, during `run`."""
-        parts = host_with(directory=directory, pool=pool, peers=self.table, folder=self.state)
-        parts.mesh, parts.identity = self.documents, SimpleNamespace(name=self.table.own_name)
-        parts.membership = SimpleNamespace(nicknames=lambda: self.documents.members)
-        parts.config = replace(parts.config, **options)
-        return parts
 
     async def run(self, scenario: Callable[[Directory, AddressPool], Awaitable[None]]) -> None:
         """Run an agent's directory during the scenario."""

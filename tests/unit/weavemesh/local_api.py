@@ -1,9 +1,8 @@
-"""Stand-ins for the two ends of the local API, and for the object from which services are built."""
+"""Stand-ins for the two ends of the local API."""
 
 import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
-from types import SimpleNamespace
 
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api.agent_process import SOCKET_NAME
@@ -54,9 +53,3 @@ class DirectClient(ApiClient):
 
 def sample_config(options=None):
     return check(options or Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={})
-
-
-def host_with(*, options=None, **parts):
-    """A `Host` that has only these parts."""
-    config = check(options or Options(), state_dir=Path("/state"), run_dir=Path("/run"), environment={})
-    return SimpleNamespace(**{"config": config, **parts})

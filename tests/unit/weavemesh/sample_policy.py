@@ -1,8 +1,15 @@
-"""Stand-ins for the service for network policies."""
+"""The parts for network policies: stand-ins, and the real ones on a host without multicast groups."""
 
+from msgspec.structs import replace
+
+from tests.unit.weavemesh.local_api import sample_config
+from weavemesh.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
+from weavemesh.policy.enforce import kernel_table
+from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.requests import RecentDenials
 from weavemesh.policy.service import PolicyService
+from weavemesh.policy.sources import PolicySources
 
 
 class SampleEndpoints(Endpoints):
@@ -16,15 +23,49 @@ class SampleEndpoints(Endpoints):
         return lambda address: (address.packed[:2].hex(), address.packed[:3].hex())
 
 
+class SampleEnforcer:
+    """Each pod starts at once."""
+
+    async def wait_for_pod(self, ident): ...
+
+
 class SamplePolicies(PolicyService):
-    """Each pod starts at once, and nothing is denied."""
+    """Nothing is denied."""
 
     denied_packets = 0
 
     def __init__(self) -> None:
         self.endpoints = SampleEndpoints()
 
-    async def in_force_for(self, ident): ...
-
     async def denials(self, poll):
         return RecentDenials(denials=(), known=poll.known)
+
+
+class NoGroups:
+    async def wait_applied(self): ...
+
+    async def denied(self, _direction):
+        return 0
+
+    def members(self, _group):
+        return []
+
+
+class PolicyParts:
+    """Connected as in the agent, while the `directory_host.Host` runs."""
+
+    def __init__(self, host, directory, pool, **options):
+        config, peers, mesh = replace(sample_config(), **options), host.table, host.documents.core
+        self.domains = DomainService(
+            directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=kernel_table.NAME, mesh_dns=None
+        )
+        self.sources = PolicySources(config, directory=directory, peers=peers, mesh=mesh, pool=pool, folder=host.state)
+        endpoints = Endpoints(directory, peers, pool, self.domains)
+        parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}
+        self.enforcer = Enforcer(**parts, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce")
+        self.service = PolicyService(
+            **parts, own_name=peers.own_name, pool=pool, enforcer=self.enforcer, groups=NoGroups()
+        )
+
+    async def problems(self):
+        return [problem for part in (self.sources, self.enforcer, self.service) for problem in await part.problems()]

@@ -35,7 +35,15 @@ PAUSE_S: Final = 0.1
 class NftTableGuard:
     """Guards the table of this name, which stays in the kernel when the guard ends."""
 
-    def __init__(self, name: str, *, family: Family = "inet", mark_mask: int = 0, takes_over: bool = False) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        family: Family = "inet",
+        mark_mask: int = 0,
+        takes_over: bool = False,
+        live: LiveSets | None = None,
+    ) -> None:
         """`mark_mask`: the bits of connection marks by which the rules recognise connections that they have accepted.
 
         The highest of them is always set. Such a table must not lose packets while it is replaced as a whole. So the
@@ -63,7 +71,7 @@ class NftTableGuard:
         self._missed_nat: Callable[[conntrack.Connection], bool] | None = None
         self.replaced = Notifier[()]("news of a table of nftables")
         """The table was made as a whole. Before that, the kernel may have had other rules, or none."""
-        self.live: LiveSets | None = None
+        self.live = live
         """What has the elements of the live sets, if the table has such."""
 
     @property

@@ -23,13 +23,15 @@ from msgspec.structs import replace
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.directory.model import Entry
+from weavemesh.domains.set_names import USED_SETS
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.names import hashed
 from weavemesh.linux.nftables.rules import Chain
 from weavemesh.policy import model
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.members import Known, Members, PortMembers
-from weavemesh.policy.enforce.names import USED_SETS, Addresses, address_set, hashed, name_of, unique_names
+from weavemesh.policy.enforce.names import Addresses, address_set, name_of, unique_names
 from weavemesh.policy.evaluation import evaluate
 
 LOG_GROUP: Final = 6783

@@ -24,7 +24,6 @@ from weavemesh.base.types import IPAddress
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.policy.advice import advised
 from weavemesh.policy.endpoints import Endpoint, Endpoints
-from weavemesh.policy.enforce.compiled import GroupRules
 from weavemesh.policy.enforce.compiler import LOG_GROUP
 from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.model import Direction
@@ -47,6 +46,8 @@ RETRY_S: Final = 10.0
 
 _DIRECTIONS: Final[dict[str, Direction]] = {"in": "ingress", "out": "egress"}
 _Key = tuple[object, ...]
+MembersOf = Callable[[IPAddress], Iterable[Endpoint]]
+"""Returns members of a multicast group."""
 
 
 class _Denied(Struct, frozen=True):
@@ -178,7 +179,7 @@ class Denials:
         self._noisy_timer = loop.call_later(NOISY_INTERVAL_S, self._follow_noisy) if self._noisy_until else None
         self._set_noisy(self._noisy_until)
 
-    async def recent(self, *, known: int, wait_s: float, groups: GroupRules | None = None) -> RecentDenials:
+    async def recent(self, *, known: int, wait_s: float, members_of: MembersOf = lambda _: ()) -> RecentDenials:
         """The connections with packets after the first `known` ones. Waits up to `wait_s` for one."""
         if known > self.count:  # the agent was restarted
             known = 0
@@ -186,13 +187,13 @@ class Denials:
         count, new = self.count, [denied for denied in self._denied.values() if denied.number > known]
         explained = []
         for denied in new:
-            explained += self._explain_each(denied, groups)
+            explained += self._explain_each(denied, members_of)
             await asyncio.sleep(0)  # each needs up to 30 ms if a policy has 10,000 networks
         return RecentDenials(denials=tuple(explained), known=count)
 
-    def _explain_each(self, denied: _Denied, groups: GroupRules | None) -> list[Denial]:
+    def _explain_each(self, denied: _Denied, members_of: MembersOf) -> list[Denial]:
         """The sender's host logs a packet to a group once, however many members it does not reach."""
-        members = groups.members(denied.group) if groups and denied.group and denied.direction == "egress" else []
+        members = members_of(denied.group) if denied.group and denied.direction == "egress" else ()
         client = denied.client.address if isinstance(denied.client, Endpoint) else denied.client
         each = [self._explain(replace(denied, server=member)) for member in members if member.address != client]
         return [denial for denial in each if denial.policies][:MEMBERS_MAX] or each[:1] or [self._explain(denied)]

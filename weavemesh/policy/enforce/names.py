@@ -1,22 +1,17 @@
 """The names and comments of chains and sets, for people who run `nft list ruleset`. Pure."""
 
-import hashlib
 import re
 from collections import Counter
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import TypeVar
 
+from weavemesh.domains.set_names import domain_set
+from weavemesh.linux.nftables.names import NAME_CHARACTERS_MAX, hashed
 from weavemesh.policy.enforce.members import Known, Members, PortMembers
 from weavemesh.policy.model import Nodes, Pods, Resolvers
 from weavemesh.policy.selector import Selector
 
 T = TypeVar("T")
-_NAME_CHARACTERS_MAX: Final = 200
-"""The kernel takes 255."""
-_HASH_CHARACTERS: Final = 16
-"""Nobody can find another selector with the same name."""
-USED_SETS: Final = {4: "domain/4/noted/used", 6: "domain/6/noted/used"}
-"""By the version of IP: the addresses of domains to which connections have begun."""
 
 Addresses = str | Nodes | Resolvers
 """What a set has that is not about pods. A text is a name or a pattern of `Domains`."""
@@ -30,7 +25,7 @@ def unique_names(names: Mapping[T, str], *, twin: str = "") -> dict[T, str]:
     readable = {key: _readable(name) for key, name in names.items()}
     uses = Counter(name for readable_ in readable.values() for name in {readable_, readable_ + twin})
     return {
-        key: name if uses[name] == 1 == uses[name + twin] and len(name) <= _NAME_CHARACTERS_MAX else hashed(name, key)
+        key: name if uses[name] == 1 == uses[name + twin] and len(name) <= NAME_CHARACTERS_MAX else hashed(name, key)
         for key, name in readable.items()
     }
 
@@ -38,12 +33,6 @@ def unique_names(names: Mapping[T, str], *, twin: str = "") -> dict[T, str]:
 def _readable(name: str) -> str:
     name = re.sub(r"[^A-Za-z0-9_./-]+", ".", name)
     return name if re.match(r"[A-Za-z_]", name) else f"_{name}"
-
-
-def hashed(name: str, named: object) -> str:
-    """The name with a hash of the representation of `named`."""
-    digest = hashlib.sha256(repr(named).encode()).hexdigest()
-    return f"{name[:_NAME_CHARACTERS_MAX]}-{digest[:_HASH_CHARACTERS]}"
 
 
 def address_set(addresses: Addresses, version: int) -> str:
@@ -55,9 +44,7 @@ def address_set(addresses: Addresses, version: int) -> str:
         return hashed(f"nodes/{version}/{_readable(_words(addresses.selector))}", addresses)
     if isinstance(addresses, Resolvers):
         return f"resolvers/{version}/all"
-    # In a name that a pod asks for, a slash must not pass for a wildcard.
-    name = f"domain/{version}/" + addresses.replace("/", "?").replace("*.", "below/", 1)
-    return name if len(name) <= _NAME_CHARACTERS_MAX else hashed(name, addresses)
+    return domain_set(addresses, version)
 
 
 def name_of(members: Members) -> str:

@@ -103,8 +103,8 @@ class PeerLabels:
         if self._waiting:
             self._wake_within(RETRY_S)
 
-    async def follow(self, lock: asyncio.Lock) -> None:
-        """Read the other hosts that have changed or wait, the lightest users first. Each step holds the lock."""
+    async def follow(self) -> None:
+        """Read the other hosts that have changed or wait, the lightest users first."""
         now, lineage = self._clock(), self._peers.lineages.of
         peers = self._changed | self._waiting.keys() if now >= self._retry_at else set(self._changed)
         if now >= self._retry_at:
@@ -118,8 +118,7 @@ class PeerLabels:
         for peer in sorted(peers, key=lambda peer: self._work.ready_at(lineage(peer), now, count=2 * WORK_BURST)):
             may_work = self._may_work(peer)
             if peer in self._changed or (may_work and work < ROUND_WORK_MAX):
-                async with lock:
-                    work += self._step(peer, max(1, min(STEP_WORK_MAX, ROUND_WORK_MAX - work)) if may_work else 0)
+                work += self._step(peer, max(1, min(STEP_WORK_MAX, ROUND_WORK_MAX - work)) if may_work else 0)
                 await asyncio.sleep(0)
             if peer not in self._waiting:
                 continue

@@ -12,11 +12,12 @@ from typing import Final
 from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.directory.model import Entry
+from weavemesh.domains.set_names import USED_SETS
 from weavemesh.linux.nftables.rules import INET_SERVICE, Chain, Map, Set, Table, set_of
 from weavemesh.policy.enforce.compiler import Compiler, Family, HostChains, PodChains
 from weavemesh.policy.enforce.kernel_table import NAME
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
-from weavemesh.policy.enforce.names import USED_SETS, Addresses, address_set, describe
+from weavemesh.policy.enforce.names import Addresses, address_set, describe
 from weavemesh.policy.model import Nodes, Policies
 
 _NUMBERS: Final = 64

@@ -20,7 +20,7 @@ from weavemesh.directory.model import Entry, container_entry
 from weavemesh.pods import model
 from weavemesh.pods.addresses import InvalidAddress
 from weavemesh.pods.model import PodAddress, PodLink, WiringFailed, host_ifname
-from weavemesh.policy.service import NotEnforced
+from weavemesh.policy.enforce.enforcer import NotEnforced
 
 MTU = 1380
 HOST = PodAddress(IPv4Address("10.47.0.1"), IPv6Address("fd57::a2f:1"))

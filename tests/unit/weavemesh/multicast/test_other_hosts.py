@@ -27,7 +27,7 @@ class Mesh:
             lineages=SimpleNamespace(group_of=lambda _: ()),
             excess=SimpleNamespace(note=lambda _, what: self.named.append(what)),
         )
-        self.members = AllMembers(SimpleNamespace(directory=directory, peers=peers))
+        self.members = AllMembers(directory, peers)
 
     def say(self, host, *addresses, groups=1):
         joined = tuple((IPv4Address("239.0.0.0") + number).packed for number in range(groups))

@@ -4,7 +4,7 @@ from ipaddress import IPv4Address, IPv6Address, IPv6Network
 import pytest
 
 from tests.unit.weavemesh.sample_directory import SampleDirectory
-from tests.unit.weavemesh.sample_policy import SamplePolicies
+from tests.unit.weavemesh.sample_policy import SampleEnforcer
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.pods.addresses import InvalidAddress, PodAddresses
@@ -15,7 +15,7 @@ ULA = IPv6Network("fd00::/96")
 def run(scenario):
     async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
-            await scenario(PodAddresses(pool, SampleDirectory(), SamplePolicies()))
+            await scenario(PodAddresses(pool, SampleDirectory(), SampleEnforcer()))
 
     asyncio.run(main())
 
@@ -97,7 +97,7 @@ def test_addresses_are_unavailable_until_the_host_has_one():
 def test_addresses_are_unavailable_when_the_pool_is_empty():
     async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
-            addresses = PodAddresses(pool, SampleDirectory(), SamplePolicies())
+            addresses = PodAddresses(pool, SampleDirectory(), SampleEnforcer())
             await addresses.allocate(HOST_IDENT, (), deadline_s=5)
             for number in range(UNIVERSE.num_addresses - 3):
                 await addresses.allocate(f"a{number}", (), deadline_s=5)

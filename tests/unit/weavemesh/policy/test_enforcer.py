@@ -9,6 +9,8 @@ import pytest
 
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
+from tests.unit.weavemesh.sample_policy import PolicyParts
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.directory import document
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry, usable_labels
@@ -18,10 +20,10 @@ from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.pods.addresses import PodAddresses
 from weavemesh.policy import requests
 from weavemesh.policy.enforce import denials, enforcer, kernel_table
+from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.enforce.members import Progress
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.model import Policies
-from weavemesh.policy.service import NotEnforced, PolicyService
 from weavemesh.policy.sources import FILE, LOCAL
 
 POD = "net/a/eth0"
@@ -69,8 +71,9 @@ class Rules(PolicyRules):
 class Guard(NftTableGuard):
     """A kernel that takes the rules when the test says so."""
 
+    problems = ()
+
     def __init__(self):
-        self.problems = ()
         self.declared = []
         self.answers = asyncio.Event()
         self.answers.set()
@@ -80,6 +83,9 @@ class Guard(NftTableGuard):
 
     async def wait_applied(self):
         await self.answers.wait()
+
+    async def wait_attempted(self):
+        return not self.problems and await self.answers.wait()
 
     def applied_sets(self):
         return None
@@ -107,8 +113,11 @@ class Running:
         self.group = group
         self.directory, self.pool = directory, pool
         self.rules, self.guard = Rules(), Guard()
-        self.policy = PolicyService(host.parts(directory, pool, policy_from=policy_from))
-        self.sources = self.policy.sources
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(enforcer, "PolicyRules", lambda **_: self.rules)
+            patch.setattr(enforcer, "table_guard", lambda _: self.guard)
+            self.parts = PolicyParts(host, directory, pool, policy_from=policy_from)
+        self.policy, self.sources, self.enforcer = self.parts.service, self.parts.sources, self.parts.enforcer
 
     async def apply(self, *documents):
         return (await self.policy.apply(requests.ApplyRequest(documents=documents))).policies
@@ -124,13 +133,13 @@ class Running:
 
     async def problems(self):
         """Their codes and subjects."""
-        return [(problem.code, problem.subject) for problem in await self.policy.problems()]
+        return [(problem.code, problem.subject) for problem in await self.parts.problems()]
 
     async def add_pod(self, ident, title, labels):
         """As the CNI plugin does it."""
         address = await self.pool.allocate(ident, deadline_s=5)
         self.directory.put(ident, container_entry(address, title, labels))
-        await asyncio.gather(self.directory.durable(), self.policy.in_force_for(ident))
+        await asyncio.gather(self.directory.durable(), self.enforcer.wait_for_pod(ident))
         return address
 
 
@@ -139,13 +148,11 @@ def play(host, scenario, *, policy_from=(), has_old_rules=False, log=Log):
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             agent = Running(host, directory, pool, group, policy_from)
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(enforcer, "PolicyRules", lambda **_: agent.rules)
-                patch.setattr(enforcer, "table_guard", lambda: agent.guard)
                 patch.setattr(denials, "PacketLog", log)
                 patch.setattr(kernel_table, "is_present", lambda: has_old_rules)
-                await agent.policy.open()
-                task = group.create_task(agent.policy.run())
-                await agent.policy.ready()
+                await agent.enforcer.open()
+                task = group.create_task(supervision.supervise(agent.sources.run, agent.enforcer.run))
+                await agent.enforcer.ready()
                 await scenario(agent)
             task.cancel()
 
@@ -233,6 +240,34 @@ def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host, monkeypatch)
     play(host, scenario)
 
 
+def test_pod_is_refused_while_its_rules_cannot_be_compiled(host, monkeypatch):
+    monkeypatch.setattr(supervision, "errors", supervision.InternalErrors())
+
+    async def scenario(agent):
+        await agent.apply(policy("db", app="db"))
+        with monkeypatch.context() as patch:
+            patch.setattr(agent.rules, "table", lambda: 1 / 0)
+            with pytest.raises(NotEnforced):
+                await agent.add_pod(POD, "db", {"app": "db"})
+        await until(lambda: agent.enforcer.compiled.own)
+        await agent.add_pod(POD, "db", {"app": "db"})
+
+    play(host, scenario)
+
+
+def test_agent_without_policies_leaves_the_kernel_alone(host):
+    opened = []
+
+    async def scenario(agent):
+        await agent.add_pod(POD, "web", {})
+        await agent.policy.serving()
+        assert (agent.guard.declared, opened) == ([], [])
+        await agent.apply(policy("db"))
+        assert agent.guard.declared and opened
+
+    play(host, scenario, log=lambda group: opened.append(group) or Log(group))
+
+
 def test_applied_policies_survive_a_restart(host):
     async def first(agent):
         assert await agent.apply(policy("db", app="db"), policy("web", app="web")) == {
@@ -299,7 +334,7 @@ def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(tmp_path, monkey
     async def scenario(agent):
         with pytest.raises(UserError, match="kubectl"):
             await agent.apply(policy("db"))
-        await asyncio.sleep(2 * enforcer.PAUSE_S)
+        await asyncio.sleep(2 * enforcer.INTERVAL_S)
         assert agent.guard.declared == [], "an earlier agent may have left rules, and the API server knows better"
         await agent.set_cluster(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
         address = await agent.add_pod(POD, "shop/db", {})
@@ -337,7 +372,7 @@ def test_unusable_policy_is_a_problem_and_others_count(host):
         await agent.set_cluster(raw(bad, policy("good", namespace="shop")), {"shop": {}})
         assert [found.name for found in agent.sources.policies.policies] == ["shop/good"]
         assert await agent.problems() == [("policy-invalid", "kubernetes")]
-        assert "shop/bad" in (await agent.policy.problems())[0].sentence
+        assert "shop/bad" in (await agent.parts.problems())[0].sentence
 
     play(host, scenario)
 
@@ -359,7 +394,7 @@ def test_policies_of_a_named_host_count_here(host):
         host.table.notify()
         await asyncio.sleep(0.2)
         assert agent.sources.hosts == {"admin": OTHER}
-        (problem,) = await agent.policy.problems()
+        (problem,) = await agent.parts.problems()
         assert (problem.code, problem.peers) == ("policy-host-ambiguous", (LIAR,))
         await until(lambda: (host.folder / FILE).exists())
 
@@ -475,7 +510,7 @@ def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path, *, is_from_fir
         if is_from_first_release:
             agent.directory.put(POD, Entry(address, "redis", "container", uid="u1"))
         else:
-            PodAddresses(agent.pool, agent.directory, agent.policy).publish(POD, "redis/redis", {})
+            PodAddresses(agent.pool, agent.directory, agent.enforcer).publish(POD, "redis/redis", {})
         await agent.directory.set_pods([PodDetails("redis", "redis", {}, (), "u1")])
         assert await agent.selected() == 1
 
@@ -487,7 +522,7 @@ def test_container_whose_labels_are_lost_is_closed_and_named(host, monkeypatch):
 
     async def scenario(agent):
         address = await agent.pool.allocate(POD, deadline_s=5)
-        PodAddresses(agent.pool, agent.directory, agent.policy).expect(POD, "db", address)
+        PodAddresses(agent.pool, agent.directory, agent.enforcer).expect(POD, "db", address)
         await agent.apply(policy("db", app="db"))
         assert agent.rules.own == {address: None}
         assert await agent.problems() == [("labels-unknown", "")]
@@ -527,7 +562,7 @@ def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path, new
     async def scenario(agent):
         await agent.set_cluster(raw(written), {"shop": {}})
         assert len(agent.rules.policies.policies) == 1
-        (problem,) = await agent.policy.problems()
+        (problem,) = await agent.parts.problems()
         assert (problem.code, problem.subject) == ("policy-unsupported", "shop/db") and "when`" in problem.sentence
 
     play(Host(tmp_path, is_node=True), scenario)

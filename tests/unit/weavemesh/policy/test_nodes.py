@@ -7,10 +7,11 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.directory_host import LIAR, LIARS_BLOCK, OTHER, Host
+from tests.unit.weavemesh.sample_policy import PolicyParts
 from tests.unit.weavemesh.sample_views import summary
 from weavemesh.policy.model import Nodes
 from weavemesh.policy.requests import NodeDetails
-from weavemesh.policy.sources import PolicySources, Source
+from weavemesh.policy.sources import Source
 
 OUTSIDE = {"192.0.2.2"}
 ALL = {*OUTSIDE, "10.32.0.65", "fd57::a20:41"}
@@ -25,7 +26,7 @@ class Cluster:
 
     def run(self, check):
         async def scenario(directory, pool):
-            self.sources = PolicySources(self.host.parts(directory, pool, node="uid/n1"))
+            self.sources = PolicyParts(self.host, directory, pool, node="uid/n1").sources
             await check()
             await self.sources.save()
 

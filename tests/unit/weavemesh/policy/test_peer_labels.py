@@ -42,7 +42,7 @@ class Scene:
 
     async def in_sets(self):
         for _ in range(20):
-            await self.labels.follow(asyncio.Lock())
+            await self.labels.follow()
         table = self.rules.table()
         assert table is not None
         return {IPv4Address(address_of(one)) for group in table.groups.values() for one in group}

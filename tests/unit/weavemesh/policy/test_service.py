@@ -2,19 +2,18 @@
 
 import asyncio
 from ipaddress import IPv4Address
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from tests.unit.weavemesh.directory_host import FAR, OTHER, Host
+from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.kube.pod import read_pod
 from weavemesh.policy import domain_check, explanation
 from weavemesh.policy.requests import ClusterPoliciesRequest, ConnectionRequest, NodeDetails, PolicySummary
-from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import Source
 
 DB, HERE = IPv4Address("10.32.0.9"), IPv4Address("10.32.0.1")
@@ -24,45 +23,45 @@ CLOSED = {"policies": {"closed": {"for": "app=db", "in": "none", "out": "none"}}
 def asked(tmp_path, check, *, kind="container", **options):
     """Ask a host with the container `db` and a policy for it. Another host, `far`, has the container `web`."""
     host = Host(tmp_path)
+    host.documents.members = {OTHER: "far"}
 
     async def scenario(directory, pool):
         directory.put("db", Entry(DB, "db", kind, labels={"app": "db"}))
         directory.put("host", Entry(HERE, "host1", "host"))
         host.say(OTHER, Entry(FAR, "web", kind, labels={"app": "web"}))
-        host.documents.members = {OTHER: "far"}
-        service = PolicyService(host.parts(directory, pool, **options))
+        parts = PolicyParts(host, directory, pool, **options)
         if kind == "pod":
-            service.sources.is_node = True
-            await service.sources.set_cluster(Source((msgspec.json.encode(CLOSED),)))
+            parts.sources.is_node = True
+            await parts.sources.set_cluster(Source((msgspec.json.encode(CLOSED),)))
         else:
-            service.sources.apply([CLOSED])
-        await check(service)
+            parts.sources.apply([CLOSED])
+        await check(parts)
 
     asyncio.run(host.run(scenario))
 
 
-async def judged(service, client, server):
-    return await service.judge(ConnectionRequest(client=client, server=server, protocol="tcp", port=80))
+async def judged(parts, client, server):
+    return await parts.service.judge(ConnectionRequest(client=client, server=server, protocol="tcp", port=80))
 
 
 def test_the_host_of_each_end_knows_its_policies(tmp_path):
-    async def check(service):
-        found = await judged(service, "web", "db")
+    async def check(parts):
+        found = await judged(parts, "web", "db")
         assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (None, False, True)
         assert found.egress.remedy == "run the same command on far (bbbbbbbbbbbbbbbb), or with `--on all`"
         assert found.ingress.policies == ("closed",)
         with pytest.raises(UserError, match="nothing in the mesh is called"):
-            await judged(service, "web", "unknown")
+            await judged(parts, "web", "unknown")
 
     asked(tmp_path, check)
 
 
 def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path):
-    async def check(service):
-        assert (await judged(service, str(FAR), str(DB))).egress.allowed
-        to_service = await judged(service, str(FAR), "10.96.0.1")
+    async def check(parts):
+        assert (await judged(parts, str(FAR), str(DB))).egress.allowed
+        to_service = await judged(parts, str(FAR), "10.96.0.1")
         assert to_service.egress.remedy == "if this is the address of a Service, ask about one of its pods instead"
-        denied = (await judged(service, str(DB), "10.96.0.1")).egress
+        denied = (await judged(parts, str(DB), "10.96.0.1")).egress
         assert denied.remedy.startswith("add an egress rule for the network 10.96.0.1/32 ")
         assert denied.remedy.endswith("; if this is the address of a Service, ask about one of its pods instead")
 
@@ -70,17 +69,17 @@ def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path):
 
 
 def test_a_host_can_always_connect_to_its_own_pods(tmp_path):
-    async def check(service):
-        found = await judged(service, str(HERE), "db")
+    async def check(parts):
+        found = await judged(parts, str(HERE), "db")
         assert found.egress.allowed and found.ingress.allowed
-        assert not (await judged(service, "db", str(HERE))).egress.allowed
+        assert not (await judged(parts, "db", str(HERE))).egress.allowed
 
     asked(tmp_path, check)
 
 
 def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path):
-    async def check(service):
-        found = await judged(service, "db", "198.51.100.7")
+    async def check(parts):
+        found = await judged(parts, "db", "198.51.100.7")
         assert (found.egress.allowed, found.ingress.allowed, found.in_mesh) == (False, None, False)
         assert found.egress.sentence.endswith("no rule allows it, but with `--policy observe` nothing is dropped")
 
@@ -88,8 +87,8 @@ def test_addresses_outside_the_mesh_can_be_asked_about(tmp_path):
 
 
 def test_policies_are_listed_with_what_they_select(tmp_path):
-    async def check(service):
-        assert await service.policies(Nothing()) == (
+    async def check(parts):
+        assert await parts.service.policies(Nothing()) == (
             PolicySummary(name="closed", source="local", selects="app=db", pods=1),
         )
 
@@ -109,12 +108,12 @@ def asked_on_node(tmp_path, check, *others, spec=None):
     async def scenario(directory, pool):
         directory.put("db", Entry(DB, "db", "pod", "shop"))
         host.say(OTHER, *others)
-        service = PolicyService(host.parts(directory, pool))
-        service.sources.is_node = True
+        parts = PolicyParts(host, directory, pool)
+        parts.sources.is_node = True
         if spec is not None:
             pod = {"metadata": {"namespace": "shop", "name": "db"}, "spec": spec}
             await directory.set_pods([read_pod(msgspec.Raw(msgspec.json.encode(pod))).details])
-        await check(service)
+        await check(parts)
 
     asyncio.run(host.run(scenario))
 
@@ -128,14 +127,14 @@ def test_the_rule_for_dns_in_a_cluster_selects_its_dns_pods(tmp_path, others):
         {"action": "Deny", "to": [{"networks": ["0.0.0.0/0"]}]},
     )
 
-    async def check(service):
-        await service.sources.set_cluster(Source((cluster_policy(*rules),)))
-        (problem,) = await service.problems()
+    async def check(parts):
+        await parts.sources.set_cluster(Source((cluster_policy(*rules),)))
+        (problem,) = await parts.problems()
         assert (problem.code, problem.subject) == ("dns-denied", "outside")
         assert ("openshift-dns" if others else "kube-dns") in problem.remedy
         rule = msgspec.json.decode(problem.remedy.split("`")[-2])
-        await service.sources.set_cluster(Source((cluster_policy(rule, *rules),)))
-        assert not await service.problems()
+        await parts.sources.set_cluster(Source((cluster_policy(rule, *rules),)))
+        assert not await parts.problems()
 
     asked_on_node(tmp_path, check, *others)
 
@@ -153,10 +152,9 @@ def with_nameservers(*nameservers):
     return {"dnsPolicy": "None", "dnsConfig": {"nameservers": nameservers}}
 
 
-async def set_rules(service, *rules, of_node=NODE_RESOLVER):
-    resolvers = [IPv4Address(of_node)]
-    service.domains.holder = SimpleNamespace(resolvers=lambda: resolvers, host_resolvers=lambda: resolvers)
-    await service.sources.set_cluster(Source((cluster_policy(*rules),), resolvers=(SERVICE,)))
+async def set_rules(parts, *rules, of_node=NODE_RESOLVER):
+    parts.domains.resolvers = parts.domains.host_resolvers = frozenset([IPv4Address(of_node)])
+    await parts.sources.set_cluster(Source((cluster_policy(*rules),), resolvers=(SERVICE,)))
 
 
 @pytest.mark.parametrize(
@@ -180,24 +178,24 @@ def test_denied_queries_are_found_at_the_resolver_that_the_pod_asks(
 
     monkeypatch.setattr(explanation, "_look_up", no_addresses)
 
-    async def check(service):
-        await set_rules(service, *ONLY_DNS_PODS, of_node=of_node)
-        (problem,) = await service.problems()
+    async def check(parts):
+        await set_rules(parts, *ONLY_DNS_PODS, of_node=of_node)
+        (problem,) = await parts.problems()
         assert problem.code == "dns-denied"
-        assert str(problem) in (await judged(service, "db", "example.com")).notes
+        assert str(problem) in (await judged(parts, "db", "example.com")).notes
         rule = msgspec.json.decode(problem.remedy.split("`")[-2])
         assert rule["to"] == [{"networks": [f"{asked_at}/32"]}]
-        await set_rules(service, rule, *ONLY_DNS_PODS[1:], of_node=of_node)
-        assert not await service.problems()
+        await set_rules(parts, rule, *ONLY_DNS_PODS[1:], of_node=of_node)
+        assert not await parts.problems()
 
     asked_on_node(tmp_path, check, spec=spec)
 
 
 @pytest.mark.parametrize(("nameserver", "codes"), [(SERVICE, []), ("198.51.100.53", ["resolver-ignored"])])
 def test_a_pod_with_its_own_nameservers_needs_one_whose_answers_count(tmp_path, nameserver, codes):
-    async def check(service):
-        await set_rules(service, *ONLY_DNS_PODS)
-        assert [problem.code for problem in await service.problems()] == codes
+    async def check(parts):
+        await set_rules(parts, *ONLY_DNS_PODS)
+        assert [problem.code for problem in await parts.problems()] == codes
 
     asked_on_node(tmp_path, check, spec=with_nameservers(nameserver))
 
@@ -209,9 +207,9 @@ def test_a_node_is_judged_with_each_of_its_addresses(tmp_path, monkeypatch):
     )
     nodes = {"n2.example.com": NodeDetails(labels={}, addresses=("192.168.0.2", "198.51.100.2"))}
 
-    async def check(service):
-        await service.sources.set_cluster(Source((policy,), nodes=nodes))
-        found = await judged(service, "db", "n2.example.com")
+    async def check(parts):
+        await parts.sources.set_cluster(Source((policy,), nodes=nodes))
+        found = await judged(parts, "db", "n2.example.com")
         assert (
             found.egress.line("egress") == "egress is denied: rule 2 of outside denies it; accept it in an earlier rule"
         )
@@ -230,12 +228,11 @@ def test_a_node_is_judged_with_each_of_its_addresses(tmp_path, monkeypatch):
 def test_changes_in_a_cluster_succeed_although_answers_cannot_be_held(tmp_path):
     """The node would otherwise send them again and again, and take its last request for what the agent has."""
 
-    class Holder:
-        async def in_force(self):
-            raise UserError("the kernel cannot queue packets", remedy="load the module")
+    async def refuse():
+        raise UserError("the kernel cannot queue packets", remedy="load the module")
 
-    async def check(service):
-        service.domains.holder = Holder()
-        assert await service.set_cluster_policies(ClusterPoliciesRequest(objects=(), namespaces={})) == Changed()
+    async def check(parts):
+        parts.domains.wait_applied = refuse
+        assert await parts.service.set_cluster_policies(ClusterPoliciesRequest(objects=(), namespaces={})) == Changed()
 
     asked_on_node(tmp_path, check)

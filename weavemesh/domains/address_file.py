@@ -1,7 +1,7 @@
 """The file with the addresses of domains, from which the next agent fills its sets.
 
-A line is added before a pod gets an answer. Nobody waits for the disk: the line must survive the agent, but after a
-restart of the host no program has the address any more. So the file begins with the sealed id of the boot.
+A line is added before a pod gets a DNS response. Nobody waits for the disk: the line must survive the agent, but after
+a reboot no process has the address any more. So the file begins with the sealed id of the boot.
 """
 
 import asyncio
@@ -16,18 +16,18 @@ import msgspec
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_MODE, TEMPORARY_SUFFIX, read_private, unwritable
 from weavemesh.base.state_folder import seal
-from weavemesh.policy.learned import Record, Records
+from weavemesh.domains.learned import Record, Records
 
 NAME: Final = "domains"
-"""In the state folder."""
+"""In the state directory."""
 BYTES_MAX: Final = 1 << 29
-"""More than the limits of `weavemesh.policy.learned` allow, even with the longest names."""
+"""More than the limits of `weavemesh.domains.learned` allow, even with the longest names."""
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _LINE: Final = msgspec.json.Decoder(tuple[bytes, bytes, tuple[str, ...], float])
 """The pod, the address, its names, and the rest of the TTL. A line without names revokes the address."""
 
 
-class DomainFile:
+class AddressFile:
     """Writes nothing until there is an address."""
 
     def __init__(self, folder: Path) -> None:
@@ -39,12 +39,12 @@ class DomainFile:
         """What was added since `rewrite` began."""
         self.lines = 0
         self.error: UserError | None = None
-        """Why the file lacks something. `rewrite` mends that."""
+        """Why the file lacks something. `rewrite` fixes that."""
 
     def read(self, *, now: float) -> list[tuple[bytes, bytes, Record]]:
-        """The pod, the address and the record of each line, as if the answer came now. Blocks.
+        """The pod, the address and the record of each line, as if the response came now. Blocks.
 
-        What is damaged is left out: pods get these addresses again with their next look-ups.
+        What is damaged is left out: pods get these addresses again with their next lookups.
         """
         content = b""
         with suppress(UserError):

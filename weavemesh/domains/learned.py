@@ -1,20 +1,20 @@
-"""Which pod has got which address for which names, and when that is forgotten. Pure.
+"""Records which addresses each pod has resolved for which names, and when the records expire. Pure.
 
 Each pod has its own records and its own limit. An address is allowed for a pattern as long as one pod has a record of
 it with a name that matches. Addresses are packed, and a pod is its IPv4 address.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.policy.model import patterns_of
+from weavemesh.domains.patterns import patterns_of
 
 IDLE_S: Final = 3600.0
-"""An address stays at least so long after the last look-up, and after the last connection."""
+"""Minimum lifetime of an address after the last lookup, and after the last connection."""
 CROWDED_IDLE_S: Final = 300.0
 """The same for a pod that is near its limit."""
 TTL_S_MAX: Final = 7 * 86400.0
@@ -24,7 +24,7 @@ POD_ADDRESSES_MAX: Final = 32_768
 HOST_ADDRESSES_MAX: Final = 131_072
 """Of all pods. They need some 50 MB."""
 POD_ADDRESSES_MIN: Final = 1024
-"""So many of a pod are taken even if others have used up the limit of the host."""
+"""Each pod may have this many addresses even if the others have used up the limit of the host."""
 NAMES_MAX: Final = 8
 """For one address of one pod. Older ones stay only if a pattern has no later one."""
 UNMATCHED_MAX: Final = 256
@@ -37,7 +37,7 @@ Pair = tuple[str, bytes]
 
 
 class Record(Struct, frozen=True, gc=False):
-    """What one pod has got for one address."""
+    """The lookups of one pod that returned one address."""
 
     names: tuple[str, ...]
     """The latest one is the first."""
@@ -45,7 +45,7 @@ class Record(Struct, frozen=True, gc=False):
     expires_at: float
     """The end of the longest TTL."""
     needed_at: float
-    """The last look-up, or the last time that a connection was seen."""
+    """The last lookup, or the last time that a connection was seen."""
 
 
 Records = Mapping[bytes, Mapping[bytes, Record]]
@@ -63,8 +63,6 @@ class Learned:
         """The others, the oldest first."""
         self.count = 0
         """Of the former."""
-        self.on_allowed: Callable[[bytes], None] = lambda _: None
-        """Called with each address that is new for a pod."""
         self.refused: dict[bytes, tuple[str, float]] = {}
         """For the pods that have lately met a limit: the last name, and when that was."""
 
@@ -92,7 +90,7 @@ class Learned:
         return tuple(dict.fromkeys(name for record in records for name in record.names))
 
     def add(self, pod: bytes, name: str, addresses: Iterable[bytes], *, ttl_s: float, now: float) -> list[bytes]:
-        """Note an answer. Returns the addresses that it allows anew for this pod and name."""
+        """Record a DNS response. Returns the addresses that it allows anew for this pod and name."""
         record = Record((name,), now, now + min(ttl_s, TTL_S_MAX), now)
         if self._patterns.isdisjoint(patterns_of(name)):
             self._add_unmatched(pod, addresses, record)
@@ -111,11 +109,10 @@ class Learned:
             return False
         records[address] = record
         self.count += 1
-        self.on_allowed(address)
         return True
 
     def set_patterns(self, patterns: frozenset[str], *, now: float) -> Records:
-        """Set those of the policies. Returns the records of earlier answers that are allowed from now on.
+        """Set those of the policies. Returns the records of earlier responses that are allowed from now on.
 
         What no longer matches is forgotten only in its time, so a policy that comes back finds its addresses.
         """

@@ -2,8 +2,8 @@
 
 import pytest
 
-from weavemesh.policy import learned
-from weavemesh.policy.learned import CROWDED_IDLE_S, IDLE_S, NAMES_MAX, UNMATCHED_MAX, Learned, by_pattern
+from weavemesh.domains import learned
+from weavemesh.domains.learned import CROWDED_IDLE_S, IDLE_S, NAMES_MAX, UNMATCHED_MAX, Learned, by_pattern
 
 PAY, WEB, LAB = b"pay.", b"web.", b"lab."
 API, BELOW = "api.example.com", "*.example.org"

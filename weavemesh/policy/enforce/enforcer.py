@@ -142,7 +142,10 @@ class Enforcer(Service):
         return tuple(self._problems())
 
     def _problems(self) -> Iterator[Problem]:
-        yield from (self._lack,) if self._lack and self._guard.problems else self._guard.problems
+        if self._lack and (self._sources.policies.policies or self._guard.problems):
+            yield self._lack
+        else:
+            yield from self._guard.problems
         yield from self._closed_pods()
         if not self._sources.policies.policies:
             return

@@ -7,10 +7,13 @@ The outermost groups are the peers that have shown that they exist, and all othe
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from typing import TypeVar
 
 from ipam_crdt.ring import Donors
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
+
+Name = TypeVar("Name", bound=str)
 
 _PROVEN, _UNPROVEN = Owner("+"), Owner("-")
 
@@ -27,7 +30,7 @@ class Shares:
         """Return the share of a peer, from 0 to 1. It is 0 for a peer that owns nothing and is not proven."""
         if self._shares is None:
             self._basis = donors, proven = self._present()
-            self._shares = _divide(
+            self._shares = divide(
                 (_PROVEN if self._state.is_proven(peer) else _UNPROVEN, *donors.get(peer, ()), peer)
                 for peer in (*donors, *sorted((proven or frozenset()).difference(donors)))
             )
@@ -48,12 +51,16 @@ class Shares:
         return {} if ring is None else ring.donors_by_owner(), self._state.proven
 
 
-def _divide(lineages: Iterable[Donors]) -> dict[Owner, float]:
-    """Return the share of the peer at the end of each lineage."""
-    peers = dict.fromkeys(lineages)
-    groups = {group[:length] for group in {lineage[:-1] for lineage in peers} for length in range(len(group) + 1)}
-    members = Counter(lineage[:-1] for lineage in (*peers, *groups) if lineage)
-    member_share: dict[Donors, float] = {(): 1 / max(1, members[()])}
+def divide(paths: Iterable[tuple[Name, ...]]) -> dict[Name, float]:
+    """Return the share of each peer. A path names the groups of a peer from the outside in, and then the peer.
+
+    >>> divide([("anne",), ("mallory", "ghost1"), ("mallory", "ghost2")])
+    {'anne': 0.5, 'ghost1': 0.25, 'ghost2': 0.25}
+    """
+    peers = dict.fromkeys(paths)
+    groups = {group[:length] for group in {path[:-1] for path in peers} for length in range(len(group) + 1)}
+    members = Counter(path[:-1] for path in (*peers, *groups) if path)
+    member_share: dict[tuple[Name, ...], float] = {(): 1 / max(1, members[()])}
     for group in sorted(groups - {()}, key=len):
         member_share[group] = member_share[group[:-1]] / members[group]
-    return {lineage[-1]: member_share[lineage[:-1]] for lineage in peers}
+    return {path[-1]: member_share[path[:-1]] for path in peers}

@@ -1,12 +1,12 @@
 """Applies the lineages of `gossip.fair_share` to queues, votes and answer times. Pure."""
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from gossip import UNPROVEN, FairBucket, Lineage
 from gossip.adaptive_timeout import AdaptiveTimeout
+from ipam_crdt.shares import divide
 
 Name = TypeVar("Name", bound=str)
 LineageOf = Callable[[str], Lineage]
@@ -31,13 +31,7 @@ def shares(peers: Iterable[Name], lineage_of: LineageOf) -> dict[Name, float]:
     >>> shares(["anne", "ghost1", "ghost2"], lambda peer: (peer,) if peer == "anne" else ("mallory", peer))
     {'anne': 0.5, 'ghost1': 0.25, 'ghost2': 0.25}
     """
-    paths: dict[Name, Lineage] = {peer: (*lineage_of(peer), peer) for peer in peers}
-    nodes = {path[:length] for path in paths.values() for length in range(1, len(path) + 1)}
-    members = Counter(node[:-1] for node in nodes)
-    weights: dict[Lineage, float] = {(): 1.0}
-    for node in sorted(nodes, key=len):
-        weights[node] = weights[node[:-1]] / members[node[:-1]]
-    return {peer: weights[path] for peer, path in paths.items()}
+    return cast("dict[Name, float]", divide((*lineage_of(peer), peer) for peer in peers))
 
 
 def kinship(first: Lineage, second: Lineage) -> int:

@@ -17,7 +17,7 @@ from tests.unit.gossip.fake_signer import FakeSigner
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import NoState
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits.lineages import Lineages
 
 NEWS_S = 0.1
 

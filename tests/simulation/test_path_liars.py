@@ -13,8 +13,8 @@ from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
 from weavemesh.connectivity import observed_endpoints, relay_selection, timing
 from weavemesh.connectivity.events import AddressesChanged
-from weavemesh.connectivity.fairness import SharedTimeouts
 from weavemesh.connectivity.relay import Relay
+from weavemesh.limits.timeouts import SharedTimeouts
 from weavemesh.peers.peer import ProbeName
 
 

@@ -20,7 +20,7 @@ from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX
 from weavemesh.control.transport.interface import Inbox
 from weavemesh.control.transport.listener import ACCEPTED_MAX
-from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
+from weavemesh.limits.link_budget import BUFFERED_BYTES_MAX
 
 _EPHEMERAL_PORT: Final = 49152
 

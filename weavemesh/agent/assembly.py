@@ -29,7 +29,6 @@ from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership, peer_titl
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.targets import Targets
 from weavemesh.control.transport.dialer import StreamTransport
-from weavemesh.control.transport.rate_limit import LinkBudget
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
@@ -38,6 +37,7 @@ from weavemesh.directory.name_list import NameList
 from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.host import Host
+from weavemesh.limits.link_budget import LinkBudget
 from weavemesh.linux import original_settings
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.peers.machine import Machine

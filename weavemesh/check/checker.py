@@ -19,9 +19,9 @@ from weavemesh.check.pod import CheckPod, Perform, attached
 from weavemesh.check.pod_exchange import PodExchange
 from weavemesh.check.probe_packets import ProbeSender
 from weavemesh.check.requests import CheckLine, CheckReport, CheckRequest
-from weavemesh.connectivity.fairness import shares
 from weavemesh.directory.search import entries_called
 from weavemesh.host import Host
+from weavemesh.limits.lineages import shares
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import find_peer

@@ -13,8 +13,8 @@ from typing import Self, cast
 
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import IPAddress
-from weavemesh.connectivity.flood_guard import FloodGuard
 from weavemesh.connectivity.probe_service import answered_nonce, encode_question, encode_whole_answer
+from weavemesh.limits.flood_guard import FloodGuard
 from weavemesh.linux.netns import call_in
 
 TRIES = 12

@@ -8,9 +8,9 @@ from gossip import PeerName
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater, EndpointUpdate
-from weavemesh.connectivity.fairness import LineageOf
-from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.timing import RENEW_AFTER_S
+from weavemesh.limits.lineages import LineageOf
+from weavemesh.limits.pace import Pace
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.peers.peer import PlannedPeer
 

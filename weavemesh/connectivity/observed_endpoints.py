@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.fairness import LineageOf, shares, unrelated
+from weavemesh.limits.lineages import LineageOf, shares, unrelated
 
 ANNOUNCED_MAX = 4
 """A NAT that uses another port for each destination shows each peer another endpoint, and none helps the others."""

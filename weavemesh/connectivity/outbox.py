@@ -8,9 +8,9 @@ from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import timing
 from weavemesh.connectivity.events import ConnectivityCheck, PathOutput, SendSignal, SignalMessage
-from weavemesh.connectivity.fairness import LineageOf, unrelated
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.relay_selection import direct_relays
+from weavemesh.limits.lineages import LineageOf, unrelated
 
 
 class Outbox:

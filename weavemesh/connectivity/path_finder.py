@@ -35,12 +35,14 @@ from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity import events, relay_selection, timing
 from weavemesh.connectivity.events import DIRECT
-from weavemesh.connectivity.fairness import FairQueue, LineageOf, SharedTimeouts, is_unproven, unrelated
 from weavemesh.connectivity.observed_endpoints import ObservedEndpoints
 from weavemesh.connectivity.outbox import Outbox
 from weavemesh.connectivity.peer_path import CANDIDATES_MAX, PeerPath, RelayAllocation, Search, Trigger
 from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.timers import Timers
+from weavemesh.limits.fair_queue import FairQueue
+from weavemesh.limits.lineages import LineageOf, is_unproven, unrelated
+from weavemesh.limits.timeouts import SharedTimeouts
 from weavemesh.peers.peer import PathPeer
 
 

@@ -22,8 +22,8 @@ from typing import assert_never
 from msgspec import Struct
 
 from gossip import FairBucket
-from weavemesh.connectivity.fairness import LineageOf, unrelated
 from weavemesh.connectivity.tunnel_prober import ProbeAnswered, ProbeTargets, TunnelsInUse
+from weavemesh.limits.lineages import LineageOf, unrelated
 from weavemesh.peers.peer import ProbeName
 
 UNDERLAY_MTUS = (

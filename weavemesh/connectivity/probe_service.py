@@ -24,10 +24,10 @@ from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.connectivity import path_mtu, tunnel_prober
-from weavemesh.connectivity.fairness import LineageOf
 from weavemesh.connectivity.tunnel_prober import Prober, TunnelAlive, TunnelDead, TunnelHealth
 from weavemesh.connectivity.tunnel_usage import counted_bytes
 from weavemesh.connectivity.udp_socket import DatagramSocket
+from weavemesh.limits.lineages import LineageOf
 from weavemesh.peers.peer import ProbeName
 
 HEADERS_BYTES = 28

@@ -17,7 +17,7 @@ from typing import Final, Self
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.flood_guard import FloodGuard
+from weavemesh.limits.flood_guard import FloodGuard
 from weavemesh.linux import bpf, codes
 
 QUEUE_MAX: Final = 4096

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from gossip import NO_ADDRESSES, FairShare, Lineage, PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.fairness import LineageOf, unrelated
+from weavemesh.limits.lineages import LineageOf, unrelated
 
 RELAY_PORTS = range(26783, 26911)
 """UDP. Below the range from which Linux takes ports for outgoing connections."""

@@ -6,10 +6,10 @@ from math import inf
 from gossip import FairShare, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.events import DIRECT
-from weavemesh.connectivity.fairness import LineageOf, kinship, shares, unrelated
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.timing import FAILURE_KEPT_S, RELAYS_ANNOUNCED_MAX
+from weavemesh.limits.lineages import LineageOf, kinship, shares, unrelated
 
 BETTER_RELAY_FACTOR = 0.7
 """A relay replaces another one if its round-trip time is less than this share of the other's, and …"""

@@ -17,9 +17,9 @@ from msgspec import Struct
 from gossip import FairBucket, FairShare, Lineage, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.fairness import LineageOf, shares, unrelated
 from weavemesh.connectivity.relay import End, Forwarding
 from weavemesh.connectivity.udp_socket import DATAGRAM_BYTES_MAX, set_dont_fragment
+from weavemesh.limits.lineages import LineageOf, shares, unrelated
 
 PACKETS_PER_SECOND = 8000.0
 """For all pairs together: about 90 Mbit/s of full packets, for a quarter of a processor."""

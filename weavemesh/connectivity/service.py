@@ -31,8 +31,6 @@ from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, d
 from weavemesh.connectivity.endpoint_queue import EndpointQueue
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.connectivity.events import DIRECT, PathInput, PathOutput, PathView
-from weavemesh.connectivity.fairness import shares
-from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
@@ -45,6 +43,8 @@ from weavemesh.connectivity.timing import KEEPALIVE_DELAY_S
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.connectivity.tunnel_usage import TunnelUsage
 from weavemesh.control.mesh_service import MeshService
+from weavemesh.limits.lineages import shares
+from weavemesh.limits.pace import Pace
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.ruleset import NftablesError

@@ -25,8 +25,10 @@ from typing import assert_never
 
 from msgspec import Struct, field
 
-from weavemesh.connectivity.fairness import FairQueue, LineageOf, SharedTimeouts, is_unproven, unrelated
 from weavemesh.connectivity.timers import Timers
+from weavemesh.limits.fair_queue import FairQueue
+from weavemesh.limits.lineages import LineageOf, is_unproven, unrelated
+from weavemesh.limits.timeouts import SharedTimeouts
 from weavemesh.peers.peer import ProbeName
 
 SETTLE_S = 1.0

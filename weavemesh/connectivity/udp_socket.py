@@ -13,7 +13,7 @@ import asyncio_dgram
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import plain_host
-from weavemesh.connectivity.flood_guard import FloodGuard
+from weavemesh.limits.flood_guard import FloodGuard
 from weavemesh.linux import codes
 from weavemesh.linux.wireguard.device import port_is_taken
 

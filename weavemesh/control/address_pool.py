@@ -30,9 +30,9 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
 from weavemesh.control import codes
+from weavemesh.limits.pass_budget import PassBudget
 from weavemesh.peers.codes import WRONG_CLOCK
 from weavemesh.peers.ipv6 import embedded_network, ipv6_prefix
-from weavemesh.peers.pass_budget import PassBudget
 
 RING_CHANNEL: Final = "ipam"
 """Rings and votes are passed on to all peers. Requests for addresses go to one peer."""

@@ -21,7 +21,7 @@ from ipam_crdt.votes import VOTES_FORMAT
 from weavemesh.base.formatting import title
 from weavemesh.base.logs import Event, log
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits.lineages import Lineages
 from weavemesh.peers.summary import summary_of
 
 NEWCOMER_CHANNEL: Final = "ring"

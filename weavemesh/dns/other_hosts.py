@@ -8,7 +8,7 @@ from typing import Final
 
 from gossip import FairBucket, FairShare, Lineage
 from weavemesh.base.types import IPAddress
-from weavemesh.peers.excess import Excess
+from weavemesh.limits.excess import Excess
 
 BUSY_S: Final = 0.04
 """Processor time in each second for all other hosts together. It is enough for 50 to 100 questions."""

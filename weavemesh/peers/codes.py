@@ -39,12 +39,6 @@ WRONG_SECRET = Code(
     cause="Compare `weavemesh secret fingerprint` on both hosts.",
     remedy="Copy the secret file from a host of the mesh to the host that differs.",
 )
-SENDS_TOO_MUCH = Code(
-    name="sends-too-much",
-    meaning="A host sends more than its share of a limit, so some of it is ignored. Other hosts keep their share.",
-    cause="The message names the host and the limits. `weavemesh status` on that host shows what runs there.",
-    remedy="If the host is compromised, exclude it: see docs/guides/compromised-host.md. Otherwise reduce its changes.",
-)
 DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",
     meaning="Two machines have the identity of one peer, because a disk or a state folder was copied.",

@@ -18,10 +18,10 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import Endpoint, PublicKey
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, wireguard_key_of
+from weavemesh.limits.excess import Excess
+from weavemesh.limits.lineages import Lineages
+from weavemesh.limits.pass_budget import PassBudget
 from weavemesh.peers.clones import Clones
-from weavemesh.peers.excess import Excess
-from weavemesh.peers.lineages import Lineages
-from weavemesh.peers.pass_budget import PassBudget
 from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
 from weavemesh.peers.summary import Summary, forget_summary, summary_in, summary_of
 

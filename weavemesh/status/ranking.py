@@ -3,8 +3,7 @@
 from collections.abc import Collection
 
 from gossip import PeerName
-from weavemesh.connectivity.fairness import shares
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits.lineages import Lineages, shares
 from weavemesh.status.report import UNPROVEN_FOREMOST_MAX
 
 

@@ -11,12 +11,12 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.connectivity.pace import Pace
 from weavemesh.connectivity.path_mtu import MtuChanged
 from weavemesh.connectivity.probe_service import TunnelNews
 from weavemesh.connectivity.service import ConnectivityService
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.credentials.identity import Identity
+from weavemesh.limits.pace import Pace
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.repair_counter import Repairs
 from weavemesh.peers.peer import ProbeName

@@ -24,7 +24,7 @@ from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership, peer_titl
 from weavemesh.control.mesh_service import NoState
 from weavemesh.credentials.identity import Identity
 from weavemesh.ipam.service import IpamService
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits.lineages import Lineages
 from weavemesh.peers.summary import RingMembership, Summary
 
 UNIVERSE = IPv4Network("10.32.0.0/24")

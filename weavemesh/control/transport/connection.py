@@ -24,9 +24,9 @@ from weavemesh.base.host_port import join_address
 from weavemesh.control.transport import framing
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.interface import Inbox
-from weavemesh.control.transport.rate_limit import PAUSE_S_MAX, LinkBudget, RateLimit
 from weavemesh.control.transport.tls import TlsChannel
 from weavemesh.credentials.certificates import TlsContexts
+from weavemesh.limits.link_budget import PAUSE_S_MAX, LinkBudget, RateLimit
 
 HANDSHAKE_S: Final = 15.0
 """For a peer that dials us. It needs two round trips and a few milliseconds of computing time."""
@@ -74,7 +74,7 @@ class StreamConnection(asyncio.BufferedProtocol):
     """
 
     def __init__(self, *, contexts: TlsContexts, outbound: bool, observer: Observer, budget: LinkBudget) -> None:
-        """`budget` limits all links of this peer together, see `weavemesh.control.transport.rate_limit`."""
+        """`budget` limits all links of this peer together, see `weavemesh.limits.link_budget`."""
         self.remote_address = ""
         self.local_address = ""
         self.features: frozenset[str] = frozenset()

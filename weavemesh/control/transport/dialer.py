@@ -13,8 +13,8 @@ from typing import Final, cast
 from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.listener import ControlListener
-from weavemesh.control.transport.rate_limit import LinkBudget
 from weavemesh.credentials.certificates import LeafIssuer
+from weavemesh.limits.link_budget import LinkBudget
 
 DIAL_S: Final = 10.0
 """For one target: to resolve its name and to connect to one of its addresses. The handshake has its own limit."""

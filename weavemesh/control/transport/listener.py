@@ -23,8 +23,8 @@ from weavemesh.base.logs import Event, log
 from weavemesh.control.codes import TCP_PORT_TAKEN
 from weavemesh.control.transport.connection import StreamConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
-from weavemesh.control.transport.rate_limit import LinkBudget
 from weavemesh.credentials.certificates import LeafIssuer
+from weavemesh.limits.link_budget import LinkBudget
 
 HALF_OPEN_MAX: Final = 128
 """Unfinished handshakes at the same time. Each takes about 5 ms of a core, so this is two thirds of a second of work.

@@ -13,8 +13,8 @@ from tests.toolkit import simloop
 from weavemesh.base.types import Endpoint, PublicKey
 from weavemesh.connectivity.endpoint_queue import EndpointQueue
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
-from weavemesh.connectivity.fairness import unrelated
 from weavemesh.connectivity.timing import RENEW_AFTER_S
+from weavemesh.limits.lineages import unrelated
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.peer import PlannedPeer
 

@@ -8,8 +8,8 @@ from ipaddress import ip_address
 import pytest
 
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity import flood_guard
 from weavemesh.connectivity.raw_socket import RawPort
+from weavemesh.limits import flood_guard
 
 MAGIC = b"WMK1"
 LOOPBACKS = ["127.0.0.1", "::1"]

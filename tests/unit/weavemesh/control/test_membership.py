@@ -16,7 +16,7 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_merge import membership_of
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits.lineages import Lineages
 
 PAIR = Electorate.addressed(1)
 ALONE = Electorate.addressed(0)

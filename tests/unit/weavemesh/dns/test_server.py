@@ -27,8 +27,8 @@ from weavemesh.dns.other_hosts import OtherHosts
 from weavemesh.dns.resolvers import Resolvers
 from weavemesh.dns.server import Budget, Server
 from weavemesh.dns.sockets import open_sockets
-from weavemesh.peers.excess import Excess
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits.excess import Excess
+from weavemesh.limits.lineages import Lineages
 
 SERVER = "127.0.0.1"
 UPSTREAM = "127.0.0.2"

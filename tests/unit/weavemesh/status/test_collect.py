@@ -14,10 +14,10 @@ from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.tunnel_prober import SILENT_AFTER_S, TunnelHealth
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
+from weavemesh.limits.lineages import Lineages
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.clones import Clones
 from weavemesh.peers.ipv6 import ula_prefix
-from weavemesh.peers.lineages import Lineages
 from weavemesh.peers.summary import summary_of
 from weavemesh.pods.model import PodLink
 from weavemesh.status import collect

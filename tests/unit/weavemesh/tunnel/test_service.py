@@ -12,9 +12,9 @@ from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
-from weavemesh.connectivity import pace
 from weavemesh.connectivity.path_mtu import MtuChanged, PathMtus
 from weavemesh.control.address_pool import AddressPool
+from weavemesh.limits import pace
 from weavemesh.peers.table import PeerTable
 from weavemesh.tunnel import service
 from weavemesh.tunnel.service import TunnelService

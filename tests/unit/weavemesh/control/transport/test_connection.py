@@ -11,10 +11,10 @@ import pytest
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import issuer, linked, listening, received
 from weavemesh.control.transport import connection as module
-from weavemesh.control.transport import rate_limit
 from weavemesh.control.transport.failure import Failure
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX, Goodbye, Hello, encode_frame, encode_message
-from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
+from weavemesh.limits import link_budget
+from weavemesh.limits.link_budget import BUFFERED_BYTES_MAX
 
 
 def ending(connection):
@@ -200,8 +200,8 @@ def test_member_that_sends_no_hello_is_refused(monkeypatch):
 
 
 def test_peer_that_sends_too_much_is_read_more_slowly(monkeypatch):
-    monkeypatch.setattr(rate_limit, "COST_BURST", 64 * 1024)
-    monkeypatch.setattr(rate_limit, "COST_PER_S", 1024 * 1024)
+    monkeypatch.setattr(link_budget, "COST_BURST", 64 * 1024)
+    monkeypatch.setattr(link_budget, "COST_PER_S", 1024 * 1024)
 
     async def scenario():
         async with linked() as (near, far):

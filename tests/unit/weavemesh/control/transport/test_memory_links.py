@@ -11,7 +11,7 @@ from tests.unit.weavemesh.control.transport.members import received
 from weavemesh.base.errors import UserError
 from weavemesh.control.transport.connection import CONGESTED_BYTES
 from weavemesh.control.transport.failure import Failure, LinkFailed
-from weavemesh.control.transport.rate_limit import BUFFERED_BYTES_MAX
+from weavemesh.limits.link_budget import BUFFERED_BYTES_MAX
 
 ONE, OTHER = PeerName("a" * 16), PeerName("b" * 16)
 

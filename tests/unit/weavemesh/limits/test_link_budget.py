@@ -1,7 +1,7 @@
 import pytest
 
-from weavemesh.control.transport import rate_limit
-from weavemesh.control.transport.rate_limit import LinkBudget, RateLimit
+from weavemesh.limits import link_budget
+from weavemesh.limits.link_budget import LinkBudget, RateLimit
 
 
 def flood(limits, *, size, frames, seconds):
@@ -10,8 +10,8 @@ def flood(limits, *, size, frames, seconds):
     while (now := min(free_at)) < seconds:
         at = free_at.index(now)
         free_at[at] += limits[at].take(size=size, frames=frames, now=now)
-        cost += (size + frames * rate_limit.COST_PER_FRAME) * (
-            free_at[at] <= min(seconds, now + rate_limit.PAUSE_S_MAX)
+        cost += (size + frames * link_budget.COST_PER_FRAME) * (
+            free_at[at] <= min(seconds, now + link_budget.PAUSE_S_MAX)
         )
     return cost
 
@@ -28,11 +28,11 @@ def test_many_links_are_hardly_faster_than_one(size, frames, networks):
     budget = LinkBudget()
     limits = [RateLimit(budget, f"192.0.2.{number % networks}") for number in range(10)]
     shared = (
-        1.25 * rate_limit.COST_BURST + 60 * rate_limit.COST_PER_S
+        1.25 * link_budget.COST_BURST + 60 * link_budget.COST_PER_S
         if networks > 1
-        else rate_limit.NETWORK_COST_BURST + 60 * rate_limit.NETWORK_COST_PER_S
+        else link_budget.NETWORK_COST_BURST + 60 * link_budget.NETWORK_COST_PER_S
     )
-    most = shared + 10 * (rate_limit.LINK_COST_BURST + 60 * rate_limit.LINK_COST_PER_S)
+    most = shared + 10 * (link_budget.LINK_COST_BURST + 60 * link_budget.LINK_COST_PER_S)
     assert flood(limits, size=size, frames=frames, seconds=60) < 1.1 * most
     assert all(limit.is_excessive for limit in limits)
 

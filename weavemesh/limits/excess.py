@@ -9,8 +9,8 @@ from gossip import NO_ADDRESSES, UNPROVEN, Lineage, PeerName, is_peer_name
 from weavemesh.base.formatting import title
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
-from weavemesh.peers import codes
-from weavemesh.peers.lineages import Lineages
+from weavemesh.limits import codes
+from weavemesh.limits.lineages import Lineages
 
 SHOWN_S: Final = 30.0
 """After the last time that a limit has refused something."""

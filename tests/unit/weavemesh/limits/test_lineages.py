@@ -9,9 +9,9 @@ import pytest
 
 from gossip import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, Lineage, PeerName
 from tests.toolkit import simloop
-from weavemesh.peers.excess import SHOWN_S, Excess
-from weavemesh.peers.lineages import Lineages
-from weavemesh.peers.pass_budget import BURST_S, PassBudget
+from weavemesh.limits.excess import SHOWN_S, Excess
+from weavemesh.limits.lineages import Lineages
+from weavemesh.limits.pass_budget import BURST_S, PassBudget
 
 FIRST, ANNE, MALLORY = (PeerName(letter * 16) for letter in "fam")
 HONEST: dict[PeerName, Lineage] = {FIRST: (), ANNE: (FIRST,), MALLORY: (FIRST,)}
@@ -82,7 +82,7 @@ def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user():
 )
 def test_budget_for_passes_grows_only_with_and_for_proven_hosts(monkeypatch, cause, proven, waits):
     """Five passes a second for two minutes, as while 300 hosts restart one after the other. Each takes 8 ms."""
-    monkeypatch.setattr("weavemesh.peers.pass_budget.time", SimpleNamespace(thread_time=count(step=0.008).__next__))
+    monkeypatch.setattr("weavemesh.limits.pass_budget.time", SimpleNamespace(thread_time=count(step=0.008).__next__))
     passes, delays = PassBudget(), []
     for now in (number / 5 for number in range(600)):
         passes.request(cause, now)

@@ -1,47 +1,15 @@
-"""Applies the lineages of `gossip.fair_share` to queues, votes and answer times. Pure."""
+"""A queue in which peers take turns at a shared rate, group by group. Pure."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from math import inf
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
-from gossip import UNPROVEN, FairBucket, Lineage
-from gossip.adaptive_timeout import AdaptiveTimeout
-from ipam_crdt.shares import divide
+from gossip import FairBucket, Lineage
 
 Name = TypeVar("Name", bound=str)
-LineageOf = Callable[[str], Lineage]
 
 TURNS_KEPT = 4096
 """Peers and groups of which a `FairQueue` remembers the last turn."""
-
-
-def unrelated(peer: str) -> Lineage:
-    """The lineage of a peer in a mesh without groups."""
-    return (peer,)
-
-
-def is_unproven(lineage: Lineage) -> bool:
-    """Whether the tunnel to this peer has never answered, also before a restart."""
-    return lineage[:1] == (UNPROVEN,)
-
-
-def shares(peers: Iterable[Name], lineage_of: LineageOf) -> dict[Name, float]:
-    """The weight of each peer, if each group divides its weight equally among its members.
-
-    >>> shares(["anne", "ghost1", "ghost2"], lambda peer: (peer,) if peer == "anne" else ("mallory", peer))
-    {'anne': 0.5, 'ghost1': 0.25, 'ghost2': 0.25}
-    """
-    return cast("dict[Name, float]", divide((*lineage_of(peer), peer) for peer in peers))
-
-
-def kinship(first: Lineage, second: Lineage) -> int:
-    """The number of groups that two peers are both in, whether or not their tunnels have answered.
-
-    >>> kinship(("first", "mallory", "ghost"), (UNPROVEN, "first", "anne"))
-    1
-    """
-    pairs = [*zip(first[is_unproven(first) :], second[is_unproven(second) :], strict=False)]
-    return next((index for index, (ours, theirs) in enumerate(pairs) if ours != theirs), len(pairs))
 
 
 class FairQueue(Generic[Name]):
@@ -124,21 +92,3 @@ class FairQueue(Generic[Name]):
 def _leaf(peer: str) -> str:
     """A peer's name also stands for the group of those that got addresses from it."""
     return f"{peer}."
-
-
-class SharedTimeouts(AdaptiveTimeout):
-    """Slow answers extend the timeouts of all peers. So they count only if those of an unrelated peer are slow, too."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._last: tuple[Lineage, float] = ((), inf)
-        self._unrelated_s = inf
-
-    def answered_by(self, lineage: Lineage, after_s: float) -> None:
-        """A peer has answered after this time."""
-        # All peers may have come through one first host, so the group below it counts.
-        branch = lineage[is_unproven(lineage) :][:2]
-        if branch != self._last[0]:
-            self._unrelated_s = self._last[1]
-        self._last = branch, after_s
-        self.answered(min(after_s, self._unrelated_s))

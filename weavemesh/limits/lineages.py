@@ -12,10 +12,14 @@ The group UNPROVEN has a limited number of places. An owner without a place is t
 no tunnel, and its names are not kept. Pure.
 """
 
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final, TypeVar, cast
 
 from gossip import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, FairShare, Lineage, PeerName
+from ipam_crdt.shares import divide
+
+Name = TypeVar("Name", bound=str)
+LineageOf = Callable[[str], Lineage]
 
 _NON_OWNER: Final = (UNPROVEN, NO_ADDRESSES)
 
@@ -81,3 +85,32 @@ class Lineages:
         # An owner without donors has created the mesh, or was in it before its hosts remembered donors.
         for lost in self._places.put(peer, (UNPROVEN, *donors)) if donors and not has_answered else ():
             del self.placed[lost]
+
+
+def unrelated(peer: str) -> Lineage:
+    """The lineage of a peer in a mesh without groups."""
+    return (peer,)
+
+
+def is_unproven(lineage: Lineage) -> bool:
+    """Whether the tunnel to this peer has never answered, also before a restart."""
+    return lineage[:1] == (UNPROVEN,)
+
+
+def shares(peers: Iterable[Name], lineage_of: LineageOf) -> dict[Name, float]:
+    """The weight of each peer, if each group divides its weight equally among its members.
+
+    >>> shares(["anne", "ghost1", "ghost2"], lambda peer: (peer,) if peer == "anne" else ("mallory", peer))
+    {'anne': 0.5, 'ghost1': 0.25, 'ghost2': 0.25}
+    """
+    return cast("dict[Name, float]", divide((*lineage_of(peer), peer) for peer in peers))
+
+
+def kinship(first: Lineage, second: Lineage) -> int:
+    """The number of groups that two peers are both in, whether or not their tunnels have answered.
+
+    >>> kinship(("first", "mallory", "ghost"), (UNPROVEN, "first", "anne"))
+    1
+    """
+    pairs = [*zip(first[is_unproven(first) :], second[is_unproven(second) :], strict=False)]
+    return next((index for index, (ours, theirs) in enumerate(pairs) if ours != theirs), len(pairs))

@@ -1,5 +1,6 @@
 """An entry of the directory: what uses one address. Pure."""
 
+import hashlib
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 from typing import Annotated, Final, Literal, get_args
@@ -29,8 +30,6 @@ def abbreviated(text: str, *, characters_max: int) -> str:
     """The text itself, or its start and its hash if it is too long. Different texts stay different."""
     if len(text) <= characters_max:
         return text
-    import hashlib  # not at the top: each command loads this module
-
     return f"{text[:32]}...{hashlib.sha256(text.encode(errors='surrogatepass')).hexdigest()[:32]}"
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.toolkit.agent import bring_up, resolve, wait_until_well, without_ids
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
-from weavemesh.directory.presence import SILENT_S
+from weavemesh.connectivity.stopped_agents import DOWN_AFTER_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -32,7 +32,7 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
 
     two.weavemesh("stop")
     wait_until(lambda: peer_of(one, two)["agent_is_stopped"], what="the stop to be noticed")
-    time.sleep(SILENT_S + 1)
+    time.sleep(DOWN_AFTER_S + 1)
     assert resolve(near, "web") == [str(web.ipv4)]
     assert "packets are lost" not in one.weavemesh("why", "two").stdout
     key = peer_of(one, one)["public_key"]

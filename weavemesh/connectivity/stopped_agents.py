@@ -26,7 +26,7 @@ from weavemesh.peers.table import PeerTable
 INTERVAL_S: Final = 1.0
 """Between two echo requests to a host, and the time-out of each."""
 DOWN_AFTER_S: Final = 5.0
-"""A host is down if it has not replied for this long."""
+"""A host is down if it has answered neither probes nor pings for this long. Until then, its path may be changing."""
 DOWN_INTERVAL_S: Final = 10.0
 """Between two echo requests to a host that is down. It may only be cut off."""
 REQUESTS_MAX: Final = 100
@@ -47,11 +47,16 @@ class StoppedAgents(Service):
         self._asked_at: dict[PeerName, float] = {}
         self._replied_at: dict[PeerName, float] = {}
         self.changed = Notifier[()]("news of a stopped agent")
+        """`in` or `is_down` may have another result."""
         probes.news.watch(self._on_tunnel_news)
 
     def __contains__(self, peer: object) -> bool:
         """Whether the agent of this host is silent, while its tunnel works."""
         return peer in self._replied_at
+
+    def is_down(self, peer: PeerName) -> bool:
+        """Whether the tunnel to this host has stopped answering, and its kernel does not reply either."""
+        return self._has_timed_out(peer) and self._is_tunnel_dead(peer)
 
     async def without_gossip(self) -> list[PeerName]:
         """The hosts whose tunnels work right now, but whose agents get no news from this one."""
@@ -84,8 +89,10 @@ class StoppedAgents(Service):
             self.changed.notify()
 
     def _is_due(self, peer: PeerName, now: float) -> bool:
-        is_down = peer not in self._replied_at and now - self._silent[peer] >= DOWN_AFTER_S
-        return not is_down or now - self._asked_at.get(peer, -inf) >= DOWN_INTERVAL_S
+        return not self._has_timed_out(peer) or now - self._asked_at.get(peer, -inf) >= DOWN_INTERVAL_S
+
+    def _has_timed_out(self, peer: PeerName) -> bool:
+        return peer not in self._replied_at and self._clock() - self._silent.get(peer, inf) >= DOWN_AFTER_S
 
     def _is_tunnel_dead(self, peer: PeerName) -> bool:
         health = self._probes.health(peer)
@@ -102,8 +109,10 @@ class StoppedAgents(Service):
             case TunnelDead(peer=peer):
                 self._silent.setdefault(PeerName(peer), self._clock())
                 self.changed.notify()
+                asyncio.get_running_loop().call_later(DOWN_AFTER_S, self.changed.notify)
             case TunnelAlive(peer=peer, is_first=True):
                 self._forget(PeerName(peer))
+                self.changed.notify()
 
     def _forget(self, peer: PeerName) -> None:
         for times in (self._silent, self._asked_at, self._replied_at):

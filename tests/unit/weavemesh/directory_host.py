@@ -18,7 +18,7 @@ from weavemesh.base.state_folder import StateFolder
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.connectivity.stopped_agents import StoppedAgents
-from weavemesh.connectivity.tunnel_prober import Prober, TunnelHealth
+from weavemesh.connectivity.tunnel_prober import Prober, TunnelDead, TunnelHealth
 from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.directory import document
@@ -42,9 +42,14 @@ class Probes(TunnelProbes):
         super().__init__(Prober(rng=Random(1)), PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1)))
         self.at_once: list[ProbeName] = []
         self.last_answer: float | None = None
+        self._silent: set[str] = set()
+        self.news.watch(self._hear)
 
-    def health(self, name: str) -> TunnelHealth | None:  # noqa: ARG002
-        return TunnelHealth(0.001, self.last_answer, 0.0)
+    def _hear(self, news) -> None:
+        (self._silent.add if isinstance(news, TunnelDead) else self._silent.discard)(news.peer)
+
+    def health(self, name: str) -> TunnelHealth | None:
+        return TunnelHealth(0.001, self.last_answer, 0.0, silent=name in self._silent)
 
     def probe_now(self, peer: ProbeName) -> None:
         self.at_once.append(peer)

@@ -14,6 +14,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.connectivity import stopped_agents
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.directory import document, presence
 from weavemesh.directory.model import Entry, NamedPort, PodDetails, container_entry
@@ -75,13 +76,13 @@ def test_host_is_believed_only_for_its_own_addresses(host):
 
 
 def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch):
-    monkeypatch.setattr(presence, "SILENT_S", 600)
+    monkeypatch.setattr(presence, "START_GRACE_S", 600)
     alive = TunnelAlive(ProbeName(OTHER), 0.001, is_first=True)
 
     async def scenario(directory, _):
         host.say(OTHER, Entry(FAR, "web", "container"))
         assert names(directory) == ["web"], "this agent has just started"
-        monkeypatch.setattr(presence, "SILENT_S", 0)
+        monkeypatch.setattr(presence, "START_GRACE_S", 0)
         assert names(directory) == [], "it is neither reachable nor has its tunnel answered"
         host.documents.reachable = (OTHER,)
         host.table.notify()
@@ -91,10 +92,10 @@ def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch):
         host.documents.reachable = ()
         host.table.notify()
         await until(lambda: host.probes.at_once == [ProbeName(OTHER)])
-        monkeypatch.setattr(presence, "SILENT_S", 600)
+        monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 600)
         host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
         assert names(directory) == ["web"], "its agent may be restarting"
-        monkeypatch.setattr(presence, "SILENT_S", 0)
+        monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 0)
         seen = []
         directory.changed.watch(lambda: seen.append(names(directory)))
         host.probes.news.notify(TunnelDead(ProbeName(OTHER)))

@@ -10,6 +10,7 @@ import pytest
 
 from gossip import PeerName
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
+from weavemesh.connectivity import stopped_agents
 from weavemesh.connectivity.tunnel_prober import TunnelDead
 from weavemesh.directory import document, lookup, name_list, presence, service
 from weavemesh.directory.index import HostIndex, NameIndex, key_of
@@ -52,7 +53,8 @@ Play = Callable[[Callable[[Mesh], None]], None]
 
 @pytest.fixture
 def play(tmp_path, monkeypatch):
-    monkeypatch.setattr(presence, "SILENT_S", 0)
+    monkeypatch.setattr(presence, "START_GRACE_S", 0)
+    monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 0)
 
     def run(scenario):
         async def main(directory, _):

@@ -63,8 +63,8 @@ class LiarSimulator(PathSimulator):
 
     def build(self, host: PathHost) -> PathsAndProbes:
         paths = PathFinder(name=host.name, nonce=host.life << 40, lineage_of=lineage_of)
-        cores = PathsAndProbes(paths, Prober(rng=self.rng), Relay(enabled=True, last_nonces={}))
-        cores.prober.lineage_of = cores.relay.lineage_of = lineage_of
+        relay = Relay(enabled=True, last_nonces={}, lineage_of=lineage_of)
+        cores = PathsAndProbes(paths, Prober(rng=self.rng, lineage_of=lineage_of), relay)
         self._bug(cores)
         return cores
 

@@ -117,7 +117,7 @@ BUGS: dict[str, tuple[str, Bug]] = {
     "one rate of signals": ("signals", one_user("paths._outbox._signals")),
     "one rate of allocations": ("signals", one_user("paths._new_allocations")),
     "ports are kept": ("all ports of a relay", replaced(relay_selection, "displaced_peer", lambda *_, **__: None)),
-    "places are kept": ("a full relay", lambda patch, cores: patch.setattr(cores.relay, "lineage_of", lambda _: ())),
+    "places are kept": ("a full relay", lambda patch, cores: patch.setattr(cores.relay, "_lineage_of", lambda _: ())),
     "the last request gets an end": ("forged ends", replaced(Relay, "_is_held", lambda *_: False)),
     "the first request keeps an end": ("forged ends", replaced(Relay, "_is_held", lambda *_: True)),
 }

@@ -67,7 +67,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     kernel = await _open_kernel(config, stack)
     await asyncio.to_thread(kernel_features.missing)  # all later calls return at once
     host_addresses = await kernel.host_addresses()
-    mtus = await startup.open_mtus(kernel, device_mtu=config.mtu or tunnel_mtu(await kernel.underlay_mtu()))
+    device_mtu = config.mtu or tunnel_mtu(await kernel.underlay_mtu())
     folder = stack.enter_context(StateFolder.open(config.state_dir))
     identity = Identity.load_or_create(folder.path, nickname=config.nickname)
     founders = electorate(config, await resolve_all(config.targets), host_addresses)
@@ -81,9 +81,10 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     allocator = (
         lost_ring.allocator() if lost_ring else startup.open_allocator(config, identity, founders, saved_ring, clock())
     )
-    relay, relay_autosave = startup.open_relay(config, folder)
 
     peers = PeerTable(core, identity, secrets, answered=read_answered(folder))
+    mtus = await startup.open_mtus(kernel, device_mtu=device_mtu, lineage_of=peers.lineages.of)
+    relay, relay_autosave = startup.open_relay(config, folder, lineage_of=peers.lineages.of)
     machine = Machine(folder, host_addresses, started_at)
     own = startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at)
     mesh = MeshService(
@@ -110,7 +111,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     peers.watch_each(membership.peer_changed)
     peers.watch(membership.update)
 
-    probes = TunnelProbes(Prober(rng=random.Random()), mtus)
+    probes = TunnelProbes(Prober(rng=random.Random(), lineage_of=peers.lineages.of), mtus)
     answered = AnsweredPeers(probes, peers, folder)
     stopped = StoppedAgents(core, peers, probes, interface=config.interface)
     paths = ConnectivityService(

@@ -34,6 +34,7 @@ from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
 from weavemesh.directory import document
+from weavemesh.limits.lineages import LineageOf
 from weavemesh.peers.codes import WRONG_SECRET
 from weavemesh.peers.summary import Summary, endpoint_texts, summary_of
 from weavemesh.peers.table import dial_addresses
@@ -44,7 +45,7 @@ MESH_FILE, RING_FILE, RELAY_FILE, IPV6_FILE = "mesh", "ring", "relay", "ipv6-ran
 """In the state folder."""
 
 
-async def open_mtus(kernel: Kernel, *, device_mtu: int) -> PathMtus:
+async def open_mtus(kernel: Kernel, *, device_mtu: int, lineage_of: LineageOf) -> PathMtus:
     """The MTUs of all paths. The routes still contain those that an earlier run of the agent has found."""
     observed = None
     with suppress(UserError):  # a device that cannot be read is repaired by the first plan
@@ -56,7 +57,9 @@ async def open_mtus(kernel: Kernel, *, device_mtu: int) -> PathMtus:
         if observed is not None and route.kind == "device" and isinstance(route.destination, IPv4Network)
     }
     adopted = {network: packet_bytes for network, packet_bytes in routed.items() if packet_bytes != unproven}
-    return PathMtus(device_mtu=device_mtu, unproven=unproven, adopted=adopted, rng=random.Random())
+    return PathMtus(
+        device_mtu=device_mtu, unproven=unproven, adopted=adopted, rng=random.Random(), lineage_of=lineage_of
+    )
 
 
 def refuse_overlap(overlapping: tuple[str, ...], ipalloc_range: IPNetwork) -> None:
@@ -175,7 +178,7 @@ def open_mesh(
         return mesh(None)
 
 
-def open_relay(config: AgentConfig, folder: StateFolder) -> tuple[Relay, Autosave]:
+def open_relay(config: AgentConfig, folder: StateFolder, *, lineage_of: LineageOf) -> tuple[Relay, Autosave]:
     """The relay with its stored state, and what saves this state. A damaged file is ignored. NewerState."""
     heard: dict[PeerName, int] = {}
     try:
@@ -184,7 +187,7 @@ def open_relay(config: AgentConfig, folder: StateFolder) -> tuple[Relay, Autosav
         raise
     except (UserError, msgspec.DecodeError) as error:
         log(WARNING, Event.STATE_UNUSABLE, file=folder.path / RELAY_FILE, reason=getattr(error, "sentence", error))
-    relay = Relay(enabled=config.relay, last_nonces=heard)
+    relay = Relay(enabled=config.relay, last_nonces=heard, lineage_of=lineage_of)
     return relay, Autosave(
         lambda: msgspec.json.encode(relay.last_nonces()), lambda content: folder.write(RELAY_FILE, content)
     )

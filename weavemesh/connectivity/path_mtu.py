@@ -146,7 +146,15 @@ def common_sizes(device_mtu: int) -> tuple[int, ...]:
 class PathMtus:
     """See the description of the module."""
 
-    def __init__(self, *, device_mtu: int, unproven: int, adopted: Mapping[IPv4Network, int], rng: Random) -> None:
+    def __init__(
+        self,
+        *,
+        device_mtu: int,
+        unproven: int,
+        adopted: Mapping[IPv4Network, int],
+        rng: Random,
+        lineage_of: LineageOf = unrelated,
+    ) -> None:
         """`unproven` is the MTU of a path that was not measured yet.
 
         `adopted` has MTUs from before a restart, by the networks of the peers. They are used until a new result
@@ -163,8 +171,7 @@ class PathMtus:
         self._rounds: dict[ProbeName, _Round] = {}
         """Rounds that have not ended."""
         self._used: frozenset[ProbeName] = frozenset()
-        self.lineage_of: LineageOf = unrelated
-        """With whom each peer counts."""
+        self._lineage_of = lineage_of
         self._idle_packets = FairBucket(burst=PACKETS_MAX, per_second=PACKETS_PER_SECOND)
         self._used_packets = FairBucket(burst=USED_PACKETS_MAX, per_second=USED_PACKETS_PER_SECOND)
         self._outputs: list[MtuOutput] = []
@@ -273,7 +280,7 @@ class PathMtus:
         """Probe the MTU and these sizes, unless the rate limit forbids it. Then the next confirmation tries again."""
         sizes = sorted({path.mtu, *others}, reverse=True) * COPIES
         packets = self._used_packets if name in self._used else self._idle_packets
-        if not packets.take(self.lineage_of(name), now, count=len(sizes)):
+        if not packets.take(self._lineage_of(name), now, count=len(sizes)):
             return
         probes = {self._rng.getrandbits(64): packet_bytes for packet_bytes in sizes}
         self._rounds[name] = _Round(probes, now + ROUND_S)

@@ -12,12 +12,11 @@ import asyncio
 import socket
 import struct
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from ipaddress import IPv4Address
 from logging import INFO
 
-from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.host_port import PROBE_PORT
@@ -27,7 +26,6 @@ from weavemesh.connectivity import path_mtu, tunnel_prober
 from weavemesh.connectivity.tunnel_prober import Prober, TunnelAlive, TunnelDead, TunnelHealth
 from weavemesh.connectivity.tunnel_usage import counted_bytes
 from weavemesh.connectivity.udp_socket import DatagramSocket
-from weavemesh.limits.lineages import LineageOf
 from weavemesh.peers.peer import ProbeName
 
 HEADERS_BYTES = 28
@@ -70,7 +68,8 @@ class TunnelProbes:
         self._prober = prober
         self.mtus = mtus
         """Read-only."""
-        self._excess: Callable[[Lineage, str], None] = lambda _lineage, _what: None
+        self.flooded: Notifier[ProbeName] = Notifier("a flood of probes")
+        """The kernel drops the probes of this peer for a while."""
         self.news: Notifier[TunnelNews] = Notifier("news of a tunnel")
         """Each answer, each silent tunnel, and each change of the MTU of a path."""
         self._packet_bytes: Counter[int] = Counter()
@@ -82,11 +81,6 @@ class TunnelProbes:
             prober, self._perform
         )
         self._mtu_runner: CoreRunner[path_mtu.MtuInput, path_mtu.MtuOutput] = CoreRunner(mtus, self._perform_mtu)
-
-    def share_by(self, lineage_of: LineageOf, excess: Callable[[Lineage, str], None]) -> None:
-        """Share the rates of probes among the peers by these lineages. `excess` is told of a peer that floods."""
-        self._excess = excess
-        self._prober.lineage_of = self.mtus.lineage_of = lineage_of
 
     def watch(self, addresses: Mapping[ProbeName, IPv4Address]) -> None:
         """Probe exactly these peers from now on."""
@@ -149,7 +143,7 @@ class TunnelProbes:
     def _note_flood(self, packed: bytes) -> None:
         for name, address in self._addresses.items():
             if address.packed == packed:
-                self._excess(self._prober.lineage_of(name), "probes")
+                self.flooded.notify(name)
 
     def _perform(self, output: tunnel_prober.ProbeOutput) -> None:
         match output:

@@ -131,13 +131,14 @@ class _Allocation(Struct):
 class Relay:
     """All allocations. If it is not `enabled`, it refuses every request."""
 
-    def __init__(self, *, enabled: bool, last_nonces: Mapping[PeerName, int]) -> None:
+    def __init__(
+        self, *, enabled: bool, last_nonces: Mapping[PeerName, int], lineage_of: LineageOf = unrelated
+    ) -> None:
         """`last_nonces` has the greatest nonce of each peer from before the restart."""
         self.enabled = enabled
         self._old_nonces = dict(last_nonces)
         """The greatest nonce of each peer, from allocations that have ended and requests that were refused."""
-        self.lineage_of: LineageOf = unrelated
-        """With whom each peer counts."""
+        self._lineage_of = lineage_of
         self._allocations: dict[_Key, _Allocation] = {}
         """The next to expire first."""
         self._places = FairShare[_Key](limit=2 * PAIRS_MAX)
@@ -203,7 +204,7 @@ class Relay:
         expires_at = now + ALLOCATION_LIFETIME_S
         self._allocations[key] = _Allocation(end, event.nonce, event.uses_relay, expires_at, event.proof)
         self._holders[place] = key
-        for lost in self._places.put(key, self.lineage_of(event.peer)):
+        for lost in self._places.put(key, self._lineage_of(event.peer)):
             self._forget(lost)
             self._outputs.append(RelayFull(self._places.largest()))
         self._update_forwarding(key)
@@ -224,7 +225,7 @@ class Relay:
     def _remember(self, peer: PeerName, nonce: int) -> None:
         self._old_nonces[peer] = max(self._old_nonces.pop(peer, 0), nonce)
         if len(self._old_nonces) > NONCES_MAX:
-            gone = (name for name in self._old_nonces if NO_ADDRESSES in self.lineage_of(name))
+            gone = (name for name in self._old_nonces if NO_ADDRESSES in self._lineage_of(name))
             del self._old_nonces[next(gone, next(iter(self._old_nonces)))]
 
     def _update_forwarding(self, key: _Key) -> None:

@@ -122,8 +122,6 @@ class ConnectivityService(Service):
         nonce = epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9)
         self.paths = PathFinder(name=self._name, nonce=nonce, lineage_of=self._lineage_of, rng=SystemRandom())
         self.relay = relay
-        relay.lineage_of = self._lineage_of
-        probes.share_by(self._lineage_of, peers.excess.note)
         self._forwardings_pace = Pace()
         self.kernel_relay = KernelRelay()
         self.userspace_relay = UserspaceRelay(self._lineage_of, peers.excess.note)
@@ -144,6 +142,7 @@ class ConnectivityService(Service):
         """Why the kernel does not forward for other peers."""
         mesh.listen(PATH_CHANNEL, self._receive_signal)
         probes.news.watch(self._receive_tunnel_news)
+        probes.flooded.watch(lambda peer: peers.excess.note(self._lineage_of(peer), "probes"))
 
     # -- inputs ---------------------------------------------------------------------------------------
 

@@ -194,15 +194,14 @@ class _SentProbe(Struct, frozen=True):
 class Prober:
     """See the description of the module."""
 
-    def __init__(self, *, rng: Random) -> None:
+    def __init__(self, *, rng: Random, lineage_of: LineageOf = unrelated) -> None:
         self._rng = rng
         self._targets: dict[ProbeName, _Target] = {}
         self._used: frozenset[ProbeName] = frozenset()
         self._watched_until: dict[float, float] = {}
         """By the rate of probes."""
         self._addresses: Mapping[ProbeName, IPv4Address] = {}
-        self.lineage_of: LineageOf = unrelated
-        """With whom each peer counts."""
+        self._lineage_of = lineage_of
         self._answering: set[ProbeName] = set()
         """The peers that have answered at some time."""
         self._timers = Timers[ProbeName]()
@@ -255,7 +254,7 @@ class Prober:
                 self._targets[probe.peer].note(lost=True)
         for name in self._timers.take_due(now):
             queue = self._later_probes if name in self._answering else self._first_probes
-            if queue.admit(name, self.lineage_of(name), now):
+            if queue.admit(name, self._lineage_of(name), now):
                 self._send_probe(name, self._targets[name], now)
         for name in (*self._later_probes.serve(now), *self._first_probes.serve(now)):
             self._send_probe(name, self._targets[name], now)
@@ -298,7 +297,7 @@ class Prober:
     def _is_blind(self, name: ProbeName, target: _Target) -> bool:
         """Nothing shows that this peer exists, and there are many peers."""
         is_unknown = target.last_answer is None and target.retry_s == inf
-        return is_unknown and len(self._targets) > BURST and is_unproven(self.lineage_of(name))
+        return is_unknown and len(self._targets) > BURST and is_unproven(self._lineage_of(name))
 
     def _probe_at(self, name: ProbeName, when: float) -> None:
         self._first_probes.remove(name)
@@ -345,7 +344,7 @@ class Prober:
             return  # an answer through the tunnel of another peer proves nothing
         del self._in_flight[event.nonce]
         sample = now - sent
-        self._timeouts.answered_by(self.lineage_of(name), sample)
+        self._timeouts.answered_by(self._lineage_of(name), sample)
         self._answering.add(name)
         is_first = target.last_answer is None or target.silent
         target.rtt_s = sample if target.rtt_s is None else target.rtt_s + RTT_SMOOTHING * (sample - target.rtt_s)

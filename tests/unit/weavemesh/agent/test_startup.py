@@ -27,6 +27,7 @@ from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity
+from weavemesh.limits.lineages import unrelated
 from weavemesh.peers.peer import ProbeName
 from weavemesh.tunnel.mtu import unproven_mtu
 from weavemesh.tunnel.plan import plan
@@ -57,11 +58,11 @@ def snapshot(name=IDENTITY.name, universe="10.32.0.0/12"):
 def test_path_mtus_are_restored_from_the_routes(device, shown):
     async def scenario():
         fake = FakeKernel(interface="wm0", clock=lambda: 0.0)
-        none = await startup.open_mtus(fake, device_mtu=device)
+        none = await startup.open_mtus(fake, device_mtu=device, lineage_of=unrelated)
         assert none.mtu(ProbeName(peer(2).name), known_ranges(2)) == unproven_mtu(device)
         wish = plan_input({2: "10.33.0.0/24", 3: "10.34.0.0/24"}, peer(2), peer(3), mtu=device)
         await fake.apply(plan(replace(wish, mtus={peer(2).name: device, peer(3).name: 1232})))
-        mtus = await startup.open_mtus(fake, device_mtu=device)
+        mtus = await startup.open_mtus(fake, device_mtu=device, lineage_of=unrelated)
         assert tuple(mtus.mtu(ProbeName(peer(number).name), known_ranges(number)) for number in (2, 3, 4)) == shown
 
     asyncio.run(scenario())
@@ -118,17 +119,17 @@ def test_unusable_mesh_file_is_ignored(tmp_path, content):
 
 def test_relay_state_is_restored_unless_it_is_damaged(tmp_path):
     async def lives(folder):
-        relay, autosave = open_relay(config(), folder)
+        relay, autosave = open_relay(config(), folder, lineage_of=unrelated)
         assert relay.last_nonces() == {}
         end = End(Endpoint(IPv4Address("192.0.2.1"), 1), Endpoint(IPv4Address("192.0.2.2"), 2))
         relay.receive(AllocationRequested(PeerName("a"), PeerName("b"), end, 2**63, uses_relay=False), 0.0)
         autosave.changed()
         await autosave.save_now()
-        assert open_relay(config(), folder)[0].last_nonces() == {"a": 2**63}
+        assert open_relay(config(), folder, lineage_of=unrelated)[0].last_nonces() == {"a": 2**63}
         (tmp_path / f"{startup.RELAY_FILE}.copy").unlink()
         for damaged in (b"torn", seal(b"no mapping")):
             write_private(tmp_path / startup.RELAY_FILE, damaged, overwrite=True)
-            assert open_relay(config(), folder)[0].last_nonces() == {}
+            assert open_relay(config(), folder, lineage_of=unrelated)[0].last_nonces() == {}
 
     with StateFolder.open(tmp_path) as folder:
         asyncio.run(lives(folder))

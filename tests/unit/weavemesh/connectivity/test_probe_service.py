@@ -14,6 +14,7 @@ from weavemesh.connectivity.path_mtu import MtuChanged, PathMtus
 from weavemesh.connectivity.probe_service import TunnelProbes, encode_question
 from weavemesh.connectivity.tunnel_prober import Prober
 from weavemesh.connectivity.tunnel_usage import counted_bytes
+from weavemesh.limits import flood_guard
 from weavemesh.peers.peer import ProbeName
 
 # The port is fixed, so each process that runs these tests has its own addresses. A process ID has at most 22 bits.
@@ -46,6 +47,28 @@ def test_a_peer_that_answers_has_a_round_trip_time():
             assert one.health("unknown") is None
             for task in tasks:
                 task.cancel()
+
+    asyncio.run(scenario())
+
+
+def test_a_peer_that_floods_is_named(monkeypatch):
+    monkeypatch.setattr(flood_guard, "DATAGRAMS_BURST", 10)
+    monkeypatch.setattr(flood_guard, "DATAGRAMS_PER_SECOND", 0.001)
+    monkeypatch.setattr(flood_guard, "EXCESS_MAX", 5)
+
+    async def scenario():
+        one, named = probes(1, hear=lambda _: None), []
+        one.flooded.watch(named.append)
+        one.watch({PEER: OTHER})
+        async with asyncio.TaskGroup() as group, asyncio.timeout(30):
+            running = group.create_task(one.run(ONE, interface="lo"))
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
+                sender.bind((str(OTHER), 0))
+                while not named:
+                    sender.sendto(encode_question(1), (str(ONE), PROBE_PORT))
+                    await asyncio.sleep(0.001)
+            running.cancel()
+        assert named == [PEER]
 
     asyncio.run(scenario())
 

@@ -119,9 +119,9 @@ def is_refused(outputs):
 
 
 def with_ghosts():
-    relay = Relay(enabled=True, last_nonces={})
-    relay.lineage_of = lambda peer: ("mallory", peer) if peer.startswith("ghost") else (peer,)
-    return relay
+    return Relay(
+        enabled=True, last_nonces={}, lineage_of=lambda peer: ("mallory", peer) if peer.startswith("ghost") else (peer,)
+    )
 
 
 def test_a_full_relay_ends_allocations_of_the_largest_group():
@@ -157,8 +157,7 @@ def test_an_end_belongs_to_the_peer_that_receives_packets_there():
 
 
 def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner():
-    relay = Relay(enabled=False, last_nonces={A: 5})
-    relay.lineage_of = lambda peer: (peer,) if peer == A else (NO_ADDRESSES,)
+    relay = Relay(enabled=False, last_nonces={A: 5}, lineage_of=lambda peer: (peer,) if peer == A else (NO_ADDRESSES,))
     for number in range(relaying.NONCES_MAX + 10):
         allocate(relay, PeerName(f"p{number}"), B, end(1), nonce=1)
     assert relay.last_nonces()[A] == 5

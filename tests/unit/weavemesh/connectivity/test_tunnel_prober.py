@@ -347,8 +347,9 @@ def test_a_peer_with_a_new_path_is_probed_at_once():
 
 
 def test_invented_hosts_are_hardly_probed_and_delay_no_other_probe():
-    machine = Prober(rng=Random(1))
-    machine.lineage_of = lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer)
+    machine = Prober(
+        rng=Random(1), lineage_of=lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer)
+    )
     ghosts = {ProbeName(f"ghost{number}"): IPv4Address(0x0A300000 + number) for number in range(1100)}
     machine.receive(probing.ProbeTargets({A: ADDRESS_A, **ghosts}), 0.0)
     assert len(sent_until(machine, 100.0)) < 20

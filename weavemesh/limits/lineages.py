@@ -1,7 +1,7 @@
 """With whom each peer counts in the limits that all peers share (`gossip.fair_share`), and which owners get a place.
 
 A peer counts with the peers through which it got its addresses. Peers whose tunnel has never answered are a group of
-their own around that, because most invented hosts have no tunnel:
+their own around that, because most Sybil hosts have no tunnel:
 
     (first, anne)                           her tunnel has answered
     (UNPROVEN, first, bert)                 he has just joined

@@ -1,7 +1,7 @@
 """Limits what links may cost this host: what is read, handshakes, and the memory of their buffers.
 
 A member can have many links under different names. So links count by the network that they come from. The cost of what
-arrives is its bytes, and a fixed cost for each frame, because many small frames take more processor time than their
+arrives is its bytes, and a fixed cost for each frame, because many small frames take more CPU time than their
 bytes. When a network or all links together have used up their budget, each link still has a small one of its own, for
 heartbeats and news. If a peer sends more, its link is read more slowly, and TCP slows the peer down.
 """

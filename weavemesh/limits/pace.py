@@ -1,4 +1,7 @@
-"""Spaces out work that passes over all peers, while only heavy users ask for it."""
+"""Spaces out work that passes over all peers, while only heavy users ask for it.
+
+`PassBudget` counts only the CPU time of code that does not await. A `Pace` is for the passes that change the kernel.
+"""
 
 import asyncio
 from contextlib import suppress

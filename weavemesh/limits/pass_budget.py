@@ -1,4 +1,4 @@
-"""Limits the processor time for passes over all peers, which any news of a single peer causes."""
+"""Limits the CPU time for passes over all peers, which any news of a single peer causes."""
 
 import time
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from gossip import UNPROVEN, FairBucket, Lineage
 
 BURST_S: Final = 0.5
 SHARE: Final = 0.005
-"""Of a processor core, after the burst. A pass over a thousand peers takes some milliseconds, and causes others."""
+"""Of a core, after the burst. A pass over a thousand peers takes some milliseconds, and causes others."""
 PROVEN_HOSTS, GROWTH_MAX = 25, 8
 """A pass takes longer in a larger mesh. So for proven hosts, the budget is there once for so many of them, up to a
 limit. When 50 hosts form a mesh, each needs 0.15 s for its passes.
@@ -39,7 +39,7 @@ class PassBudget:
         return is_earlier
 
     def running(self, now: float, *, proven: int = 0) -> AbstractContextManager[None]:
-        """Begin a pass, and count the processor time of a block that does not await. `proven` hosts are in the mesh."""
+        """Begin a pass, and count the CPU time of a block that does not await. `proven` hosts are in the mesh."""
         self.due_at, self._payer, self._next_payer = inf, self._next_payer, ()
         self._growth = 1.0 if UNPROVEN in self._payer else min(max(1.0, proven / PROVEN_HOSTS), GROWTH_MAX)
         return self.counted(now)

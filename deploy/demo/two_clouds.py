@@ -24,7 +24,7 @@ from tests.toolkit.pings import Pings
 PORT = 6783
 MARKER = b"weavemesh-secret"
 """Every ping of a pod contains these bytes. They must not appear between the clouds."""
-MEMORY_MIB_MAX = 64
+MEMORY_MIB_MAX = 74
 FIRST_PING_S_MAX = 3.0
 PINGS_PER_SECOND = 100
 

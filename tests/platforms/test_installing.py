@@ -205,7 +205,7 @@ def add_micromamba(hosts):
 
 
 def assert_hosts_connect(hosts):
-    """A second host joins, and two containers talk. The parts that the agent loads only on demand work, too."""
+    """A second host joins, and two containers talk. All capabilities work with the installed libraries."""
     hosts.follow(START, "Connect two hosts")
     hosts.follow(START, "Connect containers")
     host = hosts.host1

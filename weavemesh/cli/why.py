@@ -52,7 +52,7 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
             return _result(multicast.explain(agent, source, group, port))
         if destination and "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
             # The kubectl plugin lacks this module.
-            from weavemesh.kube.why import explain_on_node
+            from weavemesh.kube.why import explain_on_node  # noqa: PLC0415
 
             return _result(explain_on_node(agent, source, destination, port))
         return _result(explain(agent, source, destination, port, other=other))

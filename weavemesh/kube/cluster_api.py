@@ -102,8 +102,8 @@ class Cluster:
         """Connect with the service account of this pod. ClusterError outside a pod."""
         # Imported here, because the client takes about 25 MiB, and agents outside Kubernetes do not need it.
         try:
-            from kubernetes.client import ApiClient, Configuration
-            from kubernetes.config import ConfigException, load_incluster_config
+            from kubernetes.client import ApiClient, Configuration  # noqa: PLC0415
+            from kubernetes.config import ConfigException, load_incluster_config  # noqa: PLC0415
         except ImportError as error:
             raise missing_package("kubernetes", needed_by="an agent of a Kubernetes node") from error
 
@@ -262,13 +262,13 @@ def _config_maps(namespace: str) -> str:
 
 
 def _http_error() -> type[Exception]:
-    from urllib3.exceptions import HTTPError
+    from urllib3.exceptions import HTTPError  # noqa: PLC0415
 
     return HTTPError
 
 
 def _api_error() -> type[Exception]:
-    from kubernetes.client.exceptions import ApiException
+    from kubernetes.client.exceptions import ApiException  # noqa: PLC0415
 
     error: type[Exception] = ApiException
     return error

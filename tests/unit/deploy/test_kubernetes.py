@@ -236,7 +236,7 @@ def test_an_unknown_field_is_detected():
 
 def known(one):
     """The object with only those fields that the official client knows."""
-    from kubernetes import client
+    from kubernetes import client  # noqa: PLC0415
 
     model = getattr(client, f"V1{one['kind']}")
     serializer = client.ApiClient()

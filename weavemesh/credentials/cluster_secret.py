@@ -20,8 +20,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, Self
 
-from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
-
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_folder, read_private, write_private
@@ -195,6 +193,9 @@ class ClusterSecret:
         text = self._text.encode()
         if self._text.startswith(PREFIX):  # random: `parse` has checked it
             return hmac.digest(_SALT, text, "sha256")
+        # The kubectl plugin generates secrets with this module, and installs without cryptography.
+        from cryptography.hazmat.primitives.kdf.scrypt import Scrypt  # noqa: PLC0415
+
         return Scrypt(salt=_SALT, length=32, n=SCRYPT_N, r=SCRYPT_R, p=SCRYPT_P).derive(text)
 
     def _derive(self, label: bytes, length: int) -> bytes:

@@ -46,7 +46,7 @@ NAMED_MAX: Final = 3
 APPLY_S: Final = 5.0
 """How long a caller waits for the kernel, which needs milliseconds."""
 INTERVAL_S: Final = 0.02
-"""Minimum interval between two changes of the rules that no caller waits for."""
+"""Minimum interval between two changes of the rules that other hosts cause."""
 CURRENT_LABELS_S: Final = 5.0
 """How long the rules of an earlier agent stay if no other host tells the present labels."""
 CURRENT_LABELS_CHECK_S: Final = 0.02
@@ -303,4 +303,6 @@ class Enforcer(Service):
 
     def _on_own_changed(self) -> None:
         self._reconciler.wake()
+        # Otherwise the next new pod would have to wait for this change, too.
+        self._reconciler.hurry()
         self.changed.notify()

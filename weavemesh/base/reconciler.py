@@ -34,7 +34,9 @@ class Reconciler:
         delay: Callable[[], Awaitable[None]] | None = None,
         resync_s: float | None = None,
     ) -> None:
-        self._reconcile, self._interval_s, self._delay = reconcile, interval_s, delay
+        self._reconcile, self._delay = reconcile, delay
+        self.interval_s = interval_s
+        """`reconcile` may change it."""
         self.resync_s = resync_s
         """A pass begins this long after the last one even without a wake-up. None: never. `reconcile` may change it."""
         self.problems: tuple[Problem, ...] = ()
@@ -75,9 +77,9 @@ class Reconciler:
             began = clock()
             await self._pass()
             retry_s = min(max(2 * retry_s, RETRY_S), RETRY_S_MAX) if self.problems else 0.0
-            if self._interval_s is not None:
+            if self.interval_s is not None:
                 took_s = clock() - began
-                await _wait(self._hurried, timeout_s=interval_after(took_s, at_least_s=self._interval_s) - took_s)
+                await _wait(self._hurried, timeout_s=interval_after(took_s, at_least_s=self.interval_s) - took_s)
 
     async def _pass(self) -> None:
         generation = self._generation

@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 from math import inf
 from typing import Final
 
+from gossip.token_bucket import TokenBucket
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
@@ -34,8 +35,10 @@ APPLY_S: Final = 5.0
 """How long a caller waits for the kernel, which needs milliseconds."""
 START_S: Final = 2.0
 """The rules of an earlier agent stay for this time, unless somebody waits: the cache of documents may lack members."""
-INTERVAL_S: Final = 0.25
-"""Minimum interval between two changes that nobody waits for. Any host can cause them as often as it likes."""
+INTERVAL_S, INTERVAL_S_MAX = 0.25, 2.0
+"""Between two changes that nobody waits for. Any host can cause them as often as it likes."""
+CPU_BURST_S, CPU_SHARE = 3.0, 0.03
+"""The interval grows when changes have used this much CPU time at once, and this share of a core since."""
 
 
 class Forwarder:
@@ -68,6 +71,7 @@ class Forwarder:
         )
         self.is_started = False
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
+        self._cpu_budget = TokenBucket(capacity=CPU_BURST_S, per_second=CPU_SHARE)
         self._is_awaited = asyncio.Event()
         host.directory.host_changed.watch(lambda _: self._wake())
         enforcer.changed.watch(self._wake)
@@ -119,6 +123,16 @@ class Forwarder:
                 raise UserError.of(problems[0]) from None
 
     async def _reconcile(self) -> Iterable[Problem]:
+        began_s = time.process_time()
+        problems = await self._update()
+        now = asyncio.get_running_loop().time()
+        self._cpu_budget.spend(now, count=min(time.process_time() - began_s, INTERVAL_S_MAX * CPU_SHARE))
+        self._reconciler.interval_s = min(
+            max(INTERVAL_S, self._cpu_budget.ready_at(now, count=0) - now), INTERVAL_S_MAX
+        )
+        return problems
+
+    async def _update(self) -> Iterable[Problem]:
         """Returns why the kernel may still have earlier rules."""
         try:
             self._problem = await self._apply()

@@ -45,6 +45,12 @@ if [ ! -e unpacked ]; then
         unused+=(--exclude="*/$folder/*."{c,h,rst})
     done
     tar -xJf package/usr/src/linux-source-*.tar.xz -C source --strip-components=1 "${unused[@]}"
+    # This is tested with Debian 12's kernel. Later ones map pages in another way.
+    if [ "$source_package" = linux-source-6.1 ]; then
+        cp "$here/fault_around.h" source/arch/um/kernel
+        sed -i -e 's/^int handle_page_fault(/#include "fault_around.h"\n&/' \
+            -e 's/flush_tlb_page(vma, address);/fault_around(vma, address);/' source/arch/um/kernel/trap.c
+    fi
     rm -rf package ./*.deb
     touch unpacked
 fi

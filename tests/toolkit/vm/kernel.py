@@ -1,7 +1,6 @@
 """Finds the kernel of the guests: the one that the user names, one that was built before, or a new one.
 
-A new kernel is built from Debian's source. It is kept in the user's cache, with a hash of its configuration in its
-name.
+A new kernel is built from Debian's source. It is kept in the user's cache, with a hash of our changes in its name.
 """
 
 import gzip
@@ -77,7 +76,8 @@ def _named(path: Path) -> Path:
 
 
 def _built() -> Path:
-    return cache_folder() / f"linux-{_digest((HERE / 'kernel.config').read_bytes())}"
+    changes = (HERE / "kernel.config").read_bytes() + (HERE / "fault_around.h").read_bytes()
+    return cache_folder() / f"linux-{_digest(changes)}"
 
 
 def _shim() -> Path:

@@ -8,6 +8,7 @@
 #include <dlfcn.h>
 #include <elf.h>
 #include <stdarg.h>
+#include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 #include <sys/ptrace.h>
@@ -25,6 +26,7 @@ typedef long ptrace_call(enum __ptrace_request, ...);
 long ptrace(enum __ptrace_request request, ...)
 {
     static ptrace_call *next;
+    static bool state_fits;
     static __thread unsigned char full[FULL_BYTES] __attribute__((aligned(64)));
     va_list arguments;
     va_start(arguments, request);
@@ -34,11 +36,14 @@ long ptrace(enum __ptrace_request request, ...)
 
     if (!next)
         next = (ptrace_call *)dlsym(RTLD_NEXT, "ptrace");
-    if (request != PTRACE_SETREGSET || address != (void *)NT_X86_XSTATE)
+    if (state_fits || request != PTRACE_SETREGSET || address != (void *)NT_X86_XSTATE)
         return next(request, pid, address, content);
 
     struct iovec *given = content, whole = {full, sizeof full};
-    if (next(PTRACE_GETREGSET, pid, address, &whole) != 0 || whole.iov_len <= given->iov_len)
+    if (next(PTRACE_GETREGSET, pid, address, &whole) != 0)
+        return next(request, pid, address, content);
+    state_fits = whole.iov_len <= given->iov_len;
+    if (state_fits)
         return next(request, pid, address, content);
     memcpy(full, given->iov_base, given->iov_len);
     uint64_t used;

@@ -25,6 +25,8 @@ EXIT_STATUSES: Final = {
     "2": "the command was used wrongly",
     "3": "no agent runs on this host",
 }
+_OPTION: Final = re.compile(r"-(?![\d.]*$)[^ =]*(=|$)")
+"""A word that begins with a dash is an option, unless it is a number or its name would contain a space."""
 
 
 def hosts_option(metavar: str, text: str, *, hidden: bool = False) -> click.Option:
@@ -106,18 +108,23 @@ class Command(click.Command):
         return [*parameters[:-1], on, *program.options, parameters[-1]]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Unlike click, accept a negative number as an argument, and refuse an option as the value of another."""
+        """Unlike click, accept arguments such as -1, and refuse an option as the value of another."""
+        if ctx.resilient_parsing:
+            return super().parse_args(ctx, args)
         options = {
             flag: option for option in self.get_params(ctx) if isinstance(option, click.Option) for flag in option.opts
         }
+        with_value = {flag for flag, option in options.items() if not option.is_flag}
         words = list(takewhile(lambda word: word != "--", args))
-        unknown = [word for word in words if word.startswith("-") and word.partition("=")[0] not in options]
-        ctx.ignore_unknown_options = all(re.fullmatch(r"-[\d.]*", word) for word in unknown)
-        for flag, value in pairwise(words):
-            needs_value = flag in options and not options[flag].is_flag and options[flag].flag_value != ""
-            if needs_value and value.partition("=")[0] in options and not ctx.resilient_parsing:
+        for flag, value in pairwise([*words, "--"]):
+            if flag in with_value and options[flag].flag_value != "" and value.partition("=")[0] in (*options, "--"):
                 ctx.fail(f"{flag} needs a value")
-        return super().parse_args(ctx, args)
+        option_words: list[str] = []
+        arguments: list[str] = []
+        for previous, word in pairwise(["", *words]):
+            is_option = previous in with_value or word[:2] in options or _OPTION.match(word)
+            (option_words if is_option else arguments).append(word)
+        return super().parse_args(ctx, [*option_words, "--", *arguments, *args[len(words) + 1 :]])
 
     def invoke(self, ctx: click.Context) -> int:
         """Find the hosts, run the function, and print its output. Returns the exit status."""

@@ -49,6 +49,8 @@ RUN = (
     *("--json --on n2,n3 hide", "--on n2 --json hide", "hide --on ' n2, n3,'", "policy --on n2 list", "--on all hide"),
     *("--on n2 policy apply -f a -f b", "--on n2,n3 rmpeer n1", "hide --on", "hide --on=", "hide --on ,"),
     *("--on -x hide", "--on=-x hide", "--on --json hide", "ps -- --on n2", "--on n2 version --json", "hide -n x"),
+    *("ipam allocate '-a h'", "ipam allocate '--a b' --json", "ipam allocate -1x", "ps '- old'", "flows --pod --"),
+    *("flows --pod '-a b'", "flows '--pod=a b'", "policy apply -Rf a -- b"),
 )
 """They run against a sample agent. Leading words with `=` are environment variables."""
 
@@ -56,6 +58,7 @@ PLUGIN = (
     *("", "-h", "version", "help status", "ps", "ps -nnet", "-nnet ps", "ps -n=net", "-n net ps", "-n a ps -n b"),
     *("--namespace=net ps --json", "policy -n net list", "--context c ps --kubeconfig=/k --as alice --on n1", "ps -n"),
     *("ps -n --json", "ps --name net", "version --on n1", "rotate-key", "policy delete a --on all", "up", "--json ps"),
+    *("ipam allocate -1 -nnet --on n1", "ps '-na b'"),
 )
 """The same for `kubectl weavemesh`."""
 

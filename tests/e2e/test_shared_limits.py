@@ -78,12 +78,12 @@ def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab):
         assert resident_mib(two, [pid]) - before_mib < 60, "without the limits, it is more than 1,000 MiB"
         name_arrives(one, two, "later")
 
-        newcomer.weavemesh("up", "192.0.2.2")
+        newcomer.weavemesh("up", "192.0.2.2", f"--wait={SLOW_S}", timeout_s=2 * SLOW_S)
         name_arrives(newcomer, one, "new")
         name_arrives(one, newcomer, "for-new")
     with undisturbed(mine, theirs):
         two.weavemesh("stop")
-        two.weavemesh("up")
+        two.weavemesh("up", f"--wait={SLOW_S}", timeout_s=2 * SLOW_S)
     assert file_of(two, "/var/lib/weavemesh/mesh").stat().st_size < 3 * 2**20, "their names are not stored"
     assert resolve(two, "mine") == [str(mine.ipv4)]
 
@@ -93,7 +93,7 @@ def test_member_that_only_floods_is_named_with_its_address(trio):
     one.weavemesh("up")
     two.weavemesh("up", "192.0.2.1")
     with inventor(three, "192.0.2.1") as member:
-        member.begin("flood 300 strangers unicasts")
+        member.begin("flood 300 strangers unicasts bulk")
         wait_until(lambda: f"{NICKNAME} at 192.0.2.3 sends too much" in without_ids(blamed(one)), what="the problem")
         name_arrives(two, one, "new")
         assert not re.search(r"\bone \(", blamed(two))

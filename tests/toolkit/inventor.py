@@ -11,7 +11,7 @@ input; each is answered with `said`:
     pad                               each host publishes the largest record that is valid
     announce COUNT                    announce the documents of so many hosts that do not exist
     pause SECONDS                     only answer: the agent asks again for records that came before their addresses
-    flood SECONDS KIND...             repeat as fast as the other end reads: names, records, hosts, strangers, unicasts
+    flood SECONDS KIND...             send as fast as the agent reads: names, records, hosts, strangers, unicasts, bulk
 
 A PATTERN can contain {host}, {entry} and {random}, which is 200 characters that are different each time. Each container
 has the label app=NICKNAME-OF-ITS-HOST.
@@ -163,6 +163,7 @@ class Inventor:
                 "hosts": self._replace_hosts,
                 "strangers": self._strangers,
                 "unicasts": partial(self._unicasts, some or [self._me]),
+                "bulk": self._bulk,
             }
             for kind in kinds:
                 await floods[kind]()
@@ -186,6 +187,11 @@ class Inventor:
             for peer in (self._link.peer, *self._agent.links):
                 for channel in ("ring", "path"):
                     self._unicast(host, channel, peer, b"")
+
+    async def _bulk(self) -> None:
+        """Large frames cost little CPU time, so they exceed the rate limit of a link on a slow machine, too."""
+        for _ in range(16):
+            self._unicast(self._me, "bulk", self._link.peer, bytes(32 * 1024))
 
     # Addresses
 

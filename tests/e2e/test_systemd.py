@@ -161,6 +161,13 @@ def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host):
     assert_service_runs_the_agent(host)
 
 
+def test_up_without_waiting_accepts_a_service_that_starts_slowly(host):
+    host.write_file("/etc/systemd/system/weavemesh.service.d/slow.conf", "[Service]\nExecStartPre=/bin/sleep 11\n")
+    host.run("systemctl", "enable", "weavemesh")
+    host.weavemesh("up", PEER, "--wait=0")
+    assert_service_runs_the_agent(host)
+
+
 def test_a_unit_that_the_operator_has_written(host):
     commands = f"ExecStart={BIN}/weavemesh up --foreground --nickname mine\nExecStop={BIN}/weavemesh stop\n"
     host.write_file("/etc/systemd/system/mesh.service", f"[Service]\nType=notify\nRestart=always\n{commands}")
@@ -177,7 +184,7 @@ def test_enable_keeps_the_options_of_a_running_agent_and_the_lines_of_the_file(h
     pods = host.add_pod("web"), peer.add_pod("db")
     wait_until_well(host, peer)
     with undisturbed(*pods):
-        assert "after a reboot" not in host.weavemesh("up", "--enable", PEER).stderr
+        assert "after a reboot" not in host.weavemesh("up", "--enable", PEER, "--wait=200", timeout_s=300).stderr
     assert_service_runs_the_agent(host)
     assert shown(host, "UnitFileState") == "enabled"
     text = host.run("cat", OPTIONS_FILE).stdout

@@ -26,7 +26,7 @@ from weavemesh.agent.background import NotYet, StartingAgent, agent_command, age
 from weavemesh.agent.foreground import REPORT_ENV, run_in_foreground
 from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
-from weavemesh.api.client import STARTING_S, ApiClient
+from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
@@ -62,6 +62,8 @@ _NOT_AT_BOOT = "the mesh will not start after a reboot; `weavemesh up --enable` 
 
 _POLL_S = 5.0
 _SERVICE_POLL_S = 0.2
+_SERVICE_START_S = 30.0
+"""Minimum time for the service's agent to answer, so that a short --wait does not fail on a busy host."""
 
 _NO_RESTART_STATUS = 2
 """systemd does not restart the service after this exit status, which wrong options also have."""
@@ -330,7 +332,7 @@ def _await_service(start: _Start, service: Service) -> None:
             known = readiness.known
             if on_progress is not None and readiness.steps:
                 on_progress(readiness.steps[-1])
-        if waited_s > max(start.wait_s, STARTING_S):
+        if waited_s > max(start.wait_s, _SERVICE_START_S):
             raise service.not_started(waited_s)
         time.sleep(_SERVICE_POLL_S)
     service.stop()

@@ -4,10 +4,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, share_secret, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, share_secret, undisturbed, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.login import HOME, install, ssh_server
-from tests.toolkit.pings import every_ping_answered
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -65,9 +64,8 @@ def test_the_others_of_five_hosts_lose_no_packet(mesh):
 
     pods = [machine.add_pod("pod") for machine in staying]
     with ExitStack() as pings:
-        # Each host carries both address families. Twice as many flows would starve the logins in a slow guest.
-        for pod, target in zip(pods, (pods[1].ipv4, pods[2].ipv6, pods[3].ipv4, pods[0].ipv6), strict=True):
-            pings.enter_context(every_ping_answered(pod, str(target)))
+        for pod, other in ((0, 1), (1, 2), (2, 3), (3, 0)):
+            pings.enter_context(undisturbed(pods[pod], pods[other]))
         result = expel(one, "bad", answer="yes\n")
         assert result.returncode == 0, result.stderr
     assert old["secret"].strip() not in result.stdout + result.stderr

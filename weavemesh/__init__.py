@@ -4,7 +4,7 @@ The packages `gossip` and `ipam_crdt` decide who is in the mesh and who owns whi
 package passes them messages and events, and does what they ask for.
 """
 
-NEXT_RELEASE = "0.3.0"
+NEXT_RELEASE = "0.4.0"
 """The release that this source leads to. The manifests and the chart in deploy/kubernetes name it, too."""
 
 try:

@@ -44,7 +44,7 @@ spec:
       # The pod is ready when everything is removed from the node.
       initContainers:
         - name: uninstall
-          image: ghcr.io/weavemesh/weavemesh:0.3.0
+          image: ghcr.io/weavemesh/weavemesh:0.4.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, uninstall]
           securityContext: &rights
@@ -87,7 +87,7 @@ spec:
               mountPath: /tmp
       containers:
         - name: done
-          image: ghcr.io/weavemesh/weavemesh:0.3.0
+          image: ghcr.io/weavemesh/weavemesh:0.4.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, uninstall, --stay]
           securityContext: *rights

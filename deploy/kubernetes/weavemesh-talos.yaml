@@ -160,7 +160,7 @@ spec:
       terminationGracePeriodSeconds: 10
       containers:
         - name: agent
-          image: ghcr.io/weavemesh/weavemesh:0.3.0
+          image: ghcr.io/weavemesh/weavemesh:0.4.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, agent]
           env:

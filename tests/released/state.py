@@ -2,10 +2,13 @@
 
 import json
 import shutil
+import time
 from collections.abc import Container
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+
+import msgspec
 
 from gossip.mesh import decode_snapshot
 from ipam_crdt.snapshot import read_snapshot
@@ -17,18 +20,21 @@ from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import Lab, Machine, Pod, wait_until
 from tests.toolkit.libcni import Libcni
 from weavemesh.agent import startup
-from weavemesh.base.state_folder import StateFolder, seal
+from weavemesh.base.state_folder import StateFolder, seal, unseal
 from weavemesh.config.options import saved_options
 from weavemesh.connectivity.answered_peers import read_answered
 from weavemesh.credentials.identity import Identity
+from weavemesh.devices import saved as saved_devices
 from weavemesh.directory import service as names
 from weavemesh.domains import address_file
+from weavemesh.invitations import service as invitations
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
 from weavemesh.mirror import saved as saved_mirrors
 from weavemesh.multicast import model as groups
 from weavemesh.pods import delegated
 from weavemesh.pods.model import GATEWAY_IPV4
 from weavemesh.policy import sources as policies
+from weavemesh.routes import saved as saved_routes
 
 STATE = "/var/lib/weavemesh"
 NAMES = ("one", "other")
@@ -45,6 +51,8 @@ DOMAIN_POLICY = """policies: {pay: {for: app=pay, out: [{to: "domain:*.example.c
 LOOKED_UP, NOT_LOOKED_UP = 7, 8
 """Numbers of `changing_dns`."""
 GROUP = "239.1.1.1"
+ROUTED = "198.51.100.0/24"
+"""A network behind the second host."""
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 NAMED_BY_DATA = (".counters", ".labels")
@@ -114,6 +122,7 @@ def hosts(lab: Lab) -> tuple[Machine, Machine]:
     one, other = map(lab.machine, NAMES)
     lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
     dns.set_resolvers(one, "192.0.2.2")
+    other.ip("route", "add", ROUTED, "dev", "eth0")
     return one, other
 
 
@@ -150,8 +159,19 @@ def record(folder: Path) -> None:
         one.weavemesh("policy", "apply", "/etc/policies.yaml")
         wait_until(lambda: "zeek" in one.weavemesh("ps", "--all").stdout, what="the collector's name")
         one.weavemesh("mirror", "web", "--to", "zeek", "--port", "tcp/5432")
+        for machine in (other, one):
+            machine.weavemesh("route", "add", ROUTED, "--via=other")
+        (folder / "laptop.conf").write_text(
+            one.weavemesh("device", "add", "laptop", "--label=app=web", "--no-dns").stdout
+        )
+        invited = {name: json.loads(one.weavemesh("invite", "--json").stdout) for name in ("open", "revoked")}
+        one.weavemesh("invite", "--revoke", invited["revoked"]["id"])
+        write_json(folder / "invitations.json", invited)
         wait_until_well(one, other)
-        seen = {machine.name: view(machine) | groups_and_domains(machine) for machine in (one, other)}
+        seen = {
+            machine.name: view(machine) | groups_and_domains(machine) | routes_and_devices(machine)
+            for machine in (one, other)
+        }
         links = {machine.name: pod_links(machine) for machine in (one, other)}
         for machine in (one, other):
             machine.weavemesh("stop")
@@ -214,12 +234,20 @@ def copy(recorded: Path, target: Path) -> None:
 def restore(folder: Path, machine: Machine) -> None:
     """Put the recorded files on a host, and create the interfaces of its pods."""
     copy(folder / machine.name, file_of(machine, STATE))
+    if (path := file_of(machine, STATE) / invitations.FILE).exists():
+        records = msgspec.msgpack.decode(unseal(path.read_bytes()))
+        postponed = {name: record | {"expires_at": time.time() + 3600} for name, record in records.items()}
+        path.write_bytes(seal(msgspec.msgpack.encode(postponed)))
     machine.write_file(SECRET_FILE, (folder / "secret").read_text())
     seen = json.loads((folder / "seen.json").read_text())[machine.name]
-    for link, alias in json.loads((folder / "pod-links.json").read_text())[machine.name].items():
-        mac = alias.split()[3]
+    # Since 0.3.0, the labels of a container count only for the interface index that was stored with them.
+    entries = json.loads((folder / "stored.json").read_text())[machine.name]["names"]
+    links = json.loads((folder / "pod-links.json").read_text())[machine.name]
+    for number, (link, alias) in enumerate(links.items(), start=100):
+        mac, index = alias.split()[3], entries.get(alias.split()[1], {}).get("link_index") or number
         machine.ip("netns", "add", link)
-        machine.ip("link", "add", link, "type", "veth", "peer", "name", "eth0", "address", mac, "netns", link)
+        peer = ("peer", "name", "eth0", "address", mac, "netns", link)
+        machine.ip("link", "add", link, "index", str(index), "type", "veth", *peer)
         machine.ip("link", "set", link, "alias", alias)
         machine.ip("-n", link, "link", "set", "eth0", "up")
         for address in seen["pods"][alias.split()[1]]:
@@ -280,6 +308,13 @@ def groups_and_domains(machine: Machine) -> dict[str, Any]:
     return {"groups": multicast.listed(machine), "domains": {address: is_allowed(address) for address in addresses}}
 
 
+def routes_and_devices(machine: Machine) -> dict[str, Any]:
+    """The routes and the devices of a host, without the fields that change while a device is connected."""
+    routes, devices = (json.loads(machine.weavemesh(noun, "list", "--json").stdout) for noun in ("route", "device"))
+    stable = ("name", "addresses", "labels", "public_key", "missing_networks")
+    return {"routes": routes, "devices": [{key: device[key] for key in stable} for device in devices]}
+
+
 def outputs(machine: Machine, *, only: Container[str] | None = None) -> dict[str, dict[str, str]]:
     """The fields of what commands print as JSON, and their types. `only` selects lines of OUTPUTS."""
     machine.write_file("/etc/policies.yaml", POLICIES)
@@ -319,4 +354,17 @@ def stored(folder: StateFolder) -> dict[str, Any]:
         "delegated": plain(delegated._load(folder.path)),
         "groups": plain(groups.decode(folder.read(groups.ATTACHMENT) or b"")),
         "domains": plain(address_file.AddressFile(folder.path).read(now=0)),
+        "routes": plain(saved_routes.read(folder, options={})),
+        "devices": _stored_devices(folder),
+        "invitations": plain(
+            msgspec.msgpack.decode(folder.read(invitations.FILE) or b"\x80", type=dict[str, invitations._Record])
+        ),
     }
+
+
+def _stored_devices(folder: StateFolder) -> Any:
+    """None without a file, because the reader then generates a host key. `plain` would redact the keys."""
+    if folder.read(saved_devices.FILE) is None:
+        return None
+    encoded = msgspec.msgpack.encode(saved_devices.read(folder), enc_hook=saved_devices._raw)
+    return plain(msgspec.msgpack.decode(encoded))

@@ -7,9 +7,12 @@ import pytest
 from tests.released import offers, state
 from tests.released.messages import differences
 from tests.released.record import FOLDER, neighbour, recorded, releases
-from tests.toolkit.agent import resolve, share_secret, undisturbed, wait_until_well
+from tests.toolkit import device
+from tests.toolkit.agent import addresses_of, resolve, share_secret, undisturbed, wait_until_well
+from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.multicast import Member, every_datagram_once
+from tests.toolkit.office import wait_for_answer
 
 
 @pytest.mark.parametrize("release", releases())
@@ -28,8 +31,27 @@ def test_agents_continue_with_the_state_of_a_release(lab, release):
     seen = json.loads((folder / "seen.json").read_text())
     for machine in state.start(lab, folder):
         present = state.view(machine) | (state.groups_and_domains(machine) if "groups" in seen[machine.name] else {})
+        present |= state.routes_and_devices(machine) if "routes" in seen[machine.name] else {}
         wrong = differences(seen[machine.name], present, machine.name)
         assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [name for name in releases() if (FOLDER / name / "state/laptop.conf").exists()])
+def test_the_device_files_and_invitations_of_a_release_still_work(lab, release):
+    folder = FOLDER / release / "state"
+    one, _ = state.start(lab, folder)
+    guest = lab.machine("guest")
+    lab.wire(one, "eth1=203.0.113.1/24", guest, "eth0=203.0.113.2/24")
+    guest.ip("route", "add", "192.0.2.0/24", "via", "203.0.113.1")
+    bring_up_device(guest, (folder / "laptop.conf").read_text())
+    wait_for_answer(guest, str(one.add_pod("new").ipv4))
+    guest.run("wg-quick", "down", device.FILE)
+
+    invited = json.loads((folder / "invitations.json").read_text())
+    assert "was revoked" in guest.weavemesh("up", "--invitation", invited["revoked"]["invitation"], check=False).stderr
+    guest.weavemesh("up", "--invitation", invited["open"]["invitation"], *invited["open"]["options"])
+    wait_for_answer(guest, addresses_of(one)[0])
 
 
 @pytest.mark.slow

@@ -34,7 +34,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
         - name: wireguard
-          image: ghcr.io/weavemesh/weavemesh:0.3.0
+          image: ghcr.io/weavemesh/weavemesh:0.4.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, wireguard]
           resources:

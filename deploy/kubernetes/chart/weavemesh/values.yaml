@@ -6,7 +6,7 @@ namespace: weavemesh
 # Whether to create the namespace. An existing one needs the labels in templates/namespace.yaml.
 createNamespace: true
 
-image: ghcr.io/weavemesh/weavemesh:0.3.0
+image: ghcr.io/weavemesh/weavemesh:0.4.0
 
 # Options of `weavemesh up` without the dashes, such as ipalloc-range: 10.64.0.0/12. The value of a switch is "yes".
 options: {}

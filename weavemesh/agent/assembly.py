@@ -65,7 +65,9 @@ class Assembly(NamedTuple):
 
 async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     """`stack` closes what is opened. UserError if the host or its state does not fit the options."""
-    secrets = AcceptedSecrets.load(config.secret_file or DEFAULT_FILE, force=config.force_weak_secret)
+    secrets = AcceptedSecrets.load(
+        config.secret_file or DEFAULT_FILE, force=config.force_weak_secret, state_dir=config.state_dir
+    )
     kernel = await _open_kernel(config, stack)
     await asyncio.to_thread(kernel_features.missing)  # all later calls return at once
     host_addresses = await kernel.host_addresses()

@@ -121,8 +121,8 @@ def refuse_wrong_secret(
         raise UserError(
             f"{', '.join(target.target for target in targets)} has another cluster secret than this host "
             f"(fingerprint {fingerprint})",
-            remedy="copy the secret file from a host of the mesh to this one; "
-            "`weavemesh secret fingerprint` shows whether two hosts have the same",
+            remedy="this host may have been excluded; remove its secret file and invite it again, or copy the secret "
+            "file from a host of the mesh to this one",
             code=WRONG_SECRET,
         )
 

@@ -63,7 +63,7 @@ def secret(
     given = secret_file or os.environ.get("WEAVEMESH_SECRET_FILE")
     path = Path(given or last_options(cli.state_dir()).secret_file or DEFAULT_FILE)
     if action == "rotate":
-        return _rotate(cli.agent(), path, forget=forget, stdin=stdin)
+        return _rotate(cli.agent(), path, state_dir=cli.state_dir(), forget=forget, stdin=stdin)
     environment = dict(os.environ) if secret_file is None else {}
     fingerprint = ClusterSecret.load(path, environment=environment, force=True).fingerprint()
     return plain({"fingerprint": fingerprint}, [fingerprint])
@@ -74,20 +74,25 @@ def _new(write: str | None, *, force: bool) -> Result:
     if write is None:
         return plain({"secret": new.text()}, [new.text()])
     path = Path(write) if write else DEFAULT_FILE
+    if force or not os.path.lexists(path):
+        accepted_secrets.drop_next(path)
     new.write(path, force=force)
     sentence = f"the new cluster secret is in {path} (fingerprint {new.fingerprint()}); copy this file to all hosts"
     return sentences([sentence])
 
 
-def _rotate(agent: ApiClient, path: Path, *, forget: bool, stdin: bool) -> Result:
+def _rotate(agent: ApiClient, path: Path, *, state_dir: Path, forget: bool, stdin: bool) -> Result:
     if "WEAVEMESH_POD_NAMESPACE" in os.environ:
         raise UserError(
             "on Kubernetes the cluster secret is in the Secret `weavemesh`",
             remedy="change it as described in docs/guides/cluster-secret.md",
         )
+    accepted_secrets.drop_leftover(path, state_dir=state_dir)
     if stdin and path.exists():
         ClusterSecret.parse(sys.stdin.read()).write(accepted_secrets.beside(path, accepted_secrets.NEXT), force=True)
     done = accepted_secrets.end_rotation(path) if forget else accepted_secrets.begin_rotation(path)[0]
+    # This records the new pair, in case no agent runs.
+    accepted_secrets.drop_leftover(path, state_dir=state_dir)
     try:
         return sentences([done, *agent.ask(RELOAD_SECRETS).sentences])
     except AgentNotRunning:

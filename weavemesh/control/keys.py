@@ -85,7 +85,7 @@ class KeyService(Service):
             out = ", ".join(title(nickname=names.get(view.name, ""), name=view.name) for view in others)
             sentences.append(f"these hosts have not proven that they have it, so the mesh excludes them: {out}")
             sentences.append(
-                "copy the secret file to those that are yours; if a host will not return, run `weavemesh rmpeer NAME`, "
+                "invite again those that you trust; if a host will not return, run `weavemesh rmpeer NAME`, "
                 "or `weavemesh rmpeer --without-secret` for all of them"
             )
         return Changed(sentences=tuple(sentences))

@@ -11,18 +11,24 @@ certificate of the newest secret. It also shows one in which the older secret ce
 
 The agent watches the files, because on Kubernetes the kubelet changes them. The new secret is never sent through the
 mesh, because an attacker with the old one could read it there.
+
+A `secret.next` belongs to the `secret` beside which it was first seen. If that is replaced by hand, the second one is
+left over from a rotation that others have abandoned, perhaps to expel a host that knows it. So it is not accepted.
 """
 
 import asyncio
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from logging import INFO, WARNING
 from pathlib import Path
 from typing import Final, Self
 
 from gossip import Proofs
+from weavemesh.base import state_folder
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.private_file import unwritable
 from weavemesh.base.problem import Problem
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, ClusterSecret
@@ -33,17 +39,24 @@ NEXT: Final = ".next"
 """Suffix of the file with the second secret, beside the file of the first."""
 LOOK_S: Final = 5.0
 """Between two looks at the files."""
+ROTATION_FILE: Final = "rotation"
+"""In the state directory: the fingerprints of the last two secrets that were accepted together, the newest first."""
 
 
 class AcceptedSecrets:
     """The secrets that this agent accepts, the newest first."""
 
     def __init__(
-        self, newest: ClusterSecret, *older: ClusterSecret, path: Path = DEFAULT_FILE, force: bool = False
+        self,
+        newest: ClusterSecret,
+        *older: ClusterSecret,
+        path: Path = DEFAULT_FILE,
+        force: bool = False,
+        state_dir: Path | None = None,
     ) -> None:
         """`path` and `force` are the same as for `ClusterSecret.load`."""
         self._accepted = (newest, *older)
-        self._path, self._force = path, force
+        self._path, self._force, self._state_dir = path, force, state_dir
         self._is_from_environment = False
         self._issuer: LeafIssuer | None = None
         self._reloading = asyncio.Lock()
@@ -51,22 +64,21 @@ class AcceptedSecrets:
         """Why the agent ignores the files as they are now."""
 
     @classmethod
-    def load(cls, path: Path, *, force: bool) -> Self:
+    def load(cls, path: Path, *, force: bool, state_dir: Path | None = None) -> Self:
         """Read the secrets from the environment, or from the file of the secret and the one beside it.
 
         UserError as for `ClusterSecret.load`. If only the second secret cannot be used, the agent starts without it:
-        see `problem`.
+        see `problem`. Without `state_dir`, a leftover second secret is not recognised.
         """
-        if ENVIRONMENT in os.environ:
-            secrets = cls(ClusterSecret.load(path, force=force), path=path, force=force)
-            secrets._is_from_environment = True
-            return secrets
+        is_from_environment = ENVIRONMENT in os.environ
+        secrets = cls(ClusterSecret.load(path, force=force), path=path, force=force, state_dir=state_dir)
+        secrets._is_from_environment = is_from_environment
         try:
-            return cls(*_read(path, force=force), path=path, force=force)
+            if not is_from_environment:
+                secrets._accepted, secrets.problem = secrets._read_files()
         except UserError as error:
-            secrets = cls(ClusterSecret.load(path, environment={}, force=force), path=path, force=force)
             secrets._report(error)
-            return secrets
+        return secrets
 
     async def follow(self, changed: Callable[[], None]) -> None:
         """Watch the files until cancelled. Call `changed` when other secrets are accepted."""
@@ -89,8 +101,8 @@ class AcceptedSecrets:
         UserError if they cannot be used; nothing changes then. If a secret is no longer accepted, all links close.
         """
         async with self._reloading:
-            secrets = await asyncio.to_thread(_read, self._path, force=self._force, known=self._accepted)
-            self._is_from_environment, self.problem = False, None
+            secrets, self.problem = await asyncio.to_thread(self._read_files)
+            self._is_from_environment = False
             if secrets == self._accepted:
                 return False
             self._accepted = secrets
@@ -135,6 +147,15 @@ class AcceptedSecrets:
         """The secret from which both ends of a tunnel derive its preshared key. None if there is to be no tunnel."""
         return min(self.shared_with(peer, proofs), key=ClusterSecret.fingerprint, default=None)
 
+    def _read_files(self) -> tuple[tuple[ClusterSecret, ...], Problem | None]:
+        """Return the secrets to accept, and the problem of a leftover one. Blocks. Raises UserError."""
+        secrets = _read(self._path, force=self._force, known=self._accepted)
+        if self._state_dir is None or not _is_leftover(secrets, state_dir=self._state_dir):
+            return secrets, None
+        following = beside(self._path, NEXT)
+        sentence = f"{following} is left over from the rotation of an earlier cluster secret, and is not accepted"
+        return secrets[1:], SECRET_UNUSABLE(sentence, remedy="remove it")
+
     def _report(self, error: UserError) -> None:
         problem = SECRET_UNUSABLE(
             f"the changed cluster secret is not used, because {error.sentence}", remedy=error.remedy
@@ -172,6 +193,35 @@ def end_rotation(path: Path) -> str:
         ClusterSecret.load(following, environment={})  # otherwise the next start would fail
         following.replace(path)
     return "the old secret is no longer accepted"
+
+
+def drop_leftover(path: Path, *, state_dir: Path) -> None:
+    """Remove a second secret that was left beside a replaced one, so that no rotation continues with it."""
+    with suppress(UserError):  # the caller reports files that cannot be used
+        if _is_leftover(_read(path, force=True), state_dir=state_dir):
+            drop_next(path)
+
+
+def drop_next(path: Path) -> None:
+    """Remove the second secret. Whatever gives a host another secret does this first. Raises UserError."""
+    try:
+        beside(path, NEXT).unlink(missing_ok=True)
+    except OSError as error:
+        raise unwritable(beside(path, NEXT), error) from error
+
+
+def _is_leftover(secrets: tuple[ClusterSecret, ...], *, state_dir: Path) -> bool:
+    """Return whether the newer of two secrets was seen beside another one before. Otherwise record this pair."""
+    if len(secrets) < 2:
+        return False
+    pair, last = [secret.fingerprint().encode() for secret in secrets], list[bytes]()
+    with suppress(UserError, state_folder.SealBroken):
+        last = (state_folder.read_file(state_dir / ROTATION_FILE, state_folder.unseal) or b"").split()
+    if last[:1] == pair[:1]:
+        return last != pair
+    with suppress(UserError):  # the next look at the files tries again
+        state_folder.write_file(state_dir / ROTATION_FILE, state_folder.seal(b" ".join(pair)))
+    return False
 
 
 def beside(path: Path, ending: str) -> Path:

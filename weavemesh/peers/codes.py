@@ -2,6 +2,12 @@
 
 from weavemesh.base.problem import Code
 
+INVITE_AGAIN = (
+    "this host may have been excluded, so do not pass its secret on; on the host with the outdated secret, stop the "
+    "agent, remove the secret file, and join with a new invitation"
+)
+"""The remedy for different secrets. A host cannot tell whose is current, and its own may be the one that leaked."""
+
 NO_ROUTE_TO_HOST = Code(
     name="no-route-to-host",
     meaning="A control link cannot be opened, because this host or a router has no route to the other host.",
@@ -36,8 +42,10 @@ WRONG_CLOCK = Code(
 WRONG_SECRET = Code(
     name="wrong-secret",
     meaning="Another host has a different cluster secret, so the two do not connect.",
-    cause="Compare `weavemesh secret fingerprint` on both hosts.",
-    remedy="Copy the secret file from a host of the mesh to the host that differs.",
+    cause="One of them was excluded by `weavemesh expel`, has missed a rotation, or belongs to another mesh. Compare "
+    "`weavemesh secret fingerprint` with a host that you trust.",
+    remedy="Never copy the secret of a host that may have been excluded: it may have leaked. On the host with the "
+    "outdated secret, stop the agent, remove the secret file, and join with a new invitation.",
 )
 DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",

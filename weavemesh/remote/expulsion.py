@@ -57,9 +57,7 @@ def examine(agent: ApiClient) -> Member:
     return Member(report, source.file)
 
 
-def expel(
-    expelled: PeerStatus, *, members: Mapping[AskedHost, Member], local: AskedHost, run_dir: Path
-) -> Sequence[str]:
+def expel(expelled: PeerStatus, *, members: Mapping[AskedHost, Member], local: AskedHost, run_dir: Path) -> None:
     """Change the secret on these hosts, among them the local one, and release the expelled host's addresses."""
     hosts, peers = Hosts(list(members)), frozenset(member.report.agent.name for member in members.values())
     journal = beside(Path(members[local].secret_file), JOURNAL)
@@ -78,16 +76,22 @@ def expel(
 
         _wait(host, is_accepted, failure="it has not heard that all others accept the new secret")
 
+    def await_exclusion(host: AskedHost) -> None:
+        """A stopped agent leaves its tunnels in the kernel, so only a running one can confirm this."""
+
+        def is_excluded(known: Sequence[PeerStatus]) -> bool:
+            has_changed = all(peer.secrets == (secret.fingerprint(),) for peer in known if peer.ourselves)
+            others = (peer for peer in known if peer.name == expelled.name or not (peer.ourselves or peer.secrets))
+            return has_changed and not any(peer.reachable or peer.tunnel != "none" for peer in others)
+
+        _wait(host, is_excluded, failure="it still admits the expelled host")
+
     _on_all(hosts, lambda host: rotate(host, "--stdin", secret.text()))
     _on_all(hosts, await_acceptance)
     _on_all(hosts, lambda host: rotate(host, "--forget"))
+    _on_all(hosts, await_exclusion)
     journal.unlink(missing_ok=True)
-    _wait(
-        local,
-        lambda known: not any(peer.reachable for peer in known if peer.name == expelled.name),
-        failure="the expelled host is still connected",
-    )
-    return local.agent.ask(REMOVE, RemoveRequest(peer=expelled.name)).sentences
+    local.agent.ask(REMOVE, RemoveRequest(peer=expelled.name))
 
 
 def _new_secret(path: Path, *, recipients: frozenset[str], expelled: PeerStatus) -> ClusterSecret:
@@ -104,9 +108,8 @@ def _new_secret(path: Path, *, recipients: frozenset[str], expelled: PeerStatus)
 
 
 def _on_all(hosts: Hosts, act: Callable[[AskedHost], None]) -> None:
-    for host, error in list(hosts.answers(act)):
-        if error is not None:
-            raise UserError(f"{printable(host.name)}: {error.sentence}", remedy=_AGAIN)
+    if failures := [f"{printable(host.name)}: {error.sentence}" for host, error in hosts.answers(act) if error]:
+        raise UserError("; ".join(sorted(failures)), remedy=_AGAIN)
 
 
 def _wait(host: AskedHost, condition: Callable[[Sequence[PeerStatus]], bool], *, failure: str) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec import inspect as types
 
+from weavemesh.admin.requests import Shown, Spread, Trusted
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.check.requests import CheckReport
@@ -122,12 +123,16 @@ class HostError(Struct):
 
 
 _CHANGING = (
+    "admin forget", "admin trust",
     "cni install", "cni uninstall", "connect", "detach", "device remove", "dns add", "dns remove", "down",
     "expel", "forget", "hide", "invite --revoke",
     "ipam release", "ipam yield", "mirror POD", "policy delete", "reset", "rmpeer", "rotate-key", "secret --write",
     "route add", "route remove", "secret rotate", "stop", "uninstall", "up",
 )  # fmt: skip
 OUTPUTS: Mapping[str, Any] = {
+    **dict.fromkeys(("admin create", "admin show"), Trusted),
+    "apply": Spread,
+    "apply --show": Shown,
     "attach": Attached,
     "check": CheckReport,
     "device add": AddedDevice,

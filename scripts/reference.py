@@ -42,15 +42,18 @@ change of port, interface or data path. Pods that exist keep their MTU.
 ## What is kept
 
 An option applies only if it is given for this start. `weavemesh up` names those that the last start had and this one
-lacks. Only what a host needs to find its mesh again is kept until you give another value:
+lacks. Only these are kept until you give another value:
 
 - the hosts to connect to, with the changes by `weavemesh connect` and `weavemesh forget`
 - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
 - `--port`, `--interface` and `--secret-file`
 - `--state-dir`. A `--run-dir` says which agent you mean, so each command needs it. With your own run directory, the
   state directory is kept as long as that directory exists.
+- `--admin`, until [`weavemesh admin`](mesh-file.md#which-revision-a-host-accepts) changes it
+- all options that were given with an invitation, until `weavemesh up --unset OPTION` removes one. With the service,
+  they are in the options file. A `--route` among them becomes an ordinary route; `weavemesh route remove` removes it.
 
-`weavemesh status --details` shows what was kept. `weavemesh up --no-resume` uses only the state directory. On
+`weavemesh status --details` shows what was kept. `weavemesh up --no-resume` drops the first three kinds. On
 Kubernetes nothing is kept: the DaemonSet has all options.
 
 Options are kept when the agent is ready, so a start that fails keeps nothing. If the very first start is stopped while

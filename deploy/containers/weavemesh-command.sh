@@ -58,7 +58,9 @@ done
 if [ -t 0 ] && [ -t 1 ]; then options="$options -it"; fi
 for word; do
     case $word in - | /dev/stdin | stdio) options="$options -i" ;; esac
+    case $word in --init | create) (umask 077; mkdir -p /var/lib/weavemesh-admin) ;; esac
 done
+if [ -d /var/lib/weavemesh-admin ]; then options="$options -v /var/lib/weavemesh-admin:/var/lib/weavemesh-admin"; fi
 
 pipes=$(mktemp -d /run/weavemesh-command.XXXXXX)
 mkfifo "$pipes/request" "$pipes/answer"

@@ -5,22 +5,10 @@ import json
 import pytest
 
 from tests.toolkit.agent import leftovers, logged_internal_errors, wait_until_connected, wait_until_well
+from tests.toolkit.disks import DISK, RUN, STATE, fill, mount_small_disks
 from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
-
-STATE, RUN, DISK = "/var/lib/weavemesh", "/run/weavemesh", "/run/wm-disk"
-
-
-def mount_small_disks(machine):
-    for folder in (DISK, RUN):
-        machine.run("sh", "-c", f"mkdir -p {folder} && mount -t tmpfs -o size=512k,mode=700 wm {folder}")
-    machine.run("sh", "-c", f"mkdir -p {DISK}/state {STATE} && mount --bind {DISK}/state {STATE}")
-
-
-def fill(machine):
-    """Also the last block of the log, and whatever was freed since the last call."""
-    machine.run("sh", "-c", f"for file in {DISK}/fill {RUN}/agent.log; do yes '' >>$file; done", check=False)
 
 
 def codes(machine):

@@ -7,6 +7,7 @@ import pytest
 from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, share_secret, undisturbed, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.login import HOME, install, ssh_server
+from tests.toolkit.mesh_file import invite
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -109,3 +110,48 @@ def test_the_new_secret_never_goes_to_the_expelled_host(mesh):
     assert secrets(one) == secrets(two) and secrets(bad) == old
     assert secrets(one)["secret"] not in (*old.values(), *secrets(twin).values())
     wait_until(lambda: not bad.answers(addresses_of(two)[0], seconds=1), what="the end of its tunnel")
+
+
+def test_a_host_that_was_off_during_a_rotation_does_not_let_the_expelled_one_back_in(mesh):
+    one, invited, copied, bad = machines = mesh("one", "invited", "copied", "bad")
+    one.weavemesh("admin", "create")
+    one.weavemesh("secret", "rotate")
+    for machine in machines[1:]:
+        machine.write_file(f"{SECRET_FILE}.next", secrets(one)["secret.next"])
+        machine.weavemesh("secret", "rotate")
+    for machine in (invited, copied):
+        machine.weavemesh("stop")
+    refused = expel(one, "bad", "--keep=invited", "--yes").stderr
+    assert "leave it out of --keep" in refused and "with --keep" not in refused
+    result = expel(one, "bad", "--keep=one", "--yes")
+    assert "admin create --replace" in result.stdout and "keeps them" not in result.stdout
+    remedies = [problem["remedy"] for problem in bad.status()["problems"] if problem["code"] == "wrong-secret"]
+    assert not any("copy" in remedy for remedy in remedies)
+
+    invited.run("rm", SECRET_FILE)
+    invited.weavemesh(*invite(one))
+    copied.write_file(SECRET_FILE, secrets(one)["secret"])
+    copied.weavemesh("up")
+    assert secrets(invited) == secrets(one)
+    assert any("left over" in problem["sentence"] for problem in copied.status()["problems"])
+    for machine in (invited, copied):
+        wait_until(lambda: one.answers(addresses_of(machine)[0], seconds=1), what="the return")  # noqa: B023
+        assert not bad.answers(addresses_of(machine)[0], seconds=1)
+    copied.weavemesh("secret", "rotate", "--forget")
+    assert secrets(copied) == secrets(one)
+
+
+def test_it_fails_and_names_a_host_whose_agent_dies_at_the_last_step(mesh):
+    one, two, bad = mesh("one", "two", "bad")
+    old, pid = secrets(bad), two.status()["agent"]["pid"]
+    # This ssh kills the agent of `two` just before it passes that step on.
+    kill = f"case $line in *--forget*) {SSH} -n two kill -9 {pid} ;; esac"
+    script = f"""#!/bin/sh\nwhile IFS= read -r line; do {kill}; printf '%s\\n' "$line"; done | {SSH} "$@" | cat\n"""
+    one.write_file("/run/fatal-ssh", script, mode=0o700)
+    one.environment["WEAVEMESH_SSH"] = "/run/fatal-ssh"
+    failed = expel(one, "bad", "--keep=two", "--yes")
+    assert failed.returncode == 1 and "weavemesh: two: " in failed.stderr and "is expelled;" not in failed.stdout
+    one.environment["WEAVEMESH_SSH"] = SSH
+    two.weavemesh("up")
+    assert expel(one, "bad", "--keep=two", "--yes").returncode == 0
+    assert_is_expelled(bad, old, one, two)

@@ -1,21 +1,25 @@
 """A new host joins with the line that `weavemesh invite` prints, and each bad invitation has its own error."""
 
 import json
-import shlex
 import socket
 import ssl
 import subprocess
+import sys
 from contextlib import suppress
 
+import msgspec
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, kill_agent, log_lines, wait_until_well
-from tests.toolkit.lab import BIN, wait_until
+from tests.toolkit.lab import BIN, running, wait_until
+from tests.toolkit.mesh_file import DATABASE, invite, policies_of
 from tests.toolkit.nat import Internet
+from tests.toolkit.office import NETWORK, office_behind, route_of
+from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
 from weavemesh.control.transport import framing
 from weavemesh.control.transport.tls import TlsChannel
 from weavemesh.credentials.identity import Identity
-from weavemesh.invitations.token import Invitation
+from weavemesh.invitations.token import SEALED_FEATURE, Invitation
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -26,14 +30,6 @@ def hosts(lab):
     machines = lab.lan("one", "two", "three")
     machines[0].weavemesh("up", "--init")
     return machines
-
-
-def invite(machine, *options):
-    """The arguments in the printed line."""
-    (line,) = machine.weavemesh("invite", *options).stdout.splitlines()
-    program, *arguments = shlex.split(line)
-    assert program == "weavemesh"
-    return arguments
 
 
 def refusal(machine, arguments):
@@ -81,6 +77,7 @@ def test_each_bad_invitation_has_its_own_error_and_changes_nothing(hosts):
     assert "has expired" in refusal(three, expired)
     assert "was revoked" in refusal(three, revoked)
     assert "mistyped" in refusal(three, [*spare[:2], spare[2][:-1]])
+    assert "--invitation" in refusal(three, ["up", spare[2]])
     assert "--mtu" in refusal(three, [*spare, "--mtu=7"])
     assert "--init" in refusal(three, ["up", "--init", "192.0.2.1"])
 
@@ -90,6 +87,12 @@ def test_each_bad_invitation_has_its_own_error_and_changes_nothing(hosts):
     one.weavemesh("secret", "rotate")
     assert "change of the cluster secret" in refusal(three, spare)
     assert "being changed" in one.weavemesh("invite", check=False).stderr
+    one.run("rm", f"{SECRET_FILE}.next")
+    one.weavemesh("stop")
+    one.weavemesh("up")
+    assert "change of the cluster secret" in refusal(three, spare)
+    listed = one.status()["invitations"]
+    assert [entry["used_from"] for entry in listed] == [["192.0.2.2"], [], [], []]
     one.weavemesh("reset")
     one.weavemesh("up", "--init")
     assert "does not know the invitation" in refusal(three, spare)
@@ -124,16 +127,19 @@ def test_an_invitation_opens_no_control_link(hosts):
     one.weavemesh("invite", "--revoke")
     context = invitation.issuer(Identity.generate(nickname="guest")).contexts().dial
 
-    def exchange(server_name):
+    def exchange(server_name, *features):
         received = b""
         connection = two.call(lambda: socket.create_connection(("192.0.2.1", 6783), timeout=60))
         with context.wrap_socket(connection, server_hostname=server_name) as tls, suppress(ConnectionError):
-            tls.sendall(framing.encode_message(framing.Hello()))
+            tls.sendall(framing.encode_message(framing.Hello(features)))
             while chunk := tls.recv(65536):
                 received += chunk
         return received
 
     assert b"revoked" in exchange(invitation.name)
+    frames = framing.FrameDecoder().feed(exchange(invitation.name, SEALED_FEATURE))
+    (sealed,) = (frame for frame in frames if not frame.is_message)
+    assert b"revoked" not in sealed.content and msgspec.msgpack.decode(invitation.unseal(sealed.content)) == "revoked"
     for name in (None, "another"):
         with pytest.raises(ssl.SSLError):
             exchange(name)
@@ -151,3 +157,64 @@ def test_enable_without_systemd_uses_no_invitation(hosts):
     arguments = invite(one)
     assert "needs systemd" in refusal(two, [*arguments, "--enable"])
     assert "is open for 1 more" in one.weavemesh("status").stdout
+
+
+def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
+    one, two, three = lab.lan("one", "two", "three")
+    office_behind(lab, one)
+    one.weavemesh("up", "--init", "--dns-domain=shop.test", "--policy-from=one")
+    one.weavemesh("route", "add", NETWORK, "--via=one")
+    one.write_file("/run/local.yaml", DATABASE)
+    one.weavemesh("policy", "apply", "/run/local.yaml")
+    two.weavemesh(*invite(one), f"--policy-from={one.status()['agent']['name']}", "--nickname=second")
+    line = invite(two)
+    three.weavemesh(*line, "--lease=12h")
+
+    def restart(*options):
+        three.weavemesh("stop")
+        three.weavemesh("up", *options)
+        return three.status()["agent"]["options"]
+
+    assert {"--dns-domain=shop.test", "--lease=12h"} <= {*restart()}
+    assert policies_of(three) and route_of(three)["sources"] == ["local"]
+    assert "already a member" in three.weavemesh(*line, "--lease=12h").stderr
+    assert {"--lease=2h", "--no-relay"} <= {*restart("--lease=2h", "--no-relay")}
+    assert "--lease=2h" in (options := restart("--unset=policy-from")) and "--no-relay" not in options
+    three.weavemesh("route", "add", NETWORK, "--via=one,second")
+    three.weavemesh("route", "remove", NETWORK)
+    restart()
+    assert not policies_of(three) and route_of(three) is None
+
+
+def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_routes_are_ordinary(lab):
+    with systemd_machine("host") as host:
+        first = lab.machine("first")
+        lab.wire(host, "eth0=192.0.2.2/24", first, "eth0=192.0.2.1/24")
+        office_behind(lab, first)
+        first.weavemesh("up", "--init", "--dns-domain=shop.test")
+        first.weavemesh("route", "add", NETWORK, "--via=first")
+        host.weavemesh(*invite(first))
+        host.weavemesh("stop")
+        host.weavemesh("up", "--enable")
+        assert "shop.test" in (text := file_of(host, OPTIONS_FILE).read_text()) and "ROUTE" not in text
+        host.weavemesh("route", "remove", NETWORK)
+        host.weavemesh("up", "--enable", "--unset=dns-domain")
+        assert host.status()["dns"]["domain"] == "mesh.internal"
+
+
+def test_the_line_for_an_unsigned_release_accepts_it(lab):
+    host = lab.machine("host")
+    host.weavemesh("up", "--init")
+    host.environment["no_proxy"] = "*"
+    for name in ("unsigned/UNSIGNED", "signed/SHA256SUMS.asc"):
+        host.write_file(f"/run/www/{name}", "")
+
+    def line(release):
+        return host.weavemesh("invite", "--endpoint=192.0.2.1", f"--install=http://127.0.0.1:8000/{release}").stdout
+
+    with running(host.start(sys.executable, "-m", "http.server", "-b", "127.0.0.1", "-d", "/run/www")):
+        wait_until(lambda: host.run("ss", "-Hltn", "sport = :8000").stdout, what="the web server")
+        assert "/unsigned --unsigned --invitation " in line("unsigned")
+        assert "--unsigned" not in line("signed") + line("missing")
+        host.write_file("/etc/weavemesh/release-key", "")
+        assert "--unsigned" not in line("unsigned")

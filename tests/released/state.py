@@ -105,6 +105,11 @@ attach scanner
 detach scanner
 cni install --bin-dir /run/cni --conf-dir /run/cni
 cni uninstall --bin-dir /run/cni --conf-dir /run/cni
+admin create
+admin show
+apply /etc/policies.yaml
+apply --show
+admin forget --clear
 invite
 invite --revoke
 secret

@@ -50,8 +50,8 @@ def test_the_json_of_each_command_is_recorded():
     lines = [f"weavemesh {line} " for line in state.OUTPUTS.splitlines()]
     commands = {name for name, options in present()["commands"].items() if "--json" in options}
     missing = {name for name in commands if not any(line.startswith(f"{name} ") for line in lines)}
-    # The first three print sentences, as `down` does. The last never ends, and prints a type that api.json has.
-    known = {"weavemesh expel", "weavemesh rmpeer", "weavemesh uninstall", "weavemesh policy watch"}
+    # The first four print sentences, as `down` does. The last never ends, and prints a type that api.json has.
+    known = {f"weavemesh {name}" for name in ("admin trust", "expel", "rmpeer", "uninstall", "policy watch")}
     assert missing <= known, "add it to OUTPUTS in tests/released/state.py"
 
 

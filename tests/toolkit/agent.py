@@ -146,3 +146,20 @@ def pings(machine: Machine, address: str, *, seconds: float = 1.0) -> bool:
 def without_ids(text):
     """Sentences with only the nicknames of peers: `two is unreachable`."""
     return re.sub(r" \([a-z2-7]{16}\)", "", text)
+
+
+def codes_of(machine):
+    return [problem["code"] for problem in machine.status()["problems"]]
+
+
+def notes_of(machine):
+    return " ".join(text for label, text in machine.status()["lines"] if label == "Note")
+
+
+def wait_for_code(machine, code):
+    """Return the problem with this code, once `status` reports it."""
+
+    def problem():
+        return next((problem for problem in machine.status()["problems"] if problem["code"] == code), None)
+
+    return wait_until(problem, what=f"{code} on {machine.name}")

@@ -19,8 +19,12 @@ _PROGRESS: Final = re.compile(r"^  .+ …\n", re.MULTILINE)
 INVITATION: Final = "wmi1-…"
 """On a page, it stands for the invitation that an earlier command has printed."""
 
+ADMIN_KEY: Final = "wma1-…"
+"""Likewise, for a public admin key with its revision."""
+
 _VARYING: Final = (
     r"wmi1-[\w…]+",
+    r"wma1-[\w…@]+",
     r"\b[a-z2-7]{16}\b",  # the name of a peer
     r"(?<=fingerprint )\w+",
     r"\b\d+(?:\.\d+){3}(?::\d+)?",  # an IPv4 address, perhaps with a port
@@ -96,17 +100,20 @@ def blocks(page: str, heading: str | None = None) -> list[Block]:
 
 
 class Clipboard:
-    """Carries an invitation from the command that prints it to the commands that use it."""
+    """Carries an invitation or an admin key from the command that prints it to the commands that use it."""
 
     def __init__(self) -> None:
-        self._invitation = INVITATION
+        self._texts = {INVITATION: INVITATION, ADMIN_KEY: ADMIN_KEY}
 
     def copy(self, printed: str) -> None:
-        if match := re.search(r"wmi1-\w+", printed):
-            self._invitation = match[0]
+        for placeholder in self._texts:
+            if match := re.search(rf"{placeholder[:-1]}[\w@]+", printed):
+                self._texts[placeholder] = match[0]
 
     def paste(self, line: str) -> str:
-        return line.replace(INVITATION, self._invitation)
+        for placeholder, text in self._texts.items():
+            line = line.replace(placeholder, text)
+        return line
 
 
 def _general(text: str, varying: tuple[str, ...]) -> str:

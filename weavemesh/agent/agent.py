@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from logging import INFO
 
 from weavemesh import __version__
+from weavemesh.admin.service import AdminService
 from weavemesh.agent.assembly import Assembly, assemble
 from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
@@ -136,6 +137,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses)
     gateways = Gateways(host, probes=probes, kubelets=kubelets)
     routes = RouteService(host, gateways=gateways, tunnels=mesh.tunnels, pods=pods)
+    admin = AdminService(host, sources=sources, policy=policy, routes=routes)
     status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
     lifecycle = Lifecycle(
         host,
@@ -178,7 +180,8 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         policy,
         kubelets,
         routes,
-        InvitationService(host, guests=mesh.guests, routes=routes, policies=sources),
+        admin,
+        InvitationService(host, guests=mesh.guests, routes=routes, policies=sources, admin=admin),
         DeviceService(host, pods=pods, enforcer=enforcer, kubelets=kubelets),
         Leftovers(pods=pods, enforcer=enforcer),
         KernelStatus(),

@@ -30,6 +30,7 @@ _LOSSES: Final = {
     "mirrors": ("the traffic mirrors of this host", "start them again with `weavemesh mirror`"),
     "devices": ("the laptops and phones of this host", "repeat `weavemesh device add`"),
     "routes": ("the routes of this host", "repeat `weavemesh route add`"),
+    "invited-options": ("the options that came with this host's invitation", "join again with a new invitation"),
     "delegated": ("the bridges of the pods that another CNI plugin has connected", "restart those pods"),
 }
 """By file: what it contained, and how to get that again."""
@@ -39,7 +40,7 @@ class LostFiles(Service):
     """The losses of this host's state folder."""
 
     def __init__(self, host: Host, *, sources: policy_sources.PolicySources) -> None:
-        self._folder, self._sources = host.folder, sources
+        self._folder, self._mesh, self._sources = host.folder, host.mesh, sources
         self._had_policies = _has_published_policies(host.mesh.core.document(host.identity.name))
 
     async def open(self) -> None:
@@ -74,8 +75,11 @@ class LostFiles(Service):
         if self._sources.is_node or (self._folder.path / policy_sources.FILE).exists():
             return
         is_lost = self._had_policies or bool(self._folder.lost(policy_sources.FILE))
-        if is_lost or await asyncio.to_thread(kernel_table.is_present):
-            self._sources.apply([{"policies": {CLOSING_POLICY: {"for": "any", "in": "none", "out": "none"}}}])
+        # With an admin key, rules in the kernel may be those of the mesh file, whose loss `weavemesh.admin` handles.
+        config = self._mesh.own.config
+        has_mesh_file = policy_sources.MESH_FILE in self._sources.by_source or (config and config.admin_key)
+        if is_lost or (not has_mesh_file and await asyncio.to_thread(kernel_table.is_present)):
+            self._sources.apply([{"policies": {CLOSING_POLICY: policy_sources.CLOSING_RULES}}])
             with suppress(UserError):  # it is tried again, and the status reports it
                 await self._sources.save()
 

@@ -87,6 +87,11 @@ class Service:
         return str(self.unit.variable_files[-1]) if self.unit.variable_files else f"the unit {self.unit.name}"
 
     @property
+    def takes_enable(self) -> bool:
+        """Whether `weavemesh up --enable` changes its options."""
+        return self.unit.name == UNIT and options_file.PATH in self.unit.variable_files
+
+    @property
     def is_failing(self) -> bool:
         """Whether its agent has failed, and has not been ready since."""
         return self.unit.is_started and (self._run_dir / FAILURE_FILE).exists()

@@ -63,6 +63,7 @@ class Event(StrEnum):
     KEY_NOT_ROTATED = "key-not-rotated"
     INVITATION_USED = "invitation-used"
     ROUTE_CHANGED = "route-changed"
+    REVISION_APPLIED = "revision-applied"
     KERNEL_CHANGED = "kernel-changed"
     KERNEL_FAILED = "kernel-failed"
     DATAPATH_CHOSEN = "datapath-chosen"

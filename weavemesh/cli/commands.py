@@ -6,6 +6,7 @@ COMMANDS: Final = {
     "Set up a mesh": {
         "up": "start the agent and join the mesh, or connect it to more hosts",
         "invite": "print a command that lets a new host join the mesh",
+        "apply": "give all hosts the policies and routes of a mesh file",
         "status": "show the hosts of the mesh, and all problems",
     },
     "Find problems": {
@@ -38,6 +39,7 @@ COMMANDS: Final = {
     },
     "Manage members and keys": {
         "expel": "exclude a host by giving all others a new cluster secret",
+        "admin": "create, show or replace the key that signs the mesh file",
         "secret": "create the cluster secret, show its fingerprint, or replace it",
         "connect": "connect the running agent to more hosts",
         "forget": "stop connecting to these hosts",

@@ -1,6 +1,5 @@
 """Exclude a host from the mesh by giving all others a new cluster secret."""
 
-import sys
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -12,6 +11,7 @@ from weavemesh.base.formatting import printable, title
 from weavemesh.base.host_port import split_address
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.render import answers_of, print_note
 from weavemesh.cli.shared.result import Result, sentences
@@ -54,13 +54,20 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
         confirmed = [*_plan(expelled, {report.agent.name: local.name} | proposed, [report])]
         _confirm(confirmed)
     with closing(ssh.hosts_exactly(names)) as hosts:
-        members = {local: own} | _examine(hosts, report, expelled, typed=host)
+        members = {local: own} | _examine(hosts, report, expelled, typed=host, is_kept=bool(keep))
         staying = {member.report.agent.name: asked.name for asked, member in members.items()}
         plan = [*_plan(expelled, staying, [member.report for member in members.values()])]
         if plan != confirmed:
             _confirm(plan, is_confirmed=yes)
-        removed = expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
-    return sentences([f"{_title(expelled)} is expelled; all who stay have a new cluster secret", *removed])
+        expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
+    done = [f"{_title(expelled)} is expelled; all who stay have a new cluster secret"]
+    done.append("other hosts can use its addresses when its lease ends; `weavemesh status ipam` says when")
+    if any(peer.config and peer.config.admin_key for peer in report.peers):
+        done.append(
+            "if the private admin key was ever on that host, replace it with `weavemesh admin create --replace`; "
+            "a new key does not travel through the mesh"
+        )
+    return sentences(done)
 
 
 def _proposed(report: StatusReport, expelled: PeerStatus, *, typed: str) -> dict[str, str]:
@@ -78,7 +85,9 @@ def _proposed(report: StatusReport, expelled: PeerStatus, *, typed: str) -> dict
     }
 
 
-def _examine(hosts: Hosts, report: StatusReport, expelled: PeerStatus, *, typed: str) -> dict[AskedHost, Member]:
+def _examine(
+    hosts: Hosts, report: StatusReport, expelled: PeerStatus, *, typed: str, is_kept: bool
+) -> dict[AskedHost, Member]:
     """Log in everywhere, and change nothing."""
     forbidden, known = ssh.servers_of(typed), {peer.name for peer in report.peers} - {expelled.name}
 
@@ -92,9 +101,14 @@ def _examine(hosts: Hosts, report: StatusReport, expelled: PeerStatus, *, typed:
     members = {}
     for host, member in answers_of(hosts, examine):
         if isinstance(member, UserError):
+            otherwise = (
+                "leave it out of --keep, and invite it again later"
+                if is_kept
+                else "name the hosts that stay with --keep"
+            )
             raise UserError(
                 f"nothing was changed, because of {printable(host.name)}: {member.sentence}",
-                remedy=f"{member.remedy}; or name the hosts that stay with --keep",
+                remedy=f"{member.remedy}; or {otherwise}",
             )
         members[member.report.agent.name] = host, member
     members.pop(report.agent.name, None)
@@ -132,11 +146,8 @@ def _losses(report: StatusReport, going: Collection[str]) -> Iterator[str]:
 def _confirm(plan: Sequence[str], *, is_confirmed: bool = False) -> None:
     for line in plan:
         print_note(printable(line))
-    if is_confirmed:
-        return
-    print("go on? [yes/no] ", end="", file=sys.stderr, flush=True)
-    if not sys.stdin or sys.stdin.readline().strip().lower() not in ("y", "yes"):
-        raise UserError("nothing was changed", remedy="answer yes, or use --keep with --yes")
+    if not is_confirmed:
+        confirm(remedy="answer yes, or use --keep with --yes")
 
 
 def _title(peer: PeerStatus) -> str:

@@ -1,7 +1,10 @@
 """Print a command that lets a new host join the mesh."""
 
+import os
 import re
 import shlex
+from http.client import HTTPException
+from urllib.request import urlopen
 
 import click
 
@@ -14,6 +17,9 @@ from weavemesh.cli.shared.result import Output, plain, sentences
 from weavemesh.invitations import requests
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_RELEASE_KEY = "/etc/weavemesh/release-key"
+"""`install.sh` records there who has signed the installed release."""
+_PROBE_S = 3.0
 
 
 def _period(text: str) -> int:
@@ -29,6 +35,9 @@ def _period(text: str) -> int:
 @click.option("--expires", type=_period, metavar="TIME", help="how long it is valid, up to 30d (default: 1h)")
 @click.option("--endpoint", metavar="HOST[:PORT]", help="where the new host reaches this one (default: its addresses)")
 @click.option("--install", metavar="URL", help="print a line that also installs this release, and starts it at boot")
+@click.option(
+    "--unsigned", is_flag=True, help="with --install: the release has no signature (default: look at the URL)"
+)
 @click.option("--revoke", is_flag=False, flag_value="", metavar="[ID]", help="revoke one invitation, or all")
 @click.pass_obj
 def invite(
@@ -38,6 +47,7 @@ def invite(
     expires: int | None,
     endpoint: str | None,
     install: str | None,
+    unsigned: bool,
     revoke: str | None,
 ) -> Output:
     """Print a command that lets a new host join the mesh.
@@ -45,6 +55,8 @@ def invite(
     Whoever uses it gets the cluster secret, and becomes a full member. The new host must
     reach this host, which alone knows the invitation.
     """
+    if unsigned and not install:
+        raise UserError("--unsigned is for --install", remedy="leave it out", exit_status=2)
     if revoke is not None:
         if uses or expires or endpoint or install:
             raise UserError("--revoke takes no other options", remedy="leave them out", exit_status=2)
@@ -54,9 +66,29 @@ def invite(
     program = "weavemesh up"
     if install:
         program = f"curl -fsSL {shlex.quote(install.rstrip('/') + '/install.sh')} | sh -s {shlex.quote(install)}"
+        program += " --unsigned" if unsigned or _accepts_unsigned(install) else ""
     line = f"{program} {shlex.join(map(printable, ('--invitation', invited.invitation, *invited.options)))}"
     hosts = "one new host" if request.uses == 1 else f"up to {request.uses} new hosts"
     print_note(f"run this on {hosts} within {duration(request.expires_s)}; whoever uses it becomes a full member")
     for note in invited.notes:
         print_note(printable(note))
     return plain(invited, [line])
+
+
+def _accepts_unsigned(release: str) -> bool:
+    """Return whether the line should accept an unsigned release. If the release is one, print a note."""
+    if not _has_file(release, "UNSIGNED") or _has_file(release, "SHA256SUMS.asc"):
+        return False
+    if os.path.exists(_RELEASE_KEY):
+        print_note("warning: that release is unsigned, unlike this host's, so the line needs `invite --unsigned`")
+        return False
+    print_note("that release is unsigned, so nothing shows who has made it; the line accepts it with --unsigned")
+    return True
+
+
+def _has_file(release: str, name: str) -> bool:
+    try:
+        with urlopen(f"{release.rstrip('/')}/{name}", timeout=_PROBE_S):
+            return True
+    except (OSError, ValueError, HTTPException):
+        return False

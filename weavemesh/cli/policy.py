@@ -1,37 +1,29 @@
 """Restrict which containers can connect to each other, and to which networks and domains."""
 
-import glob
-import os
 import time
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Final
 
 import click
 
 from weavemesh.api.client import ApiClient
-from weavemesh.base import user_text
-from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, protocol_and_port
 from weavemesh.base.table import Cell, Column, Cut, Table, host_column
 from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.policy_files import nothing_found, read_into
 from weavemesh.cli.shared.polling import endpoint, updates
-from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Output, Result, plain, sentences
 from weavemesh.policy import requests
 from weavemesh.policy.formats.files import PolicyFiles
 
-_SUFFIXES = (".json", ".yaml", ".yml")
-_FILE_BYTES_MAX = 64 << 20
-"""All objects of a large Helm chart have some MiB."""
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 COLUMNS: Final = (
     Column("NAME", Cut(8, to=24, tail=10)),
     Column("PODS HERE", right=True),
-    host_column("APPLIED ON"),
+    host_column("SOURCE"),
     Column("SELECTS", Cut(1, to=24), Cut(7), is_prose=True),
 )
 """For the cells of `row`."""
@@ -63,7 +55,8 @@ _LOCAL_POLICIES: Final = completion.from_agent(
 def policy() -> None:
     """Restrict which containers can connect to each other, and to which networks and domains.
 
-    On Kubernetes, apply and delete policies with kubectl.
+    `weavemesh apply` gives policies to all hosts; `policy apply` adds some to one host. On Kubernetes, apply and delete
+    policies with kubectl.
     """
 
 
@@ -113,7 +106,7 @@ def list_policies(cli: Invocation) -> Output:
 
     After the table, it names each rule that this release cannot enforce, and what it does instead.
     """
-    how = "kubectl apply -f FILE" if cli.program.is_plugin else "weavemesh policy apply FILE"
+    how = "kubectl apply -f FILE" if cli.program.is_plugin else "weavemesh apply FILE"
     none = f"no network policy applies on {'these hosts' if cli.has_many_hosts else 'this host'}; `{how}` adds one"
 
     def ask(agent: ApiClient) -> Result:
@@ -149,21 +142,11 @@ def watch(cli: Invocation) -> Output:
 
 def _read(names: Sequence[str], *, is_recursive: bool) -> requests.ApplyRequest:
     """The policies in these files of this machine. Raises UserError if there are none, or one is invalid."""
-    if not names:
-        raise UserError("no file is given", remedy="name one, or - for standard input", exit_status=2)
     files = PolicyFiles()
-    for name in dict.fromkeys(file for given in names for file in _files(given, is_recursive=is_recursive)):
-        files.add(_text(name), name=_shown(name))
-    for note in files.notes():
-        print_note(note)
+    read_into(files, names, is_recursive=is_recursive)
     if not files.documents:
-        has_folder = not is_recursive and any(map(os.path.isdir, names))
-        raise UserError(
-            f"no network policy is in {', '.join(map(_shown, names))}",
-            remedy=f"only files that end in {', '.join(_SUFFIXES)} are read, and inner directories only with -R"
-            if has_folder
-            else "see `weavemesh policy apply --help`",
-        )
+        remedy = "see `weavemesh policy apply --help`"
+        raise nothing_found(names, what="network policy", is_recursive=is_recursive, remedy=remedy)
     return requests.ApplyRequest(documents=tuple(files.documents))
 
 
@@ -183,51 +166,3 @@ def denial_line(denial: requests.Denial) -> str:
     server = endpoint(denial.server.address, denial.server.name or denial.domain)
     server = server if denial.group in (None, denial.server.address) else f"{denial.group} → {server}"
     return printable(f"{at}  {client} → {server}  {what}  {verb}: {why}{count}")
-
-
-def _files(name: str, *, is_recursive: bool) -> list[str]:
-    """The files that kubectl reads for this argument of `-f`. UserError."""
-    if "://" in name:
-        raise UserError(f"{name} is not a file", remedy="run `curl -fsSL URL | weavemesh policy apply -`")
-    if name == "-" or os.path.isfile(name):
-        return [name]
-    if os.path.isdir(name):
-        folder = Path(name)
-        if (folder / "Chart.yaml").exists():
-            raise UserError(f"{name} is a Helm chart", remedy=f"run `helm template {name} | weavemesh policy apply -`")
-        try:
-            entries = sorted(folder.iterdir())
-        except OSError as error:
-            raise _unreadable(name, error) from error
-        files = [str(path) for path in entries if path.suffix.lower() in _SUFFIXES and not path.is_dir()]
-        inner = [str(path) for path in entries if is_recursive and path.is_dir() and not path.is_symlink()]
-        return files + [file for path in inner for file in _files(path, is_recursive=True)]
-    if not os.path.exists(name) and (parts := name.split(",") if "," in name else sorted(glob.glob(name))):
-        return [file for part in parts for file in _files(part, is_recursive=is_recursive)]
-    return [name]
-
-
-def _text(name: str) -> str:
-    """UserError."""
-    try:
-        if name == "-":
-            content = user_text.standard_input(_FILE_BYTES_MAX + 1)
-        else:
-            with open(name, "rb") as file:
-                content = file.read(_FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise _unreadable(name, error) from error
-    if len(content) > _FILE_BYTES_MAX:
-        raise UserError(
-            f"{_shown(name)} is larger than {_FILE_BYTES_MAX >> 20} MiB", remedy="check that this is the right file"
-        )
-    return user_text.decode(content, what=_shown(name))
-
-
-def _shown(name: str) -> str:
-    return "standard input" if name == "-" else name
-
-
-def _unreadable(name: str, error: OSError) -> UserError:
-    remedy = "run this as a user who may read it" if isinstance(error, PermissionError) else "check its name"
-    return UserError(f"{_shown(name)} cannot be read: {error.strerror}", remedy=remedy)

@@ -19,8 +19,10 @@ _COLUMNS = (
     Column("GATEWAYS", Cut(2, to=24)),
     Column("STATE"),
     Column("IN USE"),
+    Column("SOURCE"),
     Column("NOTE", Cut(1), is_prose=True),
 )
+_SOURCES = {"local": "this host", "option": "--route"}
 
 
 @click.group(cls=Group)
@@ -35,14 +37,16 @@ def route() -> None:
 def add(cli: Invocation, network: str, via: Sequence[str]) -> Output:
     """Reach a network through gateways, or replace the gateways of its route.
 
-    Each host needs the route, the gateways too, so run this with `--on all`.
+    Each host needs the route, the gateways too, so run this with `--on all`. Hosts that join later may lack it;
+    `weavemesh apply` reaches those as well, and so does the option `route` on Kubernetes.
     """
     request = requests.AddRouteRequest(
         network=str(parse_network(network)),
         gateways=parse_gateways(via),
         ssh_connection=os.environ.get("SSH_CONNECTION", "") if cli.hosts is None else "",
     )
-    return cli.ask(lambda agent: sentences(agent.ask(requests.ADD_ROUTE, request).sentences))
+    hints = ["nodes that join later get only the routes of the option `route`"] if cli.program.is_plugin else []
+    return cli.ask(lambda agent: sentences(agent.ask(requests.ADD_ROUTE, request).sentences)._replace(hints=hints))
 
 
 @route.command(example="route remove 172.20.0.0/24", on="all")
@@ -67,11 +71,18 @@ def list_routes(cli: Invocation) -> Output:
                 ",".join(status.gateways),
                 Styled(status.state, "bad" if status.state == "no-gateway" else None),
                 status.gateway or "-",
-                status.reason or ("set by --route" if status.is_option else ""),
+                ", ".join(_SOURCES.get(source, source) for source in _sources(status)),
+                status.reason,
             )
             for status in routes
         ]
-        none = f"there are no routes; add one with `{cli.program.name} route add`"
+        how = f"`{cli.program.name} route add`" if cli.program.is_plugin else "`weavemesh apply`"
+        none = f"there are no routes; add one with {how}"
         return Result(routes, [Table(_COLUMNS, rows)], if_empty=none)
 
     return cli.ask(ask)
+
+
+def _sources(status: requests.RouteStatus) -> Sequence[str]:
+    """An agent of release 0.3.0 says only whether the route is an option."""
+    return status.sources or ("option" if status.is_option else "local",)

@@ -47,7 +47,7 @@ from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.config import options, options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing, without_effect
-from weavemesh.config.kept import KEPT, kept_options, last_options
+from weavemesh.config.kept import KEPT, invited_options, kept_options, last_options
 from weavemesh.config.options import Options, environment_options, merge
 from weavemesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
@@ -59,6 +59,9 @@ _CAP_NET_ADMIN = 12
 """The bit of this capability in CapEff; see capabilities(7)."""
 
 _NOT_AT_BOOT = "the mesh will not start after a reboot; `weavemesh up --enable` changes that"
+
+_OTHER_REMOVALS = {"admin": "run `weavemesh admin forget` instead", "route": "run `weavemesh route remove` instead"}
+"""The options that `--unset` does not remove, because the host stores them in another way."""
 
 _POLL_S = 5.0
 _SERVICE_POLL_S = 0.2
@@ -90,6 +93,17 @@ def _seconds(text: str) -> float:
     raise click.BadParameter("write a number between 0 and 86400")
 
 
+def _unsettable(text: str) -> str:
+    name = text.removeprefix("--").replace("-", "_")
+    if name in _OTHER_REMOVALS:
+        raise click.BadParameter(_OTHER_REMOVALS[name])
+    if name in KEPT:
+        raise click.BadParameter("give this option another value instead, or use --no-resume")
+    if name not in options.FLAGS:
+        raise click.BadParameter("name an option of `weavemesh up` without its dashes, like policy-from")
+    return name
+
+
 @click.command(cls=Command, example="up host1 host2:7000 --nickname web3", params=agent_options())
 @click.argument(
     "targets",
@@ -98,9 +112,16 @@ def _seconds(text: str) -> float:
     help="a host of the mesh; the other hosts are found automatically",
     shell_complete=completion.HOSTS,
 )
-@click.option("--init", is_flag=True, help="on the first host: create the cluster secret if there is none")
+@click.option("--init", is_flag=True, help="on the first host: create the cluster secret and the admin key")
 @click.option("--invitation", metavar="TEXT", help="join with this text from `weavemesh invite`")
 @click.option("--enable", is_flag=True, help="write the options to /etc/weavemesh/options, and start at each boot")
+@click.option(
+    "--unset",
+    multiple=True,
+    type=_unsettable,
+    metavar="OPTION",
+    help="remove an option that came with the invitation, or that is in the options file",
+)
 @click.option("--foreground", is_flag=True, help="run the agent in this process, as in a systemd service")
 @click.option("--no-resume", is_flag=True, help="do not use the kept hosts and options")
 @click.option(
@@ -119,6 +140,7 @@ def up(
     init: bool,
     invitation: str | None,
     enable: bool,
+    unset: tuple[str, ...],
     foreground: bool,
     no_resume: bool,
     wait: float,
@@ -127,8 +149,9 @@ def up(
 ) -> Result | None:
     """Start the agent and join the mesh, or connect a running agent to more hosts.
 
-    Hosts, address ranges, port, interface, state directory and secret file are kept from the last start. All other
-    options apply only if they are given again. Where the systemd service is enabled, it starts the service, whose
+    Hosts, address ranges, port, interface, state directory and secret file are kept from the last start, and so
+    are the admin key and the options that were given with an invitation. All other options apply only if they are
+    given again. Where the systemd service is enabled, it starts the service, whose
     options are in /etc/weavemesh/options. A first start without hosts creates a new mesh. Hosts that name each other
     create one mesh together. Each option can also be set as an environment variable: --ipalloc-range as
     WEAVEMESH_IPALLOC_RANGE.
@@ -153,8 +176,8 @@ def up(
     if is_service:
         _be_service(start, written)
         return None
-    if init or enable or invitation is not None:
-        steps = new_host.Steps(init=init, invitation=invitation, enable=enable)
+    if init or enable or unset or invitation is not None:
+        steps = new_host.Steps(init=init, invitation=invitation, enable=enable, unset=unset)
         written = new_host.set_up(steps, written, state_dir=start.state_dir, run_dir=cli.run_dir, resume=not no_resume)
     if foreground:
         _foreground(_prepare(start, written, os.environ))
@@ -192,8 +215,12 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
         print_note(f"using the state directory of the last start, {state}")
     if kept.given():
         print_note(f"kept from the last start: {shlex.join(kept.arguments())}")
-    last = last_options(state)
-    if dropped := last.only(last.given().keys() - written.given().keys() - KEPT).arguments():
+    invited = invited_options(state)
+    if (invited := invited.only(invited.given().keys() - written.given().keys())).given():
+        print_note(f"kept from the invitation, until `up --unset` removes it: {shlex.join(invited.arguments())}")
+    kept, last = merge(kept, invited), last_options(state)
+    lapsed = last.given().keys() - merge(written, kept).given().keys() - KEPT - {"admin"}
+    if dropped := last.only(lapsed).arguments():
         print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
     config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
     for sentence in without_effect(config):
@@ -299,10 +326,14 @@ def _service_options(written: Options, service: Service) -> Options:
             own = merge(given_options(parsed.params), own)
     effective = _with_request(own, written.only(KEPT))
     if names := set(differing(effective, wanted=merge(written, effective))) - {"targets"}:
+        refused = written.only(names)
+        lines = " and ".join(options_file.lines(refused))
+        remedy = f"write {lines} there, then run `weavemesh stop` and `weavemesh up`"
+        if service.takes_enable:
+            remedy = f"run `weavemesh up --enable {shlex.join(refused.arguments())}`, or {remedy}"
         raise UserError(
             f"{service.unit.name} is in charge of the agent, and takes its options from {service.options_place}",
-            remedy=f"write {' and '.join(options_file.lines(written.only(names)))} there, then run `weavemesh stop` "
-            "and `weavemesh up`",
+            remedy=remedy,
         )
     if os.environ.get(ENVIRONMENT) not in (None, service.environment.get(ENVIRONMENT)):
         raise UserError(
@@ -396,11 +427,14 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
     if start.no_resume:
         print_note("--no-resume has no effect on a running agent; stop it first with `weavemesh stop`")
     running = last_options(start.state_dir)
-    names = [name for name in differing(running, wanted=merge(wanted, running.only(KEPT))) if name != "targets"]
+    kept = running.only({*KEPT, "admin", *invited_options(start.state_dir).given()})
+    names = [name for name in differing(running, wanted=merge(wanted, kept)) if name != "targets"]
     if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
         raise UserError(
             f"an agent already runs (process {pid}), with another {' and '.join(changed)}",
-            remedy="stop it first with `weavemesh stop`, which keeps the tunnels",
+            remedy="run `weavemesh admin trust` with that key instead"
+            if changed == ["--admin"]
+            else "stop it first with `weavemesh stop`, which keeps the tunnels",
         )
     if names:
         print_note(

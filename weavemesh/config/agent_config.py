@@ -22,6 +22,7 @@ from weavemesh.base.host_port import PROBE_PORT, split_address
 from weavemesh.base.types import Endpoint, IPNetwork
 from weavemesh.config.options import Options, merge, variable
 from weavemesh.config.routes import parse_routes
+from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 
@@ -124,6 +125,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """Names or nicknames of the other hosts whose network policies also count on this one."""
     routes: Mapping[IPNetwork, tuple[str, ...]] = {}
     """The names of the gateways of each network."""
+    admin: TrustAnchor | None = None
+    """The value of `--admin`. `weavemesh.admin.trust` decides which key the host trusts."""
     node: str | None = None
     """On Kubernetes, the cluster and the node of this peer in the form of `weavemesh.kube.decisions.node_id`."""
     place: str | None = None
@@ -197,6 +200,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         policy=_one_of("policy", options.policy or "enforce", get_args(PolicyMode)),
         policy_from=_policy_from(options.policy_from or ()),
         routes=_routes(options.route or (), ipalloc_range),
+        admin=None if options.admin is None else _admin(options.admin),
         forward_kubelets=not options.no_kubelet_forwarding,
         written=options,
     )
@@ -231,6 +235,13 @@ def differing(running: Options, *, wanted: Options) -> list[str]:
 
 
 _LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
+_PASTED_SECRET = re.compile(r"(?i)(wmi1|wm1|wma1private)-(?:[a-z2-7]{56,}|(?:[a-z2-7]{8}-){6}[a-z2-7]{8})")
+"""A secret that stands where a host is expected. The error must not quote it."""
+_PASTED = {
+    "wmi1": ("an invitation", "write `weavemesh up --invitation` before it"),
+    "wm1": ("a cluster secret", f"write it to {DEFAULT_FILE}"),
+    "wma1private": ("a private admin key", "keep it in its file, and give --admin the public key"),
+}
 
 
 def parse_target(text: str, *, default_port: int) -> str:
@@ -243,6 +254,9 @@ def parse_target(text: str, *, default_port: int) -> str:
 
     UserError if the text is neither a host name nor an address.
     """
+    if secret := _PASTED_SECRET.fullmatch(text):
+        what, remedy = _PASTED[secret[1].lower()]
+        raise UserError(f"this is {what}, not a host", remedy=remedy, exit_status=2)
     try:
         host, port = split_address(text)
     except ValueError as error:
@@ -416,6 +430,13 @@ def _routes(texts: tuple[str, ...], mesh: IPNetwork) -> Mapping[IPNetwork, tuple
         return parse_routes(texts, mesh=[mesh])
     except UserError as error:
         raise _refused("route", error.sentence, error.remedy) from error
+
+
+def _admin(text: str) -> TrustAnchor:
+    try:
+        return TrustAnchor.parse(text)
+    except UserError as error:
+        raise _refused("admin", error.sentence, error.remedy) from error
 
 
 def _nickname(text: str) -> str:

@@ -1,21 +1,26 @@
-"""What a start takes over from earlier ones. For all other options, only what is written now counts."""
+"""What a start takes over from earlier ones and from the invitation. All other options count only if they are given."""
 
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
-from weavemesh.base.errors import UserError
+from weavemesh.base import state_folder
+from weavemesh.base.errors import NewerState, UserError
+from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder
 from weavemesh.config.agent_config import DEFAULT_PORT, parse_target
-from weavemesh.config.options import Options, last_start
+from weavemesh.config.options import Options, last_start, merge
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 
 KEPT: Final = frozenset(
     ("targets", "ipalloc_range", "ipalloc_default_subnet", "ipalloc_range6", "port", "interface", "secret_file")
 )
 """Without these options, a host would not find its mesh again after `weavemesh stop` and `weavemesh up`."""
+INVITED_FILE: Final = "invited-options"
+"""In the state directory: the other options that were given with an invitation. They are kept, too."""
 
 
 def kept_options(written: Options, *, state_dir: Path, environment: Mapping[str, str]) -> Options:
@@ -37,6 +42,28 @@ def kept_options(written: Options, *, state_dir: Path, environment: Mapping[str,
         targets = tuple(parse_target(text, default_port=int(port)) for text in earlier.targets)
         earlier = replace(earlier, targets=targets)
     return earlier.only(names)
+
+
+def invited_options(state_dir: Path) -> Options:
+    """The options that came with the invitation, with the values that later starts gave them. Raises UserError."""
+    path = state_dir / INVITED_FILE
+    try:
+        invited = msgspec.json.decode(state_folder.read_or_give_up(path, state_folder.unseal) or b"{}", type=Options)
+    except msgspec.DecodeError as error:
+        raise NewerState(path, error, otherwise="remove it, and give the options again") from error
+    with suppress(UserError):
+        if (last := last_start(state_dir)) is not None and last.succeeded is not None:
+            return merge(last.succeeded.only(invited.given()), invited)
+    return invited
+
+
+def save_invited(state_dir: Path, options: Options) -> None:
+    """Replace the options that are kept because of an invitation. Raises UserError."""
+    if options.given():
+        make_folder(state_dir, mode=PRIVATE_FOLDER_MODE)
+        state_folder.write_file(state_dir / INVITED_FILE, state_folder.seal(msgspec.json.encode(options)))
+    else:
+        state_folder.remove_file(state_dir / INVITED_FILE)
 
 
 def last_options(state_dir: Path) -> Options:

@@ -6,6 +6,7 @@ start without these options, perhaps as a mesh of its own. So it reads the file,
 
 import difflib
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +25,17 @@ _ASSIGNMENT: Final = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 """A name, a part in single or double quotes, and a part without quotes."""
-_NOT_OPTIONS: Final = ("secret", "state_dir", "run_dir", "node_name", "proc_sys", "no_advice", "service", "host_pipes")
+_NOT_OPTIONS: Final = (
+    "secret",
+    "state_dir",
+    "run_dir",
+    "node_name",
+    "proc_sys",
+    "no_advice",
+    "service",
+    "host_pipes",
+    "admin_key_file",
+)
 """The other variables that the agent or its commands read."""
 
 
@@ -96,10 +107,11 @@ def lines(options: Options) -> list[str]:
     ]
 
 
-def update(options: Options, *, path: Path = PATH) -> None:
-    """Set these options in the file, and keep all its other lines. Raises UserError."""
+def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = ()) -> None:
+    """Set these options in the file, remove those named in `unset`, and keep all other lines. Raises UserError."""
     values = options.variables()
-    kept = _ASSIGNMENT.sub(lambda match: "" if match[1] in values else match[0], _text(path)).strip()
+    replaced = {*values, *map(variable, unset)}
+    kept = _ASSIGNMENT.sub(lambda match: "" if match[1] in replaced else match[0], _text(path)).strip()
     added = ('{}="{}"'.format(name, re.sub(r'["\\`$]', r"\\\g<0>", value)) for name, value in values.items())
     make_folder(path.parent, mode=0o755)
     write_private(path, "".join(f"{line}\n" for line in (kept, *added) if line).encode(), overwrite=True)

@@ -19,7 +19,7 @@ from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.tls import TlsChannel
 from weavemesh.credentials.identity import Identity
 from weavemesh.invitations.codes import INVITATION_REFUSED
-from weavemesh.invitations.token import Grant, Invitation, Refusal, decode_answer
+from weavemesh.invitations.token import SEALED_FEATURE, Grant, Invitation, Refusal, decode_answer
 
 KEY_FILE: Final = "guest-key"
 """In the run directory. With the same key, an interrupted command can be repeated without another use."""
@@ -42,7 +42,7 @@ def redeem(invitation: Invitation, *, run_dir: Path) -> tuple[str, Grant]:
     failures: dict[str, Exception] = {}
     for target in invitation.targets:
         try:
-            answer = _ask(target, TlsChannel(context, outbound=True, server_name=invitation.name))
+            answer = _ask(target, TlsChannel(context, outbound=True, server_name=invitation.name), invitation)
         except (OSError, ValueError, LinkFailed) as error:
             failures[printable(target)] = error
             continue
@@ -69,7 +69,7 @@ def _identity(run_dir: Path) -> Identity:
     return Identity(identity_key=Ed25519PrivateKey.from_private_bytes(seed), wireguard_seed=seed, nickname="guest")
 
 
-def _ask(target: str, channel: TlsChannel) -> Grant | Refusal:
+def _ask(target: str, channel: TlsChannel, invitation: Invitation) -> Grant | Refusal:
     host, port = split_address(target)
     decoder, deadline = framing.FrameDecoder(), time.monotonic() + ANSWER_S
     with socket.create_connection((host, port or 0), timeout=CONNECT_S) as connection:
@@ -79,8 +79,9 @@ def _ask(target: str, channel: TlsChannel) -> Grant | Refusal:
         while time.monotonic() < deadline and (chunk := connection.recv(framing.MESSAGE_BYTES_MAX)):
             for frame in decoder.feed(channel.receive(chunk)):
                 if frame.is_message:
-                    channel.write(framing.encode_message(framing.Hello()))
-                elif (answer := decode_answer(frame.content)) is not None:
+                    channel.write(framing.encode_message(framing.Hello((SEALED_FEATURE,))))
+                # An inviting host with release 0.3.0 does not seal its answer.
+                elif (answer := decode_answer(invitation.unseal(frame.content) or frame.content)) is not None:
                     return answer
             connection.sendall(channel.outgoing())
     raise LinkFailed("it has not answered", Failure.LOST)

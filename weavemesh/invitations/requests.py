@@ -29,7 +29,22 @@ class Invited(Struct, frozen=True, kw_only=True):
     options: tuple[str, ...]
     """The other options of `weavemesh up` that the new host should have."""
     notes: tuple[str, ...]
-    """What could keep the new host from reaching this one."""
+    """What could keep the new host from reaching this one, and which policies it will not get."""
+
+
+class InvitationStatus(Struct, frozen=True, kw_only=True):
+    """An invitation that this host has made."""
+
+    id: str
+    """For `--revoke`."""
+    state: str
+    """`open`, `used`, `expired`, `revoked` or `secret-changed`."""
+    uses: int
+    """The number of hosts that it admits in all."""
+    expires_at: float
+    """Unix time."""
+    used_from: tuple[str, ...]
+    """The address of each host that has used it."""
 
 
 class RevokeRequest(Struct, frozen=True, kw_only=True):

@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from logging import INFO
 from typing import Final
 
@@ -11,10 +11,14 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.admin.service import AdminService
+from weavemesh.base import supervision
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.host_port import split_address
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import KEY_BYTES
@@ -23,16 +27,17 @@ from weavemesh.config.options import Options
 from weavemesh.control.transport.guests import Guests
 from weavemesh.host import Host
 from weavemesh.invitations import requests
-from weavemesh.invitations.token import TARGETS_MAX, Grant, Invitation, Refusal
-from weavemesh.policy.sources import PolicySources
+from weavemesh.invitations.token import SEALED_FEATURE, TARGETS_MAX, Grant, Invitation, Refusal
+from weavemesh.peers.summary import summary_of
+from weavemesh.policy.sources import LOCAL, PolicySources
 from weavemesh.routes.service import RouteService
 
 FILE: Final = "invitations"
 OPEN_MAX: Final = 100
 ENDED_MAX: Final = 100
 """Invitations that are kept only to tell a late guest what is wrong."""
-LISTED_MAX: Final = 3
-"""Invitations in the status, and guests of each."""
+LISTED_MAX: Final = 10
+"""Invitations in the text of the status, and guests of each. The JSON has all."""
 
 
 class _Record(Struct, frozen=True, kw_only=True):
@@ -43,26 +48,41 @@ class _Record(Struct, frozen=True, kw_only=True):
     guests: Mapping[str, str] = {}
     """The address of each, by the name of its key. A guest may ask again, in case it has lost the answer."""
     is_revoked: bool = False
+    is_outdated: bool = False
+    """The cluster secret has changed since it was made. It is then also revoked, which release 0.3.0 understands."""
 
 
 class InvitationService(Service):
     """A use is on disk before the guest gets the secret."""
 
-    def __init__(self, host: Host, *, guests: Guests, routes: RouteService, policies: PolicySources) -> None:
-        self._host, self._guests, self._routes, self._policies = host, guests, routes, policies
+    def __init__(
+        self, host: Host, *, guests: Guests, routes: RouteService, policies: PolicySources, admin: AdminService
+    ) -> None:
+        self._host, self._guests, self._routes, self._policies, self._admin = host, guests, routes, policies, admin
         self._secrets = host.mesh.secrets
         self._changing = asyncio.Lock()
         try:
             self._set(msgspec.msgpack.decode(host.folder.read(FILE) or b"\x80", type=dict[str, _Record]))
         except msgspec.DecodeError as error:
             raise NewerState(host.folder.path / FILE, error, otherwise="remove it, and invite again") from error
+        self._fingerprints: tuple[str, ...] = ()
+        self._outdated: set[str] = set()
+        """The invitations that a change of the secret has ended in this run, even if that is not on disk yet."""
+        self._reconciler = Reconciler(self._store_outdated)
+        self._follow_secrets()
+        host.peers.watch(self._follow_secrets)
 
     async def run(self) -> None:
+        await supervision.supervise(self._answer_guests, self._reconciler.run)
+
+    async def _answer_guests(self) -> None:
         while True:
             name, connection = await self._guests.accept()
             try:
                 answer = await self._redeem(name, connection.peer, split_address(connection.remote_address)[0])
-                connection.send(msgspec.msgpack.encode(answer))
+                encoded = msgspec.msgpack.encode(answer)
+                is_sealed = SEALED_FEATURE in connection.features and name in self._records
+                connection.send(self._records[name].invitation.seal(encoded) if is_sealed else encoded)
             finally:
                 connection.close("an invitation gets one answer")
 
@@ -72,14 +92,53 @@ class InvitationService(Service):
     def status_lines(self) -> Iterable[tuple[str, str]]:
         listed = {name: record for name, record in self._records.items() if self._refusal(record) in (None, "used")}
         for name, record in [*listed.items()][-LISTED_MAX:]:
-            left = record.uses - len(record.guests)
+            left, guests = record.uses - len(record.guests), [*record.guests.values()]
             state = f"is open for {left} more within {duration(record.expires_at - time.time())}"
-            used = f"was used from {', '.join([*record.guests.values()][-LISTED_MAX:])}"
-            yield "Invitation", f"{name} " + ", and ".join([used] * bool(record.guests) + [state] * bool(left))
+            used = f"was used from {', '.join(guests[:LISTED_MAX])}"
+            used += f" and {len(guests) - LISTED_MAX} more, which `status --json` lists" if guests[LISTED_MAX:] else ""
+            yield "Invitation", f"{name} " + ", and ".join([used] * bool(guests) + [state] * bool(left))
         if len(listed) > LISTED_MAX:
-            yield "Invitation", f"and {len(listed) - LISTED_MAX} earlier ones"
+            yield "Invitation", f"and {len(listed) - LISTED_MAX} earlier ones, which `status --json` lists"
+
+    async def status(self) -> Mapping[str, object]:
+        invitations = tuple(
+            requests.InvitationStatus(
+                id=name,
+                state=self._refusal(record) or "open",
+                uses=record.uses,
+                expires_at=record.expires_at,
+                used_from=tuple(record.guests.values()),
+            )
+            for name, record in self._records.items()
+        )
+        return {"invitations": invitations}
+
+    def _follow_secrets(self) -> None:
+        """End the invitations of another secret for good, so that abandoning a rotation does not revive them."""
+        if self._fingerprints != (fingerprints := self._secrets.fingerprints()):
+            self._fingerprints = fingerprints
+            self._outdated |= {
+                name for name, record in self._records.items() if self._refusal(record) == "secret-changed"
+            }
+            self._reconciler.wake()
+
+    async def _store_outdated(self) -> Sequence[Problem]:
+        async with self._changing:
+            ended = {
+                name: replace(record, is_revoked=True, is_outdated=True)
+                for name, record in self._records.items()
+                if name in self._outdated and not record.is_revoked
+            }
+            try:
+                if ended:
+                    await self._store(self._records | ended)
+            except UserError as error:
+                return [error.problem]
+        return ()
 
     def _refusal(self, record: _Record) -> Refusal | None:
+        if record.is_outdated or (record.invitation.name in self._outdated and not record.is_revoked):
+            return "secret-changed"
         if record.is_revoked:
             return "revoked"
         if time.time() >= record.expires_at:
@@ -106,6 +165,7 @@ class InvitationService(Service):
             ipalloc_range=options.ipalloc_range,
             ipalloc_range6=options.ipalloc_range6,
             ipalloc_default_subnet=options.ipalloc_default_subnet,
+            admin=self._anchor(),
         )
 
     async def _invite(self, request: requests.InviteRequest) -> requests.Invited:
@@ -129,6 +189,7 @@ class InvitationService(Service):
             new = _Record(invitation=invitation, uses=request.uses, expires_at=time.time() + request.expires_s)
             await self._store(kept | {invitation.name: new})
         notes = () if request.endpoint or own.advertised_endpoints() else tuple(self._notes(invitation))
+        notes += tuple(self._warnings())
         return requests.Invited(id=invitation.name, invitation=invitation.text(), options=self._options(), notes=notes)
 
     def _notes(self, invitation: Invitation) -> Iterator[str]:
@@ -138,17 +199,40 @@ class InvitationService(Service):
         elif not any(endpoint.address.is_global for endpoint in own.public_endpoints()):
             yield f"the new host must reach {' or '.join(invitation.targets)}; --endpoint names another address"
 
+    def _warnings(self) -> Iterator[str]:
+        """Say which protection of other hosts the new one will lack."""
+        core, own = self._host.mesh.core, self._host.mesh.own
+        views = [*filter(None, map(core.peer, self._host.peers.ranges))]
+        configs = [summary.config for view in views if (summary := summary_of(view)) and summary.node is None]
+        if self._anchor() is None and any(config and not config.is_empty for config in configs):
+            yield "warning: this host trusts no admin key, so the new host will not get the mesh file"
+        followed = {self._policies.hosts.get(name) for name in self._host.config.policy_from}
+        has_own = any(self._host.directory.policies(view.name) for view in views if view.name not in followed)
+        if own.node is None and (has_own or self._policies.by_source.get(LOCAL)):
+            create = "" if self._anchor() else "`weavemesh admin create` and "
+            yield (
+                "warning: the new host will not get the policies of `policy apply`, so its containers may be open; "
+                f"give policies to all hosts with {create}`weavemesh apply`"
+            )
+
+    def _anchor(self) -> str | None:
+        anchor = self._admin.anchor
+        return str(anchor) if anchor and anchor.revision else None
+
     def _options(self) -> tuple[str, ...]:
         """Hosts are named by their IDs, which no other host can copy."""
         config = self._host.config
         routes = (
             f"{route.network}={','.join(peer or name for name, peer in zip(route.gateways, route.peers, strict=True))}"
             for route in self._routes.statuses()
+            if "mesh file" not in route.sources
         )
         options = Options(
             dns_domain=config.options.dns_domain,
             route=tuple(routes),
             policy_from=tuple(self._policies.hosts.get(name, name) for name in config.policy_from),
+            # The grant has the key in any case. The option makes a release that cannot apply the file refuse to join.
+            admin=None if self._admin.is_empty else self._anchor(),
             force_weak_secret=config.force_weak_secret,
         )
         return tuple(options.arguments())

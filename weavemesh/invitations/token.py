@@ -2,13 +2,19 @@
 
 Both ends derive a certificate authority from the invitation's key, so the handshake is that of a control link. The
 guest names the invitation as its TLS server name.
+
+The answer is encrypted once more, with a key that is derived from the invitation. Otherwise a quantum computer could
+break the key exchange of a recorded handshake, and get the cluster secret and with it all preshared keys.
 """
 
 import hashlib
+import secrets
 from base64 import b32decode, b32encode
 from typing import Annotated, Final, Literal, Self
 
 import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec import Meta, Struct
 
 from weavemesh.base.errors import UserError
@@ -20,7 +26,10 @@ from weavemesh.invitations import codes
 PREFIX: Final = "wmi1-"
 VARIABLE: Final = "WEAVEMESH_INVITATION"
 TARGETS_MAX: Final = 3
+SEALED_FEATURE: Final = "sealed-answer"
+"""In the `Hello` of a guest that can decrypt the answer. Release 0.3.0 cannot."""
 _CHECKSUM_BYTES: Final = 4
+_NONCE_BYTES: Final = 12
 
 Refusal = Literal["used", "expired", "revoked", "secret-changed", "not-stored"]
 
@@ -71,6 +80,21 @@ class Invitation(Struct, frozen=True, array_like=True):
         seed = hashlib.sha256(b"weavemesh invitation ca" + self.key).digest()
         return LeafIssuer(identity=identity, authority=MembershipAuthority.from_seed(seed))
 
+    def seal(self, answer: bytes) -> bytes:
+        """Encrypt an answer."""
+        nonce = secrets.token_bytes(_NONCE_BYTES)
+        return nonce + self._cipher().encrypt(nonce, answer, None)
+
+    def unseal(self, sealed: bytes) -> bytes | None:
+        """Decrypt an answer. Return None if it was not sealed with this invitation."""
+        try:
+            return self._cipher().decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None)
+        except (InvalidTag, ValueError):
+            return None
+
+    def _cipher(self) -> ChaCha20Poly1305:
+        return ChaCha20Poly1305(hashlib.sha256(b"weavemesh invitation answer" + self.key).digest())
+
 
 class Grant(Struct, frozen=True, kw_only=True):
     """All that a guest takes from the inviting host. Anything else remains its operator's word."""
@@ -79,6 +103,8 @@ class Grant(Struct, frozen=True, kw_only=True):
     ipalloc_range: str | None
     ipalloc_range6: str | None
     ipalloc_default_subnet: str | None
+    admin: str | None = None
+    """The public admin key and the inviting host's revision, as for `--admin`."""
 
     def __repr__(self) -> str:
         return "Grant(redacted)"

@@ -14,6 +14,7 @@ import msgspec
 from gossip import SUMMARY_BYTES_MAX, PeerName, PeerView
 from weavemesh.base.types import Endpoint
 from weavemesh.credentials.identity import WIREGUARD_PROOF_BYTES
+from weavemesh.peers.config_summary import ConfigSummary
 
 ENDPOINTS_MAX: Final = 32
 """Some hosts have more addresses, for example of bridges, but a path needs only the first few."""
@@ -88,6 +89,9 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """When its agent last started with its state on a machine with other addresses, as Unix time in seconds. 0 if it
     never did; None if that is unknown.
     """
+
+    config: ConfigSummary | None = None
+    """Its admin key and its revision of the mesh file. None for releases before 0.4."""
 
     @classmethod
     def decode(cls, content: bytes) -> Self:

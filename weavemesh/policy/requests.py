@@ -136,7 +136,7 @@ class PolicySummary(Struct, frozen=True, kw_only=True):
     name: str
     """For one namespace of Kubernetes, "namespace/name"."""
     source: str
-    """`local` if it was applied on this host, `kubernetes`, or the name of another host (`--policy-from`)."""
+    """`mesh file`, `local` if it was applied on this host, `kubernetes`, or another host's name (`--policy-from`)."""
     selects: str
     """The pods or containers that it is about, for people."""
     pods: int

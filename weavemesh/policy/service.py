@@ -68,7 +68,7 @@ class PolicyService(Service):
     async def serving(self) -> None:
         if self._sources.policies.policies:
             with suppress(UserError):  # the status says why
-                await self._wait_applied()
+                await self.wait_applied()
 
     def answers(self) -> Answers:
         return {
@@ -108,7 +108,7 @@ class PolicyService(Service):
     async def apply(self, request: requests.ApplyRequest) -> requests.Applied:
         """Add or replace policies of this host."""
         outcomes = self._sources.apply(request.documents)
-        await asyncio.gather(self._sources.save(), self._wait_applied())
+        await asyncio.gather(self._sources.save(), self.wait_applied())
         problems = [
             problem
             for problem in await self._sources.problems()
@@ -125,13 +125,13 @@ class PolicyService(Service):
     async def delete(self, request: requests.DeleteRequest) -> Changed:
         """Delete policies of this host."""
         self._sources.delete(request.names)
-        await asyncio.gather(self._sources.save(), self._wait_applied(needs_holding=False))
+        await asyncio.gather(self._sources.save(), self.wait_applied(needs_holding=False))
         return Changed(sentences=tuple(f"policy/{name} deleted" for name in request.names))
 
     async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
         """Replace all policies from Kubernetes."""
         await self._sources.set_cluster(Source(request.objects, request.namespaces, request.nodes, request.resolvers))
-        await asyncio.gather(self._sources.save(), self._wait_applied(needs_holding=False))
+        await asyncio.gather(self._sources.save(), self.wait_applied(needs_holding=False))
         return Changed()
 
     async def set_cluster_failures(self, request: requests.ClusterFailuresRequest) -> Changed:
@@ -140,8 +140,11 @@ class PolicyService(Service):
         self._cluster_problems = request.problems or tuple(older)
         return Changed()
 
-    async def _wait_applied(self, *, needs_holding: bool = True) -> None:
-        """Without `needs_holding`, only the status says if DNS responses cannot be held."""
+    async def wait_applied(self, *, needs_holding: bool = True) -> None:
+        """Return when the kernel enforces the present policies. Raises UserError if it does not.
+
+        Without `needs_holding`, only the status says if DNS responses cannot be held.
+        """
         await self._enforcer.wait_applied()
         await self._groups.wait_applied()
         try:

@@ -1,12 +1,12 @@
 """The network policies that apply on this host, by their source.
 
-They come from the API server of Kubernetes, from `weavemesh policy apply` on this host, and from the same command on
-hosts that the operator has named (`--policy-from`). They are kept, sent and saved as people wrote them, so that neither
-state files nor other releases depend on `weavemesh.policy.model`.
+They come from the mesh file, from the API server of Kubernetes, from `weavemesh policy apply` on this host, and from
+the same command on hosts that the operator has named (`--policy-from`). They are kept, sent and saved as people wrote
+them, so that neither state files nor other releases depend on `weavemesh.policy.model`.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from logging import WARNING
 from math import inf
@@ -42,7 +42,10 @@ FILE: Final = "policies"
 """In the state folder."""
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
-"""The names of two sources. The others are hosts, by the names that the operator wrote."""
+MESH_FILE: Final = "mesh file"
+"""The names of three sources. The others are hosts, by the names that the operator wrote, which have no spaces."""
+CLOSING_RULES: Final = {"for": "any", "in": "none", "out": "none"}
+"""A policy in the short form that denies every connection that no other policy allows."""
 NAMED_MAX: Final = 3
 """As many problems of another host's policies are named, and as many hosts with the same nickname."""
 PARTS_MAX: Final = 50
@@ -93,7 +96,7 @@ class Source(Struct, frozen=True):
             for policy in policies
             if policy.unsupported
         ]
-        if name not in (LOCAL, KUBERNETES):
+        if name not in (LOCAL, KUBERNETES, MESH_FILE):
             policies = [replace(policy, name=f"{name}/{policy.name}") for policy in policies]
             if (more := len(problems) - NAMED_MAX) > 0:
                 sentence = f"{more} more network policies of {name} cannot be used"
@@ -123,7 +126,8 @@ class _Saved(Struct, frozen=True):
 
     @classmethod
     def of(cls, sources: Mapping[str, Source], hosts: Mapping[str, PeerName]) -> Self:
-        """The file for these sources."""
+        """The file for these sources. The mesh file is stored elsewhere, with its signature."""
+        sources = {name: source for name, source in sources.items() if name != MESH_FILE}
         if KUBERNETES not in sources:
             return cls(sources, hosts)
         parts = {name: split_labels(labels) for name, labels in sources[KUBERNETES].namespaces.items()}
@@ -169,6 +173,8 @@ class PolicySources(Service):
         """Why policies of a source cannot be used."""
         self.policies = Policies()
         """All of them."""
+        self.incomplete: Problem | None = None
+        """Why this host may lack policies that a new container needs. None if it has all."""
         self.changed = Notifier[()]("a change of network policies")
         self._file = Autosave(
             lambda: msgspec.json.encode(replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)),
@@ -208,8 +214,11 @@ class PolicySources(Service):
         return replace(error.problem, sentence=f"a restart would forget changes of network policies: {error.sentence}")
 
     async def published(self, peer: PeerName) -> Policies:
-        """The policies that were applied on another host, as far as they can be read."""
-        return await asyncio.to_thread(_readable, self._directory.policies(peer))
+        """The policies that were applied on another host, as far as they can be read, and those of the mesh file."""
+        local = await asyncio.to_thread(_readable, self._directory.policies(peer))
+        view = self._mesh.peer(peer)
+        config = summary.config if view and (summary := summary_of(view)) else None
+        return Policies((*local.policies, *(self.by_source.get(MESH_FILE, ()) if config and config.revision else ())))
 
     async def run(self) -> None:
         """Save changes from other hosts, until cancelled."""
@@ -243,6 +252,24 @@ class PolicySources(Service):
             self._node_peers = peers
             self._change(KUBERNETES, self._cluster, (self.by_source[KUBERNETES], self._invalid[KUBERNETES]))
 
+    # Policies of the mesh file
+
+    def set_signed(self, documents: Sequence[Mapping[str, Any]], *, if_invalid: Mapping[str, Any]) -> None:
+        """Replace the policies of the mesh file. `if_invalid` is added if this release cannot read one of them."""
+        source = Source(tuple(msgspec.Raw(msgspec.json.encode(document)) for document in documents))
+        if source == self._sources.get(MESH_FILE, Source()):
+            return
+        policies, problems = source.read(MESH_FILE)
+        if any(problem.code == codes.POLICY_INVALID.name for problem in problems):
+            policies += read(if_invalid, is_local=True)
+        self._change(MESH_FILE, source, (policies, problems))
+
+    def set_incomplete(self, problem: Problem | None) -> None:
+        """Let new containers wait for the mesh file, or no longer if `problem` is None."""
+        if problem != self.incomplete:
+            self.incomplete = problem
+            self.changed.notify()
+
     # Policies of this host
 
     def apply(self, documents: Iterable[Mapping[str, Any]]) -> dict[str, Outcome]:
@@ -272,6 +299,9 @@ class PolicySources(Service):
         kept = self._local()
         for name in names:
             if kept.pop(name, None) is None:
+                if any(policy.name == name for policy in self.by_source.get(MESH_FILE, ())):
+                    remedy = "remove it from that file, and run `weavemesh apply`"
+                    raise UserError(f"the policy {name} comes from the mesh file", remedy=remedy)
                 raise UserError(
                     f"no policy {name!r} was applied on this host", remedy="`weavemesh policy list` shows them"
                 )
@@ -312,7 +342,8 @@ class PolicySources(Service):
         known = self._invalid.get(name, ())
         self._sources[name] = source
         self.by_source[name], self._invalid[name] = reading
-        every = tuple(policy for name in sorted(self.by_source) for policy in self.by_source[name])
+        # A local policy may be a copy of one in the mesh file.
+        every = tuple(dict.fromkeys(policy for name in sorted(self.by_source) for policy in self.by_source[name]))
         self.policies = Policies(
             every, self._cluster.namespaces, with_mesh_addresses(self._cluster.nodes, self._node_peers)
         )

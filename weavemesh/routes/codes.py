@@ -6,7 +6,7 @@ NO_GATEWAY = Code(
     name="no-gateway",
     meaning="No gateway of a route can be used, so the packets to its network are dropped.",
     cause="`weavemesh route list` has the reason for each gateway. A gateway needs the route, too.",
-    remedy="Start a gateway, repair its link to the network, or run the same `weavemesh route add` there.",
+    remedy="Start a gateway, repair its link to the network, or give it the route with `weavemesh apply`.",
 )
 GATEWAY_WITHDRAWN = Code(
     name="gateway-withdrawn",
@@ -20,4 +20,10 @@ ROUTE_UNSAFE = Code(
     meaning="This host does not use a route, because that would cut it off. The host's own routes apply instead.",
     cause="The network contains a resolver, the API server, the address of another host, or your ssh client.",
     remedy="Route smaller networks that leave this address out.",
+)
+ROUTE_SHADOWED = Code(
+    name="route-shadowed",
+    meaning="A route of this host overlaps a different route of the mesh file. Only the latter applies.",
+    cause="The host has got its own route from `weavemesh route add`, from `--route` or with its invitation.",
+    remedy="Remove the host's own route, or change the mesh file.",
 )

@@ -81,7 +81,7 @@ def _ssh_connections() -> list[str]:
     for process in (Path("/proc", name) for name in os.listdir("/proc") if name.isdigit()):
         with suppress(OSError):
             words = {os.path.basename(word) for word in (process / "cmdline").read_bytes().split(b"\0")}
-            if b"weavemesh" in words and words & {b"route", b"stdio"}:
+            if b"weavemesh" in words and words & {b"route", b"apply", b"stdio"}:
                 pairs = (pair.partition(b"=") for pair in (process / "environ").read_bytes().split(b"\0"))
                 values += [value.decode(errors="replace") for name, _, value in pairs if name == b"SSH_CONNECTION"]
     return values

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import LOCAL_BRIDGES, SHORTEST_SPECIFIC
-from weavemesh.linux.netlink.rtnetlink import PROTOCOL, KernelRoute, RouteSocket
+from weavemesh.linux.netlink.rtnetlink import KernelRoute, RouteSocket
 
 
 class HostRoutes(Struct, frozen=True):
@@ -25,8 +25,8 @@ class HostRoutes(Struct, frozen=True):
         with RouteSocket() as netlink:
             routes = tuple(
                 (route, names[route.index])
-                for route in netlink.routes(protocol=None)
-                if route.protocol != PROTOCOL and route.kind in ("unicast", "local") and route.index in names
+                for route in netlink.others_routes()
+                if route.kind in ("unicast", "local") and route.index in names
             )
         return cls(routes, frozenset(name for name in {name for _, name in routes} if not _has_carrier(name)))
 

@@ -7,6 +7,7 @@ from msgspec import Struct
 from weavemesh.base.request import Changed, Nothing, Request
 
 State = Literal["active", "no-gateway", "serving", "skipped"]
+Source = Literal["mesh file", "local", "option"]
 
 
 class RouteStatus(Struct, frozen=True, kw_only=True):
@@ -25,6 +26,8 @@ class RouteStatus(Struct, frozen=True, kw_only=True):
     """Why it is skipped, or why gateways cannot be used."""
     is_option: bool = False
     """Whether it comes from `--route`."""
+    sources: tuple[Source, ...] = ()
+    """Where it comes from. `local`: from `route add` or an invitation. Empty for an agent of release 0.3.0."""
 
     @property
     def peer(self) -> str | None:

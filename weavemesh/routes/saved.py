@@ -1,6 +1,7 @@
 """The routes of this host as its state directory has them."""
 
 from collections.abc import Mapping
+from functools import partial
 from ipaddress import ip_network
 from typing import Final
 
@@ -8,11 +9,14 @@ import msgspec
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import IPNetwork, overlap
 
 FILE: Final = "routes"
+SIGNED_FILE: Final = "signed-routes"
+"""The routes of the mesh file. They have their own file, because a local route may have the same network."""
 
 
 class Route(Struct, kw_only=True):
@@ -27,14 +31,19 @@ class Route(Struct, kw_only=True):
     """As a gateway, this host has reached the network by a route other than its default route."""
     active: PeerName | None = None
 
+    def has_gateways_of(self, other: "Route") -> bool:
+        """Whether both routes have the same hosts as gateways, in the same order."""
+        return [*self.gateways.values()] == [*other.gateways.values()]
+
+    def continue_from(self, before: "Route") -> None:
+        """Take over what this host has found out about the route that this one replaces."""
+        self.is_safe, self.had_own_route = before.is_safe, before.had_own_route
+        self.active = before.active if self.has_gateways_of(before) else None
+
 
 def read(folder: StateFolder, *, options: Mapping[IPNetwork, tuple[str, ...]]) -> dict[IPNetwork, Route]:
     """The routes that were added, and those of the present options. Raises UserError."""
-    try:
-        decoded = msgspec.json.decode(folder.read(FILE) or b"{}", type=dict[str, Route])
-        stored = {ip_network(text): route for text, route in decoded.items()}
-    except (msgspec.DecodeError, ValueError) as error:
-        raise NewerState(folder.path / FILE, error, otherwise="remove it, and add the routes again") from error
+    stored = read_file(folder, name=FILE)
     routes = {network: route for network, route in stored.items() if not route.is_option and network not in options}
     for network, names in options.items():
         if added := next((other for other in routes if overlap(network, other)), None):
@@ -45,6 +54,37 @@ def read(folder: StateFolder, *, options: Mapping[IPNetwork, tuple[str, ...]]) -
         route = routes[network] = stored.get(network) or Route(gateways={})
         route.gateways, route.is_option = {name: route.gateways.get(name) for name in names}, True
     return routes
+
+
+def read_file(folder: StateFolder, *, name: str) -> dict[IPNetwork, Route]:
+    """All routes in one of the two files. Raises UserError."""
+    try:
+        decoded = msgspec.json.decode(folder.read(name) or b"{}", type=dict[str, Route])
+        return {ip_network(text): route for text, route in decoded.items()}
+    except (msgspec.DecodeError, ValueError) as error:
+        raise NewerState(folder.path / name, error, otherwise="remove it, and add the routes again") from error
+
+
+def add_missing(folder: StateFolder, routes: Mapping[IPNetwork, tuple[str, ...]]) -> None:
+    """Store these routes as added ones, unless an added one overlaps. No agent may run. Raises UserError."""
+    stored = {network: route for network, route in read_file(folder, name=FILE).items() if not route.is_option}
+    for network, names in routes.items():
+        if not any(overlap(network, other) for other in stored):
+            stored[network] = Route(gateways=dict.fromkeys(names))
+    folder.write(FILE, encode(stored))
+
+
+class RouteFile:
+    """One of the two files, which is written soon after its routes have changed."""
+
+    def __init__(self, folder: StateFolder, *, name: str) -> None:
+        self._content = folder.read(name) or encode({})
+        self.autosave = Autosave(lambda: self._content, partial(folder.write, name))
+
+    def update(self, routes: Mapping[IPNetwork, Route]) -> None:
+        if (content := encode(routes)) != self._content:
+            self._content = content
+            self.autosave.changed()
 
 
 def encode(routes: Mapping[IPNetwork, Route]) -> bytes:

@@ -2,13 +2,16 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from ipaddress import ip_network
+from math import inf
 from typing import Final
 
+from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.types import IPNetwork
+from weavemesh.base.types import HOST_IDENT, IPNetwork, overlap
 from weavemesh.config.routes import check_addition, parse_gateways, parse_network
 from weavemesh.host import Host
 from weavemesh.pods.service import PodService
@@ -19,6 +22,7 @@ from weavemesh.routes.saved import Route
 from weavemesh.tunnel.service import TunnelService
 
 APPLY_S: Final = 15.0
+_CHANGE_FILE: Final = "change that file, and run `weavemesh apply`"
 
 
 class RouteService(Service):
@@ -28,6 +32,7 @@ class RouteService(Service):
         self._pool, self._gateways, self._tunnels, self._pods = host.pool, gateways, tunnels, pods
         self._router = Router(host, gateways=gateways, kernel=tunnels.kernel)
         self._changing = asyncio.Lock()
+        self._peers = host.peers
 
     async def run(self) -> None:
         await self._router.run()
@@ -51,6 +56,25 @@ class RouteService(Service):
         """All routes of this host."""
         return tuple(self._router.statuses.values())
 
+    def find_gateway(self, name: str) -> PeerName | None:
+        """Return the one host of the mesh that has this name or ID."""
+        peer = self._gateways.find(name)
+        return peer if peer in self._peers.ranges else None
+
+    async def set_signed(self, wanted: Mapping[str, Mapping[str, PeerName]]) -> None:
+        """Replace the routes of the mesh file, and wait for the kernel. Raises UserError if it does not take them."""
+
+        def as_written(routes: Mapping[IPNetwork, Route]) -> dict[IPNetwork, object]:
+            return {network: [*route.gateways.items()] for network, route in routes.items()}
+
+        routes = {ip_network(text): Route(gateways=dict(gateways)) for text, gateways in wanted.items()}
+        if as_written(routes) != as_written(self._router.signed):
+            # A new host can tell only after it has joined which routes would cut it off.
+            await self._pool.wait_until(lambda: self._pool.address_of(HOST_IDENT) is not None, deadline_s=inf)
+            async with self._changing:
+                await self._router.set_signed(routes)
+                await self._wait_applied()
+
     async def _add(self, request: requests.AddRouteRequest) -> Changed:
         network = parse_network(request.network)
         gateways = {name: self._gateways.find(name) for name in parse_gateways(request.gateways)}
@@ -61,8 +85,12 @@ class RouteService(Service):
             )
         async with self._changing:
             self._refuse_option(network)
-            check_addition(network, routes=self._router.routes.keys() - {network}, mesh=self._pool.networks())
-            await self._router.add(network, Route(gateways=gateways), ssh_connection=request.ssh_connection)
+            route = Route(gateways=gateways)
+            for other, signed in self._router.signed.items():
+                if overlap(network, other) and not (network == other and route.has_gateways_of(signed)):
+                    raise UserError(f"the mesh file has a different route to {other}", remedy=_CHANGE_FILE)
+            check_addition(network, routes=self._router.local.keys() - {network}, mesh=self._pool.networks())
+            await self._router.add(network, route, ssh_connection=request.ssh_connection)
             await self._wait_applied()
             return Changed(sentences=(str(self._router.statuses[network]),))
 
@@ -70,19 +98,23 @@ class RouteService(Service):
         network = parse_network(request.network)
         async with self._changing:
             self._refuse_option(network)
-            if network not in self._router.routes:
+            if network in self._router.signed and network not in self._router.local:
+                raise UserError(f"the route to {network} comes from the mesh file", remedy=_CHANGE_FILE)
+            if network not in self._router.local:
                 raise UserError(
                     f"this host has no route to {network}", remedy="`weavemesh route list` shows its routes"
                 )
             await self._router.remove(network)
             await self._wait_applied()
+        if network in self._router.signed:
+            return Changed(sentences=(f"this host's own route to {network} is removed; the mesh file still has one",))
         return Changed(sentences=(f"the route to {network} is removed",))
 
     def _refuse_option(self, network: IPNetwork) -> None:
-        if (route := self._router.routes.get(network)) and route.is_option:
+        if (route := self._router.local.get(network)) and route.is_option:
             raise UserError(
                 f"the route to {network} comes from --route or WEAVEMESH_ROUTE",
-                remedy="change it in the options file or the DaemonSet, and restart the agent",
+                remedy="restart the agent without it; if the options file or the DaemonSet has it, change it there",
             )
 
     async def _wait_applied(self) -> None:

@@ -156,6 +156,7 @@ def _peer_status(
         proven=view.name in known.ranking.proven,
         rank=known.ranking.of(view.name),
         foremost=view.name in known.ranking.foremost,
+        config=summary.config if summary else None,
     )
 
 

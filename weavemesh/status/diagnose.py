@@ -13,7 +13,7 @@ from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.dns.requests import DnsStatus
-from weavemesh.peers.codes import NO_ROUTE_TO_HOST, WRONG_SECRET
+from weavemesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
 from weavemesh.pods.requests import PodStatus
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import codes
@@ -94,6 +94,13 @@ def diagnose(
         policy=policy,
         lines=tuple(lines),
     )
+
+
+def with_findings(report: StatusReport, problems: Sequence[Problem], notes: Sequence[str]) -> StatusReport:
+    """Add the problems and notes that follow from the finished report."""
+    every = without_consequences((*report.problems, *problems))
+    lines = (*report.lines, *(("Note", note) for note in notes))
+    return replace(report, ok=not every, verdict=_verdict(len(every)), problems=every, lines=lines)
 
 
 def removed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:
@@ -229,8 +236,8 @@ def _single_problem(peer: PeerStatus) -> Problem | None:
         return replace(peer.problem, sentence=f"{_title(peer)}: {peer.problem.sentence}")
     if not peer.ourselves and peer.version is not None and not peer.secrets:
         return WRONG_SECRET(
-            f"{_title(peer)} does not have this mesh's cluster secret, so it is not connected",
-            remedy=f"copy the secret file to that host, or run `weavemesh rmpeer {peer.name}` if it is gone",
+            f"{_title(peer)} has another cluster secret than this host, so it is not connected",
+            remedy=f"{INVITE_AGAIN}; if that host is gone, run `weavemesh rmpeer {peer.name}`",
         )
     return None
 

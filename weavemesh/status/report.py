@@ -17,6 +17,8 @@ import msgspec
 
 from weavemesh.base.problem import Problem
 from weavemesh.dns.requests import DnsStatus
+from weavemesh.invitations.requests import InvitationStatus
+from weavemesh.peers.config_summary import ConfigSummary
 from weavemesh.pods.requests import PodStatus
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.routes.requests import RouteStatus
@@ -263,6 +265,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The number of its pods, containers and devices. None if it has published no names."""
     dial_problem: Problem | None = None
     """The `dial_failure` with its code, and with its remedy apart."""
+    config: ConfigSummary | None = None
+    """Its admin key and its revision of the mesh file, as it reports them. None for releases before 0.4."""
 
 
 class IpamEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -354,6 +358,8 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     policy: PolicyStatus | None = None
     routes: tuple[RouteStatus, ...] = ()
     """To the networks behind hosts."""
+    invitations: tuple[InvitationStatus, ...] = ()
+    """The invitations that this host has made, the oldest first, including the last 100 that have ended."""
     lines: tuple[tuple[str, str], ...] = ()
     """What other services say in `weavemesh status`: each a label and a text."""
     connecting_s: float = 0.0

@@ -31,8 +31,9 @@ from weavemesh.pods.service import PodService
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import collect, host_requirements
 from weavemesh.status.codes import PODS_UNREADABLE
+from weavemesh.status.config_drift import config_drift
 from weavemesh.status.connecting import Connecting, is_connecting
-from weavemesh.status.diagnose import diagnose
+from weavemesh.status.diagnose import diagnose, with_findings
 from weavemesh.status.problem_log import ProblemLog
 from weavemesh.status.ranking import Ranking
 from weavemesh.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
@@ -140,9 +141,14 @@ class StatusService(Service):
             versions=self._version_problems(peers, fields.get("policy")),
             findings=findings,
         )
+        if report.agent.ready and self._host.readiness.refusal is None:
+            report = with_findings(report, *config_drift(report))
         self._log.update(report.problems, known.now, is_starting=not report.agent.ready or is_connecting(report))
         return replace(
-            report, routes=fields.get("routes", ()), connecting_s=self._connecting.duration_s(report, known.now)
+            report,
+            routes=fields.get("routes", ()),
+            invitations=fields.get("invitations", ()),
+            connecting_s=self._connecting.duration_s(report, known.now),
         )
 
     async def _reported_problems(self) -> list[Problem]:

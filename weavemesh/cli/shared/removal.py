@@ -12,11 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from weavemesh.admin import trust
 from weavemesh.agent import systemd_service
 from weavemesh.agent.cleanup import remove_everything, restore_settings
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
 from weavemesh.base.state_folder import LOCK_FILE, StateFolder, is_state_name
+from weavemesh.cli.shared.admin import trust_files
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.stop import stop_agent
 from weavemesh.cni import deferred_deletes
@@ -37,6 +39,7 @@ OWN_STATE_FOLDERS = ("cni",)
 
 RUN_FILES = (
     guest.KEY_FILE,
+    trust.FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
 )
@@ -72,13 +75,15 @@ def refuse_foreign_files(state: Path) -> None:
 
 
 def remove_from_host(installed: Installed) -> list[str]:
-    """Remove everything of weavemesh from this host, except its secret. Returns sentences that say what was done.
+    """Remove everything of weavemesh from this host, except its secret and the admin key that it trusts.
 
-    UserError.
+    Returns sentences that say what was done. Raises UserError.
     """
     state, run = installed.state_dir, installed.cli.run_dir
     sentences = down(installed)
     if state.is_dir():
+        if (state / trust.FILE).exists():
+            trust_files(installed.cli, state_dir=state).copy_beside_secret()
         with StateFolder.open(state):  # fails if an agent with another run folder uses it
             removed = _empty(state)
         with suppress(OSError):  # in a container the folder is a mount, which cannot be removed

@@ -262,6 +262,10 @@ class RouteSocket(NetlinkSocket):
         # The kernel filters by protocol only since Linux 4.20.
         return tuple(route for route in self._routes(protocol or 0) if protocol in (None, route.protocol))
 
+    def others_routes(self) -> tuple[KernelRoute, ...]:
+        """All routes but ours, in all tables. Ours are many in a large mesh, and are not decoded."""
+        return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL))
+
     def own_routes_to(self, destinations: Collection[IPNetwork]) -> tuple[KernelRoute, ...]:
         """Our routes to these networks. The others are not decoded."""
         packed = {network.network_address.packed for network in destinations}

@@ -40,6 +40,8 @@ from weavemesh.policy.sources import KUBERNETES, PolicySources
 
 LABELS_S: Final = 1.0
 """How long a new pod waits for its labels. After that, it starts closed."""
+MESH_FILE_S: Final = 5.0
+"""How long a new pod waits for a revision of the mesh file that this host lacks. After that, it is refused."""
 CLOSED_S: Final = 10.0
 """A pod that is closed for longer is a problem. Labels usually arrive within a second."""
 NAMED_MAX: Final = 3
@@ -206,8 +208,12 @@ class Enforcer(Service):
     async def wait_for_pod(self, ident: str) -> None:
         """Return when the kernel has the rules for a new pod, and holds its DNS responses if they name domains.
 
-        Raises NotEnforced if the kernel does not take them and a policy could select the pod.
+        Raises NotEnforced if the kernel does not take them and a policy could select the pod, or if this host lacks
+        the mesh file.
         """
+        await self._sources.changed.wait_until(lambda: self._sources.incomplete is None, timeout_s=MESH_FILE_S)
+        if (problem := self._sources.incomplete) is not None:
+            raise NotEnforced(problem.sentence, remedy=problem.remedy)
         if not self._sources.policies.policies:
             return
 

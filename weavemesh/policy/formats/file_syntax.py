@@ -23,9 +23,6 @@ VALUE_CHARACTERS: Final = 100
 """A long text counts as one value for so many characters."""
 
 TEMPLATE: Final = re.compile(r"\{\{|\{%|\$\{")
-TEMPLATE_REMEDY: Final = (
-    "fill it in first: for a Helm chart, run `helm template CHART | weavemesh policy apply -`; for ${…}, use envsubst"
-)
 TYPOGRAPHIC: Final = re.compile(r"(?<!\w)[\u2010-\u2015\u2018-\u201f\u2212«»]|[\u201c-\u201f«»]")
 TYPOGRAPHIC_REMEDY: Final = "type plain quotes and hyphens instead; word processors and web pages replace them"
 
@@ -54,13 +51,20 @@ class Table(dict[str, Any]):
             self.repeated.append(key)
         self[key] = value
 
+    def only(self, *keys: str) -> "Table":
+        """Return a copy with only these keys."""
+        part = Table()
+        part.update({key: self[key] for key in keys if key in self})
+        part.lines, part.repeated = self.lines, [key for key in self.repeated if key in keys]
+        return part
+
 
 class Unquoted(str):
     """A scalar of YAML that is a number where a number is expected, and text elsewhere."""
 
 
-def parse(text: str, *, name: str) -> list[Any]:
-    """The documents in the file of this name. UserError."""
+def parse(text: str, *, name: str, command: str) -> list[Any]:
+    """The documents in the file of this name. `command` is the one that reads it. Raises UserError."""
     if _KUBECTL_SUMMARY.match(text.lstrip()):
         raise UserError(
             f"{name} is what kubectl prints for people, without the complete policies",
@@ -83,11 +87,16 @@ def parse(text: str, *, name: str) -> list[Any]:
         ) from error
     except yaml.MarkedYAMLError as error:
         if re.match(r'\s*(\[\s*)?\{\s*"', text) and "\n---" not in text:
-            raise _explained(text, name, "JSON", not_json.msg.removesuffix(" at"), not_json.lineno) from error
+            raise _explained(text, name, "JSON", not_json.msg.removesuffix(" at"), not_json.lineno, command) from error
         problem = error.problem
         if error.context_mark is not None and error.context_mark.line != error.problem_mark.line:
             problem = f"{error.context} from line {error.context_mark.line + 1}, {problem}"
-        raise _explained(text, name, "YAML", problem, error.problem_mark.line + 1) from error
+        raise _explained(text, name, "YAML", problem, error.problem_mark.line + 1, command) from error
+
+
+def template_remedy(command: str) -> str:
+    """The remedy for a file with placeholders, which was given to this command."""
+    return f"fill it in first: for a Helm chart, run `helm template CHART | {command} -`; for ${{…}}, use envsubst"
 
 
 def too_deep(name: str) -> UserError:
@@ -186,7 +195,7 @@ def _invalid(problem: str, place: yaml.Event | yaml.Node) -> Any:
     return yaml.MarkedYAMLError(problem=problem, problem_mark=place.start_mark)
 
 
-def _explained(text: str, name: str, language: str, problem: str, line: int) -> UserError:
+def _explained(text: str, name: str, language: str, problem: str, line: int, command: str) -> UserError:
     """The error for a problem of syntax. Its cause is often in an earlier line of the same document."""
     lines = text.split("\n")[:line]
     first = max((number for number, content in enumerate(lines[:-1], 1) if content.startswith("---")), default=0)
@@ -195,7 +204,7 @@ def _explained(text: str, name: str, language: str, problem: str, line: int) -> 
     ]
     for number, content in numbered:
         if TEMPLATE.search(content):
-            return UserError(f"{name} is a template: line {number} has a placeholder", remedy=TEMPLATE_REMEDY)
+            return UserError(f"{name} is a template: line {number} has a placeholder", remedy=template_remedy(command))
     for number, content in numbered:
         if language == "YAML" and number >= line - 1 and re.match(r"[ -]*\t", content):
             return UserError(f"{name} is indented with a tab in line {number}", remedy="YAML needs spaces there")

@@ -27,6 +27,9 @@ _WRITE_A_POLICY: Final = "write a NetworkPolicy, a ClusterNetworkPolicy, or a ta
 class PolicyFiles:
     """The policies of one `weavemesh policy apply`."""
 
+    command = "weavemesh policy apply"
+    """The command that remedies name."""
+
     def __init__(self) -> None:
         self.documents: list[dict[str, Any]] = []
         self._by_name: dict[str, tuple[object, str]] = {}
@@ -40,11 +43,18 @@ class PolicyFiles:
         """Add the policies of the file with this name. UserError."""
         self._file = name
         try:
-            for table in self._objects(file_syntax.parse(text, name=name)):
-                if self._is_policy(table):
-                    self._add(table)
+            for table in self._objects(file_syntax.parse(text, name=name, command=self.command)):
+                if (rest := self.take_sections(table)) and self._is_policy(rest):
+                    self._add(rest)
         except RecursionError as error:  # since Python 3.12, the parser of JSON goes deeper than functions can
             raise file_syntax.too_deep(name) from error
+
+    def take_sections(self, table: file_syntax.Table) -> file_syntax.Table:
+        """Return a document without the sections that are not policies. Only a mesh file may have such sections."""
+        if "routes" in table and "kind" not in table:
+            remedy = "apply the file to the whole mesh with `weavemesh apply`"
+            raise self.error("`routes` is a section of the mesh file", remedy, table.lines.get("routes"))
+        return table
 
     def notes(self) -> Iterator[str]:
         """What the user may not expect, as sentences."""
@@ -63,7 +73,7 @@ class PolicyFiles:
             for item in document:
                 yield from self._objects(item, kind)
         elif isinstance(document, file_syntax.Table):
-            self._check_keys(document)
+            self.check_keys(document)
             if kind:
                 document.setdefault("kind", kind)
             own_kind = str(document.get("kind"))
@@ -81,27 +91,27 @@ class PolicyFiles:
         line = table.lines.get("kind") or min(table.lines.values(), default=None)
         if kind in ("Kustomization", "Component") or (kind is None and table.keys() & {"resources", "bases"}):
             raise UserError(
-                f"{self._file} is a kustomization", remedy="run `kubectl kustomize FOLDER | weavemesh policy apply -`"
+                f"{self._file} is a kustomization", remedy=f"run `kubectl kustomize FOLDER | {self.command} -`"
             )
         if kind is None and "policies" in table:
             return True
         if not isinstance(kind, str):
-            raise self._error("this is no network policy, because it has no `kind`", _WRITE_A_POLICY, line)
+            raise self.error("this is no network policy, because it has no `kind`", _WRITE_A_POLICY, line)
         self._check_text(kind, line)
         if kind in _KINDS and ("." not in group or group.endswith("k8s.io")):
             return True
         if "networkpolic" in kind.lower() or get_close_matches(kind, _KINDS, cutoff=0.85):
             of_group = f" of {group}" if "." in group else ""
-            raise self._error(f"the kind {kind}{of_group} is not supported", _WRITE_A_POLICY, line)
+            raise self.error(f"the kind {kind}{of_group} is not supported", _WRITE_A_POLICY, line)
         self._skipped[kind] += 1
         return False
 
     def _add(self, table: file_syntax.Table) -> None:
-        document = self._plain(self._essence(table) if "kind" in table else table)
+        document = self.plain(self._essence(table) if "kind" in table else table)
         try:
             policies = read(document, is_local=True)
         except PolicyInvalid as invalid:
-            raise self._error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
+            raise self.error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
         line = _line(table, "")
         place = f"{self._file}, line {line}" if line else self._file
         repeated = set()
@@ -112,7 +122,7 @@ class PolicyFiles:
                 repeated.add(policy.name)
             else:
                 sentence = f"another policy has the name {policy.name}, too ({self._by_name[policy.name][1]})"
-                raise self._error(sentence, "rename one of them", line)
+                raise self.error(sentence, "rename one of them", line)
         if repeated:
             pairs = zip(policies, split(document), strict=True)
             self.documents += [dict(part) for policy, part in pairs if policy.name not in repeated]
@@ -122,21 +132,21 @@ class PolicyFiles:
     def _essence(self, table: file_syntax.Table) -> file_syntax.Table:
         """The object without its namespace, and without what the API server adds."""
         metadata = table.get("metadata")
-        essence = _only(table, "apiVersion", "kind", "metadata", "spec")
+        essence = table.only("apiVersion", "kind", "metadata", "spec")
         if not isinstance(metadata, file_syntax.Table):
             return essence
         for outer, fields in ((table, _SPEC_FIELDS), (metadata, ("spec", *_SPEC_FIELDS))):
             for field in outer.keys() & fields:
                 sentence = f"{title(table)}: `{field}` is in the wrong place"
-                raise self._error(sentence, "correct its indentation", outer.lines.get(field))
-        essence["metadata"] = _only(metadata, "name")
+                raise self.error(sentence, "correct its indentation", outer.lines.get(field))
+        essence["metadata"] = metadata.only("name")
         if table.get("spec") is None and table.keys() <= set(_OBJECT_FIELDS) and table["kind"] == "NetworkPolicy":
             essence["spec"] = file_syntax.Table()
             self._warn(f"{title(table)} has no `spec`, so it denies all connections to all containers", table, "kind")
-        namespace = self._plain(_only(metadata, "namespace")).get("namespace")
+        namespace = self.plain(metadata.only("namespace")).get("namespace")
         if namespace and table["kind"] == "NetworkPolicy":
             if self._namespace not in ("", namespace):
-                raise self._error(
+                raise self.error(
                     f"there are policies of the namespaces {self._namespace} and {namespace}, but containers have no "
                     "namespace, so each would apply to all of them",
                     "apply those of one namespace: `kubectl get networkpolicy -n NAMESPACE -o yaml`",
@@ -145,27 +155,28 @@ class PolicyFiles:
             self._namespace = namespace
         return essence
 
-    def _plain(self, value: Any, outer: file_syntax.Table | None = None, key: str = "") -> Any:
+    def plain(self, value: Any, outer: file_syntax.Table | None = None, key: str = "") -> Any:
         """The value of this key as the API server decodes it. UserError if it cannot be what was meant."""
         if isinstance(value, file_syntax.Table):
-            self._check_keys(value)
-            fields = {name: self._plain(inner, value, name) for name, inner in value.items()}
+            self.check_keys(value)
+            fields = {name: self.plain(inner, value, name) for name, inner in value.items()}
             return {name: "" if inner is None and key == "matchLabels" else inner for name, inner in fields.items()}
         assert outer is not None
         if isinstance(value, list):
             if None in value and key in ("ingress", "egress", "ports"):
                 self._warn(f"an empty item of `{key}` allows as much as {{}}, as in Kubernetes", outer, key)
                 value = [file_syntax.Table() if item is None else item for item in value]
-            return [self._plain(item, outer, key) for item in value]
+            return [self.plain(item, outer, key) for item in value]
         if isinstance(value, str):
             # The name of a rule is free text.
             self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
             if key == "port" and isinstance(value, file_syntax.Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
-                raise self._error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
+                raise self.error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
             return _number(value) if isinstance(value, file_syntax.Unquoted) and key in _NUMBERS else str(value)
         return int(value) if isinstance(value, float) and value.is_integer() else value
 
-    def _check_keys(self, table: file_syntax.Table) -> None:
+    def check_keys(self, table: file_syntax.Table) -> None:
+        """Raise UserError for a key that is repeated, or that has a placeholder or a typographic character."""
         for key in table:
             self._check_text(file_syntax.Unquoted(key), table.lines.get(key))
         for key in table.repeated:
@@ -177,29 +188,25 @@ class PolicyFiles:
 
     def _check_text(self, text: str, line: int | None, *, is_free: bool = False) -> None:
         if not is_free and file_syntax.TEMPLATE.search(text):
-            raise self._error(f"{text[:80]!r} is a placeholder of a template", file_syntax.TEMPLATE_REMEDY, line)
+            raise self.error(
+                f"{text[:80]!r} is a placeholder of a template", file_syntax.template_remedy(self.command), line
+            )
         # Within plain quotes, such characters are meant: a label of Docker can have any value.
         if (
             not is_free
             and isinstance(text, file_syntax.Unquoted)
             and (character := file_syntax.TYPOGRAPHIC.search(text))
         ):
-            raise self._error(f"{text[:80]!r} has the character {character[0]}", file_syntax.TYPOGRAPHIC_REMEDY, line)
+            raise self.error(f"{text[:80]!r} has the character {character[0]}", file_syntax.TYPOGRAPHIC_REMEDY, line)
         if re.search(r"[\ud800-\udfff]", text):
-            raise self._error(f"{text[:80]!r} has half of a character", "correct its \\u", line)
+            raise self.error(f"{text[:80]!r} has half of a character", "correct its \\u", line)
 
     def _warn(self, sentence: str, table: file_syntax.Table, key: str) -> None:
-        self._warnings.append(self._error(sentence, "", table.lines.get(key)).sentence)
+        self._warnings.append(self.error(sentence, "", table.lines.get(key)).sentence)
 
-    def _error(self, sentence: str, remedy: str, line: int | None) -> UserError:
+    def error(self, sentence: str, remedy: str, line: int | None) -> UserError:
+        """Return the error for this line of the file that is being read."""
         return UserError(f"{self._file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
-
-
-def _only(table: file_syntax.Table, *keys: str) -> file_syntax.Table:
-    part = file_syntax.Table()
-    part.update({key: table[key] for key in keys if key in table})
-    part.lines, part.repeated = table.lines, [key for key in table.repeated if key in keys]
-    return part
 
 
 def _number(text: str) -> int | float | str:

@@ -51,8 +51,12 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
         ),
         (
             [replace(THIRD, secrets=())],
-            f"{N3} does not have this mesh's cluster secret, so it is not connected",
-            f"copy the secret file to that host, or run `weavemesh rmpeer {sample.C}` if it is gone",
+            f"{N3} has another cluster secret than this host, so it is not connected",
+            (
+                "this host may have been excluded, so do not pass its secret on; on the host with the outdated secret, "
+                "stop the agent, remove the secret file, and join with a new invitation; if that host is gone, run "
+                f"`weavemesh rmpeer {sample.C}`"
+            ),
         ),
         ([replace(LOST, problem=DUPLICATE_IDENTITY("it is a copy", remedy="ask"))], f"{N3}: it is a copy", "ask"),
     ],

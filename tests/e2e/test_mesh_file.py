@@ -1,0 +1,227 @@
+"""`weavemesh apply` reaches the hosts that run, return or join later, and what a host was given stays."""
+
+import json
+
+import pytest
+
+from tests.toolkit import office
+from tests.toolkit.agent import SECRET_FILE, codes_of, file_of, kill_agent, log_lines, wait_for_code, wait_until_well
+from tests.toolkit.disks import fill, free, mount_small_disks
+from tests.toolkit.lab import BIN, wait_until
+from tests.toolkit.mesh_file import DATABASE, KEY_FILE, apply, assert_protected, found_mesh, invite, policies_of
+from tests.toolkit.pings import every_ping_answered
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+ROUTED = f"{DATABASE}routes:\n  {office.NETWORK}: [two]\n"
+SIGNED = [("database", "mesh file")]
+BACKUP = "tar -C / -czf /run/backup.tar.gz etc/weavemesh var/lib/weavemesh || [ $? = 1 ]"
+RESTORE = "rm -rf /var/lib/weavemesh; tar -C / -xzf /run/backup.tar.gz"
+
+
+def reboot(machine):
+    """Take away what a reboot takes from the agent: its run directory, its tunnels and its rules."""
+    machine.weavemesh("down")
+    machine.run("sh", "-c", "rm -rf /run/weavemesh/*")
+
+
+def refused_container(machine, name):
+    machine.add_netns(name)
+    result = machine.weavemesh("attach", name, check=False)
+    assert result.returncode == 1, result.stdout
+    return result.stderr
+
+
+@pytest.mark.kernel_smoke
+def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
+    one, two, three, four = lab.lan("one", "two", "three", "four")
+    office.office_behind(lab, two)
+    found_mesh(one, two, three)
+    wait_until_well(one, two, three)
+    web, tool = two.add_container("web")[0], two.add_container("tool")[0]
+    three.weavemesh("stop")
+
+    assert "+  database:" in apply(one, ROUTED, "--dry-run").stdout and not policies_of(one)
+    said = apply(one, ROUTED).stdout
+    assert "policy/database created" in said and f"route/{office.NETWORK} created, via two (" in said
+    assert "revision 2 is applied on 2 of 3 hosts" in said and "it reaches three (" in said
+    assert policies_of(two) == SIGNED and one.answers(office.PRINTER)
+
+    # The host that has signed is off. The new host has only the invitation itself, without the options of its line.
+    one.weavemesh("stop")
+    three.weavemesh("up", "192.0.2.2")
+    four.run(str(BIN / "weavemesh"), "up", env={"WEAVEMESH_INVITATION": invite(two)[2]})
+    for machine in (three, four):
+        db, addresses = machine.add_container("db")
+        assert policies_of(machine) == SIGNED and office.route_of(machine)["sources"] == ["mesh file"]
+        for address in addresses:
+            assert_protected(address, web=web, tool=tool)
+        office.wait_for_answer(db)
+
+    with every_ping_answered(db, office.PRINTER):
+        for machine in (four, two):
+            kill_agent(machine)
+            machine.weavemesh("up")
+    one.weavemesh("up")
+    wait_until_well(one, two, three, four)
+    shown = four.weavemesh("apply", "--show").stdout
+    again = json.loads(apply(one, shown, "--json").stdout)
+    assert (again["revision"], again["hosts"], set(again["changes"].values())) == (2, 4, {"unchanged"})
+
+    declined = apply(one, DATABASE, check=False)
+    assert declined.returncode == 1 and f"removes route/{office.NETWORK}" in declined.stderr and office.route_of(four)
+    assert "there is no admin key" in apply(two, DATABASE, "--yes", check=False).stderr
+    assert f"route/{office.NETWORK} deleted" in apply(one, DATABASE, answer="yes\n").stdout
+    assert office.route_of(four) is None
+    assert one.run("stat", "-c%a", KEY_FILE).stdout == "600\n"
+    assert one.run("cat", KEY_FILE).stdout.strip() not in "".join(log_lines(one)) + one.weavemesh("report").stdout
+
+
+def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
+    one, two = lab.lan("one", "two")
+    office.office_behind(lab, two)
+    found_mesh(one, two)
+    for machine in (two, one):
+        machine.weavemesh("route", "add", office.NETWORK, "--via=two")
+        machine.write_file("/run/local.yaml", DATABASE)
+        machine.weavemesh("policy", "apply", "/run/local.yaml")
+    web, tool = one.add_container("web")[0], one.add_container("tool")[0]
+    address = two.add_container("db")[1][0]
+    office.wait_for_answer(web)
+
+    with every_ping_answered(web, office.PRINTER):
+        assert "local policies, which can allow what the file does not, apply on one (" in apply(one, ROUTED).stdout
+        assert office.route_of(one)["sources"] == ["mesh file", "local"]
+        wait_until_well(one, two)
+        apply(one, DATABASE, "--yes")
+        apply(one, ROUTED)
+        for machine in (one, two):
+            assert "the mesh file still has one" in machine.weavemesh("route", "remove", office.NETWORK).stdout
+    assert policies_of(two) == [("database", "local"), *SIGNED]
+    assert_protected(address, web=web, tool=tool)
+    two.write_file("/run/local.yaml", DATABASE.replace("app=web", "app=tool"))
+    two.weavemesh("policy", "apply", "/run/local.yaml")
+    assert tool.reaches(address, 5432) and web.reaches(address, 5432)
+    two.weavemesh("policy", "delete", "database")
+    assert_protected(address, web=web, tool=tool)
+    for command in (
+        ("policy", "delete", "database"),
+        ("route", "remove", office.NETWORK),
+        ("route", "add", "172.20.0.0/16", "--via=two"),
+    ):
+        assert "mesh file" in two.weavemesh(*command, check=False).stderr
+
+    one.weavemesh("stop")
+    one.weavemesh("up", "--route=172.20.0.0/25=two")
+    assert wait_for_code(one, "route-shadowed")["subject"] == "172.20.0.0/25"
+    # A route over the address at which a host reaches another one must not keep the next revision away.
+    one.ip("address", "add", "198.51.100.1/32", "dev", "lo")
+    two.ip("route", "add", "default", "via", "192.0.2.1")
+    two.weavemesh("connect", "198.51.100.1")
+    apply(one, f"{ROUTED}  198.51.100.0/24: [one]\n")
+    assert office.route_of(two, "198.51.100.0/24")["state"] == "skipped" and "route-unsafe" in codes_of(two)
+
+
+def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed(lab):
+    one, two = lab.lan("one", "two")
+    office.office_behind(lab, one)
+    mount_small_disks(two)
+    found_mesh(one, two)
+    web, tool = two.add_container("web")[0], two.add_container("tool")[0]
+    address = two.add_container("db")[1][0]
+    two.run("sh", "-c", BACKUP)
+    assert KEY_FILE[1:] not in one.run("sh", "-c", f"{BACKUP}; tar -tf /run/backup.tar.gz").stdout
+    apply(one, ROUTED.replace("[two]", "[one]"))
+
+    def assert_closed_until_it_catches_up(damage):
+        for machine in (one, two):
+            machine.weavemesh("stop")
+        damage()
+        two.weavemesh("up")
+        assert "revision-missing" in codes_of(two)
+        wait_until(lambda: not web.reaches(address, 5432, seconds=0.5), what="the closed containers")
+        assert not tool.reaches(address, 5432, seconds=0.5)
+        one.weavemesh("up")
+        assert_protected(address, web=web, tool=tool)
+        assert "policies-lost" not in codes_of(two)
+
+    def lose_revision():
+        two.run("sh", "-c", "rm /var/lib/weavemesh/revision*")
+
+    assert_closed_until_it_catches_up(lambda: two.run("sh", "-c", RESTORE.replace("weavemesh;", "weavemesh/*;")))
+    wait_until_well(two)
+    assert_closed_until_it_catches_up(lose_revision)
+
+    # A full disk keeps the revision only in memory. After a restart, the host must not fall back to the stored one.
+    fill(two)
+    apply(one, ROUTED.replace("[two]", "[one]").replace("tcp/5432", "[tcp/5432, tcp/5433]"))
+    assert web.reaches(address, 5433) and "disk-full" in codes_of(two)
+    assert_closed_until_it_catches_up(
+        lambda: two.run("rm", "-f", "/run/weavemesh/admin.trust", "/etc/weavemesh/admin.trust")
+    )
+    free(two)
+    wait_until_well(two)
+
+    one.weavemesh("stop")
+    reboot(two)
+    two.weavemesh("up")
+    assert policies_of(two) == SIGNED and office.route_of(two)["state"] != "skipped"
+    two.weavemesh("stop")
+    lose_revision()
+    two.weavemesh("up")
+    assert "has lost its revision" in refused_container(two, "late") and office.route_of(two)["state"] != "skipped"
+    two.weavemesh("admin", "forget", "--clear")
+    assert not policies_of(two) and office.route_of(two) is None
+
+
+def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab):
+    one, stale, new = lab.lan("one", "stale", "new")
+    found_mesh(one, stale)
+    apply(one, "policies: {database: {for: app=db, in: any}}")
+    stale.weavemesh("stop")
+    apply(one, DATABASE)
+    anchor = next(word for word in invite(one) if word.startswith("--admin="))
+    assert anchor.endswith("@3")
+    one.weavemesh("stop")
+    stale.weavemesh("up")
+
+    new.write_file(SECRET_FILE, file_of(one, SECRET_FILE).read_text())
+    new.weavemesh("up", "192.0.2.2", anchor)
+    assert "lacks revision 3" in refused_container(new, "early") and not policies_of(new)
+    assert "revision-missing" in codes_of(new)
+    one.weavemesh("up")
+    wait_until_well(one, stale, new)
+
+    # Neither a plain start nor a reset makes the host forget the key.
+    new.weavemesh("stop")
+    assert "no longer in effect" not in new.weavemesh("up").stderr
+    new.weavemesh("reset")
+    new.weavemesh("up", "192.0.2.1")
+    assert policies_of(new) == SIGNED
+
+
+def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab):
+    one, two = lab.lan("one", "two")
+    found_mesh(one, two)
+    two.write_file(KEY_FILE, file_of(one, KEY_FILE).read_text())
+    office.cut(two)
+    wait_for_code(one, "peer-unreachable"), wait_for_code(two, "peer-unreachable")
+    apply(one, DATABASE)
+    apply(two, DATABASE.replace("database", "other"))
+    office.restore(two)
+    wait_for_code(one, "revision-overridden"), wait_for_code(two, "revision-overridden")
+    assert policies_of(one) == policies_of(two)
+    assert "revision 3 is applied on 2 of 2" in apply(one, one.weavemesh("apply", "--show").stdout).stdout
+    wait_until_well(one, two)
+
+
+def test_a_mesh_that_is_reset_starts_again_as_released(lab):
+    one, two = machines = lab.lan("one", "two")
+    found_mesh(one, two)
+    for machine in machines:
+        machine.weavemesh("reset")
+    one.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    for machine in machines:
+        machine.add_container("web")
+    wait_until_well(*machines)

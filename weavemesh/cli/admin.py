@@ -1,0 +1,154 @@
+"""Create, show or replace the key that signs the mesh file."""
+
+import os
+import time
+from typing import Final
+
+import click
+
+from weavemesh.admin import requests
+from weavemesh.admin.revision import Content, Revision
+from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
+from weavemesh.base.own_pod import is_in_pod
+from weavemesh.base.state_folder import set_aside
+from weavemesh.cli.shared.admin import applied_revision, change_trust, key_advice, key_option, key_path, trust_files
+from weavemesh.cli.shared.command import Group
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.remote_program import command_words, output_of, run_on_each
+from weavemesh.cli.shared.render import print_note
+from weavemesh.cli.shared.result import Output, Result, plain, sentences
+from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
+from weavemesh.status.config_drift import members
+from weavemesh.status.requests import BRIEF, STATUS
+
+REVISION_S: Final = 10.0
+"""How long `trust` waits for the revision of the new key, if another host has one."""
+_POLL_S: Final = 0.2
+
+
+@click.group(cls=Group)
+def admin() -> None:
+    """Create, show or replace the key that signs the mesh file.
+
+    A change of the key does not travel through the mesh, so a host that is compromised cannot make one.
+    """
+
+
+@admin.command(example="admin create", on="one")
+@key_option
+@click.option("--replace", is_flag=True, help="replace a key that is lost or has leaked")
+@click.pass_obj
+def create(cli: Invocation, *, key_file: str | None, replace: bool) -> Result:
+    """Create an admin key on this machine, and let one host trust it.
+
+    It prints the command that gives the key to all other hosts. The policies and routes that apply stay as they are.
+    """
+    agent, path = cli.one_agent(), key_path(cli, key_file)
+    state, report = agent.ask(requests.MESH_FILE), agent.ask(STATUS, BRIEF)
+    claims = [peer.config for peer in members(report) if peer.config]
+    if not replace and (state.admin_key or any(claim.admin_key for claim in claims)):
+        raise UserError("this mesh already has an admin key", remedy="if it is lost or has leaked, add --replace")
+    before = applied_revision(state)
+    if state.is_lost or (before is None and not all(claim.is_empty for claim in claims)):
+        raise UserError(
+            "this host lacks the mesh file, so a new key would remove its policies and routes",
+            remedy="use a host that has it; if none has, run `weavemesh --on all admin forget --clear` first",
+        )
+    if report.ipam.ring_id is None:
+        raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
+    key, content = AdminKey.generate(), before.content() if before else Content()
+    revision = Revision.first(key)
+    if content != Content():
+        revision = Revision.sign(key, content, number=2, ring_id=report.ipam.ring_id, parent=None)
+    notes = [f"the file that was there is now {set_aside(path, '.old')}"] if replace and path.is_file() else []
+    key.write(path)
+
+    anchor = str(TrustAnchor(key.public, revision.number))
+    if cli.hosts is None:
+        change_trust(trust_files(cli, state_dir=cli.state_dir()), requests.TrustRequest(anchor=anchor), agent=agent)
+    else:
+        output_of(cli.hosts.listed[0], ["admin", "trust", anchor])
+    notes += agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences
+    notes.append(key_advice(path))
+    if revision.body:
+        notes.append("the new key has signed what applies now; if the old one has leaked, apply your own file again")
+    notes.append("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
+    for note in notes:
+        print_note(printable(note))
+    return plain(requests.Trusted(admin=anchor, key_file=str(path)), [f"weavemesh --on all admin trust {anchor}"])
+
+
+@admin.command(example="admin show", on="all")
+@click.pass_obj
+def show(cli: Invocation) -> Output:
+    """Print the public admin key that this host trusts, and its revision, as `--admin` and `admin trust` take them."""
+
+    def ask(agent: ApiClient) -> Result:
+        state = agent.ask(requests.MESH_FILE)
+        if state.admin_key is None:
+            raise UserError(
+                "this host trusts no admin key", remedy="if the mesh has none, run `weavemesh admin create`"
+            )
+        anchor = printable(str(TrustAnchor(state.admin_key, max(state.revision_min, 1))))
+        return plain(requests.Trusted(admin=anchor), [anchor])
+
+    return cli.ask(ask)
+
+
+@admin.command(example="admin trust wma1-…@2 --on all", on="all")
+@click.argument("key", metavar="KEY[@REVISION]", help="what `admin create` or `admin show` has printed")
+@click.pass_obj
+def trust(cli: Invocation, key: str) -> Output:
+    """Let this host trust this public admin key, in place of any other. No agent needs to run.
+
+    The policies and routes of the former key stay until a revision of the new one arrives. Meanwhile, the host starts
+    no containers.
+    """
+    anchor = TrustAnchor.parse(key)
+    if cli.hosts is not None:
+        return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)
+    _change(cli, requests.TrustRequest(anchor=str(anchor)))
+    try:
+        number = _await_revision(cli.agent(), anchor)
+    except AgentNotRunning:
+        return sentences(["this host trusts the key; no agent runs here, and the next one will use it"])
+    if number is None:
+        return sentences(["this host trusts the key, and starts no containers until it has a revision of that key"])
+    return sentences([f"this host trusts the key, and has revision {number}"])
+
+
+@admin.command(example="admin forget --clear", on="several")
+@click.option("--clear", is_flag=True, help="also remove the policies and routes of the mesh file from this host")
+@click.pass_obj
+def forget(cli: Invocation, *, clear: bool) -> Output:
+    """Let this host trust no admin key. The revision that it has stays applied, unless you clear it."""
+    if cli.hosts is not None:
+        return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)
+    _change(cli, requests.TrustRequest(anchor=None, clear=clear))
+    rest = "and has no mesh file" if clear else "but keeps what the mesh file gave it; --clear removes that"
+    return sentences([f"this host trusts no admin key, {rest}"])
+
+
+def _change(cli: Invocation, request: requests.TrustRequest) -> None:
+    if is_in_pod():
+        raise UserError("a Kubernetes node needs no admin key", remedy="use `kubectl` and Helm")
+    if os.geteuid() != 0:
+        raise UserError("only root can change the trusted key", remedy="try: sudo weavemesh …")
+    change_trust(trust_files(cli, state_dir=cli.state_dir()), request, agent=cli.agent())
+
+
+def _await_revision(agent: ApiClient, anchor: TrustAnchor) -> int | None:
+    """Return the number of the revision that this host has applied, or None if none comes."""
+    deadline = time.monotonic() + REVISION_S
+    while True:
+        peers = [peer for peer in members(agent.ask(STATUS, BRIEF)) if peer.reachable]
+        claims = {
+            peer.ourselves: peer.config.revision
+            for peer in peers
+            if peer.config and peer.config.admin_key == anchor.key and peer.config.revision >= anchor.revision
+        }
+        if True in claims or not claims or time.monotonic() > deadline:
+            return claims.get(True)
+        time.sleep(_POLL_S)

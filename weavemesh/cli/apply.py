@@ -1,0 +1,246 @@
+"""Give all hosts the policies and routes of a mesh file."""
+
+import difflib
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_network
+from pathlib import Path
+from typing import Final
+
+import click
+
+from weavemesh.admin import mesh_file, requests
+from weavemesh.admin.revision import Content, Revision
+from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable, title
+from weavemesh.cli.shared import completion
+from weavemesh.cli.shared.admin import applied_revision, key_option, key_path
+from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.confirmation import confirm
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.policy_files import nothing_found, read_into
+from weavemesh.cli.shared.render import print_note
+from weavemesh.cli.shared.result import Result, plain
+from weavemesh.credentials.admin_key import AdminKey
+from weavemesh.peers.config_summary import ConfigSummary
+from weavemesh.policy.formats.read import read
+from weavemesh.policy.ineffective import ineffective_rules
+from weavemesh.status import config_drift
+from weavemesh.status.diagnose import join_titles
+from weavemesh.status.report import PeerStatus, StatusReport
+from weavemesh.status.requests import BRIEF, STATUS
+
+SPREAD_S: Final = 10.0
+"""How long the command waits until all reachable hosts have applied the revision."""
+_POLL_S: Final = 0.2
+_CLAIMED_MAX: Final = 2**32
+"""A host's `revision_min` has no signature. This cap keeps a lie from using up the numbers."""
+_MISSING: Final = {
+    "unreachable": "it reaches {} when the agent there is reachable again",
+    "behind": "it is not applied on {} yet; if this lasts, run `weavemesh status` there",
+    "no-key": "it does not apply on {}, where no admin key is trusted; run `weavemesh admin trust` there",
+    "other-key": "it does not apply on {}, where another admin key is trusted; run `weavemesh admin trust` there",
+    "too-old": "it does not apply on {}, because that needs release 0.4",
+}
+_EXAMPLE = """\
+apply mesh.yaml
+
+  policies:                  # in mesh.yaml; `weavemesh policy apply --help` has more
+    database: {for: app=db, in: [{from: app=web, ports: tcp/5432}]}
+  routes:
+    172.20.0.0/24: [host2, host3]
+"""
+
+
+@click.command(cls=Command, example=_EXAMPLE, on="one")
+@click.argument(
+    "files",
+    nargs=-1,
+    metavar="FILE...",
+    help="YAML or JSON: a file, a directory, or - for standard input",
+    shell_complete=completion.FILES,
+)
+@click.option("--dry-run", is_flag=True, help="show the difference, and change nothing")
+@click.option("--show", is_flag=True, help="print what is applied, as a file")
+@click.option("--yes", is_flag=True, help="do not ask before removing policies or routes")
+@key_option
+@click.option("-R", "--recursive", is_flag=True, help="also read the directories in a directory")
+@click.option("-f", is_flag=True, hidden=True, expose_value=False)
+@click.pass_obj
+def apply(
+    cli: Invocation,
+    *,
+    files: Sequence[str],
+    dry_run: bool,
+    show: bool,
+    yes: bool,
+    key_file: str | None,
+    recursive: bool,
+) -> Result:
+    """Give all hosts the policies and routes of a mesh file, also the hosts that are off or join later.
+
+    The files together replace the last revision. They are signed with the admin key, which stays on this machine; with
+    --on, one host passes the revision on. Any policy file is a valid mesh file.
+    """
+    if show:
+        if files or dry_run:
+            raise UserError("--show takes neither files nor --dry-run", remedy="leave them out", exit_status=2)
+        return _show(cli.one_agent())
+    written = mesh_file.MeshFiles()
+    read_into(written, files, is_recursive=recursive)
+    if not (written.documents or written.has_sections):
+        remedy = "to remove everything, write `policies: {}`"
+        raise nothing_found(files, what="policy or route", is_recursive=recursive, remedy=remedy)
+
+    agent = cli.one_agent()
+    state = agent.ask(requests.MESH_FILE, requests.MeshFileQuery(gateways=written.gateway_names()))
+    report, parent = agent.ask(STATUS, BRIEF), applied_revision(state)
+    if parent is not None and (unknown := parent.unknown_sections()):
+        raise UserError(f"the mesh file has a section of a later release: {unknown[0]!r}", remedy="upgrade weavemesh")
+    before = parent.content() if parent else Content()
+    mesh = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
+    after = written.content(peers=state.gateways, before=before, mesh=mesh)
+    after.pack()
+    changes = mesh_file.changes(before, after)
+    lines = [*_change_lines(changes, after)]
+    _warn(after)
+    if dry_run:
+        old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
+        lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]
+        return _result(report, revision=parent, changes=changes, lines=lines, has_summary=False)
+
+    key = _load_key(key_path(cli, key_file), state=state)
+    has_conflict = any(peer.config and peer.config.has_conflict for peer in config_drift.members(report))
+    if has_conflict or not state.is_current or set(changes.values()) - {"unchanged"}:
+        if (losses := [*_losses(before, after, state=state, report=report)]) and not yes:
+            for line in losses:
+                print_note(printable(line))
+            confirm(remedy="name all files that should apply; to go on with these, answer yes or add --yes")
+        parent = _submit(agent, key, after, state=state, report=report, parent=parent)
+    assert parent is not None
+    return _result(_await_spread(agent, parent), revision=parent, changes=changes, lines=lines, has_summary=True)
+
+
+def _show(agent: ApiClient) -> Result:
+    state = agent.ask(requests.MESH_FILE)
+    if state.is_lost or (state.revision_min and not state.signed):
+        raise UserError("this host has no revision of the mesh file", remedy="see `weavemesh status`, or ask another")
+    revision = applied_revision(state)
+    content, number = (revision.content(), revision.number) if revision else (Content(), 0)
+    text = mesh_file.as_text(content)
+    return Result(requests.Shown(revision=number, file=text), [f"# revision {number}\n{text}"])
+
+
+def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:
+    """Raises UserError unless the file has the key that the host trusts."""
+    if state.admin_key is None:
+        remedy = "if the mesh has none, run `weavemesh admin create`; otherwise see `weavemesh status`"
+        raise UserError("this host trusts no admin key", remedy=remedy)
+    if (key := AdminKey.load(path)) is None:
+        raise UserError(
+            f"there is no admin key in {path}",
+            remedy="run this where the key is, with --on and a host of the mesh, or name its file with --key; if it is "
+            "lost, run `weavemesh admin create --replace`",
+        )
+    if key.public != state.admin_key:
+        raise UserError(
+            f"this host trusts another admin key than the one in {path}",
+            remedy=f"name the right file with --key; if it is this one, run `weavemesh admin trust {key.public}` there",
+        )
+    return key
+
+
+def _submit(
+    agent: ApiClient,
+    key: AdminKey,
+    content: Content,
+    *,
+    state: requests.MeshFileState,
+    report: StatusReport,
+    parent: Revision | None,
+) -> Revision:
+    if report.ipam.ring_id is None:
+        raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
+    parent = parent if parent is not None and parent.key == key.public else None
+    number = max(parent.number if parent else 1, min(state.revision_min, _CLAIMED_MAX)) + 1
+    revision = Revision.sign(key, content, number=number, ring_id=report.ipam.ring_id, parent=parent)
+    for sentence in agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences:
+        print_note(f"warning: {printable(sentence)}")
+    return revision
+
+
+def _change_lines(changes: Mapping[str, str], after: Content) -> Iterator[str]:
+    for name, outcome in changes.items():
+        gateways = after.routes.get(name.removeprefix("route/"), ()) if outcome != "unchanged" else ()
+        titles = (title(nickname=None if name == peer else name, name=peer) for name, peer in gateways)
+        yield f"{name} {outcome}" + (f", via {', '.join(titles)}" if gateways else "")
+
+
+def _warn(content: Content) -> None:
+    for document in content.policies.values():
+        for policy in read(document, is_local=True):
+            for text in (*policy.unsupported, *map(str, ineffective_rules(policy))):
+                print_note(f"warning: {printable(text)}")
+
+
+def _losses(before: Content, after: Content, *, state: requests.MeshFileState, report: StatusReport) -> Iterator[str]:
+    """Describe what the operator must confirm."""
+    hosts = config_drift.members(report)
+    own = next((peer.config for peer in hosts if peer.ourselves and peer.config), ConfigSummary())
+    if state.is_lost:
+        yield "this host has lost its revision, so it cannot show what the files would remove"
+    elif ahead := [peer for peer in hosts if config_drift.difference(own, peer.config) == "ahead"]:
+        yield f"a newer revision than this host's is reported by {join_titles(ahead)}; only one of them will stay"
+    if deleted := [name for name, outcome in mesh_file.changes(before, after).items() if outcome == "deleted"]:
+        yield f"the files replace the whole mesh file, so this removes {', '.join(deleted)}"
+    old, new = (
+        {name: peer for gateways in side.routes.values() for name, peer in gateways} for side in (before, after)
+    )
+    for name in sorted(name for name in old.keys() & new if old[name] != new[name]):
+        yield f"the gateway {name} was the host {old[name]}, and is now another one, {new[name]}"
+
+
+def _await_spread(agent: ApiClient, revision: Revision) -> StatusReport:
+    deadline = time.monotonic() + SPREAD_S
+    while True:
+        report = agent.ask(STATUS, BRIEF)
+        claims = [peer.config for peer in config_drift.members(report) if peer.reachable and peer.config]
+        is_spread = all(claim.tag == revision.tag for claim in claims if claim.admin_key == revision.key)
+        if is_spread or time.monotonic() > deadline:
+            return report
+        time.sleep(_POLL_S)
+
+
+def _result(
+    report: StatusReport, *, revision: Revision | None, changes: Mapping[str, str], lines: list[str], has_summary: bool
+) -> Result:
+    """Add which hosts have the revision. Kubernetes nodes do not count."""
+    hosts = [peer for peer in config_drift.members(report) if peer.node is None]
+    wanted = ConfigSummary(admin_key=revision.key, revision=revision.number, tag=revision.tag) if revision else None
+    missing: dict[str, list[PeerStatus]] = {}
+    for peer in hosts:
+        if wanted and (kind := config_drift.difference(wanted, peer.config)):
+            is_lagging = kind in ("behind", "ahead")
+            missing.setdefault(("behind" if peer.reachable else "unreachable") if is_lagging else kind, []).append(peer)
+    local = [peer for peer in hosts if peer.config and peer.config.has_local_policies]
+    applied = requests.Spread(
+        revision=revision.number if revision else 0,
+        changes=changes,
+        hosts=len(hosts) - sum(map(len, missing.values())) if revision else 0,
+        missing=tuple(
+            requests.MissingHost(name=peer.name, nickname=peer.nickname, reason=reason)
+            for reason, peers in missing.items()
+            for peer in peers
+        ),
+        local_policies=tuple(peer.name for peer in local),
+    )
+    if has_summary:
+        count = f"{applied.hosts} of {len(hosts)} {'hosts' if hosts[1:] else 'host'}"
+        lines.append(f"revision {applied.revision} is applied on {count}")
+        lines += [_MISSING[reason].format(join_titles(peers)) for reason, peers in missing.items()]
+    if local:
+        lines.append(
+            f"local policies, which can allow what the file does not, apply on {join_titles(local)}; see `policy list`"
+        )
+    return plain(applied, map(printable, lines))

@@ -1,0 +1,81 @@
+"""What the commands about the mesh file share: finding the admin key, and changing which key a host trusts."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+import click
+from msgspec.structs import replace
+
+from weavemesh.admin import requests, saved
+from weavemesh.admin.revision import Revision
+from weavemesh.admin.trust import TrustFiles
+from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.base.errors import UserError
+from weavemesh.base.state_folder import StateFolder
+from weavemesh.cli.shared import completion
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.config import options_file
+from weavemesh.config.kept import last_options
+from weavemesh.credentials.admin_key import TrustAnchor
+from weavemesh.credentials.cluster_secret import DEFAULT_FILE
+
+KEY_VARIABLE: Final = "WEAVEMESH_ADMIN_KEY_FILE"
+_KEY_FILE: Final = "admin.key"
+
+key_option: Final = click.option(
+    "--key",
+    "key_file",
+    metavar="FILE",
+    envvar=KEY_VARIABLE,
+    help="the private admin key (default: /var/lib/weavemesh-admin/admin.key or ~/.config/weavemesh/admin.key)",
+    shell_complete=completion.FILES,
+)
+
+
+def key_beside(state_dir: Path) -> Path:
+    """Return the default place of the private key on a host. It is outside the directories that a backup saves."""
+    return state_dir.with_name(f"{state_dir.name}-admin") / _KEY_FILE
+
+
+def key_path(cli: Invocation, given: str | None) -> Path:
+    """Return the given file, or else the default one that exists, or else the place for a new key."""
+    if given:
+        return Path(given)
+    home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "weavemesh", _KEY_FILE)
+    places = [key_beside(cli.state_dir()), home] if os.geteuid() == 0 else [home]
+    return next(filter(os.path.lexists, places), places[0])
+
+
+def key_advice(path: Path) -> str:
+    return (
+        f"the admin key, which signs the mesh file, is in {path}; backups leave it out, and it is safest on no host "
+        "of the mesh, so move it to your laptop or to CI"
+    )
+
+
+def trust_files(cli: Invocation, *, state_dir: Path) -> TrustFiles:
+    name = "WEAVEMESH_SECRET_FILE"
+    secret_file = os.environ.get(name) or last_options(state_dir).secret_file or options_file.variables().get(name)
+    return TrustFiles(state_dir, cli.run_dir, Path(secret_file or DEFAULT_FILE))
+
+
+def change_trust(files: TrustFiles, request: requests.TrustRequest, *, agent: ApiClient) -> None:
+    """Let the agent of this host make the change, or write its files if none runs. Raises UserError."""
+    try:
+        agent.ask(requests.TRUST, request)
+    except AgentNotRunning:
+        with StateFolder.open(files.state_dir) as folder:
+            trust = files.read().trusting(TrustAnchor.parse(request.anchor) if request.anchor else None)
+            files.write(replace(trust, protected_by="") if request.clear else trust)
+            if request.clear:
+                folder.remove(saved.FILE)
+    files.copy_beside_secret()
+
+
+def applied_revision(state: requests.MeshFileState) -> Revision | None:
+    """Return the revision that applies on a host. Raises UserError if it is forged, because `--on` may ask any host."""
+    revision = Revision.decode(state.signed)
+    if state.signed and (revision is None or not revision.is_authentic()):
+        raise UserError("the host's revision has an invalid signature", remedy="ask another host with --on")
+    return revision

@@ -1,0 +1,81 @@
+"""Finds and reads the files that `weavemesh apply` and `weavemesh policy apply` are given, as kubectl does."""
+
+import glob
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from weavemesh.base import user_text
+from weavemesh.base.errors import UserError
+from weavemesh.cli.shared.render import print_note
+from weavemesh.policy.formats.files import PolicyFiles
+
+_SUFFIXES = (".json", ".yaml", ".yml")
+_FILE_BYTES_MAX = 64 << 20
+"""All objects of a large Helm chart have some MiB."""
+
+
+def read_into(files: PolicyFiles, names: Sequence[str], *, is_recursive: bool) -> None:
+    """Add these files of this machine, and print the notes about them. Raises UserError if one is invalid."""
+    if not names:
+        raise UserError("no file is given", remedy="name one, or - for standard input", exit_status=2)
+    found = (file for given in names for file in _files(given, is_recursive=is_recursive, command=files.command))
+    for name in dict.fromkeys(found):
+        files.add(_text(name), name=_shown(name))
+    for note in files.notes():
+        print_note(note)
+
+
+def nothing_found(names: Sequence[str], *, what: str, is_recursive: bool, remedy: str) -> UserError:
+    """Return the error for files that do not contain `what`."""
+    if not is_recursive and any(map(os.path.isdir, names)):
+        remedy = f"only files that end in {', '.join(_SUFFIXES)} are read, and inner directories only with -R"
+    return UserError(f"no {what} is in {', '.join(map(_shown, names))}", remedy=remedy)
+
+
+def _files(name: str, *, is_recursive: bool, command: str) -> list[str]:
+    """The files that kubectl reads for this argument of `-f`. UserError."""
+    if "://" in name:
+        raise UserError(f"{name} is not a file", remedy=f"run `curl -fsSL URL | {command} -`")
+    if name == "-" or os.path.isfile(name):
+        return [name]
+    if os.path.isdir(name):
+        folder = Path(name)
+        if (folder / "Chart.yaml").exists():
+            raise UserError(f"{name} is a Helm chart", remedy=f"run `helm template {name} | {command} -`")
+        try:
+            entries = sorted(folder.iterdir())
+        except OSError as error:
+            raise _unreadable(name, error) from error
+        files = [str(path) for path in entries if path.suffix.lower() in _SUFFIXES and not path.is_dir()]
+        inner = [str(path) for path in entries if is_recursive and path.is_dir() and not path.is_symlink()]
+        return files + [file for path in inner for file in _files(path, is_recursive=True, command=command)]
+    if not os.path.exists(name) and (parts := name.split(",") if "," in name else sorted(glob.glob(name))):
+        return [file for part in parts for file in _files(part, is_recursive=is_recursive, command=command)]
+    return [name]
+
+
+def _text(name: str) -> str:
+    """UserError."""
+    try:
+        if name == "-":
+            content = user_text.standard_input(_FILE_BYTES_MAX + 1)
+        else:
+            with open(name, "rb") as file:
+                content = file.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise _unreadable(name, error) from error
+    if len(content) > _FILE_BYTES_MAX:
+        raise UserError(
+            f"{_shown(name)} is larger than {_FILE_BYTES_MAX >> 20} MiB", remedy="check that this is the right file"
+        )
+    return user_text.decode(content, what=_shown(name))
+
+
+def _shown(name: str) -> str:
+    return "standard input" if name == "-" else name
+
+
+def _unreadable(name: str, error: OSError) -> UserError:
+    remedy = "run this as a user who may read it" if isinstance(error, PermissionError) else "check its name"
+    return UserError(f"{_shown(name)} cannot be read: {error.strerror}", remedy=remedy)

@@ -60,10 +60,10 @@ def talk(story: Story, internet: Internet, host2: Machine, host3: Machine) -> No
     story.remark(f"tcpdump between the clouds saw {seen.wireguard} WireGuard packets, and none contains this text.")
 
 
-def restrict(story: Story, host2: Machine, host3: Machine) -> None:
-    story.chapter("A policy admits only web and administrators to db, and `why` explains a denial.")
-    host3.write_file(str(story.home / "policy.yaml"), f"{POLICY}\n")
-    story.run(host3, "cat policy.yaml && weavemesh policy apply policy.yaml")
+def restrict(story: Story, host1: Machine, host2: Machine, host3: Machine) -> None:
+    story.chapter("One signed file reaches all hosts. It admits only web and administrators to db.")
+    host1.write_file(str(story.home / "mesh.yaml"), f"{POLICY}\n")
+    story.run(host1, "cat mesh.yaml && weavemesh apply mesh.yaml")
     start_container(story, host2, "tool")
     story.run(host3, "weavemesh why tool db tcp/80 | grep ingress", until="ingress is denied")
     story.run(host2, f"{CURL} || echo denied", container="tool", until="denied")
@@ -99,7 +99,7 @@ def tell(lab: Lab, directory: Path) -> list[Machine]:
     story = Story(directory, machines=(host1, host2, host3, laptop))
     join(story, host1, host2, host3)
     talk(story, internet, host2, host3)
-    restrict(story, host2, host3)
+    restrict(story, host1, host2, host3)
     add_laptop(story, host2, laptop)
     lose_first_host(story, lab, host1, host2)
     return [host2, host3, laptop]

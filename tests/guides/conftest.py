@@ -7,6 +7,7 @@ from tests.guides.guide import Guide
 from tests.guides.hosts import connect, docker_with_images
 from tests.toolkit.login import install
 from tests.toolkit.pages import blocks
+from tests.toolkit.systemd import systemd_machine
 
 
 @pytest.fixture
@@ -37,6 +38,14 @@ def dockers(hosts):
     """Docker on host1 and host2. Name it before `mesh`, so that it runs before the agents."""
     with docker_with_images(hosts["host1"]) as one, docker_with_images(hosts["host2"]) as other:
         yield one, other
+
+
+@pytest.fixture
+def service_host(request, guide):
+    """A host with systemd and without interfaces, for what the guides do on a host that Getting started has set up."""
+    with systemd_machine(request.param) as machine:
+        guide.others.append(machine)
+        yield machine
 
 
 @pytest.fixture

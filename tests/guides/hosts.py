@@ -12,6 +12,7 @@ from tests.toolkit.agent import SECRET_FILE, wait_until_well
 from tests.toolkit.docker import Docker, dockerd, missing_programs
 from tests.toolkit.lab import Machine, wait_until
 from tests.toolkit.login import HOME, require
+from tests.toolkit.mesh_file import anchor_of
 
 PAGE_OF_NGINX = "hello from the pod"
 
@@ -19,18 +20,17 @@ _IMAGES = {"nginx": "trap exit TERM; httpd -f -h /www & wait", "alpine": "sh"}
 """Their commands. Both are busybox."""
 
 
-def share_secret(first: Machine, *others: Machine) -> None:
-    first.weavemesh("secret", "--write")
+def copy_secret(first: Machine, *others: Machine) -> None:
     for machine in others:
         machine.write_file(SECRET_FILE, first.run("cat", SECRET_FILE).stdout)
 
 
 def connect(first: Machine, *others: Machine) -> None:
-    """Make a mesh of these hosts."""
-    share_secret(first, *others)
-    first.weavemesh("up")
+    """Make a mesh of these hosts. The first one has the admin key."""
+    first.weavemesh("up", "--init")
+    copy_secret(first, *others)
     for machine in others:
-        machine.weavemesh("up", first.name)
+        machine.weavemesh("up", first.name, f"--admin={anchor_of(first)}")
     wait_until_well(first, *others)
 
 

@@ -35,7 +35,7 @@ def test_compose(guide, hosts):
     host1, host2, host3 = machines = [hosts[f"host{number}"] for number in (1, 2, 3)]
     install_compose(*machines)
     project = guide.file()
-    host1.write_file(f"{HOME}/policy.yaml", guide.file())
+    host1.write_file(f"{HOME}/mesh.yaml", guide.file())
 
     def fetch(url):
         return host1.run("curl", "-s", url).stdout
@@ -50,7 +50,7 @@ def test_compose(guide, hosts):
         connect(*machines)
         guide.run("curl")
         assert docker.answers("shop-api-1", "192.0.2.4")
-        guide.run("policy apply")
+        guide.run("weavemesh apply")
         assert docker("exec", "shop-api-1", "ping", "-c1", "-W1", "192.0.2.4", check=False).returncode
         replies = set()
         wait_until(lambda: replies.add(fetch("http://localhost:8000")) or len(replies) == 3, what="all replicas")

@@ -22,7 +22,7 @@ def test_container_reaches_two_domains_and_no_other(guide, hosts):
     host1, internet = hosts["host1"], hosts["laptop"]
     internet.ip("route", "add", "local", "203.0.113.0/24", "dev", "lo")
     set_resolvers(host1, RESOLVER)
-    host1.write_file(f"{HOME}/payment.yaml", blocks(PAGE, "Two domains")[1].text)
+    host1.write_file(f"{HOME}/mesh.yaml", blocks(PAGE, "Two domains")[1].text)
     records = (f"--host-record={name},{address}" for name, address in NAMES.items())
     dnsmasq = ("dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--local=/#/", *records)
     with running(internet.start(*dnsmasq)), docker_with_images(host1) as docker:

@@ -6,10 +6,10 @@ import re
 import pytest
 
 from tests.guides.guide import follows
-from tests.guides.hosts import connect, share_secret
+from tests.guides.hosts import connect, copy_secret
 from tests.toolkit.agent import SECRET_FILE, kill_agent, undisturbed, wait_until_well
 from tests.toolkit.lab import PROJECT, running, wait_until
-from tests.toolkit.login import HOME, require, ssh_server
+from tests.toolkit.login import HOME, install, require, ssh_server
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -83,11 +83,15 @@ def test_the_map(guide, host1, hosts):
 
 
 @follows("docs/guides/monitoring.md", "Prometheus on plain hosts", "Large meshes")
-def test_prometheus(guide, hosts):
+@pytest.mark.parametrize("service_host", ["host1"], indirect=True)
+def test_prometheus(guide, lab, service_host):
     require("prometheus")
-    host1, host2, laptop = hosts["host1"], hosts["host2"], hosts["laptop"]
-    share_secret(host1, host2)
-    guide.run_inline("weavemesh up --metrics-addr")
+    host1, host2, laptop = machines = [service_host, lab.machine("host2"), lab.machine("laptop")]
+    lab.switch(machines)
+    install({machine: f"192.0.2.{number}" for number, machine in enumerate(machines, start=1)})
+    host1.weavemesh("up", "--init", "--enable")
+    copy_secret(host1, host2)
+    guide.run_inline("weavemesh up --enable --metrics-addr")
     host2.weavemesh("up", "--metrics-addr", "0.0.0.0:6782", "host1")
     laptop.write_file(f"{HOME}/alerts.yaml", (PROJECT / "deploy/monitoring/alerts.yaml").read_text())
     laptop.write_file(f"{HOME}/prometheus.yml", f"global: {{scrape_interval: 2s}}\n{guide.file()}{guide.file()}")

@@ -25,7 +25,7 @@ def test_other_hosts(guide, mesh, hosts):
 
     with ssh_server(host1, client=hosts["laptop"]), ssh_server(host2, client=host1):
         admit(host2, client=hosts["laptop"])
-        guide.run("policy apply")
+        guide.run("host2 apply")
         with guide.running("capture"):
             wait_until(has_packet, what="a packet in the file")
         guide.run()

@@ -86,26 +86,19 @@ def test_firewalls(guide, hosts):
         assert other.answers(far_address)
 
 
-@follows("docs/guides/network-policy.md", "Policies without Kubernetes")
-def test_policies_of_a_host(guide, host1):
-    (tool, _), (_, (db, _)) = host1.add_container("tool"), host1.add_container("db")
-    host1.write_file(f"{HOME}/policies.yaml", guide.file())
-    guide.run("policy list")
-    assert not tool.reaches(db, 5432, seconds=1)
-    guide.run()
-    assert tool.reaches(db, 5432)
-
-
-@follows("docs/guides/network-policy.md", "Files of Kubernetes")
-def test_policies_from_kubectl(guide, host1):
+@follows("docs/guides/network-policy.md", "Policies without Kubernetes", "Files of Kubernetes")
+def test_policies_in_the_short_form_and_from_kubectl(guide, host1):
     # There is no cluster here, so a script prints what kubectl would.
     policy = next(recipe.document for recipe in recipes() if recipe.heading == "Default deny")
     printed = json.dumps({"apiVersion": "v1", "kind": "List", "items": [policy]})
     host1.write_file("/usr/local/sbin/kubectl", f"#!/bin/sh\necho '{printed}'\n", mode=0o755)
-    (tool, _), (_, (db, _)) = host1.add_container("tool"), host1.add_container("db")
+    (tool, _), (_, (db, _)), (_, (cache, _)) = map(host1.add_container, ("tool", "db", "cache"))
+    host1.write_file(f"{HOME}/mesh.yaml", guide.file())
     assert tool.reaches(db, 5432)
+    guide.run("policy list")
+    assert tool.reaches(cache, 6379) and not tool.reaches(db, 5432, seconds=1)
     guide.run()
-    assert not tool.reaches(db, 5432, seconds=1)
+    assert not tool.reaches(cache, 6379, seconds=1)
 
 
 def add_pod(machine, namespace, name):

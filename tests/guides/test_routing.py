@@ -4,13 +4,13 @@ import pytest
 
 from tests.guides.guide import follows
 from tests.guides.hosts import connect
-from tests.toolkit.login import install, ssh_server
+from tests.toolkit.login import HOME, install
 from tests.toolkit.office import PRINTER, office_behind
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-@follows("docs/guides/routes.md", "An office", "A VPC", "A fixed address", "The way in")
+@follows("docs/guides/routes.md", "Add routes", "The way in")
 def test_routes(guide, hosts, lab):
     host1, host2, host3, internet = hosts.values()
     install({office_behind(lab, host2, host3): PRINTER})
@@ -19,11 +19,8 @@ def test_routes(guide, hosts, lab):
     admitted = "ip daddr 203.0.113.7 ip saddr != 192.0.2.3 drop; ip daddr 10.8.3.15 ip saddr 192.0.2.1 drop"
     internet.nft(f"table ip wm_admit {{ chain in {{ type filter hook input priority 0; {admitted}; }}; }}")
     connect(host1, host2, host3)
-    with ssh_server(host2, client=host1), ssh_server(host3, client=host1):
-        guide.run("route add")
-        guide.repeat("route list", varying=[r"(?<=active )host\d"])
-        guide.run()
-        assert host1.answers("10.8.3.15")
-        assert "differ" not in guide.run_inline("weavemesh --on all status")
-        host3.weavemesh("route", "remove", "10.8.3.0/24")
-        assert "routes of host3 differ" in guide.run_inline("weavemesh --on all status")
+    host1.write_file(f"{HOME}/mesh.yaml", guide.file())
+    guide.run("apply")
+    guide.repeat("route list", varying=[r"(?<=active )host\d"])
+    guide.run()
+    assert host1.answers("10.8.3.15") and host1.answers("203.0.113.7")

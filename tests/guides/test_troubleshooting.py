@@ -12,6 +12,7 @@ from tests.guides.hosts import connect, wait_for_name
 from tests.toolkit.agent import wait_until_well
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.login import install
+from tests.toolkit.mesh_file import found_mesh, invite
 from tests.toolkit.nat import Internet
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -64,14 +65,19 @@ def test_checking_paths(guide):
 
 
 @follows("docs/guides/nat.md", "Set the address of a host")
-def test_a_forwarded_port(guide, lab):
-    host1, router, host2 = lab.machine("host1"), lab.machine("router", forwarding=True), lab.machine("host2")
+@pytest.mark.parametrize("service_host", ["host2"], indirect=True)
+def test_a_forwarded_port(guide, lab, service_host):
+    host1, router, host2 = lab.machine("host1"), lab.machine("router", forwarding=True), service_host
     lab.wire(host1, "wan=198.51.100.2/24", router, "wan=198.51.100.7/24")
     lab.wire(host2, "wan=10.101.0.2/24", router, "lan=10.101.0.1/24")
     host2.ip("route", "add", "default", "via", "10.101.0.1")
     router.nft(FORWARDED_PORT)
     install({host1: "198.51.100.2", host2: "10.101.0.2"})
-    connect(host1, host2)
+    found_mesh(host1)
+    host2.weavemesh(*invite(host1), "--enable")
+    assert (
+        "`weavemesh up --enable --advertise=" in host2.weavemesh("up", "--advertise=198.51.100.7", check=False).stderr
+    )
     router.nft(NO_OTHER_UDP)
     guide.run()
     connections = partial(host1.weavemesh, "status", "connections", check=False)

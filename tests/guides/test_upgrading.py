@@ -33,12 +33,10 @@ def own(machine):
 def test_restarting_an_agent_with_its_options(guide, mesh):
     host1, host2 = mesh
     host2.weavemesh("stop")
-    host2.weavemesh("up", "host1", "--policy-from", "host1")
-    close_databases(host1)
-    wait_until(lambda: "closed" in policies(host2), what="the policy")
+    host2.weavemesh("up", "host1", "--lease", "12h")
     with undisturbed(host1.add_pod("web"), host2.add_pod("cache")):
-        guide.run("weavemesh up --policy-from")
-        assert "closed" in policies(host2)
+        guide.run("weavemesh up --lease")
+        assert "--lease=12h" in host2.status()["agent"]["options"]
         guide.repeat("weavemesh status")
         guide.run()
 

@@ -10,3 +10,4 @@ weavemesh:
     mesh_targets: host1
     mesh_options:
       WEAVEMESH_IPALLOC_RANGE: 10.32.0.0/12
+      WEAVEMESH_ADMIN: ""    # what `weavemesh admin show` prints, once the mesh has an admin key

@@ -101,9 +101,9 @@ def test_without_a_key_a_host_that_lacks_the_others_policies_and_routes_gets_a_n
     other.weavemesh("up", "192.0.2.1")
     wait_until_well(one, other)
     for machine in pair:
-        assert "have network policies, but other (" in notes_of(machine) and "have routes, but other (" in notes_of(
+        assert "enforced on other hosts, but not on other (" in notes_of(
             machine
-        )
+        ) and "routes exist on other hosts" in notes_of(machine)
 
 
 def test_an_options_file_gives_the_key_and_does_not_bring_a_replaced_one_back(lab):

@@ -166,6 +166,8 @@ def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed
     reboot(two)
     two.weavemesh("up")
     assert policies_of(two) == SIGNED and office.route_of(two)["state"] != "skipped"
+    two.write_file(KEY_FILE, file_of(one, KEY_FILE).read_text())
+    apply(two, f"routes: {{{office.NETWORK}: one}}", "--yes")
     two.weavemesh("stop")
     lose_revision()
     two.weavemesh("up")
@@ -187,7 +189,7 @@ def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab
 
     new.write_file(SECRET_FILE, file_of(one, SECRET_FILE).read_text())
     new.weavemesh("up", "192.0.2.2", anchor)
-    assert "lacks revision 3" in refused_container(new, "early") and not policies_of(new)
+    assert "until this host has revision 3" in refused_container(new, "early") and not policies_of(new)
     assert "revision-missing" in codes_of(new)
     one.weavemesh("up")
     wait_until_well(one, stale, new)

@@ -5,7 +5,7 @@ from weavemesh.base.problem import Code
 REVISION_MISSING = Code(
     name="revision-missing",
     meaning="This host trusts an admin key, but lacks a valid revision of the mesh file, so it starts no containers. "
-    "If it has lost a revision with policies, it also denies the connections of running containers.",
+    "If it has lost a revision, it also denies the connections of running containers.",
     cause="The host is new or restored, or its key was changed, and no host with the revision is reachable. Or the "
     "key has not signed a revision for this mesh. `weavemesh admin show --on all` shows what each host has.",
     remedy="Start a host that has the revision, or run `weavemesh apply` here. If the mesh has no admin key, run "

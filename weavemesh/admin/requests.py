@@ -26,7 +26,7 @@ class MeshFileState(Struct, frozen=True, kw_only=True):
     is_current: bool
     """Whether that revision is of the trusted key and of this mesh, and is not below `revision_min`."""
     is_lost: bool
-    """Whether this host has lost a revision with policies, and has closed its containers."""
+    """Whether this host has lost a revision that was not empty, and has closed its containers."""
     gateways: Mapping[str, str | None]
     """The ID for each name of the query. None if no host has that name, or several have it."""
 

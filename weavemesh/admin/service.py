@@ -35,7 +35,7 @@ _CLOSED: Final = {"policies": {"mesh-file-unavailable": CLOSING_RULES}}
 
 
 class AdminService(Service):
-    """It is built before the first plan, so a restart keeps the policies and routes of the stored revision."""
+    """Applies the mesh file. Its constructor hands over the stored policies, so a restart never opens a container."""
 
     def __init__(self, host: Host, *, sources: PolicySources, policy: PolicyService, routes: RouteService) -> None:
         self._host, self._sources, self._policy, self._routes = host, sources, policy, routes
@@ -85,10 +85,8 @@ class AdminService(Service):
     def status_lines(self) -> Iterator[tuple[str, str]]:
         if (revision := self._replica.revision) is not None and revision.body:
             is_trusted = self.anchor is not None and self.anchor.key == revision.key
-            yield (
-                "Mesh file",
-                f"revision {revision.number}" + ("" if is_trusted else ", of a key that is no longer trusted"),
-            )
+            remark = "" if is_trusted else ", of a key that is no longer trusted"
+            yield "Mesh file", f"revision {revision.number}{remark}"
         if (option := self._host.config.admin) and self._host.config.node is not None:
             yield "Note", "WEAVEMESH_ADMIN has no effect on a Kubernetes node"
         elif option and self._trust.has_retired(option):
@@ -108,15 +106,12 @@ class AdminService(Service):
     def _missing(self) -> Problem | None:
         """Return why this host must not start containers, if it must not."""
         anchor = self._trust.anchor
-        if not self._is_lost() and (anchor is None or anchor.revision == 0 or self._applied is not None):
-            return None
         if self._is_lost():
             sentence = "this host has lost its revision of the mesh file, so its containers are closed and none starts"
+        elif anchor is not None and anchor.revision > 0 and self._applied is None:
+            sentence = f"no container starts here until this host has revision {anchor.revision} of the mesh file"
         else:
-            assert anchor is not None
-            sentence = (
-                f"this host lacks revision {anchor.revision} or later of the mesh file, so it starts no container"
-            )
+            return None
         return codes.REVISION_MISSING(
             sentence,
             remedy="start a host that has it, or run `weavemesh apply` here; if this mesh has no admin key, run "
@@ -131,7 +126,7 @@ class AdminService(Service):
             tag=applied.tag if applied else "",
             is_empty=not (revision and revision.body),
             has_conflict=self._has_conflict,
-            has_policies=bool(self._sources.policies.policies),
+            has_policies=bool(self._sources.policies.policies) and self._host.config.policy == "enforce",
             has_local_policies=any(policies for name, policies in self._sources.by_source.items() if name != MESH_FILE),
             has_routes=bool(self._routes.statuses()),
         )
@@ -212,7 +207,7 @@ class AdminService(Service):
         sentence = f"a part of the mesh file has no effect on this host: {', '.join(unknown)}"
         self._unsupported = codes.REVISION_UNSUPPORTED(sentence, remedy="upgrade weavemesh here") if unknown else None
         if content is not None:
-            self._trust = replace(self._trust, protected_by=revision.tag if revision and content.policies else "")
+            self._trust = replace(self._trust, protected_by=revision.tag if revision and revision.body else "")
         return content
 
     async def _reconcile(self) -> Sequence[Problem]:
@@ -226,7 +221,7 @@ class AdminService(Service):
         except UserError as failure:
             self._publish()
             return (*problems, failure.problem)
-        # A revision that was replaced during this pass may be below the anchor that a new container has to wait for.
+        # If a newer revision has arrived during this pass, new containers may have to wait for that one.
         if current == self._replica.current:
             if current is not None and current != self._applied:
                 log(INFO, Event.REVISION_APPLIED, revision=current.number)

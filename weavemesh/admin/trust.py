@@ -37,7 +37,7 @@ class Trust(Struct, frozen=True, kw_only=True):
     retired: frozenset[str] = frozenset()
     """The keys that this host has stopped trusting. Only `admin trust` or an invitation brings one back."""
     protected_by: str = ""
-    """The tag of the revision that applies, if that has policies. A host that lacks this revision has lost it."""
+    """The tag of the revision that applies, unless that is empty. A host that lacks this revision has lost it."""
     changed_at: float = 0.0
     """Unix time of the last write. It grows even if the clock is set back."""
 

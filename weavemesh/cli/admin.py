@@ -47,13 +47,12 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool) -> Result:
     """
     agent, path = cli.one_agent(), key_path(cli, key_file)
     state, report = agent.ask(requests.MESH_FILE), agent.ask(STATUS, BRIEF)
-    claims = [peer.config for peer in members(report) if peer.config]
-    if not replace and (state.admin_key or any(claim.admin_key for claim in claims)):
+    if not replace and any(peer.config and peer.config.admin_key for peer in members(report)):
         raise UserError("this mesh already has an admin key", remedy="if it is lost or has leaked, add --replace")
     before = applied_revision(state)
-    if state.is_lost or (before is None and not all(claim.is_empty for claim in claims)):
+    if state.is_lost:
         raise UserError(
-            "this host lacks the mesh file, so a new key would remove its policies and routes",
+            "this host has lost the mesh file, so a new key would remove its policies and routes",
             remedy="use a host that has it; if none has, run `weavemesh --on all admin forget --clear` first",
         )
     if report.ipam.ring_id is None:
@@ -72,8 +71,8 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool) -> Result:
         output_of(cli.hosts.listed[0], ["admin", "trust", anchor])
     notes += agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences
     notes.append(key_advice(path))
-    if revision.body:
-        notes.append("the new key has signed what applies now; if the old one has leaked, apply your own file again")
+    if replace:
+        notes.append("the new key has signed what applies on one host; apply your own file again, in case it differs")
     notes.append("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
     for note in notes:
         print_note(printable(note))

@@ -146,7 +146,7 @@ def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:
     if key.public != state.admin_key:
         raise UserError(
             f"this host trusts another admin key than the one in {path}",
-            remedy=f"name the right file with --key; if it is this one, run `weavemesh admin trust {key.public}` there",
+            remedy="name the current key with --key; `weavemesh status` says if this host has missed a replacement",
         )
     return key
 

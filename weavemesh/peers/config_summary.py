@@ -21,7 +21,7 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     has_conflict: bool = False
     """Whether that revision has overridden another one, which was signed at the same time."""
     has_policies: bool = False
-    """Whether any network policy applies on the host."""
+    """Whether the host enforces any network policy."""
     has_local_policies: bool = False
     """Whether some of these policies come from `policy apply` or `--policy-from`."""
     has_routes: bool = False

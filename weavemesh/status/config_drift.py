@@ -18,12 +18,16 @@ _TRUST = "`weavemesh admin trust` with what `weavemesh admin show` prints"
 
 
 def members(report: StatusReport) -> list[PeerStatus]:
-    """Return the hosts that run containers of this mesh: not the removed, excluded, foreign or unproven ones."""
+    """Return the hosts that run containers of this mesh: not the removed, excluded or foreign ones.
+
+    Of the unproven hosts, which may be Sybil hosts, only the foremost count.
+    """
     removed = removed_peers(report.peers, report.ipam)
     return [
         peer
         for peer in report.peers
-        if peer.ourselves or (peer.proven and peer.secrets and peer.ring_id in (None, report.ipam.ring_id))
+        if peer.ourselves
+        or (peer.foremost and peer.version and peer.secrets and peer.ring_id in (None, report.ipam.ring_id))
         if peer.name not in removed
     ]
 
@@ -102,14 +106,13 @@ def _without_key(hosts: Sequence[PeerStatus]) -> Iterator[tuple[Problem, bool]]:
 
 
 def _local_differences(hosts: Sequence[PeerStatus]) -> Iterator[str]:
-    """Name the hosts that have no policies or no routes at all, while others have some."""
+    """Name the hosts that enforce no policies or have no routes at all, while others have some."""
     configs = [(peer, peer.config) for peer in hosts if peer.config and peer.reachable]
     is_node = any(peer.ourselves and peer.node for peer in hosts)
     policies = [(peer, config.has_policies) for peer, config in configs if peer.node is None and not is_node]
     routes = [(peer, config.has_routes) for peer, config in configs if (peer.node is not None) == is_node]
     remedy = "the option `route` gives them to all nodes" if is_node else "`weavemesh apply` gives them to all hosts"
-    for subject, claims in (("network policies", policies), ("routes", routes)):
+    for subject, claims in (("network policies are enforced", policies), ("routes exist", routes)):
         lacking = [peer for peer, has_some in claims if not has_some]
         if 0 < len(lacking) < len(claims):
-            verb = "have" if lacking[1:] else "has"
-            yield f"other hosts have {subject}, but {join_titles(lacking)} {verb} none; {remedy}"
+            yield f"{subject} on other hosts, but not on {join_titles(lacking)}; {remedy}"

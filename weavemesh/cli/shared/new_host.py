@@ -2,38 +2,31 @@
 
 import os
 from collections.abc import Collection
-from ipaddress import ip_network
 from pathlib import Path
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from weavemesh.admin import saved as saved_revision
-from weavemesh.admin.requests import TrustRequest
 from weavemesh.admin.revision import Revision
 from weavemesh.admin.trust import Trust, TrustFiles
 from weavemesh.agent import boot
 from weavemesh.agent.startup import RING_FILE
 from weavemesh.agent.systemd_service import Service
-from weavemesh.api.agent_process import SOCKET_NAME, RunningAgent
-from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_folder import StateFolder
-from weavemesh.base.types import overlap
-from weavemesh.cli.shared.admin import change_trust, key_advice, key_beside
+from weavemesh.cli.shared.admin import key_advice, key_beside
+from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, check
-from weavemesh.config.kept import KEPT, invited_options, kept_options, last_options, save_invited
+from weavemesh.config.kept import invited_options, kept_options, last_options, save_invited
 from weavemesh.config.options import Options, environment_options, merge, variable
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
-from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
-from weavemesh.invitations.codes import INVITATION_REFUSED
-from weavemesh.invitations.guest import redeem
-from weavemesh.invitations.token import Grant, Invitation
-from weavemesh.routes import saved as saved_routes
-from weavemesh.routes.requests import ADD_ROUTE, LIST_ROUTES, AddRouteRequest
+from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.invitations.token import Invitation
 
 
 class Steps(NamedTuple):
@@ -64,10 +57,8 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
     if steps.unset:
         _unset(steps.unset, state_dir=state_dir, has_service=steps.enable or service is not None)
     if steps.invitation is not None:
-        # Routes and the admin key are stored like those of `route add` and `admin trust`, so they are no options.
-        lasting = given.only(given.given().keys() - KEPT - {"route", "admin"})
-        join = _Join(config, given, lasting, uses_options_file=steps.enable or service is not None)
-        written = join.run(Invitation.parse(steps.invitation), replace(written, route=None, admin=None))
+        join = Join(config, given, uses_options_file=steps.enable or service is not None)
+        written = join.run(Invitation.parse(steps.invitation), written)
     elif steps.init:
         _create_mesh(config, is_running=running is not None)
     if steps.enable:
@@ -88,7 +79,7 @@ def _unset(names: Collection[str], *, state_dir: Path, has_service: bool) -> Non
 
 def _create_mesh(config: AgentConfig, *, is_running: bool) -> None:
     """Make the secret of a new mesh unless there is one, and its admin key."""
-    if _existing(config) is None:
+    if existing_secret(config) is None:
         if config.targets:
             raise UserError(
                 "--init would create a new cluster secret, with which this host cannot join others",
@@ -119,91 +110,3 @@ def _create_admin_key(config: AgentConfig) -> None:
         TrustFiles.of(config).write(Trust(anchor=TrustAnchor(key.public)))
         saved_revision.write(folder, saved_revision.Saved(Revision.first(key)))
     print_note(key_advice(path))
-
-
-class _Join(NamedTuple):
-    """Joins with an invitation."""
-
-    config: AgentConfig
-    given: Options
-    """The options that were given with the invitation."""
-    lasting: Options
-    """The given options that would otherwise lapse at the next start."""
-    uses_options_file: bool
-
-    def run(self, invitation: Invitation, written: Options) -> Options:
-        """Get the secret from the inviting host. Returns the options with that host and with the mesh's ranges."""
-        config, existing = self.config, _existing(self.config)
-        if existing is not None and existing.fingerprint() != invitation.fingerprint:
-            place = ENVIRONMENT if ENVIRONMENT in os.environ else config.secret_file
-            raise UserError(
-                f"the invitation is for another mesh than the cluster secret in {place}",
-                remedy="if that secret is only outdated, run `weavemesh stop` and remove it; to change meshes, also "
-                "run `weavemesh reset`",
-                code=INVITATION_REFUSED,
-            )
-        if existing is not None and config.targets and (config.state_dir / RING_FILE).exists():
-            print_note("this host is already a member, so the invitation is not used")
-            trust = TrustFiles.of(config).read()
-            self._keep(None if config.admin is None or trust.anchor or trust.retired else config.admin)
-            return written
-        target, grant = redeem(invitation, run_dir=config.run_dir)
-        secret = existing or ClusterSecret.parse(grant.secret, force=config.force_weak_secret)
-        # The secret comes last, so that an interruption cannot leave a member without its protection.
-        self._keep(self._anchor(grant))
-        drop_next(config.secret_file)
-        if existing is None:
-            secret.write(config.secret_file)
-        ranges = Options(
-            ipalloc_range=grant.ipalloc_range,
-            ipalloc_range6=grant.ipalloc_range6,
-            ipalloc_default_subnet=grant.ipalloc_default_subnet,
-        )
-        return merge(Options(targets=(*(written.targets or ()), target)), written, ranges)
-
-    def _anchor(self, grant: Grant) -> TrustAnchor | None:
-        """The line and the inviting host must name the same key. The newer revision counts."""
-        named = self.config.admin
-        if named and not self.given.admin and TrustFiles.of(self.config).read().has_retired(named):
-            named = None  # the options file still has a key that was replaced
-        anchors = [anchor for anchor in (named, grant.admin and TrustAnchor.parse(grant.admin)) if anchor]
-        if len({anchor.key for anchor in anchors}) > 1:
-            raise UserError(
-                "the inviting host trusts another admin key than the one in --admin",
-                remedy="if the key was replaced meanwhile, get a new line with `weavemesh invite`",
-                code=INVITATION_REFUSED,
-            )
-        return max(anchors, default=None)
-
-    def _keep(self, anchor: TrustAnchor | None) -> None:
-        """Store what the host was given, for all later starts."""
-        config = self.config
-        agent = ApiClient(config.run_dir / SOCKET_NAME)
-        if anchor is not None:
-            change_trust(TrustFiles.of(config), TrustRequest(anchor=str(anchor)), agent=agent)
-            print_note(f"this host trusts the admin key {anchor}")
-        if self.given.route:
-            _add_routes(config, agent)
-        if self.lasting.given() and self.uses_options_file:
-            options_file.update(self.lasting)
-        elif self.lasting.given():
-            save_invited(config.state_dir, merge(self.lasting, invited_options(config.state_dir)))
-
-
-def _add_routes(config: AgentConfig, agent: ApiClient) -> None:
-    """Add the routes of `--route` as ordinary ones. A route that the host already has stays as it is."""
-    try:
-        present = [ip_network(route.network) for route in agent.ask(LIST_ROUTES)]
-    except AgentNotRunning:
-        with StateFolder.open(config.state_dir) as folder:
-            saved_routes.add_missing(folder, config.routes)
-        return
-    for network, gateways in config.routes.items():
-        if not any(overlap(network, other) for other in present):
-            agent.ask(ADD_ROUTE, AddRouteRequest(network=str(network), gateways=gateways))
-
-
-def _existing(config: AgentConfig) -> ClusterSecret | None:
-    if ENVIRONMENT not in os.environ and not os.path.lexists(config.secret_file):
-        return None
-    return ClusterSecret.load(config.secret_file, environment=dict(os.environ), force=True)

@@ -33,8 +33,8 @@ def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_pack
     def create(*options):
         """Return the arguments that give the new key to all hosts."""
         arguments = shlex.split(laptop.weavemesh("--on", "one", "admin", "create", *options).stdout)[1:]
-        assert arguments[:2] == ["--on", "all"]
-        return ["--on", "one,two,three", *arguments[2:]]
+        assert arguments[:2] == ["--on", "one,all"]
+        return arguments
 
     with ExitStack() as stack:
         for machine in hosts:
@@ -57,10 +57,15 @@ def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_pack
         assert [(host["nickname"], host["reason"]) for host in said["missing"]] == [("three", "other-key")]
         assert_protected(address, web=web, tool=tool)
 
+        # That host is no basis for another key, because it lacks the newest revision.
+        assert "go on?" in laptop.weavemesh("--on=three", "admin", "create", "--replace", check=False).stderr
+
         # The old key signs many revisions there. Their numbers must not keep the new key's revision out.
-        for port in (1, 2):
+        for port in (1, 2, 3):
             apply(laptop, DATABASE.replace("5432", str(port)), "--on=three", f"--key={KEY_FILE}.old")
-        assert "has revision 3" in laptop.weavemesh("--on=three", *trust[2:]).stdout
+        assert "has revision 4" in laptop.weavemesh("--on=three", *trust[2:]).stdout
+        wait_for_code(one, "revision-overridden")
+        apply(laptop, DATABASE, "--on=one")
         wait_until_well(*hosts)
     assert_protected(address, web=web, tool=tool)
 
@@ -82,6 +87,9 @@ def test_a_missing_key_is_a_note_until_the_file_has_content_and_hides_no_other_h
     wait_until(lambda: policies_of(three) == SIGNED, what="the revision behind the host without a key")
     for machine in (one, copy):
         wait_for_code(machine, "admin-key-missing")
+    assert "go on?" in copy.weavemesh("admin", "create", "--replace", check=False).stderr
+    private = file_of(one, KEY_FILE).read_text().strip()
+    assert private not in apply(one, DATABASE, f"--key={private}", check=False).stderr
     assert "will not get the mesh file" in copy.weavemesh("invite").stderr
     copy.weavemesh("stop")
     assert "no agent runs" in copy.weavemesh("admin", "trust", anchor_of(one)).stdout
@@ -101,7 +109,7 @@ def test_without_a_key_a_host_that_lacks_the_others_policies_and_routes_gets_a_n
     other.weavemesh("up", "192.0.2.1")
     wait_until_well(one, other)
     for machine in pair:
-        assert "enforced on other hosts, but not on other (" in notes_of(
+        assert "policies exist on other hosts, but not on other (" in notes_of(
             machine
         ) and "routes exist on other hosts" in notes_of(machine)
 

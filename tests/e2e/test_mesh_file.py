@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.toolkit import office
+from tests.toolkit import agent, office
 from tests.toolkit.agent import SECRET_FILE, codes_of, file_of, kill_agent, log_lines, wait_for_code, wait_until_well
 from tests.toolkit.disks import fill, free, mount_small_disks
 from tests.toolkit.lab import BIN, wait_until
@@ -102,6 +102,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     two.write_file("/run/local.yaml", DATABASE.replace("app=web", "app=tool"))
     two.weavemesh("policy", "apply", "/run/local.yaml")
     assert tool.reaches(address, 5432) and web.reaches(address, 5432)
+    assert "local policies" in agent.notes_of(one)
     two.weavemesh("policy", "delete", "database")
     assert_protected(address, web=web, tool=tool)
     for command in (
@@ -112,7 +113,8 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
         assert "mesh file" in two.weavemesh(*command, check=False).stderr
 
     one.weavemesh("stop")
-    one.weavemesh("up", "--route=172.20.0.0/25=two")
+    one.weavemesh("up", "--route=172.20.0.0/25=two", "--policy=observe")
+    wait_until(lambda: "policies drop nothing on one (" in agent.notes_of(two), what="the note")
     assert wait_for_code(one, "route-shadowed")["subject"] == "172.20.0.0/25"
     # A route over the address at which a host reaches another one must not keep the next revision away.
     one.ip("address", "add", "198.51.100.1/32", "dev", "lo")

@@ -21,10 +21,10 @@ REVISION_BEHIND = Code(
 )
 REVISION_OVERRIDDEN = Code(
     name="revision-overridden",
-    meaning="Two revisions of the mesh file were signed without knowledge of each other. All hosts keep the same one, "
-    "so the changes of the other are lost.",
-    cause="`weavemesh apply` ran on both sides of a partition, or on two hosts at once. `weavemesh apply --show` "
-    "prints the revision that has won.",
+    meaning="A revision of the mesh file was signed without knowledge of another one, and has replaced it. So the "
+    "changes of the other one are lost.",
+    cause="`weavemesh apply` ran on both sides of a partition, or a former key has signed something that the new key "
+    "has not taken over. `weavemesh apply --show` prints the revision that has won.",
     remedy="Run `weavemesh apply` with the file that should hold, even if nothing differs.",
 )
 REVISION_UNSUPPORTED = Code(

@@ -71,7 +71,7 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
 
     @classmethod
     def sign(cls, key: AdminKey, content: Content, *, number: int, ring_id: str, parent: "Revision | None") -> Self:
-        """Sign a revision that replaces `parent`. Raises UserError if the content is too large."""
+        """Sign a revision that replaces `parent`, which may have another key. Raises UserError if it is too large."""
         ancestors = (parent.tag, *parent.ancestors)[:ANCESTORS_MAX] if parent else ()
         return cls(key=key.public, number=number, ring_id=ring_id, ancestors=ancestors, body=content.pack()).signed(key)
 
@@ -104,8 +104,10 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
 
     def overrides(self, earlier: "Revision") -> bool:
         """Return whether this revision is known to have been signed without knowledge of one that it replaces."""
-        is_covered = len(self.ancestors) < ANCESTORS_MAX or self.number - earlier.number <= ANCESTORS_MAX
-        return earlier.key == self.key and earlier.number > 1 and is_covered and earlier.tag not in self.ancestors
+        if earlier.ring_id != self.ring_id or earlier.tag in self.ancestors:
+            return False
+        # `ancestors` does not reach back to a much older revision.
+        return earlier.key != self.key or self.number - earlier.number <= ANCESTORS_MAX
 
     def content(self) -> Content:
         """Return the sections that this release knows. Raises UserError if they cannot be read."""

@@ -126,7 +126,8 @@ class AdminService(Service):
             tag=applied.tag if applied else "",
             is_empty=not (revision and revision.body),
             has_conflict=self._has_conflict,
-            has_policies=bool(self._sources.policies.policies) and self._host.config.policy == "enforce",
+            has_policies=bool(self._sources.policies.policies),
+            only_observes=self._host.config.policy == "observe",
             has_local_policies=any(policies for name, policies in self._sources.by_source.items() if name != MESH_FILE),
             has_routes=bool(self._routes.statuses()),
         )

@@ -1,26 +1,31 @@
 """Create, show or replace the key that signs the mesh file."""
 
 import os
+import shlex
 import time
 from typing import Final
 
 import click
 
 from weavemesh.admin import requests
-from weavemesh.admin.revision import Content, Revision
+from weavemesh.admin.revision import Revision
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.state_folder import set_aside
-from weavemesh.cli.shared.admin import applied_revision, change_trust, key_advice, key_option, key_path, trust_files
+from weavemesh.cli.shared import admin as shared
 from weavemesh.cli.shared.command import Group
+from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.remote_program import command_words, output_of, run_on_each
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Output, Result, plain, sentences
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
-from weavemesh.status.config_drift import members
+from weavemesh.peers.config_summary import ConfigSummary
+from weavemesh.status.config_drift import difference, members
+from weavemesh.status.diagnose import join_titles
+from weavemesh.status.report import PeerStatus, StatusReport
 from weavemesh.status.requests import BRIEF, STATUS
 
 REVISION_S: Final = 10.0
@@ -37,19 +42,21 @@ def admin() -> None:
 
 
 @admin.command(example="admin create", on="one")
-@key_option
+@shared.key_option
 @click.option("--replace", is_flag=True, help="replace a key that is lost or has leaked")
+@click.option(
+    "--yes", is_flag=True, help="do not ask if other hosts may have a newer mesh file than the one that is asked"
+)
 @click.pass_obj
-def create(cli: Invocation, *, key_file: str | None, replace: bool) -> Result:
+def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -> Result:
     """Create an admin key on this machine, and let one host trust it.
 
-    It prints the command that gives the key to all other hosts. The policies and routes that apply stay as they are.
+    The key signs the policies and routes that apply on that host. The printed command gives it to all other hosts.
     """
-    agent, path = cli.one_agent(), key_path(cli, key_file)
-    state, report = agent.ask(requests.MESH_FILE), agent.ask(STATUS, BRIEF)
+    agent, path = cli.one_agent(), shared.key_path(cli, key_file)
+    state, report = shared.ask_state(agent), agent.ask(STATUS, BRIEF)
     if not replace and any(peer.config and peer.config.admin_key for peer in members(report)):
         raise UserError("this mesh already has an admin key", remedy="if it is lost or has leaked, add --replace")
-    before = applied_revision(state)
     if state.is_lost:
         raise UserError(
             "this host has lost the mesh file, so a new key would remove its policies and routes",
@@ -57,26 +64,46 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool) -> Result:
         )
     if report.ipam.ring_id is None:
         raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
-    key, content = AdminKey.generate(), before.content() if before else Content()
+    before, key = shared.applied_revision(state), AdminKey.generate()
+    if replace and not yes and (others := _possibly_newer(report)):
+        confirm([f"a newer mesh file may apply on {join_titles(others)}, and this host's would replace it"])
     revision = Revision.first(key)
-    if content != Content():
-        revision = Revision.sign(key, content, number=2, ring_id=report.ipam.ring_id, parent=None)
-    notes = [f"the file that was there is now {set_aside(path, '.old')}"] if replace and path.is_file() else []
+    if before is not None and before.number > 1:
+        number = before.number + 1 if before.number < shared.NUMBER_CAP else 2
+        revision = Revision.sign(key, before.content(), number=number, ring_id=report.ipam.ring_id, parent=before)
+    if replace and AdminKey.load(path) is not None:
+        print_note(f"the former key is now in {set_aside(path, '.old')}")
     key.write(path)
+    print_note(
+        shared.key_advice(path) if cli.hosts is None else f"the admin key is in {path}; keep a copy in a safe place"
+    )
 
     anchor = str(TrustAnchor(key.public, revision.number))
     if cli.hosts is None:
-        change_trust(trust_files(cli, state_dir=cli.state_dir()), requests.TrustRequest(anchor=anchor), agent=agent)
+        shared.change_trust(
+            shared.trust_files(cli, state_dir=cli.state_dir()), requests.TrustRequest(anchor=anchor), agent=agent
+        )
     else:
         output_of(cli.hosts.listed[0], ["admin", "trust", anchor])
-    notes += agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences
-    notes.append(key_advice(path))
+    for sentence in agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences:
+        print_note(f"warning: {printable(sentence)}")
     if replace:
-        notes.append("the new key has signed what applies on one host; apply your own file again, in case it differs")
-    notes.append("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
-    for note in notes:
-        print_note(printable(note))
-    return plain(requests.Trusted(admin=anchor, key_file=str(path)), [f"weavemesh --on all admin trust {anchor}"])
+        print_note("the new key has signed what applies now; if the old one has leaked, apply your own file again")
+    print_note("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
+    line = shlex.join(["weavemesh", "--on", ",".join(dict.fromkeys([*cli.on, "all"])), "admin", "trust", anchor])
+    return plain(requests.Trusted(admin=anchor, key_file=str(path)), [line])
+
+
+def _possibly_newer(report: StatusReport) -> list[PeerStatus]:
+    """Return the hosts that say that they have another mesh file than this one, or that cannot be asked."""
+    hosts = [peer for peer in members(report) if peer.node is None]
+    own = next((peer.config for peer in hosts if peer.ourselves and peer.config), ConfigSummary())
+    return [
+        peer
+        for peer in hosts
+        if peer.config and peer.config.admin_key
+        if not peer.reachable or (peer.config.revision > 1 and difference(own, peer.config) in ("ahead", "other-key"))
+    ]
 
 
 @admin.command(example="admin show", on="all")
@@ -85,10 +112,11 @@ def show(cli: Invocation) -> Output:
     """Print the public admin key that this host trusts, and its revision, as `--admin` and `admin trust` take them."""
 
     def ask(agent: ApiClient) -> Result:
-        state = agent.ask(requests.MESH_FILE)
+        state = shared.ask_state(agent)
         if state.admin_key is None:
             raise UserError(
-                "this host trusts no admin key", remedy="if the mesh has none, run `weavemesh admin create`"
+                "this host trusts no admin key",
+                remedy="`weavemesh status` says if others do; if none does, run `weavemesh admin create`",
             )
         anchor = printable(str(TrustAnchor(state.admin_key, max(state.revision_min, 1))))
         return plain(requests.Trusted(admin=anchor), [anchor])
@@ -114,7 +142,8 @@ def trust(cli: Invocation, key: str) -> Output:
     except AgentNotRunning:
         return sentences(["this host trusts the key; no agent runs here, and the next one will use it"])
     if number is None:
-        return sentences(["this host trusts the key, and starts no containers until it has a revision of that key"])
+        wanted = cli.agent().ask(requests.MESH_FILE).revision_min
+        return sentences([f"this host trusts the key, and starts no containers until it has revision {wanted}"])
     return sentences([f"this host trusts the key, and has revision {number}"])
 
 
@@ -135,7 +164,7 @@ def _change(cli: Invocation, request: requests.TrustRequest) -> None:
         raise UserError("a Kubernetes node needs no admin key", remedy="use `kubectl` and Helm")
     if os.geteuid() != 0:
         raise UserError("only root can change the trusted key", remedy="try: sudo weavemesh …")
-    change_trust(trust_files(cli, state_dir=cli.state_dir()), request, agent=cli.agent())
+    shared.change_trust(shared.trust_files(cli, state_dir=cli.state_dir()), request, agent=cli.agent())
 
 
 def _await_revision(agent: ApiClient, anchor: TrustAnchor) -> int | None:

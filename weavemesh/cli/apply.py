@@ -15,7 +15,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, title
 from weavemesh.cli.shared import completion
-from weavemesh.cli.shared.admin import applied_revision, key_option, key_path
+from weavemesh.cli.shared.admin import NUMBER_CAP, applied_revision, ask_state, key_option, key_path
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
@@ -34,13 +34,11 @@ from weavemesh.status.requests import BRIEF, STATUS
 SPREAD_S: Final = 10.0
 """How long the command waits until all reachable hosts have applied the revision."""
 _POLL_S: Final = 0.2
-_CLAIMED_MAX: Final = 2**32
-"""A host's `revision_min` has no signature. This cap keeps a lie from using up the numbers."""
 _MISSING: Final = {
     "unreachable": "it reaches {} when the agent there is reachable again",
     "behind": "it is not applied on {} yet; if this lasts, run `weavemesh status` there",
     "no-key": "it does not apply on {}, where no admin key is trusted; run `weavemesh admin trust` there",
-    "other-key": "it does not apply on {}, where another admin key is trusted; run `weavemesh admin trust` there",
+    "other-key": "it does not apply on {}, where another admin key is trusted; see `weavemesh status`",
     "too-old": "it does not apply on {}, because that needs release 0.4",
 }
 _EXAMPLE = """\
@@ -94,7 +92,7 @@ def apply(
         raise nothing_found(files, what="policy or route", is_recursive=recursive, remedy=remedy)
 
     agent = cli.one_agent()
-    state = agent.ask(requests.MESH_FILE, requests.MeshFileQuery(gateways=written.gateway_names()))
+    state = ask_state(agent, gateways=written.gateway_names())
     report, parent = agent.ask(STATUS, BRIEF), applied_revision(state)
     if parent is not None and (unknown := parent.unknown_sections()):
         raise UserError(f"the mesh file has a section of a later release: {unknown[0]!r}", remedy="upgrade weavemesh")
@@ -104,7 +102,7 @@ def apply(
     after.pack()
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
-    _warn(after)
+    _warn(after, gateways=state.gateways)
     if dry_run:
         old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
         lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]
@@ -114,16 +112,14 @@ def apply(
     has_conflict = any(peer.config and peer.config.has_conflict for peer in config_drift.members(report))
     if has_conflict or not state.is_current or set(changes.values()) - {"unchanged"}:
         if (losses := [*_losses(before, after, state=state, report=report)]) and not yes:
-            for line in losses:
-                print_note(printable(line))
-            confirm(remedy="name all files that should apply; to go on with these, answer yes or add --yes")
+            confirm(losses)
         parent = _submit(agent, key, after, state=state, report=report, parent=parent)
     assert parent is not None
     return _result(_await_spread(agent, parent), revision=parent, changes=changes, lines=lines, has_summary=True)
 
 
 def _show(agent: ApiClient) -> Result:
-    state = agent.ask(requests.MESH_FILE)
+    state = ask_state(agent)
     if state.is_lost or (state.revision_min and not state.signed):
         raise UserError("this host has no revision of the mesh file", remedy="see `weavemesh status`, or ask another")
     revision = applied_revision(state)
@@ -162,8 +158,7 @@ def _submit(
 ) -> Revision:
     if report.ipam.ring_id is None:
         raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
-    parent = parent if parent is not None and parent.key == key.public else None
-    number = max(parent.number if parent else 1, min(state.revision_min, _CLAIMED_MAX)) + 1
+    number = max(parent.number if parent and parent.key == key.public else 1, min(state.revision_min, NUMBER_CAP)) + 1
     revision = Revision.sign(key, content, number=number, ring_id=report.ipam.ring_id, parent=parent)
     for sentence in agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences:
         print_note(f"warning: {printable(sentence)}")
@@ -177,7 +172,9 @@ def _change_lines(changes: Mapping[str, str], after: Content) -> Iterator[str]:
         yield f"{name} {outcome}" + (f", via {', '.join(titles)}" if gateways else "")
 
 
-def _warn(content: Content) -> None:
+def _warn(content: Content, *, gateways: Mapping[str, str | None]) -> None:
+    for name in (name for name, peer in gateways.items() if peer is None):
+        print_note(f"warning: no host is called {name!r} any more, or several are, so that gateway keeps its last ID")
     for document in content.policies.values():
         for policy in read(document, is_local=True):
             for text in (*policy.unsupported, *map(str, ineffective_rules(policy))):
@@ -239,8 +236,5 @@ def _result(
         count = f"{applied.hosts} of {len(hosts)} {'hosts' if hosts[1:] else 'host'}"
         lines.append(f"revision {applied.revision} is applied on {count}")
         lines += [_MISSING[reason].format(join_titles(peers)) for reason, peers in missing.items()]
-    if local:
-        lines.append(
-            f"local policies, which can allow what the file does not, apply on {join_titles(local)}; see `policy list`"
-        )
+    lines += config_drift.exceptions(hosts)
     return plain(applied, map(printable, lines))

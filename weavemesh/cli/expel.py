@@ -62,6 +62,8 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
         expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
     done = [f"{_title(expelled)} is expelled; all who stay have a new cluster secret"]
     done.append("other hosts can use its addresses when its lease ends; `weavemesh status ipam` says when")
+    if any(expelled.name in route.peers and "mesh file" in route.sources for route in report.routes):
+        done.append("the mesh file still names it as a gateway; remove it there, and run `weavemesh apply`")
     if any(peer.config and peer.config.admin_key for peer in report.peers):
         done.append(
             "if the private admin key was ever on that host, replace it with `weavemesh admin create --replace`; "
@@ -147,7 +149,7 @@ def _confirm(plan: Sequence[str], *, is_confirmed: bool = False) -> None:
     for line in plan:
         print_note(printable(line))
     if not is_confirmed:
-        confirm(remedy="answer yes, or use --keep with --yes")
+        confirm((), remedy="answer yes, or use --keep with --yes")
 
 
 def _title(peer: PeerStatus) -> str:

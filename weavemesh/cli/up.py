@@ -20,6 +20,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from weavemesh.admin.trust import TrustFiles
 from weavemesh.agent import systemd_service
 from weavemesh.agent.agent import run_agent
 from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
@@ -225,6 +226,8 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
     config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
     for sentence in without_effect(config):
         print_note(sentence)
+    if config.admin and TrustFiles.of(config).read().has_retired(config.admin):
+        print_note("warning: --admin has no effect, because `weavemesh admin` has retired that key on this host")
     return replace(config, written=written, kept=kept, is_state_dir_kept=is_state_dir_kept)
 
 

@@ -19,9 +19,11 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     is_empty: bool = True
     """Whether the revision that applies on the host has no policies and no routes."""
     has_conflict: bool = False
-    """Whether that revision has overridden another one, which was signed at the same time."""
+    """Whether that revision has overridden another one, of which its signer did not know."""
     has_policies: bool = False
-    """Whether the host enforces any network policy."""
+    """Whether any network policy applies on the host."""
+    only_observes: bool = False
+    """Whether the host runs with `--policy observe`, and so drops nothing."""
     has_local_policies: bool = False
     """Whether some of these policies come from `policy apply` or `--policy-from`."""
     has_routes: bool = False

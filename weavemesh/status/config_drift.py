@@ -53,7 +53,16 @@ def config_drift(report: StatusReport) -> tuple[list[Problem], list[str]]:
         findings += _with_key(own, plain) if own.admin_key else _without_key(plain)
     problems = [problem for problem, matters in findings if matters]
     notes = [str(problem) for problem, matters in findings if not matters]
+    notes += exceptions(plain) if own is not None and not own.is_empty else ()
     return problems, [*notes, *([] if problems else _local_differences(hosts))]
+
+
+def exceptions(hosts: Sequence[PeerStatus]) -> Iterator[str]:
+    """Name the hosts that may allow more than the mesh file, because their operator has said so."""
+    if local := [peer for peer in hosts if peer.config and peer.config.has_local_policies]:
+        yield f"local policies, which can allow what the file does not, apply on {join_titles(local)}"
+    if observing := [peer for peer in hosts if peer.config and peer.config.only_observes]:
+        yield f"policies drop nothing on {join_titles(observing)}, because of `--policy observe`"
 
 
 def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple[Problem, bool]]:
@@ -91,7 +100,9 @@ def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple
         sentence = f"this host has revision {own.revision} of the mesh file, but a newer one is reported by {{}}"
         yield problem(codes.REVISION_BEHIND, "ahead", sentence, "if this lasts, run `weavemesh status` there"), True
     if conflicts := [peer for peer in groups.get(None, ()) if peer.config and peer.config.has_conflict]:
-        sentence = f"two revisions were signed at the same time, and the one that {join_titles(conflicts)} had is lost"
+        sentence = (
+            f"revision {own.revision} was signed without knowledge of what {join_titles(conflicts)} had, which is lost"
+        )
         remedy = "run `weavemesh apply` with the file that should hold"
         yield codes.REVISION_OVERRIDDEN(sentence, remedy=remedy, peers=[peer.name for peer in conflicts]), True
 
@@ -106,13 +117,13 @@ def _without_key(hosts: Sequence[PeerStatus]) -> Iterator[tuple[Problem, bool]]:
 
 
 def _local_differences(hosts: Sequence[PeerStatus]) -> Iterator[str]:
-    """Name the hosts that enforce no policies or have no routes at all, while others have some."""
+    """Name the hosts that have no policies or no routes at all, while others have some."""
     configs = [(peer, peer.config) for peer in hosts if peer.config and peer.reachable]
     is_node = any(peer.ourselves and peer.node for peer in hosts)
     policies = [(peer, config.has_policies) for peer, config in configs if peer.node is None and not is_node]
     routes = [(peer, config.has_routes) for peer, config in configs if (peer.node is not None) == is_node]
     remedy = "the option `route` gives them to all nodes" if is_node else "`weavemesh apply` gives them to all hosts"
-    for subject, claims in (("network policies are enforced", policies), ("routes exist", routes)):
+    for subject, claims in (("network policies exist", policies), ("routes exist", routes)):
         lacking = [peer for peer, has_some in claims if not has_some]
         if 0 < len(lacking) < len(claims):
             yield f"{subject} on other hosts, but not on {join_titles(lacking)}; {remedy}"

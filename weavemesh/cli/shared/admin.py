@@ -17,10 +17,12 @@ from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.config import options_file
 from weavemesh.config.kept import last_options
-from weavemesh.credentials.admin_key import TrustAnchor
+from weavemesh.credentials.admin_key import PRIVATE_PREFIX, TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 
 KEY_VARIABLE: Final = "WEAVEMESH_ADMIN_KEY_FILE"
+NUMBER_CAP: Final = 2**32
+"""The cap on a revision number that the signing key has not vouched for, so that a lie cannot use up the numbers."""
 _KEY_FILE: Final = "admin.key"
 
 key_option: Final = click.option(
@@ -40,6 +42,9 @@ def key_beside(state_dir: Path) -> Path:
 
 def key_path(cli: Invocation, given: str | None) -> Path:
     """Return the given file, or else the default one that exists, or else the place for a new key."""
+    if given and PRIVATE_PREFIX in given.lower():
+        remedy = "write it to a file that only you can read, and name that file"
+        raise UserError("--key takes the path of a file, not the key itself", remedy=remedy, exit_status=2)
     if given:
         return Path(given)
     home = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "weavemesh", _KEY_FILE)
@@ -71,6 +76,15 @@ def change_trust(files: TrustFiles, request: requests.TrustRequest, *, agent: Ap
             if request.clear:
                 folder.remove(saved.FILE)
     files.copy_beside_secret()
+
+
+def ask_state(agent: ApiClient, *, gateways: tuple[str, ...] = ()) -> requests.MeshFileState:
+    """Ask an agent for its revision. Raises UserError."""
+    try:
+        return agent.ask(requests.MESH_FILE, requests.MeshFileQuery(gateways=gateways))
+    except AgentNotRunning as error:
+        error.extend_remedy("; on a machine outside the mesh, name a host with --on instead")
+        raise
 
 
 def applied_revision(state: requests.MeshFileState) -> Revision | None:

@@ -1,12 +1,17 @@
 """Asks the user before a command does something that is hard to undo."""
 
 import sys
+from collections.abc import Iterable
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
+from weavemesh.cli.shared.render import print_note
 
 
-def confirm(*, remedy: str) -> None:
-    """Return if the user answers yes. Otherwise, and if the input has ended, raise UserError with this remedy."""
+def confirm(warnings: Iterable[str], *, remedy: str = "to go on, answer yes or add --yes") -> None:
+    """Print the warnings, and return if the user answers yes. Raises UserError otherwise, also if the input ends."""
+    for warning in warnings:
+        print_note(printable(warning))
     print("go on? [yes/no] ", end="", file=sys.stderr, flush=True)
     answer = sys.stdin.readline() if sys.stdin else ""
     if not answer:

@@ -104,10 +104,10 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
 
     def overrides(self, earlier: "Revision") -> bool:
         """Return whether this revision is known to have been signed without knowledge of one that it replaces."""
-        if earlier.ring_id != self.ring_id or earlier.tag in self.ancestors:
+        if earlier.number == 1 or earlier.ring_id != self.ring_id or earlier.tag in self.ancestors:
             return False
         # `ancestors` does not reach back to a much older revision.
-        return earlier.key != self.key or self.number - earlier.number <= ANCESTORS_MAX
+        return self.number - earlier.number <= ANCESTORS_MAX
 
     def content(self) -> Content:
         """Return the sections that this release knows. Raises UserError if they cannot be read."""

@@ -111,6 +111,7 @@ def test_only_a_revision_that_was_signed_without_another_overrides_it():
     assert chain[2].overrides(concurrent) and chain[5].overrides(concurrent)
     carried_over = revision(4, key=NEW, parent=chain[2])
     assert carried_over.overrides(chain[3]) and not carried_over.overrides(chain[1])
+    assert not Revision.first(NEW).overrides(chain[0])
 
 
 def test_sections_of_a_later_release_are_named_and_the_rest_is_read():

@@ -92,15 +92,16 @@ def test_a_device_reaches_a_service_under_its_policy_and_a_routed_network(cluste
         administrator.run("kubectl weavemesh --on n1 device remove laptop")
 
 
-def test_a_rolling_update_loses_no_packet(mesh, pods):
+def test_a_rolling_update_that_adds_a_route_option_loses_no_packet(mesh, pods):
     server, client, _ = pods
     before = {mesh.agent_pod(name) for name in mesh.cluster.nodes}
     with every_ping_answered(client, server.address, PRINTER):
-        mesh.cluster.kubectl("-n", NAMESPACE, "rollout", "restart", "daemonset/weavemesh")
+        mesh.cluster.kubectl("-n", NAMESPACE, "set", "env", "daemonset/weavemesh", f"WEAVEMESH_ROUTE={NETWORK}=n2")
         mesh.wait_for_rollout()
         mesh.wait_for_peers(NODES)
     assert before.isdisjoint(mesh.agent_pod(name) for name in mesh.cluster.nodes)
     assert "serving at port" in mesh.cluster.kubectl("logs", server.name)
+    assert [route["sources"] for route in mesh.status("n3")["routes"]] == [["option"]]
 
 
 def test_a_node_invites_a_plain_host_and_refuses_to_expel(mesh, pods):

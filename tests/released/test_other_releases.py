@@ -8,8 +8,8 @@ import pytest
 
 from tests.released import state
 from tests.released.record import FOLDER, neighbour, releases
-from tests.toolkit.agent import file_of, wait_until_well
-from tests.toolkit.lab import PROJECT
+from tests.toolkit.agent import codes_of, file_of, wait_until_well
+from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.login import install, ssh_server
 from weavemesh.base.state_folder import seal, unseal
 
@@ -102,8 +102,8 @@ def test_expel_changes_nothing_while_a_host_that_stays_is_too_old(trio, old_sour
     one.weavemesh("up")
     for machine in (two, three):
         machine.weavemesh("up", "192.0.2.1")
-    wait_until_well(one)
-    assert "0.2.0" in one.weavemesh("status").stdout
+    wait_until(lambda: codes_of(one) == ["versions-apart"], what="the old release as the only problem")
+    assert "0.2.0" in one.weavemesh("status", check=False).stdout
     with ssh_server(two, client=one):
         refused = one.weavemesh("expel", "three", "--keep=two", "--yes", check=False)
     assert refused.returncode == 1 and "nothing was changed, because of two" in refused.stderr

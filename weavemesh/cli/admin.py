@@ -44,9 +44,7 @@ def admin() -> None:
 @admin.command(example="admin create", on="one")
 @shared.key_option
 @click.option("--replace", is_flag=True, help="replace a key that is lost or has leaked")
-@click.option(
-    "--yes", is_flag=True, help="do not ask if other hosts may have a newer mesh file than the one that is asked"
-)
+@click.option("--yes", is_flag=True, help="go on even though other hosts may have a newer mesh file")
 @click.pass_obj
 def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -> Result:
     """Create an admin key on this machine, and let one host trust it.

@@ -1,0 +1,161 @@
+"""The laws that hold when the mesh has settled after a step.
+
+1. A packet arrives exactly if the model says so. DNS responses follow the model, too.
+2. `why` says the same, or says that it cannot know.
+3. If something that the operator has configured does not work, `status` reports it on a host involved. It reports
+   nothing while all is well. The steps that follow its remedies show that they help.
+4. Nothing for the mesh or a routed network crosses the wire between the hosts unencrypted.
+"""
+
+import re
+import socket
+import time
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+
+import dns.message
+
+from tests.histories.model import PORT, UNSPECIFIED
+from weavemesh.base.errors import UserError
+from weavemesh.status.requests import STATUS, StatusQuery
+from weavemesh.status.why import explain
+
+ROUND_S = 4.0
+QUESTIONS = 12
+"""After each step, `why` is asked about this many probes whose outcome has changed, and as many others."""
+VIOLATIONS_SHOWN = 6
+
+_SAYS_NO = re.compile(r"is denied|do not arrive|are dropped|are lost|works now")
+_SAYS_UNKNOWN = re.compile(r"run the same command|follow the routes of|is skipped|is unknown, because|may drop")
+
+
+class Laws:
+    def __init__(self, world, traffic, random):
+        self._world, self._model, self._traffic, self._random = world, world.model, traffic, random
+        self._obstacles = {}
+        self.counts = Counter()
+        """How much was checked, so that a test can show that the laws were not empty."""
+
+    def wait(self, seconds):
+        """Wait until all laws hold at once. Return the violations that remain after `seconds`."""
+        self._model.settle()
+        self._traffic.follow(list(self._world.ends.values()), self._world.places)
+        before = self._obstacles
+        self._obstacles = {probe: self._model.obstacle(*probe) for probe in self._traffic.probes}
+        questions = self._choose_questions(before)
+        deadline = time.monotonic() + seconds
+        while True:
+            is_last = time.monotonic() > deadline
+            violations = []
+            # The packets come last as well, because an agent may need a moment to react wrongly.
+            for law in (self._packets, self._names, self._status, partial(self._why, questions), self._packets):
+                violations += law()
+                if violations and not is_last:
+                    break
+            if not violations or is_last:
+                return _shortened(violations)
+
+    def _packets(self):
+        expected = {probe for probe, obstacle in self._obstacles.items() if obstacle is None}
+        result = self._traffic.send_round(expected, seconds=ROUND_S)
+        self.counts.update(arrived=len(result.arrived), blocked=len(self._obstacles) - len(result.arrived))
+        for probe, obstacle in self._obstacles.items():
+            if obstacle is None and probe not in result.answered:
+                yield f"law 1: {probe} {'gets no reply' if probe in result.arrived else 'does not arrive'}"
+            elif obstacle not in (None, UNSPECIFIED) and probe in result.arrived:
+                yield f"law 1: {probe} arrives, although {obstacle.cause}"
+        in_mesh = {address for end in self._world.ends.values() if end.in_mesh for address in end.addresses}
+        for host, address in result.plaintext:
+            if host in self._model.hosts and (address in in_mesh or self._model.is_confidential(host, address)):
+                yield f"law 4: {host} sends packets for {address} unencrypted"
+
+    def _names(self):
+        if not self._model.is_whole:
+            return
+        ends = self._world.ends
+        names = {"db": str(ends["db"].addresses[0]), "removed": None} | self._model.names
+        for end in (end for end in ends.values() if end.label):
+            server = str(ends[end.host].addresses[0]) if end.kind == "device" else "169.254.1.1"
+            may_query = self._model.may_query(end)
+            query = partial(_resolve, server, names, seconds=ROUND_S if may_query else 0.1)
+            responses = self._world.places[end.name].call(query)
+            if responses != (names if may_query else {}):
+                yield f"law 1: {end.name} gets the DNS responses {responses}, but may_query is {may_query} for {names}"
+
+    def _status(self):
+        running = [name for name, host in self._model.hosts.items() if host.is_running]
+        problems = {name: self._world.agent(name).ask(STATUS, StatusQuery()).problems for name in running}
+        for name in running:
+            if self._model.is_healthy and problems[name]:
+                yield f"law 3: all is well, but {name} reports: {problems[name][0]}"
+            if self._model.hosts[name].is_disk_full and "disk-full" not in [problem.code for problem in problems[name]]:
+                yield f"law 3: {name} does not report its full disk"
+        for obstacle in {obstacle for obstacle in self._obstacles.values() if obstacle and obstacle.codes}:
+            hosts = [name for name in obstacle.hosts if name in running]
+            self.counts["reports"] += bool(hosts)
+            if hosts and not any(problem.code in obstacle.codes for name in hosts for problem in problems[name]):
+                yield f"law 3: {obstacle.cause}, but {' and '.join(hosts)} do not report that"
+
+    def _choose_questions(self, before):
+        """Choose one probe for each new obstacle or newly open path, as far as there is room, and some at random."""
+        askable = [
+            probe
+            for probe, obstacle in self._obstacles.items()
+            if obstacle is not UNSPECIFIED and probe.client.in_mesh and self._model.hosts[probe.client.host].is_running
+        ]
+        self._random.shuffle(askable)
+        changed = {
+            (probe.client.kind, probe.server.kind, self._obstacles[probe]): probe
+            for probe in askable
+            if before.get(probe, UNSPECIFIED) != self._obstacles[probe]
+        }
+        return [*list(changed.values())[:QUESTIONS], *askable[:QUESTIONS]]
+
+    def _why(self, questions):
+        for probe in questions:
+            client, server, address, protocol = probe
+            start = next(own for own in client.addresses if own.version == address.version)
+            # As with `--on all`, the host of the server is asked, too. Otherwise `why` is on its own.
+            has_other = server.in_mesh and self._model.hosts[server.host].is_running and protocol == "tcp"
+            other = self._world.agent(server.host) if has_other else None
+            try:
+                agent = self._world.agent(client.host)
+                answer = " | ".join(explain(agent, str(start), str(address), (protocol, PORT), other=other))
+            except UserError as error:
+                yield f"law 2: `why` fails for {probe}: {error}"
+                continue
+            obstacle = self._obstacles[probe]
+            if _SAYS_NO.search(answer):
+                is_right = obstacle is not None
+            elif _SAYS_UNKNOWN.search(answer) or (obstacle and obstacle.excuse and obstacle.excuse in answer):
+                self.counts["unknown"] += 1
+                continue
+            else:
+                is_right = obstacle is None
+            self.counts["explained"] += 1
+            if not is_right:
+                yield f"law 2: for {probe}, {obstacle.cause if obstacle else 'packets arrive'}, but `why` says: {answer}"
+
+
+def _resolve(server, names, *, seconds):
+    """Return the IPv4 address of each name that gets a response, or None if it has none."""
+    responses = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client, suppress(OSError):
+        client.settimeout(seconds)
+        for name in names:
+            client.sendto(dns.message.make_query(f"{name}.mesh.internal", "A").to_wire(), (server, 53))
+            records = dns.message.from_wire(client.recv(512)).answer
+            responses[name] = records[0][0].address if records else None
+    return responses
+
+
+def _shortened(violations):
+    """Keep a few violations of each law."""
+    kept = []
+    for law in sorted({violation[:5] for violation in violations}):
+        lines = [violation for violation in dict.fromkeys(violations) if violation.startswith(law)]
+        kept += lines[:VIOLATIONS_SHOWN]
+        if len(lines) > VIOLATIONS_SHOWN:
+            kept.append(f"{law}: and {len(lines) - VIOLATIONS_SHOWN} more")
+    return kept

@@ -1,0 +1,283 @@
+"""A small model of the documentation: what the operator has configured, what is broken, and which packets arrive.
+
+The model imports nothing from the product. The steps keep it up to date, and the laws compare it with the real mesh.
+"""
+
+from dataclasses import dataclass, field
+from ipaddress import ip_network
+
+PORT = 7000
+"""All ends answer TCP and UDP at this port."""
+OFFICE = (ip_network("172.20.0.0/24"), ip_network("fd20::/64"))
+WIDE_OFFICE = (ip_network("172.20.0.0/16"), ip_network("fd20::/48"))
+PARTNER = ip_network("203.0.113.10/32")
+GATEWAYS = ("host2", "host3")
+"""The hosts that have a link into the office."""
+OVERLAPS = {
+    "longer": (ip_network("172.20.200.0/24"), ip_network("fd20:0:0:200::/64")),
+    "equal": (ip_network("172.20.0.0/24"),),
+    "shorter": (ip_network("172.20.0.0/16"),),
+}
+"""Local networks of host1 that are not the office. The first is on a wire, and the others are Docker networks."""
+DOCKER_BRIDGE_ADDRESSES = ("172.20.0.1", "172.20.0.2")
+"""The addresses of host1 and of the container on such a Docker network."""
+
+MESH_KINDS = ("host", "pod", "docker", "device")
+
+
+@dataclass(frozen=True)
+class End:
+    """Something that sends or receives packets."""
+
+    name: str
+    kind: str
+    """One of MESH_KINDS, or `office`, `gateway` (its address in the office), `outside`, `neighbor` or `bridged`."""
+    addresses: tuple
+    host: str | None = None
+    """The host that carries it."""
+    label: str | None = None
+
+    @property
+    def in_mesh(self):
+        return self.kind in MESH_KINDS
+
+
+@dataclass(frozen=True)
+class Policy:
+    """Each direction is None if it is unrestricted, and otherwise lists the allowed labels and networks."""
+
+    subject: str
+    ingress: tuple | None = None
+    egress: tuple | None = None
+    protocol: str | None = None
+    """Limits the rules to PORT of this protocol."""
+
+
+@dataclass(frozen=True)
+class MeshFile:
+    policies: tuple = ()
+    routes: dict = field(default_factory=dict)
+    """The gateways of each network."""
+
+
+@dataclass
+class Host:
+    config: MeshFile = field(default_factory=MeshFile)
+    """The last revision that the host has received."""
+    is_running: bool = True
+    is_cut_off: bool = False
+    is_disk_full: bool = False
+    has_lan: bool = False
+    """Whether it has a working link into the office."""
+    overlap: str | None = None
+    firewalls: dict = field(default_factory=dict)
+    """For each hook with a chain that drops by default: whether the remedy of `status` was applied to it."""
+    last_gateways: dict = field(default_factory=dict)
+    """For each network: the gateways that worked when the agent last ran."""
+
+
+@dataclass
+class Device:
+    host: str
+    is_away: bool = False
+
+
+@dataclass(frozen=True)
+class Obstacle:
+    """The reason why packets do not arrive."""
+
+    cause: str
+    codes: tuple = ()
+    """If the packets should arrive: the problems of which `status` must report one, on one of `hosts`."""
+    hosts: tuple = ()
+    excuse: str | None = None
+    """The words with which `why` may admit that it cannot see this obstacle."""
+
+
+UNSPECIFIED = Obstacle("the documentation leaves the outcome open")
+_NO_SERVER = Obstacle("the packets go to another machine, or to none", excuse="is outside the mesh")
+_UNREACHABLE = ("peer-unreachable", "no-tunnel", "no-gateway", "target-unreachable")
+
+
+@dataclass
+class Model:
+    hosts: dict = field(default_factory=dict)
+    devices: dict = field(default_factory=dict)
+    mesh_file: MeshFile = field(default_factory=MeshFile)
+    names: dict = field(default_factory=dict)
+    """The IPv4 address for each name that was added."""
+
+    def settle(self):
+        """Let each host learn what it can."""
+        for host in self.hosts.values():
+            if host.is_running and not host.is_cut_off:
+                host.config = self.mesh_file
+        for name, host in self.hosts.items():
+            if host.is_running:
+                host.last_gateways = {network: self._working(name, network) for network in host.config.routes}
+
+    @property
+    def is_whole(self):
+        """Whether all agents run and reach each other."""
+        return all(host.is_running and not host.is_cut_off for host in self.hosts.values())
+
+    @property
+    def is_healthy(self):
+        """Whether nothing is wrong that `status` could report."""
+        return self.is_whole and not any(
+            host.is_disk_full
+            or False in host.firewalls.values()
+            or host.overlap in ("equal", "shorter")
+            or (name in GATEWAYS and not host.has_lan)
+            for name, host in self.hosts.items()
+        )
+
+    def obstacle(self, client, server, address, protocol):
+        """Return why the packets of `client` do not reach this address of `server`, or None if they do."""
+        if not client.in_mesh and server.in_mesh:
+            return Obstacle("the mesh accepts no connections from outside")
+        found = [
+            obstacle
+            for rule in (self._policies, self._devices, self._path, self._firewalls)
+            for obstacle in rule(client, server, address, protocol)
+        ]
+        # What the operator intends needs no report, whatever else is broken.
+        return min(found, key=lambda obstacle: (obstacle is UNSPECIFIED, bool(obstacle.codes)), default=None)
+
+    def may_query(self, client):
+        """Whether the end gets responses from its host's DNS server."""
+        if client.kind == "device":
+            return not any(self._device_link(client))
+        return not self._rules(client, "egress")
+
+    def is_confidential(self, host, address):
+        """Whether packets from this host to an address outside the mesh must be encrypted on the wire."""
+        network = self.route(host, address)
+        if network is None or self.hosts[host].has_lan:
+            return False
+        return not (network == PARTNER and host in self.hosts[host].config.routes[network])
+
+    def route(self, host, address):
+        return next((network for network in self.hosts[host].config.routes if address in network), None)
+
+    def _rules(self, end, direction):
+        policies = self.hosts[end.host].config.policies if end.label else ()
+        return [policy for policy in policies if policy.subject == end.label and getattr(policy, direction) is not None]
+
+    def _policies(self, client, server, address, protocol):
+        def admits(policy, direction, peer):
+            # Rules see mesh ends by their labels, and all other servers by their addresses.
+            return policy.protocol in (None, protocol) and any(
+                entry == peer.label if isinstance(entry, str) else peer is server and address in entry
+                for entry in getattr(policy, direction)
+            )
+
+        for direction, subject, peer in (("egress", client, server), ("ingress", server, client)):
+            policies = self._rules(subject, direction)
+            is_own_host = direction == "ingress" and client.kind == "host" and client.host == server.host
+            if policies and not is_own_host and not any(admits(policy, direction, peer) for policy in policies):
+                yield Obstacle(f"the {direction} rules of {subject.name} deny it")
+
+    def _devices(self, client, server, address, _protocol):
+        for end in (client, server):
+            if end.kind == "device":
+                yield from self._device_link(end)
+        if client.kind != "device":
+            return
+        if server.kind == "host":
+            yield Obstacle("a device reaches no host")
+        elif not server.in_mesh:
+            network, local = self.route(client.host, address), self._local(client.host, address)
+            is_inside = network is not None and self._is_inside(client.host, network)
+            if network is None or (local and not (is_inside and local == "office")):
+                yield Obstacle("a device reaches routed networks, but not its host's own networks")
+
+    def _device_link(self, end):
+        if self.devices[end.name].is_away:
+            yield Obstacle(f"{end.name} is away", excuse="only while it is connected")
+        if self.hosts[end.host].firewalls.get("input") is False:
+            yield Obstacle(f"{end.host} drops the devices' port", ("firewall-drops",), (end.host,))
+
+    def _is_inside(self, name, network):
+        """Whether the host serves the network, or has all of it on its own link."""
+        host = self.hosts[name]
+        return host.has_lan and (network in OFFICE or name in host.config.routes[network])
+
+    def _local(self, name, address):
+        """Return `office` or `overlap` if the host uses its own link for the address, by the longest prefix."""
+        host, network = self.hosts[name], self.route(name, address)
+        if host.overlap in ("equal", "shorter") and str(address) in DOCKER_BRIDGE_ADDRESSES:
+            return "overlap"
+        for kind, prefixes in (("office", OFFICE * host.has_lan), ("overlap", OVERLAPS.get(host.overlap, ()))):
+            if any(address in own and (network is None or own.prefixlen >= network.prefixlen) for own in prefixes):
+                return kind
+        return None
+
+    def _path(self, client, server, address, _protocol):
+        if server.in_mesh:
+            yield from self._tunnel(client.host, server.host)
+            return
+        host, network = self.hosts[client.host], self.route(client.host, address)
+        local = self._local(client.host, address)
+        if local == "overlap":
+            if server.kind in ("office", "gateway"):
+                is_reported = network is not None and host.overlap != "longer"
+                codes = ("route-overlap",) * is_reported
+                yield Obstacle("a local network has the address", codes, (client.host,), _NO_SERVER.excuse)
+        elif server.kind in ("neighbor", "bridged"):
+            yield _NO_SERVER
+        elif local is None and network is None:
+            if server.kind != "outside" or (client.kind in ("docker", "bridged") and address.version == 6):
+                yield Obstacle("no route leads there")
+        elif local is None and not (network == PARTNER and client.host in host.config.routes[network]):
+            yield from self._gateways(client.host, network)
+        if client.kind == "docker" and address.version == 6 and network is None:
+            yield Obstacle("Docker containers have only IPv4 outside the mesh and its routes")
+
+    def _tunnel(self, one, other):
+        if one != other and (self.hosts[one].is_cut_off or self.hosts[other].is_cut_off):
+            yield Obstacle(f"{one} and {other} are partitioned", _UNREACHABLE, (one, other))
+
+    def _working(self, client, network):
+        """Return the gateways through which the client can reach the network."""
+        return [
+            name
+            for name in self.hosts[client].config.routes[network]
+            if name != client
+            and name in self.hosts[name].config.routes.get(network, ())
+            and (network == PARTNER or self.hosts[name].has_lan)
+            and self.hosts[name].firewalls.get("forward") is not False
+            and not any(self._tunnel(client, name))
+        ]
+
+    def _gateways(self, client, network):
+        host, working = self.hosts[client], self._working(client, network)
+        before = host.last_gateways[network]
+        if not working:
+            yield Obstacle("no gateway works", ("no-gateway", "gateway-withdrawn"), (client,))
+        elif not host.is_running and not (before and set(before) <= set(working)):
+            yield UNSPECIFIED
+
+    def _firewalls(self, client, server, address, _protocol):
+        is_to_host = server.kind in ("host", "gateway")
+        is_local = is_to_host and server.host == client.host
+        if is_to_host and "input" in self.hosts[server.host].firewalls and not (is_local and client.kind == "host"):
+            is_hidden = server.kind == "gateway" and not is_local
+            yield Obstacle(f"{server.host} closes its own ports", excuse=_NO_SERVER.excuse if is_hidden else None)
+        forwarding = set()
+        if client.kind != "host" and not is_local:
+            forwarding.add(client.host)
+        if server.in_mesh and not is_to_host and not (client.kind == "host" and client.host == server.host):
+            forwarding.add(server.host)
+        for name in sorted(forwarding):
+            is_remedied = self.hosts[name].firewalls.get("forward")
+            if is_remedied is False:
+                yield Obstacle(f"{name} drops forwarded packets", ("firewall-drops",), (name,))
+            elif is_remedied and name == client.host and self._stays_off_the_mesh(client, server, address):
+                yield Obstacle(f"{name} forwards only the packets of the mesh")
+
+    def _stays_off_the_mesh(self, client, server, address):
+        """Whether the packets pass none of the mesh's interfaces, because they use Docker's own bridge."""
+        if client.kind not in ("docker", "bridged") or server.in_mesh or address.version == 6:
+            return False
+        return self.route(client.host, address) is None or self._local(client.host, address) is not None

@@ -1,0 +1,370 @@
+"""The steps of a history: what operators do, and what happens to hosts.
+
+A step is a function that changes the real world and the model alike. Its decorator lists the arguments with which it is
+possible in the model's present state. A history is written as text, such as `overlap longer; reboot host2`.
+"""
+
+import json
+import re
+from dataclasses import replace
+from itertools import product
+
+from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, WIDE_OFFICE, Device, Policy
+from tests.histories.world import DEVICES, PODS
+from tests.toolkit import disks
+from tests.toolkit.agent import SECRET_FILE, codes_of, file_of, kill_agent, wait_for_code
+from tests.toolkit.device import FILE, bring_up_device
+from tests.toolkit.lab import wait_until
+
+STEPS = {}
+"""For each name: the function, its possible arguments, and its weight among random steps."""
+
+_LABELS = (*(f"app={name}" for name in (*PODS.values(), "box")), *DEVICES.values())
+_NETWORKS = {"office": OFFICE, "wide": WIDE_OFFICE, "partner": (PARTNER,)}
+_STATE = ("etc/weavemesh", "var/lib/weavemesh", "var/lib/weavemesh-admin")
+_FIREWALLS = {
+    "forward": "",
+    "input": """iifname lo accept; meta l4proto { icmp, ipv6-icmp } accept; ip daddr 169.254.1.1 accept
+        tcp dport 6783 accept; udp dport { 6783-6785, 26783-26910 } accept; udp dport != 6787 ct direction reply accept""",
+}
+_PARTITION = """table inet wm_partition {
+    chain in { type filter hook prerouting priority -500; th sport 6783 drop; th dport 6783 drop; }
+    chain out { type filter hook postrouting priority 500; th sport 6783 drop; th dport 6783 drop; }
+}"""
+
+
+def step(choices, *, weight=1):
+    """Register a step. `choices` takes the model, and returns the possible arguments, each as a word or a tuple."""
+
+    def register(function):
+        STEPS[function.__name__.replace("_", "-")] = function, choices, weight
+        return function
+
+    return register
+
+
+def hosts(condition=lambda host: True, *, whole=False):
+    """Choose among the hosts with a running agent that meet the condition. `whole` needs all hosts in the mesh."""
+
+    def choices(model):
+        is_possible = model.is_whole or not whole
+        return [name for name, host in model.hosts.items() if is_possible and host.is_running and condition(host)]
+
+    return choices
+
+
+def _has_room(host):
+    return not host.is_disk_full
+
+
+def _all_have_room(model):
+    return model.is_whole and all(map(_has_room, model.hosts.values()))
+
+
+def _can_apply(model):
+    return all(map(_has_room, model.hosts.values()))
+
+
+# What operators do
+
+
+@step(lambda model: product(_LABELS, ("in", "out", "both"), range(100)) if _can_apply(model) else (), weight=3)
+def policy(history, label, direction, variant):
+    """Add a policy. Variant 0 allows nothing, and the others allow what their number selects."""
+    random = history.random_for(variant)
+    peers = [random.sample(options, min(int(variant), 3)) for options in (_LABELS, (*_LABELS, *OFFICE, PARTNER))]
+    ingress, egress = (
+        tuple(chosen) if direction in (word, "both") else None
+        for word, chosen in zip(("in", "out"), peers, strict=True)
+    )
+    added = Policy(label, ingress, egress, random.choice((None, "tcp", "udp")))
+    mesh_file = history.model.mesh_file
+    history.world.apply(replace(mesh_file, policies=(*mesh_file.policies, added)))
+
+
+@step(lambda model: range(len(model.mesh_file.policies)) if _can_apply(model) else (), weight=3)
+def remove_policy(history, number):
+    policies = list(history.model.mesh_file.policies)
+    del policies[int(number)]
+    history.world.apply(replace(history.model.mesh_file, policies=tuple(policies)))
+
+
+@step(
+    lambda model: product(_NETWORKS, ("host2", "host3", "host2,host3", "host3,host2")) if _can_apply(model) else (),
+    weight=4,
+)
+def route(history, networks, gateways):
+    routes = _routes_without(history.model, networks) | dict.fromkeys(_NETWORKS[networks], tuple(gateways.split(",")))
+    history.world.apply(replace(history.model.mesh_file, routes=routes))
+
+
+@step(lambda model: [name for name in _NETWORKS if _NETWORKS[name][0] in model.mesh_file.routes and _can_apply(model)])
+def remove_route(history, networks):
+    history.world.apply(replace(history.model.mesh_file, routes=_routes_without(history.model, networks)))
+
+
+def _routes_without(model, networks):
+    return {
+        network: gateways
+        for network, gateways in model.mesh_file.routes.items()
+        if not any(network.version == other.version and network.overlaps(other) for other in _NETWORKS[networks])
+    }
+
+
+@step(lambda model: product(sorted(DEVICES.keys() - model.devices), hosts(_has_room, whole=True)(model)), weight=4)
+def device(history, name, host):
+    """Add a device. Its user then sends everything into the tunnel, whatever the printed file says."""
+    world, machine = history.world, history.world.machines[name]
+    added = world.machines[host].weavemesh("device", "add", name, f"--label={DEVICES[name]}", "--no-dns", "--json")
+    config, addresses = (json.loads(added.stdout)[key] for key in ("config", "addresses"))
+    machine.run("wg-quick", "down", FILE, check=False)
+    bring_up_device(machine, re.sub(r"AllowedIPs = .*", "AllowedIPs = 0.0.0.0/1, 128.0.0.0/1, ::/1, 8000::/1", config))
+    world.add_end(machine, name, "device", addresses, host, DEVICES[name])
+    history.model.devices[name] = Device(host)
+
+
+@step(lambda model: [name for name, device in model.devices.items() if model.is_whole and not device.is_away])
+def remove_device(history, name):
+    world = history.world
+    world.machines[history.model.devices.pop(name).host].weavemesh("device", "remove", name)
+    world.remove_end(name)
+    for end in (end for end in world.ends.values() if end.kind == "pod"):
+        assert not world.machines[name].answers(str(end.addresses[0]), seconds=0.2), f"{name} still reaches {end.name}"
+
+
+@step(lambda model: ["printer"] * _all_have_room(model))
+def name(history, added):
+    """Add a name, or remove it again."""
+    names, first = history.model.names, history.world.machines["host1"]
+    if names.get(added):
+        first.weavemesh("dns", "remove", added)
+        names[added] = None
+    else:
+        names[added] = str(history.world.ends[added].addresses[0])
+        first.weavemesh("dns", "add", added, names[added])
+
+
+@step(lambda model: ["host4"] * (_all_have_room(model) and "host4" not in model.hosts))
+def invite(history, host):
+    history.world.join(host)
+
+
+@step(hosts(_has_room, whole=True))
+def rotate_key(history, host):
+    history.world.machines[host].weavemesh("rotate-key")
+
+
+@step(lambda model: [()] * _all_have_room(model))
+def rotate_secret(history):
+    first, *others = machines = [history.world.machines[host] for host in history.model.hosts]
+    first.weavemesh("secret", "rotate")
+    for machine in others:
+        machine.write_file(f"{SECRET_FILE}.next", first.run("cat", f"{SECRET_FILE}.next").stdout)
+        machine.weavemesh("secret", "rotate")
+    for machine in machines:
+        forget = ("secret", "rotate", "--forget")
+        wait_until(lambda: not machine.weavemesh(*forget, check=False).returncode, what="the end of the rotation")  # noqa: B023
+
+
+@step(hosts(_has_room, whole=True))
+def stop(history, host):
+    history.world.machines[host].weavemesh("stop")
+    history.model.hosts[host].is_running = False
+
+
+@step(lambda model: [name for name, host in model.hosts.items() if not host.is_running], weight=8)
+def up(history, host):
+    history.world.machines[host].weavemesh("up")
+    history.model.hosts[host].is_running = True
+
+
+@step(hosts(_has_room, whole=True))
+def down_and_up(history, host):
+    for command in ("down", "up"):
+        history.world.machines[host].weavemesh(command)
+
+
+@step(hosts(_has_room, whole=True))
+def reboot(history, host):
+    world = history.world
+    backup = _backup(world.machines[host])
+    if history.model.hosts[host].overlap:
+        remove_overlap(history)
+    world.power_off(host)
+    _restore(world.boot(host), backup)
+    world.start_ends(host)
+
+
+@step(lambda model: model.hosts if _all_have_room(model) else ())
+def restore(history, host):
+    """Restore a backup that is older than the mesh file and the host's key."""
+    machine = history.world.machines[host]
+    backup = _backup(machine)
+    policy(history, f"app={PODS[host]}", "in", "2")
+    machine.weavemesh("rotate-key")
+    machine.weavemesh("stop")
+    _restore(machine, backup)
+
+
+def _backup(machine):
+    command = ("tar", "-C", "/", "-cf", "/run/backup.tar", *_STATE)
+    wait_until(lambda: not machine.run(*command, check=False).returncode, what="a backup without a changed file")
+    return file_of(machine, "/run/backup.tar").read_bytes()
+
+
+def _restore(machine, backup):
+    file_of(machine, "/run/backup.tar").write_bytes(backup)
+    machine.run("sh", "-ec", f"find {disks.STATE} -mindepth 1 -delete; tar -C / -xf /run/backup.tar")
+    machine.weavemesh("up")
+
+
+def _unremedied(model):
+    return [
+        (name, hook)
+        for name, host in model.hosts.items()
+        for hook, is_remedied in host.firewalls.items()
+        if host.is_running and not is_remedied
+        if hook == "forward" or any(device.host == name for device in model.devices.values())
+    ]
+
+
+@step(_unremedied, weight=4)
+def remedy(history, host, hook):
+    """Run the command that `status` prints for a firewall."""
+    machine = history.world.machines[host]
+    (problem,) = [problem for problem in machine.status()["problems"] if f"wm_{hook}" in problem["sentence"]]
+    _follow(machine, problem)
+    history.model.hosts[host].firewalls[hook] = True
+
+
+def _follow(machine, problem):
+    machine.run("sh", "-ec", re.search(r"run `([^`]+)`", problem["remedy"])[1])
+
+
+# What happens to hosts
+
+
+@step(hosts(_has_room, whole=True))
+def kill(history, host):
+    kill_agent(history.world.machines[host])
+    history.model.hosts[host].is_running = False
+
+
+@step(hosts(whole=True))
+def partition(history, host):
+    history.world.machines[host].nft(_PARTITION)
+    history.model.hosts[host].is_cut_off = True
+
+
+@step(hosts(lambda host: host.is_cut_off), weight=8)
+def heal(history, host):
+    history.world.machines[host].nft("delete table inet wm_partition")
+    history.model.hosts[host].is_cut_off = False
+
+
+@step(lambda model: product(hosts(lambda host: host.has_lan)(model), ("unplugged", "disabled")), weight=2)
+def link_down(history, host, how):
+    world = history.world
+    machine, interface = (world.office, host) if how == "unplugged" else (world.machines[host], "lan0")
+    machine.ip("link", "set", interface, "down")
+    world.remove_end(f"{host}-lan")
+    history.model.hosts[host].has_lan = False
+
+
+@step(lambda model: [name for name in hosts(lambda host: not host.has_lan)(model) if name in GATEWAYS], weight=4)
+def link_up(history, host):
+    history.world.office.ip("link", "set", host, "up")
+    history.world.machines[host].ip("link", "set", "lan0", "up")
+    history.world.add_gateway_end(host)
+    history.model.hosts[host].has_lan = True
+
+
+@step(lambda model: model.devices)
+def come_or_go(history, name):
+    state = history.model.devices[name]
+    state.is_away = not state.is_away
+    history.world.switch.ip("link", "set", name, "down" if state.is_away else "up")
+
+
+@step(lambda model: product(hosts(lambda host: not host.firewalls)(model), _FIREWALLS), weight=2)
+def firewall(history, host, hook):
+    chain = f"chain {hook} {{ type filter hook {hook} priority 0; policy drop; {_FIREWALLS[hook]}\n}}"
+    history.world.machines[host].nft(f"table inet wm_{hook} {{ {chain}\n}}")
+    history.model.hosts[host].firewalls[hook] = False
+
+
+@step(hosts(lambda host: host.firewalls), weight=4)
+def remove_firewall(history, host):
+    hook, _ = history.model.hosts[host].firewalls.popitem()
+    history.world.machines[host].nft(f"delete table inet wm_{hook}")
+
+
+@step(lambda model: [name for name in hosts(lambda host: not host.is_cut_off)(model) if name != "host1"])
+def flush(history, host):
+    """Flush the ruleset. On host1 that would also remove Docker's rules, which only a restart of Docker restores."""
+    history.world.machines[host].nft("flush ruleset")
+    history.model.hosts[host].firewalls.clear()
+
+
+@step(hosts(_has_room))
+def fill_disk(history, host):
+    disks.fill(history.world.machines[host])
+    history.model.hosts[host].is_disk_full = True
+
+
+@step(hosts(lambda host: host.is_disk_full), weight=4)
+def free_disk(history, host):
+    disks.free(history.world.machines[host])
+    history.model.hosts[host].is_disk_full = False
+
+
+@step(lambda model: OVERLAPS if "host1" in hosts(lambda host: not host.overlap)(model) else (), weight=2)
+def overlap(history, kind):
+    world, first = history.world, history.world.machines["host1"]
+    history.model.hosts["host1"].overlap = kind
+    if kind == "longer":
+        neighbor = world.lab.machine("neighbor")
+        world.lab.wire(first, "side0=172.20.200.1/24", neighbor, "eth0=172.20.200.9/24")
+        for machine, interface, number in ((first, "side0", 1), (neighbor, "eth0", 9)):
+            machine.ip("address", "add", f"fd20:0:0:200::{number}/64", "dev", interface, "nodad")
+        world.add_end(neighbor, "neighbor", "neighbor", ("172.20.200.9", "fd20:0:0:200::9"), "host1")
+    else:
+        world.docker("network", "create", f"--subnet={OVERLAPS[kind][0]}", "project")
+        world.docker.start("neighbor", network="project")
+        world.add_end(world.docker.namespace("neighbor"), "neighbor", "bridged", ("172.20.0.2",), "host1")
+
+
+@step(lambda model: [()] * ("host1" in hosts(lambda host: host.overlap)(model)), weight=3)
+def remove_overlap(history):
+    world, state = history.world, history.model.hosts["host1"]
+    if state.overlap == "longer":
+        world.machines["host1"].ip("link", "delete", "side0")
+    else:
+        world.docker("rm", "-f", "neighbor")
+        world.docker("network", "rm", "project")
+        world.machines["host1"].ip("netns", "delete", "neighbor")
+    world.remove_end("neighbor")
+    state.overlap = None
+
+
+@step(lambda model: model.hosts if model.is_healthy else ())
+def exit_node(history, host):
+    """Send everything to the router with a rule, as a VPN client does. Follow the remedies, check, and undo it all."""
+    machine = history.world.machines[host]
+    for family, router, wire in (("-4", "192.0.2.254", "192.0.2.0/24"), ("-6", "2001:db8::254", "2001:db8::/64")):
+        machine.ip(family, "route", "add", "default", "via", router, "table", "52")
+        own = [network for network in (*OFFICE, *OVERLAPS["longer"]) if f"-{network.version}" == family]
+        is_local = {OFFICE: history.model.hosts[host].has_lan, OVERLAPS["longer"]: history.model.hosts[host].overlap}
+        local = [str(network) for networks, has in is_local.items() if has for network in networks if network in own]
+        for network in (wire, *local, *["172.16.0.0/14"] * (family == "-4")):
+            machine.ip(family, "route", "add", "throw", network, "table", "52")
+        machine.ip(family, "rule", "add", "pref", "5270", "lookup", "52")
+    for _ in range(4):
+        if "route-overridden" in codes_of(machine):
+            _follow(machine, wait_for_code(machine, "route-overridden"))
+    history.check()
+    for family in ("-4", "-6"):
+        machine.ip(family, "rule", "delete", "pref", "5270")
+        machine.ip(family, "route", "flush", "table", "52")
+        while not machine.run("ip", family, "rule", "delete", "pref", "1", check=False).returncode:
+            pass

@@ -1,0 +1,168 @@
+"""The machines of a history, and the ends that run on them.
+
+                                  internet (outside)       laptop, phone
+the wire, 192.0.2.0/24  ─────┬──────────┬──┴────────┬───────────┬───┴──
+                           host1      host2       host3      (host4)
+                          web, box      db         tool        cache
+                             │          └─────┬─────┘
+                         (neighbor)    office, 172.20.0.0/24
+"""
+
+import json
+from contextlib import ExitStack
+from ipaddress import ip_address
+from pathlib import Path
+
+import yaml
+
+from tests.histories.model import GATEWAYS, PORT, End, Host, Model
+from tests.toolkit import disks
+from tests.toolkit.agent import addresses_of, file_of
+from tests.toolkit.docker import dockerd
+from tests.toolkit.mesh_file import KEY_FILE, apply, invite
+from tests.toolkit.office import PRINTER, PRINTER6, office_behind
+from weavemesh.api.client import ApiClient
+
+PODS = {"host1": "web", "host2": "db", "host3": "tool", "host4": "cache"}
+DEVICES = {"laptop": "role=admin", "phone": "role=guest"}
+_NUMBERS = {"host1": 1, "host2": 2, "host3": 3, "host4": 4, "laptop": 5, "phone": 6, "internet": 254}
+_OUTSIDE = ("203.0.113.10", "2001:db8:ffff::10")
+
+
+class World:
+    """Starts with three hosts that have a pod each, and a Docker container on host1."""
+
+    def __init__(self, lab):
+        self.lab, self.model = lab, Model()
+        self.machines, self.ends, self.places = {}, {}, {}
+        """`places` has the network namespace of each end."""
+        self.docker = None
+        self._daemon = ExitStack()
+        self.switch = lab.machine("switch")
+        self.switch.ip("link", "add", "br0", "up", "type", "bridge")
+
+    def __enter__(self):
+        internet = self.plug("internet")
+        for address in _OUTSIDE:
+            internet.ip("address", "add", address, "dev", "lo")
+        self.add_end(internet, "internet", "outside", _OUTSIDE)
+        self.office = office_behind(self.lab)
+        self.add_end(self.office, "printer", "office", (PRINTER, PRINTER6))
+        for name in DEVICES:
+            self.plug(name)
+        first = self.boot("host1")
+        first.weavemesh("up", "--init")
+        for name in GATEWAYS:
+            self.join(name)
+        self.start_ends("host1")
+        self._route_into_mesh(internet, ("192.0.2.1", "2001:db8::1"))
+        self._route_into_mesh(self.office, ("172.20.0.2", "fd20::2"))
+        return self
+
+    def __exit__(self, *_):
+        self._daemon.close()
+
+    def add_end(self, place, name, kind, addresses, host=None, label=None):
+        self.ends[name] = End(name, kind, tuple(map(ip_address, addresses)), host, label)
+        self.places[name] = place
+
+    def remove_end(self, name):
+        self.ends.pop(name, None)
+        self.places.pop(name, None)
+
+    def agent(self, name):
+        return ApiClient(Path(file_of(self.machines[name], "/run/weavemesh/agent.sock")))
+
+    def plug(self, name):
+        """Connect a new machine to the wire. The switch names its port after the machine."""
+        machine, number = self.lab.machine(name), _NUMBERS[name]
+        self.machines[name] = machine
+        self._wire(machine, "eth0", (f"192.0.2.{number}/24", f"2001:db8::{number}/64"), self.switch)
+        return machine
+
+    def boot(self, name):
+        """Start a host with an empty disk and no agent."""
+        machine = self.plug(name)
+        for router in ("192.0.2.254", "2001:db8::254"):
+            machine.ip("route", "add", "default", "via", router)
+        machine.write_file("/etc/resolv.conf", "nameserver 192.0.2.254\n", mode=0o644)
+        disks.mount_small_disks(machine)
+        self.model.hosts[name] = Host(has_lan=name in GATEWAYS)
+        if name in GATEWAYS:
+            self._wire(machine, "lan0", self.lan_addresses(name), self.office)
+            self.add_gateway_end(name)
+        return machine
+
+    def join(self, name):
+        machine, first = self.boot(name), self.machines["host1"]
+        machine.weavemesh(*invite(first))
+        machine.write_file(KEY_FILE, first.run("cat", KEY_FILE).stdout)
+        self.start_ends(name)
+
+    def power_off(self, name):
+        if name == "host1":
+            self._daemon.close()
+        for end in [end for end in self.ends.values() if end.host == name and end.kind != "device"]:
+            self.remove_end(end.name)
+        self.lab.power_off(self.machines[name])
+        for other in (self.switch, self.office):
+            other.run("ip", "link", "delete", name, check=False)
+
+    def start_ends(self, name):
+        """Start the containers of a host whose agent runs."""
+        machine = self.machines[name]
+        self.add_end(machine, name, "host", addresses_of(machine), name)
+        pod, addresses = machine.add_container(PODS[name])
+        self.add_end(pod, pod.name, "pod", addresses, name, f"app={pod.name}")
+        if name == "host1":
+            self.docker = self._daemon.enter_context(dockerd(machine))
+            self.docker.wait_for_network()
+            self.docker.start("box", "--label=app=box")
+            box = self.docker.namespace("box")
+            held = json.loads(box.run("ip", "-j", "address", "show", "scope", "global").stdout)
+            ipv6 = [entry["local"] for link in held for entry in link["addr_info"] if entry.get("family") == "inet6"]
+            self.add_end(box, "box", "docker", (self.docker.address("box"), *ipv6), name, "app=box")
+
+    def lan_addresses(self, name):
+        return f"172.20.0.{_NUMBERS[name]}/24", f"fd20::{_NUMBERS[name]}/64"
+
+    def add_gateway_end(self, name):
+        addresses = [text.partition("/")[0] for text in self.lan_addresses(name)]
+        self.add_end(self.machines[name], f"{name}-lan", "gateway", addresses, name)
+
+    def apply(self, mesh_file):
+        """Apply a revision on a host that can pass it on."""
+        name = next(name for name, host in self.model.hosts.items() if host.is_running and not host.is_cut_off)
+        content = {
+            "policies": {f"p{number}": _written(policy) for number, policy in enumerate(mesh_file.policies)},
+            "routes": {str(network): list(gateways) for network, gateways in mesh_file.routes.items()},
+        }
+        result = apply(self.machines[name], yaml.safe_dump(content), "--yes", check=False)
+        assert result.returncode == 0 or not self.model.is_healthy, result.stdout + result.stderr
+        self.model.mesh_file = mesh_file
+
+    def _wire(self, machine, interface, addresses, bridge):
+        # A machine keeps its MAC address over a reboot.
+        self.lab.wire(machine, interface, bridge, machine.name)
+        machine.ip("link", "set", interface, "address", f"02:00:00:00:01:{_NUMBERS[machine.name]:02x}")
+        machine.run("sysctl", "-w", f"net.ipv6.conf.{interface}.keep_addr_on_down=1")
+        bridge.ip("link", "set", machine.name, "master", "br0")
+        for address in addresses:
+            machine.ip("address", "add", address, "dev", interface, *["nodad"] * (":" in address))
+
+    def _route_into_mesh(self, machine, routers):
+        """Route only the machine's own probes into the mesh. Replies to a mesh address would hide a missing NAT."""
+        ipam = self.machines["host1"].status()["ipam"]
+        for family, network, router in zip(("-4", "-6"), (ipam["range"], ipam["ipv6_range"]), routers, strict=True):
+            machine.ip(family, "route", "add", network, "via", router, "table", "7")
+            machine.ip(family, "rule", "add", "dport", str(PORT), "lookup", "7")
+
+
+def _written(policy):
+    """Return a policy in the short form."""
+    written = {"for": policy.subject}
+    for key, peers_key, peers in (("in", "from", policy.ingress), ("out", "to", policy.egress)):
+        ports = {"ports": f"{policy.protocol}/{PORT}"} if policy.protocol else {}
+        if peers is not None:
+            written[key] = [{peers_key: [str(peer) for peer in peers], **ports}] if peers else "none"
+    return written

@@ -6,6 +6,7 @@
 # make test             lint, the tests that need no root, and a small mesh of real agents (a few minutes)
 # make check            the part of `make test` that needs no root
 # make test-system      all other tests for this machine's kernel: NATs, pods, failures, the image
+# make test-histories   random histories that compare packets, `why` and `status` (MINUTES, SEED, STEPS, KERNEL=1)
 # make test-long        the simulations with all their seeds, and the largest ones
 # make test-platforms   installs in each way on fresh Debian 12 and 13, and with each Python; tries a release (30 minutes)
 # make test-kernel      the tests with a kernel, in virtual machines with WireGuard (1 to 2 hours; the first run builds its kernel)
@@ -27,7 +28,7 @@
 # make constraints      updates the pinned Python packages
 .PHONY: demo demo-shell demo-vm setup lint check test test-system test-platforms test-helm test-kernel test-kubernetes test-nat fuzz \
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
-	test-long constraints clean
+	test-long test-histories constraints clean
 
 BIN := .venv/bin
 
@@ -64,10 +65,17 @@ test: check
 test-system: setup
 	@WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(PURE) -m 'slow and not long'
 	@$(BIN)/pytest -q tests/image
-	@$(BIN)/pytest -q -n $$(($$(nproc) * 3 / 2)) --dist loadfile -m 'not smoke' tests/kernel tests/e2e tests/guides
+	@$(BIN)/pytest -q -n $$(($$(nproc) * 3 / 2)) --dist loadfile -m 'not smoke' tests/histories tests/kernel tests/e2e tests/guides
 
 test-long: setup
 	@$(PURE) -m 'not smoke'
+
+# STEPS repeats one history. With KERNEL=1, they run in a virtual machine, on the kernel's WireGuard.
+MINUTES := 10
+test-histories: setup
+	@sh scripts/packages.sh dockerd:docker.io
+	@$(if $(KERNEL),$(BIN)/python -m tests.vm run -m 2048 -t $$((60 * $(MINUTES) + 1800)) --) \
+		$(BIN)/python -m tests.histories --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
 
 # PLATFORMS selects tests, as `pytest -k` does.
 test-platforms: setup

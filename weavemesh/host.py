@@ -9,6 +9,7 @@ from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.credentials.identity import Identity
+from weavemesh.directory.nodes import NodeTable
 from weavemesh.directory.service import Directory
 from weavemesh.peers.table import PeerTable
 
@@ -25,3 +26,4 @@ class Host(Struct, frozen=True, kw_only=True):
     pool: AddressPool
     membership: Membership
     directory: Directory
+    nodes: NodeTable

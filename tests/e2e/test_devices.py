@@ -4,6 +4,7 @@ import json
 import re
 import socket
 import sys
+from ipaddress import ip_address, ip_network
 from types import SimpleNamespace
 
 import pytest
@@ -85,6 +86,37 @@ def test_the_host_has_no_private_key_and_refuses_bad_requests(site):
         refused = site.one.weavemesh("device", "add", *words, check=False)
         assert refused.returncode and not refused.stdout, words
     assert len(devices(site.one)) == 1
+
+
+def test_its_file_can_leave_out_ipv6_and_networks_and_always_leaves_out_its_endpoint(site):
+    def allowed(*options):
+        added = site.two.weavemesh("device", "add", "tablet", "--no-dns", *options)
+        (listed,) = devices(site.two)
+        site.two.weavemesh("device", "remove", "tablet")
+        assert not listed["missing_networks"]
+        return added, [ip_network(text) for text in re.search(r"AllowedIPs = (.*)", added.stdout)[1].split(", ")]
+
+    added, networks = allowed("--no-ipv6", f"--exclude={NETWORK}")
+    assert networks == [ip_network("10.32.0.0/12")] and "::" not in added.stdout
+    added, networks = allowed("--endpoint=172.20.0.2")
+    assert [any(ip_address(text) in network for network in networks) for text in (PRINTER, "172.20.0.2")] == [
+        True,
+        False,
+    ]
+    assert "leaves 172.20.0.2 out" in " ".join(added.stderr.split())
+
+
+def test_it_reaches_the_published_ports_of_its_gateway(site):
+    site.one.ip("address", "add", "172.21.0.1/24", "dev", "eth0")
+    site.one.weavemesh("route", "add", "172.21.0.0/24", "--via=one")
+    site.laptop.ip("route", "add", "172.21.0.0/24", "dev", "wmlaptop")
+    published = "ip daddr 172.21.0.1 tcp dport 8080 dnat to 192.0.2.4:81"
+    site.one.nft(f"table ip wm_ports {{ chain in {{ type nat hook prerouting priority -100; {published}; }}; }}")
+    wait_for_answer(site.laptop, "172.21.0.1")
+    assert site.laptop.reaches("172.21.0.1", 8080) and not site.laptop.reaches("192.0.2.4", 81, seconds=0.5)
+    site.one.weavemesh("route", "remove", "172.21.0.0/24")
+    site.one.nft("delete table ip wm_ports")
+    site.one.ip("address", "delete", "172.21.0.1/24", "dev", "eth0")
 
 
 def test_policies_select_it_in_both_directions(site):

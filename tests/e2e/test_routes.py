@@ -102,7 +102,8 @@ def test_gateways_withdraw_without_their_link_or_route_and_then_packets_are_drop
 
 def test_a_gateway_serves_only_its_own_routes_and_opens_no_connections(site):
     active, _ = gateways(site)
-    site.one.weavemesh("route", "add", "203.0.113.7", f"--via={active.name}")
+    added = site.one.weavemesh("route", "add", "203.0.113.7", f"--via={active.name}").stdout
+    assert f"run `weavemesh route add 203.0.113.7/32 --via {active.name}` there" in " ".join(added.split())
     assert route_of(site.one, "203.0.113.7/32")["state"] == "no-gateway" and route_of(active, "203.0.113.7/32") is None
     site.one.weavemesh("route", "remove", "203.0.113.7")
     site.one.weavemesh("expose")
@@ -122,13 +123,15 @@ def test_a_route_that_would_cut_the_host_off_is_refused_or_skipped(site):
         ((*like_sudo, *add, "203.0.113.0/24"), "203.0.113.5"),
         ((*add, "10.0.0.0/8"), "10.32.0.0/12"),
         ((*add, "--via=nobody", "10.8.0.0/16"), "nobody"),
+        ((*add, "--via=thre", "10.8.0.0/16"), "did you mean three?"),
         ((*add[:2], "remove", NETWORK6), "--route"),
     ):
         result = site.one.run(*words, env=login, check=False)
         assert result.returncode and cause in result.stderr
     assert len(site.one.status()["routes"]) == 2
     site.one.run(*add, "192.0.0.0/16")
-    assert route_of(site.one, "192.0.0.0/16")["state"] == "skipped"
+    assert route_of(site.one, "192.0.0.0/16")["exceptions"] == ["192.0.2.0/24"]
+    assert site.one.answers("192.0.2.4") and site.pod.answers("192.0.2.4") and site.internet.answers("192.0.2.1")
     site.one.weavemesh("route", "remove", "192.0.0.0/16")
     site.one.ip("route", "add", NETWORK, "via", "192.0.2.2")
     wait_for_route(site.one, state="skipped")

@@ -63,7 +63,9 @@ class Laws:
         for probe, obstacle in self._obstacles.items():
             if obstacle is None and probe not in result.answered:
                 yield f"law 1: {probe} {'gets no reply' if probe in result.arrived else 'does not arrive'}"
-            elif obstacle not in (None, UNSPECIFIED) and probe in result.arrived:
+            elif obstacle not in (None, UNSPECIFIED) and probe in (
+                result.answered if obstacle.stops_only_replies else result.arrived
+            ):
                 yield f"law 1: {probe} arrives, although {obstacle.cause}"
         in_mesh = {address for end in self._world.ends.values() if end.in_mesh for address in end.addresses}
         for host, address in result.plaintext:
@@ -135,7 +137,8 @@ class Laws:
                 is_right = obstacle is None
             self.counts["explained"] += 1
             if not is_right:
-                yield f"law 2: for {probe}, {obstacle.cause if obstacle else 'packets arrive'}, but `why` says: {answer}"
+                truth = obstacle.cause if obstacle else "packets arrive"
+                yield f"law 2: for {probe}, {truth}, but `why` says: {answer}"
 
 
 def _resolve(server, names, *, seconds):

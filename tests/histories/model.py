@@ -92,6 +92,7 @@ class Obstacle:
     hosts: tuple = ()
     excuse: str | None = None
     """The words with which `why` may admit that it cannot see this obstacle."""
+    stops_only_replies: bool = False
 
 
 UNSPECIFIED = Obstacle("the documentation leaves the outcome open")
@@ -181,7 +182,7 @@ class Model:
     def _devices(self, client, server, address, _protocol):
         for end in (client, server):
             if end.kind == "device":
-                yield from self._device_link(end)
+                yield from self._device_link(end, is_server=end is server)
         if client.kind != "device":
             return
         if server.kind == "host":
@@ -192,11 +193,13 @@ class Model:
             if network is None or (local and not (is_inside and local == "office")):
                 yield Obstacle("a device reaches routed networks, but not its host's own networks")
 
-    def _device_link(self, end):
+    def _device_link(self, end, *, is_server=False):
         if self.devices[end.name].is_away:
             yield Obstacle(f"{end.name} is away", excuse="only while it is connected")
         if self.hosts[end.host].firewalls.get("input") is False:
-            yield Obstacle(f"{end.host} drops the devices' port", ("firewall-drops",), (end.host,))
+            yield Obstacle(
+                f"{end.host} drops the devices' port", ("firewall-drops",), (end.host,), stops_only_replies=is_server
+            )
 
     def _is_inside(self, name, network):
         """Whether the host serves the network, or has all of it on its own link."""

@@ -25,7 +25,8 @@ _STATE = ("etc/weavemesh", "var/lib/weavemesh", "var/lib/weavemesh-admin")
 _FIREWALLS = {
     "forward": "",
     "input": """iifname lo accept; meta l4proto { icmp, ipv6-icmp } accept; ip daddr 169.254.1.1 accept
-        tcp dport 6783 accept; udp dport { 6783-6785, 26783-26910 } accept; udp dport != 6787 ct direction reply accept""",
+        tcp dport 6783 accept; udp dport { 6783-6785, 26783-26910 } accept
+        udp dport 6787 drop; ct direction reply accept""",
 }
 _PARTITION = """table inet wm_partition {
     chain in { type filter hook prerouting priority -500; th sport 6783 drop; th dport 6783 drop; }
@@ -43,7 +44,7 @@ def step(choices, *, weight=1):
     return register
 
 
-def hosts(condition=lambda host: True, *, whole=False):
+def hosts(condition=lambda _: True, *, whole=False):
     """Choose among the hosts with a running agent that meet the condition. `whole` needs all hosts in the mesh."""
 
     def choices(model):

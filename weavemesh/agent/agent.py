@@ -46,6 +46,7 @@ from weavemesh.policy.sources import PolicySources
 from weavemesh.routes.gateways import Gateways
 from weavemesh.routes.service import RouteService
 from weavemesh.status.kernel import KernelStatus
+from weavemesh.status.obstacles import ObstacleService
 from weavemesh.status.service import StatusService
 
 
@@ -90,7 +91,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         mesh_dns=None if config.dns_domain is None else GATEWAY_IPV4,
     )
     sources = PolicySources(
-        config, directory=directory, peers=host.peers, mesh=host.mesh.core, pool=pool, folder=host.folder
+        config, directory=directory, peers=host.peers, mesh=host.mesh.core, nodes=host.nodes, folder=host.folder
     )
     endpoints = Endpoints(directory, host.peers, pool, domains)
     enforcer = Enforcer(
@@ -134,9 +135,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         domains=domains,
         groups=multicast,
     )
-    kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses)
-    gateways = Gateways(host, probes=probes, kubelets=kubelets)
-    routes = RouteService(host, gateways=gateways, tunnels=mesh.tunnels, pods=pods)
+    routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes)
     status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
     lifecycle = Lifecycle(
@@ -178,11 +177,12 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         MirrorService(directory=directory, pool=pool, folder=host.folder, policy=policy),
         multicast,
         policy,
-        kubelets,
+        KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses),
         routes,
         admin,
         InvitationService(host, guests=mesh.guests, routes=routes, policies=sources, admin=admin),
-        DeviceService(host, pods=pods, enforcer=enforcer, kubelets=kubelets),
+        DeviceService(host, pods=pods, enforcer=enforcer),
+        ObstacleService(host, firewalls=pods.other_filters),
         Leftovers(pods=pods, enforcer=enforcer),
         KernelStatus(),
         status,

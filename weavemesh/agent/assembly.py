@@ -35,6 +35,7 @@ from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.directory.name_list import NameList
+from weavemesh.directory.nodes import NodeTable
 from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.host import Host
@@ -163,9 +164,10 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         pool=pool,
         membership=membership,
         directory=directory,
+        nodes=NodeTable(mesh.core, peers, pool, own_node=config.node),
     )
     names = NameList(directory, peers)
-    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, stopped, directory, names]
+    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, stopped, directory, names, host.nodes]
     return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests)
 
 

@@ -3,6 +3,7 @@
 import hmac
 import re
 from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_address
 from typing import Self
@@ -130,3 +131,24 @@ def overlap(one: IPNetwork, other: IPNetwork) -> bool:
     if one.version == 4 and other.version == 4:
         return one.overlaps(other)
     return one.version == 6 and other.version == 6 and one.overlaps(other)
+
+
+def without(network: IPNetwork, parts: Iterable[IPNetwork]) -> list[IPNetwork]:
+    """Return the fewest prefixes that cover the network apart from these parts."""
+    pieces = [network]
+    for part in parts:
+        pieces = [rest for piece in pieces for rest in _difference(piece, part)]
+    return pieces
+
+
+def within(inner: IPNetwork, outer: IPNetwork) -> bool:
+    """Whether all addresses of the first network are in the second one."""
+    return inner.prefixlen >= outer.prefixlen and overlap(inner, outer)
+
+
+def _difference(piece: IPNetwork, part: IPNetwork) -> Iterator[IPNetwork]:
+    if not overlap(piece, part):
+        yield piece
+    elif not within(piece, part):
+        for half in piece.subnets():
+            yield from _difference(half, part)

@@ -20,6 +20,7 @@ from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.parameters import label
 from weavemesh.cli.shared.result import Output, Result, sentences
+from weavemesh.config.routes import parse_network
 from weavemesh.devices import requests
 from weavemesh.devices.config_file import config_text, parse_endpoint, qr_code
 
@@ -29,6 +30,7 @@ _COLUMNS = (
     Column("LABELS", Drop(2)),
     Column("LAST SEEN"),
     Column("FROM", Drop(3)),
+    Column("LEFT OUT", Drop(4)),
     Column("ITS FILE LACKS", Cut(1), is_prose=True),
 )
 
@@ -51,9 +53,19 @@ def device() -> None:
 @click.option("--endpoint", type=_endpoint, metavar="HOST[:PORT]", help="where it connects (default: this host)")
 @click.option("--public-key", metavar="KEY", help="a key that the device has made itself")
 @click.option("--no-dns", is_flag=True, help="leave the device's DNS settings alone")
+@click.option("--no-ipv6", is_flag=True, help="for a device on which IPv6 is disabled")
+@click.option("--exclude", multiple=True, metavar="NETWORK", help="leave out a routed network; can be repeated")
 @click.pass_obj
 def add(
-    cli: Invocation, name: str, *, labels: Sequence[str], endpoint: str | None, public_key: str | None, no_dns: bool
+    cli: Invocation,
+    name: str,
+    *,
+    labels: Sequence[str],
+    endpoint: str | None,
+    public_key: str | None,
+    no_dns: bool,
+    no_ipv6: bool,
+    exclude: Sequence[str],
 ) -> Result:
     """Add a device, and print its WireGuard configuration: in a terminal as a QR code.
 
@@ -65,7 +77,14 @@ def add(
         private_key = PrivateKey(generated.private_bytes_raw())
         public_key = PublicKey(generated.public_key().public_bytes_raw()).text()
     pairs = dict(text.partition("=")[::2] for text in labels)
-    request = requests.AddDeviceRequest(name=name, public_key=public_key.strip(), labels=pairs, endpoint=endpoint or "")
+    request = requests.AddDeviceRequest(
+        name=name,
+        public_key=public_key.strip(),
+        labels=pairs,
+        endpoint=endpoint or "",
+        excluded=tuple(str(parse_network(text)) for text in exclude),
+        has_ipv6=not no_ipv6,
+    )
     _make_output_private()
     settings = cli.one_agent().ask(requests.ADD_DEVICE, request)
     try:
@@ -104,6 +123,7 @@ def list_devices(cli: Invocation) -> Output:
                 ",".join(f"{key}={value}" for key, value in status.labels.items()),
                 "-" if status.last_seen_s is None else f"{duration(status.last_seen_s)} ago",
                 status.endpoint or "-",
+                ",".join(status.excluded_networks) or "-",
                 ", ".join(status.missing_networks),
             )
             for status in devices

@@ -2,10 +2,12 @@
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 
 from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
 from weavemesh.base.table import Column, Cut, Table
 from weavemesh.base.terminal import Styled
 from weavemesh.cli.shared.command import Group
@@ -46,6 +48,11 @@ def add(cli: Invocation, network: str, via: Sequence[str]) -> Output:
         ssh_connection=os.environ.get("SSH_CONNECTION", "") if cli.hosts is None else "",
     )
     hints = ["nodes that join later get only the routes of the option `route`"] if cli.program.is_plugin else []
+    if cli.hosts is not None and len(cli.hosts) > 1:
+        # The gateways come first, so that the others can use them at once. A failure is reported below.
+        for name in request.gateways:
+            with suppress(UserError):
+                cli.hosts.running(name).agent.ask(requests.ADD_ROUTE, request)
     return cli.ask(lambda agent: sentences(agent.ask(requests.ADD_ROUTE, request).sentences)._replace(hints=hints))
 
 

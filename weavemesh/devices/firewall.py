@@ -1,6 +1,7 @@
 """Keeps the nftables table that confines devices, whatever their own files say. Network policies apply as well.
 
 A device reaches containers, routed networks, the Services of Kubernetes and this host's DNS server, but no host.
+The exception is a host's address in a routed network. A device never reaches the other networks of its host.
 
 Phones may not route the pods' DNS address, so they query the host's address. `queries` and `responses` translate that
 before and after all other chains. So firewalls, policies and `weavemesh.dns.fallback` treat a device like a container.
@@ -22,6 +23,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.elements import Group, element, group_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.peers.routes import RoutedNetwork
 from weavemesh.pods.model import GATEWAY_IPV4
 
 NAME: Final = f"{nft.PREFIX}devices"
@@ -97,11 +99,27 @@ class DeviceFirewall:
             # An open connection must not depend on the directory, which an agent may lack at its start.
             forwarded.append((nft.daddr(mesh), nft.no(nft.CT_STATE_NEW), nft.no(nft.CT_STATE_INVALID_OR_UNTRACKED)))
             forwarded.append((nft.is_in(nft.DADDR[mesh.version], f"containers{mesh.version}"),))
-        forwarded += ((nft.daddr(route.network),) for route in self._host.peers.routes)
         allowed: dict[nft.Hook, list[nft.Rule]] = {"input": anywhere, "forward": forwarded + anywhere}
+        tunnel = self._host.config.interface
         for hook, matches in allowed.items():
-            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *((*match, nft.ACCEPT) for match in matches), (nft.DROP,))
-            yield nft.Chain(hook, rules, hook, nft.FILTER - 20)
+            routed = (rule for route in self._host.peers.routes for rule in _routed(route, hook=hook, tunnel=tunnel))
+            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *((*match, nft.ACCEPT) for match in matches), *routed)
+            yield nft.Chain(hook, (*rules, (nft.DROP,)), hook, nft.FILTER - 20)
+
+
+def _routed(route: RoutedNetwork, *, hook: nft.Hook, tunnel: str) -> Iterator[nft.Rule]:
+    """Yield the rules that let devices into a routed network, but not into the local networks that overlap it."""
+    to_network = nft.daddr(route.network)
+    if route.role == "client" and hook == "forward":
+        yield to_network, nft.oifname(tunnel), nft.ACCEPT
+    elif route.role in ("gateway", "inside"):
+        yield from ((nft.ct_target_in(exception.prefix), nft.DROP) for exception in route.exceptions)
+        # A published port leads from the host's address in the network to a container.
+        yield nft.ct_target_in(route.network), nft.CT_STATUS_DNAT, nft.ACCEPT
+        if hook == "forward" and route.interfaces:
+            yield from ((to_network, nft.oifname(name), nft.ACCEPT) for name in route.interfaces)
+        else:
+            yield to_network, nft.ACCEPT
 
 
 def _dns_translation(address: IPv4Address) -> Iterator[nft.Chain]:

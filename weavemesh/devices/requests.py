@@ -21,6 +21,9 @@ class AddDeviceRequest(Struct, frozen=True, kw_only=True):
     labels: Mapping[str, str] = {}
     endpoint: str = ""
     """Where the device connects. By default, the address at which other hosts see this one."""
+    excluded: tuple[str, ...] = ()
+    """The networks to leave out of its file."""
+    has_ipv6: bool = True
 
 
 class DeviceSettings(Struct, frozen=True, kw_only=True):
@@ -69,7 +72,9 @@ class DeviceStatus(Struct, frozen=True, kw_only=True):
     endpoint: str | None
     """From where it has connected."""
     missing_networks: tuple[str, ...]
-    """The routed networks that its file lacked when it was printed."""
+    """The routed networks that its file lacked when it was printed, other than those left out on purpose."""
+    excluded_networks: tuple[str, ...] = ()
+    """What its file leaves out on purpose: the networks of `--exclude`, and the address at which it connects."""
 
 
 LIST_DEVICES = Request("GET", "/v1/devices", Nothing, tuple[DeviceStatus, ...])

@@ -24,6 +24,9 @@ class Device(Struct, frozen=True, kw_only=True):
     labels: Mapping[str, str]
     networks: tuple[str, ...]
     """Those that the host offered when the device's file was printed."""
+    excluded: tuple[str, ...] = ()
+    """The networks that its file lacks on purpose."""
+    has_ipv6: bool = True
 
 
 class Saved(Struct, frozen=True, kw_only=True):
@@ -43,9 +46,9 @@ def read(folder: StateFolder) -> Saved:
         raise NewerState(folder.path / FILE, error, otherwise="remove it, and add the devices again") from error
 
 
-def write(folder: StateFolder, saved: Saved) -> None:
-    """Blocks. Raises UserError."""
-    folder.write(FILE, msgspec.msgpack.encode(saved, enc_hook=_raw))
+def encode(saved: Saved) -> bytes:
+    """Return the content of the file."""
+    return msgspec.msgpack.encode(saved, enc_hook=_raw)
 
 
 def _raw(value: Any) -> bytes:

@@ -6,6 +6,7 @@ import secrets
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_network
 from typing import Final
 
@@ -13,12 +14,23 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from msgspec.structs import replace
 
 from weavemesh.base import supervision
+from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import join_address
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.types import DEVICE_IDENT, KEY_BYTES, PresharedKey, PublicKey
+from weavemesh.base.types import (
+    DEVICE_IDENT,
+    KEY_BYTES,
+    IPAddress,
+    IPNetwork,
+    PresharedKey,
+    PublicKey,
+    overlap,
+    without,
+)
+from weavemesh.config.routes import parse_network
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.control.initial_peers import resolve_all
 from weavemesh.devices import requests, saved
@@ -27,7 +39,6 @@ from weavemesh.devices.saved import Device
 from weavemesh.devices.tunnel import DeviceTunnel
 from weavemesh.directory.model import DEVICE_LABEL, usable_labels
 from weavemesh.host import Host
-from weavemesh.kubelets.service import KubeletService
 from weavemesh.linux.host import udp_port_is_taken
 from weavemesh.pods.service import ALLOCATION_DEADLINE_S, PodService
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -40,18 +51,22 @@ _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 class DeviceService(Service):
     """Checks and stores changes, and passes them to the `DeviceTunnel`. All requests can raise UserError."""
 
-    def __init__(self, host: Host, *, pods: PodService, enforcer: Enforcer, kubelets: KubeletService) -> None:
-        self._host, self._addresses, self._kubelets = host, pods.addresses, kubelets
+    def __init__(self, host: Host, *, pods: PodService, enforcer: Enforcer) -> None:
+        self._host, self._addresses = host, pods.addresses
         self._tunnel = DeviceTunnel(host, saved=saved.read(host.folder), pods=pods, enforcer=enforcer)
         self._host_key = X25519PrivateKey.from_private_bytes(bytes(self._tunnel.saved.host_key))
         self._changing = asyncio.Lock()
+        self._file = Autosave(lambda: saved.encode(self._tunnel.saved), partial(host.folder.write, saved.FILE))
 
     @property
     def _devices(self) -> Mapping[str, Device]:
         return self._tunnel.saved.devices
 
     async def run(self) -> None:
-        await supervision.supervise(self._tunnel.run, self._finish_interrupted_change)
+        try:
+            await supervision.supervise(self._tunnel.run, self._finish_interrupted_change, self._file.run)
+        finally:
+            await self._file.save_now()
 
     async def close(self) -> None:
         await self._tunnel.close()
@@ -60,10 +75,22 @@ class DeviceService(Service):
         return {requests.LIST_DEVICES: self._list, requests.ADD_DEVICE: self._add, requests.REMOVE_DEVICE: self._remove}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
-        return [("Devices", f"{len(self._devices)} at UDP port {PORT}")] if self._devices else []
+        if not self._devices:
+            return
+        yield "Devices", f"{len(self._devices)} at UDP port {PORT}"
+        networks = self._networks()
+        if lacking := [title for title, device in sorted(self._devices.items()) if _missing(device, networks)]:
+            more = f" and {len(lacking) - 1} more" if lacking[1:] else ""
+            yield (
+                "Note",
+                f"routes are newer than the file of the device {lacking[0]}{more}; see `weavemesh device list`",
+            )
 
     async def problems(self) -> Iterable[Problem]:
-        return self._tunnel.problems
+        if (error := self._file.problem) is None:
+            return self._tunnel.problems
+        sentence = f"a restart would bring back removed devices: {error.sentence}"
+        return (*self._tunnel.problems, replace(error.problem, sentence=sentence))
 
     async def _finish_interrupted_change(self) -> None:
         with suppress(UserError):  # the status says why
@@ -77,12 +104,13 @@ class DeviceService(Service):
             peer = peers.get(device.public_key)
             status = requests.DeviceStatus(
                 name=title,
-                addresses=tuple(map(str, self._addresses.with_twin(device.address).all())),
+                addresses=self._addresses_of(device),
                 labels=device.labels,
                 public_key=device.public_key.text(),
                 last_seen_s=max(0.0, time.time() - peer.last_handshake) if peer and peer.last_handshake else None,
                 endpoint=peer.endpoint.text() if peer and peer.endpoint else None,
-                missing_networks=tuple(network for network in networks if network not in device.networks),
+                missing_networks=_missing(device, networks),
+                excluded_networks=device.excluded,
             )
             statuses.append(status)
         return statuses
@@ -92,26 +120,41 @@ class DeviceService(Service):
         outer = (await resolve_all([endpoint]))[endpoint]
         if any(address in mesh for address in outer for mesh in self._addresses.mesh()):
             raise UserError(f"{endpoint} is inside the mesh", remedy="name this host's public address with --endpoint")
+        # A tunnel cannot carry its own packets.
+        inside = [ip for ip in outer if any(ip in network for network in self._networks())]
+        excluded = (*map(self._excluded, request.excluded), *map(ip_network, inside))
         async with self._changing:
             self._check_addition(title)
-            device = await self._create(title, self._public_key(request.public_key), labels=request.labels)
+            notes = list(self._notes(title, endpoint, inside=inside))
+            device = await self._create(title, request, excluded=excluded)
+        if not request.endpoint and not any(ip.is_global for ip in outer) and not self._host.mesh.own.is_behind_nat():
+            notes.insert(
+                1, "that address is private; if this host is behind a NAT, name its public address with --endpoint"
+            )
         domain = self._host.config.dns_domain
-        # A tunnel cannot carry its own packets.
-        networks = (text for text in device.networks if not any(address in ip_network(text) for address in outer))
+        offered = (network for network in map(ip_network, device.networks) if device.has_ipv6 or network.version == 4)
         return requests.DeviceSettings(
-            addresses=tuple(map(str, self._addresses.with_twin(device.address).all())),
-            networks=tuple(networks),
+            addresses=self._addresses_of(device),
+            networks=tuple(str(part) for network in offered for part in without(network, excluded)),
             endpoint=endpoint,
             host_key=PublicKey(self._host_key.public_key().public_bytes_raw()).text(),
             preshared_key=device.preshared_key.text(),
             dns=None if domain is None else (str(self._host.peers.own_address), domain),
-            notes=tuple(
-                self._notes(endpoint, is_private=not request.endpoint and not any(ip.is_global for ip in outer))
-            ),
+            notes=tuple(notes),
         )
 
-    async def _create(self, title: str, public_key: PublicKey, *, labels: Mapping[str, str]) -> Device:
-        before = self._devices
+    def _excluded(self, text: str) -> IPNetwork:
+        network = parse_network(text)
+        if any(overlap(network, mesh) for mesh in self._addresses.mesh()):
+            remedy = "name a routed network; policies restrict what a device reaches in the mesh"
+            raise UserError(f"{network} overlaps the mesh's range", remedy=remedy, exit_status=2)
+        return network
+
+    def _addresses_of(self, device: Device) -> tuple[str, ...]:
+        return tuple(map(str, self._addresses.with_twin(device.address).all()))[: None if device.has_ipv6 else 1]
+
+    async def _create(self, title: str, request: requests.AddDeviceRequest, *, excluded: Iterable[IPNetwork]) -> Device:
+        before, public_key = self._devices, self._public_key(request.public_key)
         try:
             address = await self._addresses.allocate(DEVICE_IDENT + title, (), deadline_s=ALLOCATION_DEADLINE_S)
             await self._addresses.durable()
@@ -119,10 +162,13 @@ class DeviceService(Service):
                 address=address.ipv4,
                 public_key=public_key,
                 preshared_key=PresharedKey(secrets.token_bytes(KEY_BYTES)),
-                labels=usable_labels(labels),
-                networks=self._networks(),
+                labels=usable_labels(request.labels),
+                networks=tuple(map(str, self._networks())),
+                excluded=tuple(map(str, excluded)),
+                has_ipv6=request.has_ipv6,
             )
-            await self._store({**before, title: device})
+            if failure := await self._store({**before, title: device}):
+                raise failure
             await self._tunnel.apply(title)
         except (AllocationRefused, NotDurable, UserError) as error:
             with suppress(UserError):
@@ -137,15 +183,18 @@ class DeviceService(Service):
         async with self._changing:
             if title not in self._devices:
                 raise UserError(f"this host has no device {title}", remedy="`weavemesh device list` shows its devices")
-            await self._store({other: device for other, device in self._devices.items() if other != title})
+            failure = await self._store({other: device for other, device in self._devices.items() if other != title})
             await self._tunnel.apply()
             await self._tunnel.release_removed()
-        return Changed(sentences=(f"the device {title} is removed",))
+        unsaved = [f"a restart would bring it back: {failure}"] if failure else []
+        return Changed(sentences=(f"the device {title} is removed", *unsaved))
 
-    async def _store(self, devices: Mapping[str, Device]) -> None:
-        changed = replace(self._tunnel.saved, devices=devices)
-        await asyncio.to_thread(saved.write, self._host.folder, changed)
-        self._tunnel.saved = changed
+    async def _store(self, devices: Mapping[str, Device]) -> UserError | None:
+        """Replace the devices. Return why that is not on disk yet; it is written as soon as possible."""
+        self._tunnel.saved = replace(self._tunnel.saved, devices=devices)
+        self._file.changed()
+        await self._file.save_now()
+        return self._file.problem
 
     def _title(self, text: str) -> str:
         if self._addresses.host() is None:
@@ -182,20 +231,41 @@ class DeviceService(Service):
             raise UserError(f"{holder} already has this public key", remedy="give each device its own key")
         return key
 
-    def _networks(self) -> tuple[str, ...]:
+    def _networks(self) -> tuple[IPNetwork, ...]:
         routed = (route.network for route in self._host.peers.routes)
-        return tuple(dict.fromkeys(map(str, (*self._addresses.mesh(), *self._kubelets.service_ranges, *routed))))
+        return tuple(
+            dict.fromkeys((*self._addresses.mesh(), *map(ip_network, self._host.nodes.service_ranges), *routed))
+        )
 
     def _default_endpoint(self) -> str:
-        for endpoint in self._host.mesh.own.public_endpoints():
+        own = self._host.mesh.own
+        # Peers may see this host on a second private network. A device more likely comes through the default route.
+        secondary = {endpoint for endpoint in own.own_endpoints()[1:] if not endpoint.address.is_global}
+        secondary -= set(own.advertised_endpoints())
+        for endpoint in sorted(own.public_endpoints(), key=secondary.__contains__):
             return join_address(str(endpoint.address), PORT)
         raise UserError("this host has no address at which a device could reach it", remedy="name one with --endpoint")
 
-    def _notes(self, endpoint: str, *, is_private: bool) -> Iterator[str]:
+    def _notes(self, title: str, endpoint: str, *, inside: Iterable[IPAddress]) -> Iterator[str]:
         yield f"the device connects to {endpoint}; open UDP port {PORT} in this host's firewalls"
         if self._host.mesh.own.is_behind_nat():
             yield f"this host is behind a NAT; forward UDP port {PORT} to it, or add the device on a public host"
-        elif is_private:
-            yield "that address is private; if this host is behind a NAT, name its public address with --endpoint"
-        if self._host.config.node is not None and not self._kubelets.service_ranges:
+        for address in inside:
+            yield (
+                f"its file leaves {address} out of the routed network, because the tunnel itself uses that address; "
+                "if the device connects from outside, add it again with the public address as --endpoint"
+            )
+        if self._host.directory.resolve(name := title.rpartition("/")[2]):
+            yield (
+                f"another host has a device {name}, too, so that name has both addresses although only one tunnel can "
+                "be up; give each its own name if others connect to it"
+            )
+        if self._host.config.node is not None and not self._host.nodes.service_ranges:
             yield "the cluster does not tell its Service range; add that to AllowedIPs to reach Services"
+
+
+def _missing(device: Device, networks: Iterable[IPNetwork]) -> tuple[str, ...]:
+    """Return the networks of which the device's file lacks a part by accident."""
+    known = [*map(ip_network, (*device.networks, *device.excluded))]
+    wanted = (network for network in networks if device.has_ipv6 or network.version == 4)
+    return tuple(str(network) for network in wanted if without(network, known))

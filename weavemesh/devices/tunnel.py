@@ -54,6 +54,15 @@ class DeviceTunnel:
         self._blocked: dict[str, Problem] = {}
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
+        host.peers.watch(self._on_peers_changed)
+
+    def _on_peers_changed(self) -> None:
+        if any(map(self._has_lost_address, self._admitted.values())):
+            self._reconciler.wake()
+
+    def _has_lost_address(self, device: Device) -> bool:
+        """Another host takes over the addresses of one that was removed, or silent for too long."""
+        return self._host.directory.owner(device.address) not in (None, self._host.identity.name)
 
     @property
     def problems(self) -> tuple[Problem, ...]:
@@ -104,7 +113,12 @@ class DeviceTunnel:
     async def _reconcile(self) -> Iterable[Problem]:
         devices = self.saved.devices
         self._reconciler.resync_s = RESYNC_S if devices else None
-        self._admitted = {title: device for title, device in self._admitted.items() if devices.get(title) is device}
+        self._pods.other_filters.declare_devices(PORT if devices else None)
+        self._admitted = {
+            title: device
+            for title, device in self._admitted.items()
+            if devices.get(title) is device and not self._has_lost_address(device)
+        }
         self._blocked = {}
         await asyncio.gather(*(self._admit(title, devices[title]) for title in devices.keys() - self._admitted))
         try:
@@ -122,14 +136,19 @@ class DeviceTunnel:
     async def _admit(self, title: str, device: Device) -> None:
         ident, (namespace, _, name) = DEVICE_IDENT + title, title.rpartition("/")
         try:
+            if self._has_lost_address(device):
+                self._addresses.forget(ident)
             if self._host.pool.address_of(ident) != device.address:
                 await self._addresses.allocate(ident, (device.address,), deadline_s=CLAIM_S)
             labels = {**device.labels, DEVICE_LABEL: "true"}
             self._host.directory.put(ident, Entry(device.address, name, "container", namespace, labels))
+            self._host.directory.set_has_ipv6(ident, has_ipv6=device.has_ipv6)
             await self._enforcer.wait_for_pod(ident)
         except (AllocationRefused, UserError) as error:
             sentence = f"the device {title} cannot connect: {error.problem.sentence}"
-            self._blocked[title] = codes.DEVICE_BLOCKED(sentence, remedy=error.problem.remedy, subject=title)
+            again = f"remove it with `weavemesh device remove {title}`, add it again, and give it the new file"
+            remedy = again if self._has_lost_address(device) else error.problem.remedy
+            self._blocked[title] = codes.DEVICE_BLOCKED(sentence, remedy=remedy, subject=title)
             self._reconciler.resync_s = CLAIM_S
         else:
             self._admitted[title] = device

@@ -46,6 +46,26 @@ class NamesQuery(Struct, frozen=True, kw_only=True):
     """Only the names that users have added, even those that do not answer."""
 
 
+class NodeAddresses(Struct, frozen=True, kw_only=True):
+    """What a Node object says. The node writes all of it itself."""
+
+    peer: str
+    """The name of its peer, according to its annotation. Empty if it has none yet."""
+    internal: tuple[str, ...]
+    """Its InternalIP addresses, in their order."""
+    addresses: tuple[str, ...]
+    """All IP addresses of its status."""
+
+
+class NodesRequest(Struct, frozen=True, kw_only=True):
+    """All nodes of the cluster by name; replaces what was said before."""
+
+    nodes: Mapping[str, NodeAddresses]
+    service_ranges: tuple[str, ...] = ()
+    """Kubernetes tells them from 1.33 on."""
+
+
+SET_NODES = Request("POST", "/v1/kubelets/nodes", NodesRequest, Changed)
 NAMES = Request("GET", "/v1/names", NamesQuery, tuple[NameStatus, ...])
 SET_PODS = Request("POST", "/v1/pods", PodsRequest, Changed)
 

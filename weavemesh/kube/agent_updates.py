@@ -21,14 +21,13 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
 from weavemesh.cni.installation import CHAINED_PLUGINS
 from weavemesh.directory.model import Labels, PodDetails, usable_labels
-from weavemesh.directory.requests import SET_PODS, PodsRequest
+from weavemesh.directory.requests import SET_NODES, SET_PODS, NodeAddresses, NodesRequest, PodsRequest
 from weavemesh.kube import cluster_api, ranges
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.node import PEER, Node, WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
 from weavemesh.kube.resolvers import Resolvers
-from weavemesh.kubelets.requests import SET_NODES, NodeAddresses, NodesRequest
 from weavemesh.pods.codes import CNI_PLUGIN_MISSING
 from weavemesh.policy import requests
 from weavemesh.policy.codes import POLICIES_OUTDATED

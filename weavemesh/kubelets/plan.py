@@ -13,7 +13,8 @@ from ipaddress import ip_address
 from msgspec import Struct
 
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.kubelets.requests import ForwardedKubelet, NodeAddresses
+from weavemesh.directory.requests import NodeAddresses
+from weavemesh.kubelets.requests import ForwardedKubelet
 
 
 class Tunnel(Struct, frozen=True, kw_only=True):

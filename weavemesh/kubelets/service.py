@@ -12,19 +12,18 @@ from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.request import Changed
-from weavemesh.base.service import Answers, Service
+from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
+from weavemesh.directory.nodes import NodePeer
 from weavemesh.host import Host
-from weavemesh.kubelets import codes, requests
+from weavemesh.kubelets import codes
 from weavemesh.kubelets.plan import Plan, Tunnel, kubelet_addresses, plan
 from weavemesh.kubelets.table import NAME, table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.pods.addresses import PodAddresses
-from weavemesh.policy.nodes import NodePeer, NodePeers
 from weavemesh.tunnel.apply import Kernel
 
 INTERVAL_S: Final = 10.0
@@ -44,14 +43,11 @@ class KubeletService(Service):
         self._host, self._config = host, host.config
         self._kernel, self._probes, self._addresses = kernel, probes, addresses
         self._table = NftTableGuard(NAME, takes_over=True)
-        self.nodes: Mapping[str, requests.NodeAddresses] | None = None
-        """Those of the cluster, by name. None until they are known."""
-        self.service_ranges: tuple[str, ...] = ()
-        self._node_peers = NodePeers(host.mesh.core, host.peers, host.pool, own_node=host.config.node)
         self._peers: Mapping[str, NodePeer] = {}
         self._plan = Plan()
         self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S, resync_s=INTERVAL_S)
         self._probes.news.watch(self._hear_tunnel)
+        host.nodes.changed.watch(self._reconciler.wake)
 
     async def run(self) -> None:
         if self._config.node is None:
@@ -61,9 +57,6 @@ class KubeletService(Service):
         else:
             self._table.declare(None)
             await self._table.run()
-
-    def answers(self) -> Answers:
-        return {requests.SET_NODES: self._set_nodes}
 
     async def status(self) -> Mapping[str, object]:
         return {"kubelets": self._plan.forwarded}
@@ -85,17 +78,6 @@ class KubeletService(Service):
                 subject=str(address),
             )
 
-    async def _set_nodes(self, request: requests.NodesRequest) -> Changed:
-        try:
-            for node in request.nodes.values():
-                for address in (*node.internal, *node.addresses):
-                    ip_address(address)
-        except ValueError as error:
-            raise UserError(str(error), remedy="send only the IP addresses of nodes", exit_status=2) from error
-        self.nodes, self.service_ranges = request.nodes, request.service_ranges
-        self._reconciler.wake()
-        return Changed()
-
     def _hear_tunnel(self, news: TunnelNews) -> None:
         if isinstance(news, TunnelAlive) and news.is_first:
             self._reconciler.wake()
@@ -106,13 +88,12 @@ class KubeletService(Service):
             await self._refresh()
 
     async def _refresh(self) -> None:
-        own_mesh = self._addresses.address_of(HOST_IDENT)
-        if self.nodes is None or own_mesh is None:
+        own_mesh, nodes = self._addresses.address_of(HOST_IDENT), self._host.nodes.nodes
+        if nodes is None or own_mesh is None:
             return
         device = await self._kernel.observe(with_routes=False)
         local = await self._kernel.host_addresses()
-        nodes = self.nodes
-        self._peers = self._node_peers.confirmed({name: node.peer for name, node in nodes.items()}, self._peers)
+        self._peers = self._host.nodes.confirmed({name: node.peer for name, node in nodes.items()})
         own_node = nodes.get((self._config.node or "").partition("/")[2])
         own_kubelet = kubelet_addresses(own_node) if own_node else []
         self._plan = plan(

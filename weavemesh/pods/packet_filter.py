@@ -115,6 +115,7 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             Chain("output", (*first["output"], *self._output()), "output", nft.FILTER),
             Chain("forward", (*first["forward"], *self._forward()), "forward", nft.MANGLE),
         ]
+        chains += (Chain(name, tuple(first[name])) for name in route_rules.CHAINS if first[name])
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
             chains.append(Chain("postrouting", source_nat, "postrouting", nft.SRCNAT + 10, "nat"))

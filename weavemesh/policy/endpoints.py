@@ -72,6 +72,14 @@ class Endpoints:
         """Whether this host has a route of the mesh to this outside address, whatever its role."""
         return any(address in route.network for route in self._peers.routes)
 
+    def leads_to_network(self, address: IPAddress) -> bool:
+        """Whether this host's packets to the address go to a routed network, and not to one of its own."""
+        return any(route.leads_to(address) for route in self._peers.routes)
+
+    def is_this_host(self, address: IPAddress) -> bool:
+        """Whether this is the host's own IPv4 address in the mesh."""
+        return address == self._peers.own_address
+
     def gateway(self, address: IPAddress) -> str | None:
         """The name of the host through which this one reaches an outside address now."""
         route = self._peers.routes.tunnelled(address)

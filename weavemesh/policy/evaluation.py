@@ -10,11 +10,13 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.policy import model
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
+_DNS_PORT: Final = 53
 _NAMES_MAX: Final = 3
 """Maximum number of policies to name in a sentence."""
 
@@ -34,6 +36,9 @@ def evaluate(
     """
     subject, peer = (server, client) if direction == "ingress" else (client, server)
     connection = _Connection(policies, direction, subject, peer, server, protocol, port)
+    if direction == "egress" and client.is_device and (str(server.address), port) == (DNS_SERVER, _DNS_PORT):
+        # The apps send all queries there, so a device would otherwise lose the internet, too.
+        return Decision(True, (), "a device can always query the DNS server of its host")
     return (
         _evaluate_unknown(connection)
         or _evaluate_in_order(connection, "admin")

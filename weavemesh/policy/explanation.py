@@ -20,6 +20,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.domains import learned
 from weavemesh.domains.patterns import plain_name
 from weavemesh.domains.service import DomainService
+from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import has_route
 from weavemesh.policy.advice import advised, node_at
@@ -111,8 +112,12 @@ class Explanation:
     def _decide(self, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None = None) -> Decision:
         if decision := self._decided_elsewhere(client, server, direction):
             return decision
-        if direction == "egress" and client.is_device and not self._is_open_to_devices(server):
-            return Decision(False, (), f"{client.title} is a device, and reaches only containers, Services and routes")
+        if direction == "egress" and client.is_device:
+            if self._request.port == _DNS_PORTS[0] and self._endpoints.is_this_host(server.address):
+                server = Endpoint(ip_address(DNS_SERVER), is_resolver=True)
+            elif not self._is_open_to_devices(server):
+                sentence = f"{client.title} is a device, and reaches only containers, Services and routed networks"
+                return Decision(False, (), sentence)
         port = self._request.protocol, self._request.port
         decision = evaluate(self._policies, client, server, *port, direction)
         if direction == "egress":
@@ -125,7 +130,7 @@ class Explanation:
 
     def _is_open_to_devices(self, server: Endpoint) -> bool:
         if not server.is_mesh:
-            return self._endpoints.is_routed(server.address)
+            return self._endpoints.leads_to_network(server.address)
         is_dns = server.is_resolver and self._request.port == _DNS_PORTS[0]
         return is_dns or (server.entry is not None and server.entry.kind != "host")
 

@@ -26,16 +26,16 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory import document
 from weavemesh.directory.model import Labels, split_labels
+from weavemesh.directory.nodes import NodePeer, NodeTable
 from weavemesh.directory.service import Directory
 from weavemesh.peers.summary import summary_of
 from weavemesh.peers.table import PeerTable
 from weavemesh.policy import codes
 from weavemesh.policy.formats.read import read, split
 from weavemesh.policy.model import Policies, Policy
-from weavemesh.policy.nodes import NodePeer, NodePeers, with_mesh_addresses
+from weavemesh.policy.nodes import with_mesh_addresses
 from weavemesh.policy.requests import NodeDetails
 
 FILE: Final = "policies"
@@ -152,12 +152,12 @@ class PolicySources(Service):
         directory: Directory,
         peers: PeerTable,
         mesh: Mesh,
-        pool: AddressPool,
+        nodes: NodeTable,
         folder: StateFolder,
     ) -> None:
         """UserError if the file cannot be used."""
         self._directory, self._mesh, self._peers = directory, mesh, peers
-        self._nodes = NodePeers(mesh, peers, pool, own_node=config.node)
+        self._nodes = nodes
         self._policy_from = config.policy_from
         """The names or nicknames of the hosts to obey."""
         self.is_node = directory.is_node
@@ -168,6 +168,7 @@ class PolicySources(Service):
         once, so that no other host can take the place of the first one."""
         self._sources: dict[str, Source] = {}
         self._node_peers = saved.node_peers
+        nodes.restore(saved.node_peers)
         self.by_source: dict[str, tuple[Policy, ...]] = {}
         self._invalid: dict[str, tuple[Problem, ...]] = {}
         """Why policies of a source cannot be used."""
@@ -192,6 +193,7 @@ class PolicySources(Service):
         """The earliest time for the next search for hosts. None: it is scheduled."""
         peers.watch(self._on_peers_changed)
         peers.watch(self._follow_node_peers)
+        nodes.changed.watch(self._follow_node_peers)
         for name in self.hosts:
             self._follow(name)
 
@@ -245,7 +247,7 @@ class PolicySources(Service):
         self._change(KUBERNETES, source, reading)
 
     def _peers_of(self, source: Source) -> dict[str, NodePeer]:
-        return self._nodes.confirmed({name: node.peer for name, node in source.nodes.items()}, self._node_peers)
+        return self._nodes.confirmed({name: node.peer for name, node in source.nodes.items()})
 
     def _follow_node_peers(self) -> None:
         if (peers := self._peers_of(self._cluster)) != self._node_peers:

@@ -10,13 +10,11 @@ from pathlib import Path
 from typing import Final
 
 from weavemesh.base.host_port import split_address
-from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import IPAddress
 from weavemesh.control.initial_peers import resolve, resolve_all
 from weavemesh.domains.service import host_resolvers
 from weavemesh.host import Host
 from weavemesh.linux.netlink import conntrack
-from weavemesh.routes import codes
 from weavemesh.tunnel.apply import Kernel
 from weavemesh.tunnel.diff import HANDSHAKE_LIVE_S
 
@@ -45,15 +43,6 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         **dict.fromkeys(await _api_servers() if host.config.node else (), "the API server"),
         **dict.fromkeys(_addresses(login.partition(" ")[0] for login in logins), "from which you are logged in"),
     }
-
-
-def hazard(network: IPNetwork, dependencies: Dependencies) -> Problem | None:
-    """Why a route to this network would cut the host off."""
-    for address, role in dependencies.items():
-        if address in network:
-            sentence = f"a route to {network} would cut off {address}, {role}"
-            return codes.ROUTE_UNSAFE(sentence, remedy="route smaller networks that leave it out", subject=str(network))
-    return None
 
 
 def api_service() -> IPAddress | None:

@@ -6,6 +6,7 @@ is down if neither its agent answers probes nor its kernel pings, so the restart
 
 import asyncio
 from collections.abc import Collection
+from difflib import get_close_matches
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -16,9 +17,8 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.connectivity.stopped_agents import ping
 from weavemesh.host import Host
-from weavemesh.kubelets.service import KubeletService
 from weavemesh.peers.peer import ProbeName
-from weavemesh.policy.nodes import NodePeers
+from weavemesh.routes.report import NOT_SERVED
 
 ATTACHMENT: Final = "routes"
 PING_S: Final = 0.5
@@ -29,10 +29,9 @@ LOST_PINGS_MAX: Final = 3
 class Gateways:
     """Idle while this host is the client of no route."""
 
-    def __init__(self, host: Host, *, probes: TunnelProbes, kubelets: KubeletService) -> None:
+    def __init__(self, host: Host, *, probes: TunnelProbes) -> None:
         self._directory, self._interface = host.directory, host.config.interface
-        self._probes, self._kubelets = probes, kubelets
-        self._node_peers = NodePeers(host.mesh.core, host.peers, host.pool, own_node=host.config.node)
+        self._probes, self._nodes = probes, host.nodes
         self._watched: frozenset[PeerName] = frozenset()
         self._addresses: dict[PeerName, IPv4Address] = {}
         """The last known ones: an agent that is starting tells none."""
@@ -44,9 +43,9 @@ class Gateways:
 
     def find(self, name: str, *, before: PeerName | None = None) -> PeerName | None:
         """The one host with this name, or the one that had it `before`. The name of a node follows its Node object."""
-        nodes = self._kubelets.nodes
+        nodes = self._nodes.nodes
         if nodes and name in nodes:
-            confirmed = self._node_peers.confirmed({name: nodes[name].peer}, {})
+            confirmed = self._nodes.confirmed({name: nodes[name].peer})
             return PeerName(confirmed[name].name) if confirmed else before
         if before or (self._directory.is_node and nodes is None):
             return before
@@ -54,6 +53,11 @@ class Gateways:
             return PeerName(name)
         hosts = self._directory.host_names.find(name.lower())
         return next(iter(hosts)) if len(hosts) == 1 else None
+
+    def similar(self, name: str) -> list[str]:
+        """Return the names of the hosts that the operator may have meant."""
+        known = {*(self._nodes.nodes or ()), *filter(None, map(self._directory.nickname, self._directory.hosts()))}
+        return get_close_matches(name, sorted(known - {name}))
 
     def title(self, name: str) -> str:
         """The operator's name for a gateway. An ID gets the host's name beside it."""
@@ -79,7 +83,7 @@ class Gateways:
             return "does not answer"
         if peer not in self._served:
             self._served[peer] = self._directory.attachment(peer, ATTACHMENT).split()
-        return None if str(network).encode() in self._served[peer] else "does not serve it"
+        return None if str(network).encode() in self._served[peer] else NOT_SERVED
 
     async def run(self) -> None:
         """Ping until cancelled."""

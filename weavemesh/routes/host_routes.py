@@ -1,64 +1,52 @@
-"""What the routes of other programs say about a network: whether this host is in it, and whether it reaches it."""
+"""Reads the routes and addresses that this host has without the mesh."""
 
 import socket
+from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import Self
 
-from msgspec import Struct
+from weavemesh.base.types import IPAddress, IPNetwork, overlap
+from weavemesh.linux.host import LOCAL_BRIDGES
+from weavemesh.linux.interface_names import POD_LINK
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.routes.decision import HostNetworks, HostRoute
 
-from weavemesh.base.types import IPNetwork, overlap
-from weavemesh.linux.host import LOCAL_BRIDGES, SHORTEST_SPECIFIC
-from weavemesh.linux.netlink.rtnetlink import KernelRoute, RouteSocket
+
+def read(networks: Collection[IPNetwork]) -> HostNetworks:
+    """Read all routing tables, and the containers on bridges that enclose these networks. Blocks. Raises OSError."""
+    names = dict(socket.if_nameindex())
+    with RouteSocket() as netlink:
+        held = [(route, names[route.index]) for route in netlink.others_routes() if route.index in names]
+        unicast = [(route, name) for route, name in held if route.kind == "unicast"]
+        carriers = {name: _has_carrier(name) for name in {name for _, name in unicast}}
+        enclosing = {
+            name
+            for route, name in unicast
+            for network in networks
+            if 0 < route.destination.prefixlen < network.prefixlen and overlap(route.destination, network)
+        }
+        containers = {name: tuple(_containers_on(netlink, name)) for name in enclosing}
+    routes = tuple(
+        HostRoute(
+            route.destination,
+            name,
+            router=route.gateway,
+            has_carrier=carriers[name],
+            is_container_bridge=bool(LOCAL_BRIDGES.fullmatch(name)),
+            containers=containers.get(name, ()),
+        )
+        for route, name in unicast
+    )
+    return HostNetworks(routes, {route.destination[0]: name for route, name in held if route.kind == "local"})
 
 
-class HostRoutes(Struct, frozen=True):
-    """A snapshot of all routing tables."""
-
-    routes: tuple[tuple[KernelRoute, str], ...] = ()
-    """With the names of their interfaces. The host's addresses are among them, as local routes."""
-    without_carrier: frozenset[str] = frozenset()
-
-    @classmethod
-    def read(cls) -> Self:
-        """Blocks. Raises OSError."""
-        names = dict(socket.if_nameindex())
-        with RouteSocket() as netlink:
-            routes = tuple(
-                (route, names[route.index])
-                for route in netlink.others_routes()
-                if route.kind in ("unicast", "local") and route.index in names
-            )
-        return cls(routes, frozenset(name for name in {name for _, name in routes} if not _has_carrier(name)))
-
-    def conflict(self, network: IPNetwork) -> str | None:
-        """Why this host must leave the network to its own routes. None if it need not."""
-        for route, interface in self._specific(network):
-            if route.kind == "local":
-                return f"it has the address {route.destination.network_address} on {interface}"
-            return f"it has its own route to {route.destination} on {interface}"
-        routers = (route.gateway for route, _ in self.routes if route.gateway and route.gateway in network)
-        return next((f"it uses the router {router}" for router in routers), None)
-
-    def interfaces(self, network: IPNetwork) -> tuple[str, ...]:
-        """Those through which routes other than the default route lead into the network."""
-        names = {interface for route, interface in self._specific(network) if route.kind == "unicast"}
-        return tuple(sorted(name for name in names if not LOCAL_BRIDGES.fullmatch(name)))
-
-    def outage(self, network: IPNetwork, *, needs_own_route: bool) -> str | None:
-        """Why this host cannot be a gateway to the network now. None if it can."""
-        interfaces = self.interfaces(network)
-        if not interfaces and not needs_own_route:
-            interfaces = tuple(interface for route, interface in self.routes if overlap(route.destination, network))
-        if not interfaces:
-            return "it has no route to the network"
-        return f"{interfaces[0]} has no carrier" if self.without_carrier.issuperset(interfaces) else None
-
-    def _specific(self, network: IPNetwork) -> list[tuple[KernelRoute, str]]:
-        return [
-            (route, interface)
-            for route, interface in self.routes
-            if route.destination.prefixlen >= SHORTEST_SPECIFIC and overlap(route.destination, network)
-        ]
+def _containers_on(netlink: RouteSocket, interface: str) -> Iterator[IPAddress]:
+    """The kernel knows these addresses for every container engine."""
+    bridge = netlink.link(interface)
+    if bridge is None or bridge.kind != "bridge":
+        return
+    for link in (netlink.link(name) for _, name in socket.if_nameindex() if not POD_LINK.fullmatch(name)):
+        if link is not None and link.kind == "veth" and link.master == bridge.index:
+            yield from netlink.peer_addresses(link) or ()
 
 
 def _has_carrier(interface: str) -> bool:

@@ -23,11 +23,13 @@ class RouteStatus(Struct, frozen=True, kw_only=True):
     gateway: str | None = None
     """The one in use, if the route is `active`."""
     reason: str = ""
-    """Why it is skipped, or why gateways cannot be used."""
+    """Why it is skipped, why gateways cannot be used, and what it leaves out."""
     is_option: bool = False
     """Whether it comes from `--route`."""
     sources: tuple[Source, ...] = ()
     """Where it comes from. `local`: from `route add` or an invitation. Empty for an agent of release 0.3.0."""
+    exceptions: tuple[str, ...] = ()
+    """The parts of the network that stay with this host's own networks, routers and containers."""
 
     @property
     def peer(self) -> str | None:

@@ -1,11 +1,13 @@
-"""Decides what this host does with each of its routes, and writes that to the table of routed networks."""
+"""Keeps the routes of this host, gathers the facts for each decision, and writes the table of routed networks."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import closing, suppress
-from functools import partial
+from ipaddress import ip_address
 from logging import INFO
 from typing import Final
+
+from msgspec.structs import replace
 
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
@@ -14,45 +16,48 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.host import Host
+from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
-from weavemesh.peers.routes import RoutedNetwork
-from weavemesh.routes import codes, dependencies, saved
+from weavemesh.peers.routes import Role
+from weavemesh.routes import codes, dependencies, host_routes, report, saved
+from weavemesh.routes.decision import Decision, Facts, HostNetworks, choose_gateway, decide
 from weavemesh.routes.gateways import Gateways
-from weavemesh.routes.host_routes import HostRoutes
-from weavemesh.routes.requests import RouteStatus, Source
+from weavemesh.routes.requests import RouteStatus, Source, State
 from weavemesh.routes.saved import Route
 from weavemesh.tunnel.apply import Kernel
 
 GATEWAYS_S: Final = 3.0
-"""How long a new route waits for its preferred gateway. With `--on all`, that gets the route at about the same time."""
+"""How long a new route waits for its preferred gateway, which usually gets the route at about the same time."""
 INTERVAL_S: Final = 0.1
 RESYNC_S: Final = 5.0
-"""Nothing reports a change of the nodes, or of what makes a route unsafe."""
+"""The kernel does not report the addresses of containers, and a failed check is repeated after this time."""
+_STATES: Final[Mapping[Role, State]] = {"gateway": "serving", "inside": "skipped", "skipped": "skipped"}
 
 
 class Router:
     """Its first decision is made when it is built, because the first plan of the tunnels must keep the routes."""
 
-    def __init__(self, host: Host, *, gateways: Gateways, kernel: Kernel) -> None:
-        self._host, self._gateways, self._kernel = host, gateways, kernel
+    def __init__(self, host: Host, *, gateways: Gateways, kernel: Kernel, firewalls: OtherFilters) -> None:
+        self._host, self._gateways, self._kernel, self._firewalls = host, gateways, kernel, firewalls
         self.local = saved.read(host.folder, options=host.config.routes)
         self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE)
         self.routes: dict[IPNetwork, Route] = {}
         """The routes in effect: those of the mesh file, and the local ones that overlap none of them."""
-        self._local_file = saved.RouteFile(host.folder, name=saved.FILE)
+        self.local_file = saved.RouteFile(host.folder, name=saved.FILE)
         self._signed_file = saved.RouteFile(host.folder, name=saved.SIGNED_FILE)
-        self._host_routes = HostRoutes.read() if self.local or self.signed else HostRoutes()
-        self._hazards: dict[IPNetwork, Problem | None] = {}
+        networks = (*self.local, *self.signed)
+        self._networks = host_routes.read(networks) if networks else HostNetworks()
         self.statuses: dict[IPNetwork, RouteStatus] = {}
         self.problems: list[Problem] = []
-        self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S, resync_s=RESYNC_S)
+        self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         self._decide()
-        gateways.changed.watch(self._reconciler.wake)
+        for notifier in (gateways.changed, host.nodes.changed, firewalls.checked):
+            notifier.watch(self._reconciler.wake)
         host.peers.watch(self._reconciler.wake)
 
     async def run(self) -> None:
         """Follow the gateways and the host's own routes until cancelled. Idle until there is a route."""
-        local, signed = self._local_file.autosave, self._signed_file.autosave
+        local, signed = self.local_file.autosave, self._signed_file.autosave
         await local.save_now()
         await self._host.peers.routes.changed.wait_until(lambda: self.routes)
         try:
@@ -64,24 +69,32 @@ class Router:
 
     async def add(self, network: IPNetwork, route: Route, *, ssh_connection: str) -> None:
         """Add or replace a route. Raises UserError if it would cut this host off, or cannot be stored."""
-        self._host_routes = await asyncio.to_thread(HostRoutes.read)
+        await self._read_host([network])
         if before := self.routes.get(network):
             route.continue_from(before)
-        if self._needs_check(network, route):
-            needed = await dependencies.find(self._host, kernel=self._kernel, ssh_connection=ssh_connection)
-            if hazard := dependencies.hazard(network, needed):
-                raise UserError.of(hazard)
-            route.is_safe = True
+        is_new = not route.is_checked
+        await self._check({network: route}, ssh_connection=ssh_connection)
+        is_client = self._decision(network, route).routed.role == "client"
+        if is_new and route.kept and is_client and not self._networks.touches(network):
+            raise UserError.of(report.refusal(network, route.kept))
         await self._wait_for_gateways({network: route})
-        await self._replace(self.local | {network: route})
+        before_all, self.local = self.local, self.local | {network: route}
+        self._decide()
+        await self.local_file.autosave.save_now()
+        if error := self.local_file.autosave.problem:
+            self.local = before_all
+            self._decide()
+            raise error
 
     async def remove(self, network: IPNetwork) -> None:
-        """Remove a route. Raises UserError if that cannot be stored."""
-        await self._replace({other: route for other, route in self.local.items() if other != network})
+        """Remove a route at once. If that cannot be stored now, it is stored later."""
+        self.local = {other: route for other, route in self.local.items() if other != network}
+        self._decide()
+        await self.local_file.autosave.save_now()
 
     async def set_signed(self, routes: dict[IPNetwork, Route]) -> None:
-        """Replace the routes of the mesh file. One that would cut this host off is skipped, and reported."""
-        self._host_routes = await asyncio.to_thread(HostRoutes.read)
+        """Replace the routes of the mesh file. Each leaves out the addresses on which this host depends."""
+        await self._read_host(routes)
         for network in routes.keys() & self.routes:
             routes[network].continue_from(self.routes[network])
         with suppress(UserError):  # `_check_safety` tries again
@@ -102,49 +115,48 @@ class Router:
         preferred = {
             network: next(iter(route.gateways.values()))
             for network, route in routes.items()
-            if not (self._is_gateway(route) or self._conflict(network))
+            if not self._is_gateway(route) and self._decision(network, route).routed.role == "client"
         }
         await self._gateways.changed.wait_until(
             lambda: not any(self._gateways.fault(peer, network) for network, peer in preferred.items()),
             timeout_s=GATEWAYS_S,
         )
 
-    async def _replace(self, routes: dict[IPNetwork, Route]) -> None:
-        before, self.local = self.local, routes
-        self._decide()
-        await self._local_file.autosave.save_now()
-        if error := self._local_file.autosave.problem:
-            self.local = before
-            self._decide()
-            raise error
+    async def _read_host(self, new: Collection[IPNetwork] = ()) -> None:
+        self._networks = await asyncio.to_thread(host_routes.read, (*self.routes, *new))
 
     async def _watch_host(self) -> None:
         with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
             while True:
-                self._host_routes = await asyncio.to_thread(HostRoutes.read)
+                await self._read_host()
                 self._reconciler.wake()
-                await watch.changed()
+                has_overlap = any(problem.code == codes.ROUTE_OVERLAP.name for problem in self.problems)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RESYNC_S if has_overlap else None):
+                        await watch.changed()
 
     async def _check_safety(self) -> None:
-        """Check the routes of the options, and those that were skipped, once this host has joined the mesh."""
+        """Check the routes of options and invitations, once this host has joined the mesh."""
         while True:
             await self._reconciler.passes.wait_until(
-                lambda: self._host.peers.own_address and self._unchecked(self.routes)
+                lambda: self._host.peers.own_address and not all(route.is_checked for route in self.routes.values())
             )
             with suppress(UserError):  # the tunnel service reports a device that cannot be read
                 await self._check(self.routes)
             self._reconciler.wake()
             await asyncio.sleep(RESYNC_S)
 
-    def _unchecked(self, routes: Mapping[IPNetwork, Route]) -> dict[IPNetwork, Route]:
-        return {network: route for network, route in routes.items() if self._needs_check(network, route)}
-
-    async def _check(self, routes: Mapping[IPNetwork, Route]) -> None:
-        """Find out which of these routes would cut this host off. Raises UserError if the tunnels cannot be read."""
-        needed = await dependencies.find(self._host, kernel=self._kernel) if self._unchecked(routes) else {}
-        for network, route in self._unchecked(routes).items():
-            self._hazards[network] = dependencies.hazard(network, needed)
-            route.is_safe = self._hazards[network] is None
+    async def _check(self, routes: Mapping[IPNetwork, Route], *, ssh_connection: str = "") -> None:
+        """Note the addresses that new routes would cut off. Raises UserError if the tunnels cannot be read."""
+        if unchecked := {network: route for network, route in routes.items() if not route.is_checked}:
+            needed = await dependencies.find(self._host, kernel=self._kernel, ssh_connection=ssh_connection)
+            for network, route in unchecked.items():
+                route.kept = {
+                    str(address): role
+                    for address, role in needed.items()
+                    if address in network and not self._networks.keeps(address, against=network)
+                }
+                route.is_safe = not route.kept
 
     async def _reconcile(self) -> None:
         self._decide()
@@ -153,23 +165,67 @@ class Router:
         self.routes = _apart(self.local, self.signed) | self.signed
         for route in self.local.values():
             route.gateways = {name: self._gateways.find(name, before=peer) for name, peer in route.gateways.items()}
+        table, statuses, self.problems = [], {}, list(self._shadowed())
         for network, route in self.routes.items():
-            route.had_own_route |= self._is_gateway(route) and bool(self._host_routes.interfaces(network))
-        decisions = [self._decide_route(network, route) for network, route in self.routes.items()]
-        table = tuple(routed for routed, _ in decisions)
-        for routed, status in decisions:
-            if status != self.statuses.get(routed.network):
+            route.had_own_route |= self._is_gateway(route) and bool(self._networks.paths(network))
+            decision = self._decision(network, route)
+            status = statuses[network] = self._status(decision, route)
+            if status != self.statuses.get(network):
                 log(INFO, Event.ROUTE_CHANGED, reason=str(status))
-        self.statuses = {routed.network: status for routed, status in decisions}
-        self.problems = [problem for network in self.routes for problem in self._problems_of(network)]
-        self.problems += self._shadowed()
-        self._host.peers.routes.set(table)
-        self._gateways.publish([routed.network for routed in table if routed.role == "gateway"])
+            table.append(replace(decision.routed, gateway=route.active if decision.routed.role == "client" else None))
+            self.problems += report.problems_of(decision, status, kept=route.kept)
+        self.statuses = statuses
+        self._host.peers.routes.set(tuple(table))
+        served = [routed for routed in table if routed.role == "gateway"]
+        self._firewalls.declare_routes({routed.network: self._exits(routed.network) for routed in served})
+        self._gateways.publish([routed.network for routed in served if routed.network not in self._firewalls.blocked])
         used = (self.routes[routed.network] for routed in table if routed.role == "client")
         peers = frozenset(peer for route in used for peer in route.gateways.values() if peer)
         self._gateways.watch(peers - {self._host.identity.name})
-        self._local_file.update(self.local)
+        self.local_file.update(self.local)
         self._signed_file.update(self.signed)
+
+    def _decision(self, network: IPNetwork, route: Route) -> Decision:
+        facts = Facts(
+            network=network,
+            is_gateway=self._is_gateway(route),
+            had_own_route=route.had_own_route,
+            needed=tuple(map(ip_address, route.kept)) if route.is_checked else None,
+            conflict=self._conflict(network),
+        )
+        return decide(facts, self._networks)
+
+    def _status(self, decision: Decision, route: Route) -> RouteStatus:
+        """Describe the route. For a client, this also chooses the gateway."""
+        routed = decision.routed
+        gateways = {self._gateways.title(name): peer for name, peer in route.gateways.items()}
+        sources, reasons, in_use = self._sources(routed.network), [decision.reason], None
+        if routed.role == "client":
+            others = {name: peer for name, peer in gateways.items() if peer != self._host.identity.name}
+            faults = {name: self._gateways.fault(peer, routed.network) for name, peer in others.items()}
+            usable = {peer: name for name, peer in others.items() if peer and faults[name] is None}
+            named = [peer for peer in others.values() if peer]
+            route.active = choose_gateway(route.active, named=named, usable=list(usable))
+            in_use = usable.get(route.active) if route.active else None
+            reasons += (f"{name} {fault}" for name, fault in faults.items() if fault)
+        elif routed.network in self._firewalls.blocked:
+            reasons.append("its firewall drops forwarded packets, so other hosts do not use it")
+        return RouteStatus(
+            network=str(routed.network),
+            gateways=tuple(gateways),
+            peers=tuple(gateways.values()),
+            state=_STATES.get(routed.role, "active" if in_use else "no-gateway"),
+            gateway=in_use,
+            reason=", ".join(filter(None, (*reasons, report.exceptions_of(routed.exceptions)))),
+            is_option="option" in sources,
+            sources=sources,
+            exceptions=tuple(str(exception.prefix) for exception in routed.exceptions),
+        )
+
+    def _exits(self, network: IPNetwork) -> tuple[str, ...]:
+        """Return the interfaces through which this gateway forwards to the network."""
+        routes = self._networks.paths(network) or self._networks.defaults(network)
+        return tuple(sorted({route.interface for route in routes}))
 
     def _shadowed(self) -> Iterable[Problem]:
         """Report the local routes that have no effect because of the mesh file, unless they say the same."""
@@ -191,66 +247,15 @@ class Router:
             sources.append("option" if local.is_option else "local")
         return tuple(sources)
 
-    def _decide_route(self, network: IPNetwork, route: Route) -> tuple[RoutedNetwork, RouteStatus]:
-        gateways = {self._gateways.title(name): peer for name, peer in route.gateways.items()}
-        names, peers = tuple(gateways), tuple(gateways.values())
-        sources = self._sources(network)
-        status = partial(
-            RouteStatus,
-            network=str(network),
-            gateways=names,
-            peers=peers,
-            is_option="option" in sources,
-            sources=sources,
-        )
-        if self._serves(network, route):
-            interfaces = self._host_routes.interfaces(network)
-            return RoutedNetwork(network, "gateway", interfaces=interfaces), status(state="serving")
-        if (conflict := self._conflict(network)) or not route.is_safe:
-            hazard = self._hazards.get(network)
-            reason = conflict or (hazard.sentence if hazard else "it is not checked yet")
-            return RoutedNetwork(network, "skipped"), status(state="skipped", reason=reason)
-        others = {name: peer for name, peer in gateways.items() if peer != self._host.identity.name}
-        faults = {name: self._gateways.fault(peer, network) for name, peer in others.items()}
-        usable = {others[name]: name for name, fault in faults.items() if fault is None}
-        # A change resets open connections. So a gateway stays until it fails and another one works.
-        if route.active not in usable and (usable or route.active not in peers):
-            route.active = next(iter(usable), None)
-        return RoutedNetwork(network, "client", route.active), status(
-            state="active" if usable else "no-gateway",
-            gateway=usable.get(route.active),
-            reason=", ".join(f"{name} {fault}" for name, fault in faults.items() if fault),
-        )
-
-    def _problems_of(self, network: IPNetwork) -> Iterable[Problem]:
-        route, status = self.routes[network], self.statuses[network]
-        if self._is_gateway(route) and (outage := self._outage(network, route)):
-            sentence = f"this host cannot be a gateway to {network}: {outage}"
-            yield codes.GATEWAY_WITHDRAWN(sentence, remedy="restore its link and its route", subject=str(network))
-        elif status.state == "no-gateway":
-            remedy = "check that a gateway runs, and see `weavemesh route list` there"
-            yield codes.NO_GATEWAY(str(status), remedy=remedy, subject=str(network))
-        elif self._needs_check(network, route) and (hazard := self._hazards.get(network)):
-            yield hazard
-
     def _is_gateway(self, route: Route) -> bool:
         return self._host.identity.name in route.gateways.values()
-
-    def _outage(self, network: IPNetwork, route: Route) -> str | None:
-        return self._host_routes.outage(network, needs_own_route=route.had_own_route)
-
-    def _serves(self, network: IPNetwork, route: Route) -> bool:
-        return self._is_gateway(route) and self._outage(network, route) is None
-
-    def _needs_check(self, network: IPNetwork, route: Route) -> bool:
-        return not (route.is_safe or self._serves(network, route) or self._conflict(network))
 
     def _conflict(self, network: IPNetwork) -> str | None:
         if any(overlap(network, mesh) for mesh in self._host.pool.networks()):
             return "it overlaps the mesh's range"
         if self._host.config.node and (service := dependencies.api_service()) and service in network:
             return f"its API server is at {service}"
-        return self._host_routes.conflict(network)
+        return None
 
 
 def _apart(routes: Mapping[IPNetwork, Route], others: Mapping[IPNetwork, Route]) -> dict[IPNetwork, Route]:

@@ -30,6 +30,13 @@ class Route(Struct, kw_only=True):
     had_own_route: bool = False
     """As a gateway, this host has reached the network by a route other than its default route."""
     active: PeerName | None = None
+    kept: dict[str, str] = {}
+    """If it is not safe: the addresses that it leaves out, with what each was to this host when it was checked."""
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether it is known which addresses the route would cut off."""
+        return self.is_safe or bool(self.kept)
 
     def has_gateways_of(self, other: "Route") -> bool:
         """Whether both routes have the same hosts as gateways, in the same order."""
@@ -37,7 +44,7 @@ class Route(Struct, kw_only=True):
 
     def continue_from(self, before: "Route") -> None:
         """Take over what this host has found out about the route that this one replaces."""
-        self.is_safe, self.had_own_route = before.is_safe, before.had_own_route
+        self.is_safe, self.kept, self.had_own_route = before.is_safe, before.kept, before.had_own_route
         self.active = before.active if self.has_gateways_of(before) else None
 
 

@@ -1,12 +1,18 @@
 """Answers the requests about routes, and reports them in the status."""
 
 import asyncio
+import socket
 from collections.abc import Iterable, Mapping
-from ipaddress import ip_network
+from contextlib import suppress
+from functools import partial
+from ipaddress import ip_address, ip_network
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from gossip import PeerName
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
@@ -14,6 +20,8 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import HOST_IDENT, IPNetwork, overlap
 from weavemesh.config.routes import check_addition, parse_gateways, parse_network
 from weavemesh.host import Host
+from weavemesh.linux.netlink import conntrack
+from weavemesh.peers.routes import RoutedNetwork
 from weavemesh.pods.service import PodService
 from weavemesh.routes import requests
 from weavemesh.routes.gateways import Gateways
@@ -30,12 +38,27 @@ class RouteService(Service):
 
     def __init__(self, host: Host, *, gateways: Gateways, tunnels: TunnelService, pods: PodService) -> None:
         self._pool, self._gateways, self._tunnels, self._pods = host.pool, gateways, tunnels, pods
-        self._router = Router(host, gateways=gateways, kernel=tunnels.kernel)
+        self._router = Router(host, gateways=gateways, kernel=tunnels.kernel, firewalls=pods.other_filters)
         self._changing = asyncio.Lock()
         self._peers = host.peers
 
     async def run(self) -> None:
-        await self._router.run()
+        await supervision.supervise(self._router.run, self._restart_moved_flows)
+
+    async def _restart_moved_flows(self) -> None:
+        """Delete the conntrack entries of flows that have moved into a tunnel or out of it.
+
+        The first packet of a flow decides its source NAT, so a running UDP flow would otherwise stay dead.
+        """
+        table, before = self._peers.routes, _tunnelled(self._peers.routes)
+        while True:
+            await table.changed.wait_until(lambda: _tunnelled(table) != before)  # noqa: B023
+            now = _tunnelled(table)
+            with suppress(UserError):
+                await self._wait_applied()
+            with suppress(OSError):  # some kernels cannot delete entries
+                await asyncio.to_thread(conntrack.delete, partial(_has_moved, before=before, now=now))
+            before = now
 
     def answers(self) -> Answers:
         return {requests.LIST_ROUTES: self._list, requests.ADD_ROUTE: self._add, requests.REMOVE_ROUTE: self._remove}
@@ -47,7 +70,9 @@ class RouteService(Service):
         return [("Route", status.summary) for status in self._router.statuses.values()]
 
     async def problems(self) -> Iterable[Problem]:
-        return self._router.problems
+        error = self._router.local_file.autosave.problem
+        sentence = f"a restart would forget changes of routes: {error.sentence}" if error else ""
+        return [*self._router.problems, *([replace(error.problem, sentence=sentence)] if error else [])]
 
     async def _list(self, _: Nothing) -> tuple[requests.RouteStatus, ...]:
         return self.statuses()
@@ -79,9 +104,10 @@ class RouteService(Service):
         network = parse_network(request.network)
         gateways = {name: self._gateways.find(name) for name in parse_gateways(request.gateways)}
         for name in (name for name, peer in gateways.items() if peer is None):
+            near = "".join(f"did you mean {meant}? " for meant in self._gateways.similar(name)[:1])
             raise UserError(
                 f"no host of the mesh is called {name!r}, or several are",
-                remedy="use a name or an ID from `weavemesh status peers`",
+                remedy=f"{near}use a name or an ID from `weavemesh status peers`",
             )
         async with self._changing:
             self._refuse_option(network)
@@ -92,7 +118,10 @@ class RouteService(Service):
             check_addition(network, routes=self._router.local.keys() - {network}, mesh=self._pool.networks())
             await self._router.add(network, route, ssh_connection=request.ssh_connection)
             await self._wait_applied()
-            return Changed(sentences=(str(self._router.statuses[network]),))
+            problems = [problem for problem in self._router.problems if problem.subject == str(network)]
+            sentences = {problem.sentence: str(problem) for problem in problems}
+            summary = str(self._router.statuses[network])
+            return Changed(sentences=(sentences.pop(summary, summary), *sentences.values()))
 
     async def _remove(self, request: requests.RemoveRouteRequest) -> Changed:
         network = parse_network(request.network)
@@ -106,9 +135,11 @@ class RouteService(Service):
                 )
             await self._router.remove(network)
             await self._wait_applied()
+        sentence = f"the route to {network} is removed"
         if network in self._router.signed:
-            return Changed(sentences=(f"this host's own route to {network} is removed; the mesh file still has one",))
-        return Changed(sentences=(f"the route to {network} is removed",))
+            sentence = f"this host's own route to {network} is removed; the mesh file still has one"
+        error = self._router.local_file.autosave.problem
+        return Changed(sentences=(sentence, *([f"a restart would bring it back: {error}"] if error else [])))
 
     def _refuse_option(self, network: IPNetwork) -> None:
         if (route := self._router.local.get(network)) and route.is_option:
@@ -123,3 +154,14 @@ class RouteService(Service):
                 await asyncio.gather(self._tunnels.settle(), self._pods.update_filter())
         except TimeoutError:
             raise UserError("the change is stored, but not applied yet", remedy="see `weavemesh status`") from None
+
+
+def _tunnelled(routes: Iterable[RoutedNetwork]) -> frozenset[IPNetwork]:
+    return frozenset(prefix for route in routes for prefix in route.prefixes)
+
+
+def _has_moved(connection: conntrack.Connection, *, before: Iterable[IPNetwork], now: Iterable[IPNetwork]) -> bool:
+    """TCP is left alone, because its server would refuse the new source address anyway."""
+    server = ip_address(connection.server)
+    is_tunnelled = {any(server in prefix for prefix in prefixes) for prefixes in (before, now)}
+    return connection.protocol != socket.IPPROTO_TCP and len(is_tunnelled) > 1

@@ -8,6 +8,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ from weavemesh.linux.host import inside
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
+from weavemesh.peers.routes import RoutedNetwork
 from weavemesh.status import codes
 
 SETTLE_S: Final = 0.3
@@ -27,10 +29,12 @@ _NEIGHBOURS: Final = {4: ("arp_cache", "net/ipv4/neigh"), 6: ("ndisc_cache", "ne
 _PROC_NET_STAT: Final = Path("/proc/net/stat")
 
 
-async def unmet(mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str]) -> list[Problem]:
-    """Problems with settings and routes. `routes` maps networks of the mesh to the interfaces that lead to them."""
+async def unmet(
+    mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str], routed: Collection[RoutedNetwork] = ()
+) -> list[Problem]:
+    """Problems with settings and routes. `routes` maps the destinations of our routes to their interfaces."""
     return await asyncio.to_thread(
-        lambda: [*unmet_settings(Settings(), interfaces=set(routes.values())), *_unmet_routes(mesh, routes)]
+        lambda: [*unmet_settings(Settings(), interfaces=set(routes.values())), *_unmet_routes(mesh, routes, routed)]
     )
 
 
@@ -74,21 +78,28 @@ def unmet_settings(
             )
 
 
-def _unmet_routes(mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str]) -> Iterator[Problem]:
-    if not routes:
+def _unmet_routes(
+    mesh: Collection[IPNetwork], routes: Mapping[IPNetwork, str], routed: Collection[RoutedNetwork]
+) -> Iterator[Problem]:
+    if not routes and not routed:
         return
-    missing = _missing(routes)
+    # A routed network may have several routes in place of one, which the tunnel service restores.
+    elsewhere = {route.network for route in routed}
+    to_pods = {network: name for network, name in routes.items() if network not in elsewhere}
+    missing = _missing(to_pods)
     if missing:  # the agent may be adding them just now
         time.sleep(SETTLE_S)
-        missing = _missing(routes)
+        missing = _missing(to_pods)
     if missing:
         more = f" and {len(missing) - 1} more networks" if len(missing) > 1 else ""
         yield codes.ROUTE_MISSING(
             f"this host has no route to {missing[0]}{more}, so it drops packets to pods there",
             remedy="find the process that removes it with `ip monitor route`",
         )
-    elif overriding_route := _overriding_route(mesh, routes):
+    elif overriding_route := _overriding_route(mesh, to_pods):
         yield overriding_route
+    elif overriding_rule := _overriding_rule(mesh, routes, routed):
+        yield overriding_rule
 
 
 def _missing(wanted: Mapping[IPNetwork, str]) -> list[IPNetwork]:
@@ -105,51 +116,59 @@ def _missing(wanted: Mapping[IPNetwork, str]) -> list[IPNetwork]:
 
 
 def _overriding_route(mesh: Collection[IPNetwork], wanted: Mapping[IPNetwork, str]) -> Problem | None:
-    """The problem if a route or routing rule of another program takes precedence over a route of the mesh."""
-    names = dict(socket.if_nameindex())
-    try:
-        with RouteSocket() as netlink:
-            foreign = [route.destination for route in netlink.foreign_routes(inside(mesh))]
-            asked = [
-                (destination, name)
-                for destination in foreign
-                for network, name in wanted.items()
-                if destination.prefixlen >= network.prefixlen and overlap(destination, network)
-            ]
-            # Routing rules cover the whole mesh, so testing one network of each IP version is enough.
-            asked += {network.version: (network, name) for network, name in wanted.items()}.values()
-            for network, name in asked:
-                index = netlink.index_towards(network.network_address)
-                actual = None if index is None else names.get(index, name)
-                # Our own route may have gone just now.
-                if actual != name and name in names.values() and (actual or _has_route(wanted, network)):
-                    return _misrouted(network, actual, mesh, is_route=network in foreign)
-    except OSError:
-        pass
+    """Return the problem if a route of another program takes precedence over a route of the mesh."""
+    with suppress(OSError), RouteSocket() as netlink:
+        for foreign in (route.destination for route in netlink.foreign_routes(inside(mesh))):
+            for network, name in wanted.items():
+                is_longer = foreign.prefixlen >= network.prefixlen and overlap(foreign, network)
+                if is_longer and (effect := _effect(netlink, foreign, {name})) and not _missing({network: name}):
+                    return codes.ROUTE_OVERRIDDEN(
+                        f"another route on this host {effect}, so they do not reach the pods",
+                        remedy="remove that route, or use addresses outside the mesh behind it",
+                    )
     return None
 
 
-def _has_route(wanted: Mapping[IPNetwork, str], part: IPNetwork) -> bool:
-    """Whether the kernel has our route to these addresses."""
-    ours = {network: name for network, name in wanted.items() if overlap(network, part)}
-    return set(ours.values()) <= {name for _, name in socket.if_nameindex()} and not _missing(ours)
-
-
-def _misrouted(network: IPNetwork, interface: str | None, mesh: Collection[IPNetwork], *, is_route: bool) -> Problem:
-    """Without `interface`, the packets are dropped."""
-    effect = f"sends packets for {network} to {interface}" if interface else f"drops packets for {network}"
-    where = f"on this host {effect}, so they do not reach the pods"
-    if is_route:
-        return codes.ROUTE_OVERRIDDEN(
-            f"another route {where}",
-            remedy="remove that route, or use addresses outside the mesh behind it",
-        )
-    (whole,) = (prefix for prefix in mesh if prefix.version == network.version)
-    family = "-6 " if whole.version == 6 else ""
+def _overriding_rule(
+    mesh: Collection[IPNetwork], wanted: Mapping[IPNetwork, str], routed: Collection[RoutedNetwork]
+) -> Problem | None:
+    """Return the problem if a routing rule takes the packets for the mesh or for routed networks to another table."""
+    effects: dict[IPNetwork, str] = {}
+    with suppress(OSError), RouteSocket() as netlink:
+        # A rule covers whole networks, so one route of each is enough.
+        for whole in mesh:
+            for network, name in [pair for pair in wanted.items() if overlap(pair[0], whole)][-1:]:
+                # Our own route may have gone just now.
+                if (effect := _effect(netlink, network, {name})) and not _missing({network: name}):
+                    effects[whole] = effect
+        for route in routed:
+            for path in route.paths[:1]:
+                bridges = filter(None, (exception.interface for exception in route.exceptions))
+                effects[route.network] = _effect(netlink, path.prefix, (*route.interfaces, *bridges))
+            # Of nested prefixes, the longest one comes last.
+            for prefix in route.prefixes[-1:] if route.network in wanted else ():
+                if not _missing({prefix: wanted[route.network]}):
+                    effects[route.network] = _effect(netlink, prefix, {wanted[route.network]})
+    effects = {network: effect for network, effect in effects.items() if effect}
+    if not effects:
+        return None
+    commands = (f"ip {'-6 ' * (whole.version == 6)}rule add pref 1 to {whole} lookup main" for whole in effects)
+    first, effect = next(iter(effects.items()))
     return codes.ROUTE_OVERRIDDEN(
-        f"a routing rule {where}",
-        remedy=f"run `ip {family}rule add pref 1 to {whole} lookup main`",
+        f"a routing rule on this host {effect}, so they do not reach {'the pods' if first in mesh else 'that network'}",
+        remedy=f"run `{'; '.join(commands)}`",
     )
+
+
+def _effect(netlink: RouteSocket, network: IPNetwork, interfaces: Collection[str]) -> str:
+    """Say what the kernel does with packets for the network. Return nothing if it uses one of these interfaces."""
+    names = dict(socket.if_nameindex())
+    # The first and the last address of a network can have routes of their own.
+    index = netlink.index_towards(network[-2 if network.num_addresses > 2 else 0])
+    actual = None if index is None else names.get(index, "lo")
+    if actual in ("lo", *interfaces) or not any(name in names.values() for name in interfaces):
+        return ""
+    return f"sends packets for {network} to {actual}" if actual else f"drops packets for {network}"
 
 
 def _overflows(statistics: Path, limit: int) -> bool:

@@ -5,6 +5,7 @@ from typing import Any
 from msgspec import Struct
 
 from weavemesh.base.request import Nothing, Request
+from weavemesh.policy.requests import ConnectionRequest
 from weavemesh.status.report import StatusReport
 
 
@@ -22,3 +23,5 @@ ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
 """The same, with the fields that services add to those of `StatusReport`."""
 REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])
 """The content of a bug report, without secrets."""
+OBSTACLES = Request("POST", "/v1/obstacles", ConnectionRequest, list[str])
+"""Sentences about the firewalls that stop a connection between two addresses. An empty protocol stands for any."""

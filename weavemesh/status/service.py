@@ -122,7 +122,7 @@ class StatusService(Service):
         links = await self._pod_links(findings)
         if device is not None and device.up:  # otherwise the agent has not set up the host yet
             routes = _wanted_routes(device, peers, {ident: addresses[ident] for ident in addresses.keys() & links})
-            findings += await host_requirements.unmet(self._pods.addresses.mesh(), routes)
+            findings += await host_requirements.unmet(self._pods.addresses.mesh(), routes, tuple(self._peers.routes))
         findings += await self._disk_problems(findings)
         report = diagnose(
             generated_at=known.unix_now,

@@ -1,22 +1,30 @@
 """Explains a path, and what the network policies say of a connection, by questions to the agent (`weavemesh why`)."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from ipaddress import IPv4Address, ip_address, ip_network
+from typing import Final
 
 from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, title
-from weavemesh.base.types import EXPOSED_IDENT
+from weavemesh.base.types import EXPOSED_IDENT, IPAddress
+from weavemesh.devices.requests import LIST_DEVICES, DeviceStatus
 from weavemesh.directory.model import DEVICE_LABEL
 from weavemesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.ipam.requests import LOOKUP, LookupRequest
 from weavemesh.policy.requests import JUDGE, ConnectionRequest
 from weavemesh.routes.requests import RouteStatus
+from weavemesh.status import codes
 from weavemesh.status.explain import domain_of, find_peer, peers_called, why
 from weavemesh.status.report import StatusReport
+from weavemesh.status.requests import OBSTACLES
 from weavemesh.status.settled_status import settled_status
+
+_DROPPING: Final = (codes.FORWARDING_OFF.name, codes.ROUTE_MISSING.name, codes.ROUTE_OVERRIDDEN.name)
+"""The problems of a host that can stop any of its packets."""
 
 
 def explain(
@@ -38,7 +46,7 @@ def explain(
     destination = destination or next(peer.name for peer in report.peers if peer.ourselves)
     names = ask_names(client, start, destination)
     start, destination = (_peer_or_text(report, names, text) for text in (start, destination))
-    route = _route_to(report, names, destination)
+    route, address = _route_to(report, names, destination), _outside_address(report, names, destination)
     sentences: list[str] = []
     if port is not None:
         protocol, number = port
@@ -55,11 +63,14 @@ def explain(
         lines = judgement.egress.line("egress"), judgement.ingress.line("ingress"), *judgement.notes
         sentences += map(printable, lines)
         if not judgement.in_mesh and route is None:
-            return sentences
+            return [*sentences, *_obstacles(client, report, start, address, port)]
     titles: dict[str, str] = {}
     ends = [_end(client, report, start, titles)]
     if route is not None:
-        return [*sentences, *_through_route(report, ends[0], route)]
+        sentences += _through_route(report, ends[0], route, address)
+        with suppress(UserError):  # the start is outside the mesh
+            sentences += map(printable, filter(None, [_missing(client, report, ends[0], is_ipv6=":" in route.network)]))
+        return [*sentences, *_obstacles(client, report, ends[0], address, port)]
     try:
         ends.append(_end(client, report, destination, titles))
     except UserError as error:
@@ -72,20 +83,89 @@ def explain(
     sentences += why(report, *ends, names=titles)
     is_ipv6 = any(":" in end for end in ends)
     missing = (_missing(client, report, end, is_ipv6=is_ipv6) for end in dict.fromkeys(ends))
-    return [*sentences, *map(printable, filter(None, missing))]
+    sentences += map(printable, filter(None, missing))
+    return [*sentences, *_obstacles(client, report, ends[0], ends[1], port, other=other)]
+
+
+def _obstacles(
+    client: ApiClient,
+    report: StatusReport,
+    start: str,
+    destination: str | None,
+    port: tuple[str, int | None] | None,
+    *,
+    other: ApiClient | None = None,
+) -> list[str]:
+    """Return the sentences about the firewalls, the host settings and the device's file that can stop the packets."""
+    if destination is None:
+        return []
+    try:
+        start = _address(report, _end(client, report, start, {}))
+        find_peer(report, start)
+        server = ip_address(_address(report, destination))
+    except (UserError, ValueError):
+        return []
+    protocol, number = port or ("", None)
+    question = ConnectionRequest(
+        client=_in_family(report, start, server), server=str(server), protocol=protocol, port=number
+    )
+    sentences, is_answered = _of_device(client, question), False
+    for agent in filter(None, (client, other)):
+        with suppress(UserError):  # an earlier release does not know the request
+            answer = agent.ask(OBSTACLES, question)
+            sentences += answer
+            is_answered = agent is other
+    for peer in report.peers if port and not is_answered else ():
+        if str(server) in peer.addresses and not peer.ourselves:
+            name = title(nickname=peer.nickname, name=peer.name)
+            sentences.append(f"this host does not know the firewall of {name}; run the same command there")
+    sentences += (
+        f"this host may drop the packets: {problem}" for problem in report.problems if problem.code in _DROPPING
+    )
+    return [printable(sentence) for sentence in dict.fromkeys(sentences)]
+
+
+def _in_family(report: StatusReport, text: str, server: IPAddress) -> str:
+    """Return the mesh address of the same end in the server's address family."""
+    ipv4 = IPv4Address(ip_address(text).packed[-4:])
+    if server.version == 4 or not report.ipam.ipv6_range:
+        return str(ipv4)
+    return str(ip_address(ip_network(report.ipam.ipv6_range)[0].packed[:-4] + ipv4.packed))
+
+
+def _of_device(client: ApiClient, question: ConnectionRequest) -> list[str]:
+    """A device's file decides what it sends into the tunnel. The host knows only what it has printed."""
+    devices: tuple[DeviceStatus, ...] = ()
+    with suppress(UserError):
+        devices = client.ask(LIST_DEVICES)
+    server = ip_address(question.server)
+    return [
+        f"the printed file of {device.name} lacks {network}, so the device uses the tunnel for it only if you have "
+        "added it to AllowedIPs"
+        for device in devices
+        if question.client in device.addresses
+        for network in (*device.missing_networks, *device.excluded_networks)
+        if server in ip_network(network)
+    ]
+
+
+def _outside_address(report: StatusReport, names: Sequence[NameStatus], text: str) -> str | None:
+    """Return this address, or the address for which this name was added. Return None for a domain."""
+    named = names_called(names, text, domain=domain_of(report))
+    with suppress(ValueError):
+        return str(ip_address(named[0].addresses[0] if named else text))
+    return None
 
 
 def _route_to(report: StatusReport, names: Sequence[NameStatus], text: str) -> RouteStatus | None:
     """The route to this address, or to the address for which this name was added."""
-    named = names_called(names, text, domain=domain_of(report))
-    try:
-        address = ip_address(named[0].addresses[0] if named else text)
-    except ValueError:
-        return None
-    return next((route for route in report.routes if address in ip_network(route.network)), None)
+    address = _outside_address(report, names, text)
+    return next(
+        (route for route in report.routes if address and ip_address(address) in ip_network(route.network)), None
+    )
 
 
-def _through_route(report: StatusReport, start: str, route: RouteStatus) -> list[str]:
+def _through_route(report: StatusReport, start: str, route: RouteStatus, address: str | None) -> list[str]:
     try:
         host = find_peer(report, start)
     except UserError:
@@ -93,6 +173,9 @@ def _through_route(report: StatusReport, start: str, route: RouteStatus) -> list
     if not host.ourselves:
         name = title(nickname=host.nickname, name=host.name)
         return [f"{name} decides by its own routes; run the same command there, or with `--on all`"]
+    for part in route.exceptions:
+        if address and ip_address(address) in ip_network(part):
+            return [f"the route to {route.network} leaves out {part}, so packets follow the routes of this host"]
     return [printable(str(route)), *(why(report, host.name, route.peer) if route.peer else ())]
 
 
@@ -111,7 +194,13 @@ def _missing(client: ApiClient, report: StatusReport, end: str, *, is_ipv6: bool
         return None  # a peer without an address
     users = [name for name in ask_names(client, address) if name.kind != "custom" and address in name.addresses]
     if users and DEVICE_LABEL in users[0].labels:
-        return f"{users[0].name} is a device that connects through {peer.nickname}, and cannot connect to hosts"
+        has_ipv6 = len(users[0].addresses) > 1
+        if is_ipv6 and not has_ipv6:
+            return f"{users[0].name} is a device without IPv6, so packets do not arrive"
+        return (
+            f"{users[0].name} is a device that connects through {peer.nickname}, and cannot connect to hosts; packets "
+            "arrive only while it is connected, which `weavemesh device list` shows there"
+        )
     if users:
         has_ipv6 = text in users[0].addresses if ":" in text else len(users[0].addresses) > 1
         lacking = text if ":" in text else "an IPv6 address"

@@ -14,6 +14,7 @@ from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPInterface, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.peers.peer import PlannedPeer
+from weavemesh.peers.routes import RoutedNetwork
 from weavemesh.tunnel.state import DesiredState, Route, WireGuardPeer
 
 Tunnels = dict[PeerName, tuple[object, WireGuardPeer, tuple[Route, ...]]]
@@ -45,8 +46,8 @@ class PlanInput(Struct, frozen=True, kw_only=True):
     """The MTU in bytes of the path to each peer. The default is that of the device."""
     unproven: Container[PeerName] = frozenset()
     """The peers whose tunnels have never answered."""
-    routed: Mapping[IPNetwork, PeerName | None] = {}
-    """The gateway of each network outside the mesh. None: its packets are dropped."""
+    routed: tuple[RoutedNetwork, ...] = ()
+    """The networks outside the mesh whose packets go to a gateway, or are dropped if there is none."""
 
 
 def plan(known: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
@@ -68,9 +69,9 @@ def plan(known: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
     keys = {known.public_key}
     peers: list[WireGuardPeer] = []
     routes: list[Route] = []
-    behind: dict[PeerName | None, tuple[IPNetwork, ...]] = {}
-    for network, gateway in known.routed.items():
-        behind[gateway] = (*behind.get(gateway, ()), network)
+    behind: dict[PeerName | None, tuple[RoutedNetwork, ...]] = {}
+    for routed in known.routed:
+        behind[routed.gateway] = (*behind.get(routed.gateway, ()), routed)
     for peer in sorted(known.peers, key=lambda peer: peer.name):
         if peer.name == known.name or peer.public_key in keys:
             continue
@@ -90,7 +91,7 @@ def plan(known: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
         peers.append(kept[1])
         routes += kept[2]
     routes += _unreachable_routes(known.universe, known.ula_prefix)
-    routes += (Route(network, "unreachable", None) for network in known.routed)
+    routes += (Route(prefix, "unreachable", None) for routed in known.routed for prefix in routed.prefixes)
     return DesiredState(
         interface=known.interface,
         mtu=known.mtu,
@@ -105,19 +106,21 @@ def plan(known: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
 def _tunnel(
     peer: tuple[PublicKey, PresharedKey | None, Endpoint | None],
     ranges: tuple[IPv4Network, ...],
-    routed: tuple[IPNetwork, ...],
+    routed: tuple[RoutedNetwork, ...],
     prefix: IPv6Network | None,
     sources: tuple[IPv4Address | None, IPv6Address | None],
     mtu: int | None,
     is_unproven: bool,  # noqa: FBT001 - unpacked from a tuple
 ) -> tuple[WireGuardPeer, tuple[Route, ...]]:
     """The tunnel and the routes of one peer."""
-    networks = (*_with_twins(ranges, prefix), *routed)
-    routes = tuple(
-        Route(network, "device", sources[network.version == 6], mtu, network in routed and network.num_addresses > 1)
-        for network in networks
+    blocks = tuple(_with_twins(ranges, prefix))
+    routes = [Route(block, "device", sources[block.version == 6], mtu) for block in blocks]
+    routes += (
+        Route(part, "device", sources[part.version == 6], mtu, part.num_addresses > 1)
+        for route in routed
+        for part in route.prefixes
     )
-    return WireGuardPeer(*peer, networks, is_unproven), routes
+    return WireGuardPeer(*peer, (*blocks, *(route.network for route in routed)), is_unproven), tuple(routes)
 
 
 @lru_cache(maxsize=1)

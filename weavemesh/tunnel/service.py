@@ -99,7 +99,7 @@ class TunnelService(Service):
             peers=peers,
             mtus={peer.name: self._mtus.mtu(ProbeName(peer.name), table.owned(peer.name)) for peer in peers},
             unproven={peer.name for peer in peers} - table.lineages.answered,
-            routed={route.network: route.gateway for route in table.routes if route.role == "client"},
+            routed=tuple(route for route in table.routes if route.role == "client"),
         )
         return plan(known, self._tunnels)
 

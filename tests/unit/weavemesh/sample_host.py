@@ -19,6 +19,7 @@ from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.directory.nodes import NodeTable
 from weavemesh.directory.presence import Presence
 from weavemesh.directory.service import Directory
 from weavemesh.host import Host
@@ -60,4 +61,5 @@ def lone_host(path, *, pool=None):
             directory=Directory(
                 mesh, peers, pool, presence, folder, nickname="one", is_node=False, domain=config.dns_domain
             ),
+            nodes=NodeTable(peer.mesh, peers, pool, own_node=None),
         )

@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.local_api import sample_config
+from weavemesh.directory.nodes import NodeTable
 from weavemesh.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce import kernel_table
@@ -64,7 +65,10 @@ class PolicyParts:
         self.domains = DomainService(
             directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=kernel_table.NAME, mesh_dns=None
         )
-        self.sources = PolicySources(config, directory=directory, peers=peers, mesh=mesh, pool=pool, folder=host.state)
+        self.nodes = NodeTable(mesh, peers, pool, own_node=config.node)
+        self.sources = PolicySources(
+            config, directory=directory, peers=peers, mesh=mesh, nodes=self.nodes, folder=host.state
+        )
         endpoints = Endpoints(directory, peers, pool, self.domains)
         parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}
         self.enforcer = Enforcer(**parts, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce")

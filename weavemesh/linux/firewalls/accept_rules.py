@@ -1,12 +1,14 @@
-"""Reads the nftables chains of other programs: does one drop by default, and has it an accept rule for a packet?
+"""Reads the nftables chains of other programs: what can one do with a packet, and has it an accept rule for it?
 
-This is a search, not an evaluation. It ignores the order of rules, and rules that drop only certain packets. A rule
-matches by interface name, address, protocol, port and connection state; a rule with any other condition does not match.
+A rule matches by interface name, address, protocol, port and connection state. Any other condition is unknown.
+`Table.fates` evaluates the rules in order, and follows both outcomes of an unknown condition. `Table.has_accept_rule`
+only searches for a rule that matches for certain, because people drop some packets of pods on purpose.
 All calls block. The numbers are those of linux/netfilter/nf_tables.h.
 """
 
 import errno
 import socket
+import struct
 import sys
 from collections.abc import Iterator, Mapping
 from itertools import takewhile
@@ -19,11 +21,13 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 from weavemesh.linux.firewalls.needed_packets import Packet
 from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, pack_attribute, raw_attributes, request
 
-_DROP, _ACCEPT, _RETURN = 0, 1, -5
+_DROP, _ACCEPT, _GOTO, _RETURN = 0, 1, -4, -5
 _ESTABLISHED, _NEW = 2, 8
 _HEADER_BYTES: Final = 4
 """struct nfgenmsg"""
 _WITHOUT_EFFECT: Final = ("counter", "log", "comment")
+_XT_CONNTRACK: Final = struct.Struct("=146xHHH")
+"""The end of struct xt_conntrack_mtinfo3: the fields to match, those to invert, and the states."""
 
 
 class _Verdict(Struct, frozen=True):
@@ -38,6 +42,10 @@ class _Expression(Struct, frozen=True):
 
     def number(self, kind: int) -> int:
         return int.from_bytes(self.attributes.get(kind, b""))
+
+    @property
+    def is_verdict_map(self) -> bool:
+        return self.name == "lookup" and self.attributes.get(3) == bytes(4)
 
     def data(self, kind: int) -> bytes:
         return _nested(self.attributes.get(kind, b"")).get(1, b"")
@@ -92,7 +100,9 @@ class Table:
         pending, seen = [chain], {chain}
         while pending:
             for rule in self.rules(pending.pop()):
-                verdict = self._verdict_for(rule, packet)
+                verdict, is_certain = self._verdict_for(rule, packet, passes=("limit", "objref"))
+                if not is_certain:
+                    continue
                 if verdict == _Verdict(_ACCEPT):
                     return True
                 if verdict and verdict.chain and verdict.chain not in seen:
@@ -100,30 +110,64 @@ class Table:
                     pending.append(verdict.chain)
         return False
 
-    def _verdict_for(self, rule: Rule, packet: Packet) -> _Verdict | None:
-        """None if the rule does not match. A condition is one expression that loads a field and one that tests it."""
+    def accepts_port(self, port: int) -> bool:
+        """Whether an accept rule in any chain names this port."""
+        accepting = (rule for rule in self.rules() if rule.verdict == _Verdict(_ACCEPT))
+        return any(port.to_bytes(2) in rule.compared_values() for rule in accepting)
+
+    def fates(self, chain: str, packet: Packet, *, policy_drops: bool) -> set[bool]:
+        """Return what can become of the packet in a base chain: True if it passes, and False if it is dropped."""
+        codes = self._codes(chain, packet, {})
+        return {not policy_drops if code == _RETURN else code == _ACCEPT for code in codes}
+
+    def _codes(self, chain: str, packet: Packet, known: dict[str, set[int]]) -> set[int]:
+        """Return the verdicts with which the packet can leave the chain."""
+        if chain not in known:
+            codes = known[chain] = set()
+            for rule in self.rules(chain):
+                verdict, is_certain = self._verdict_for(rule, packet)
+                if verdict is None:
+                    continue
+                reached = self._codes(verdict.chain, packet, known) if verdict.chain else {verdict.code}
+                goes_on = {_RETURN} if verdict.chain and verdict.code != _GOTO else set()
+                goes_on |= reached - {_DROP, _ACCEPT, _RETURN}
+                codes |= reached - goes_on
+                if is_certain and not reached & goes_on:
+                    break
+            else:
+                codes.add(_RETURN)
+        return known[chain]
+
+    def _verdict_for(self, rule: Rule, packet: Packet, *, passes: tuple[str, ...] = ()) -> tuple[_Verdict | None, bool]:
+        """Return the rule's verdict unless it does not match, and whether all its conditions are known.
+
+        A condition is one expression that loads a field and one that tests it. The expressions in `passes` always hold.
+        """
         value: bytes | None = None
+        verdict, is_certain = rule.verdict, True
         for expression in rule.conditions:
+            holds: bool | None = True
             match expression.name:
-                case "meta" | "ct" | "payload" if expression.number(1) == 1:
-                    value = _field(expression, packet)
                 case "meta" | "ct" | "payload":
-                    value = _concatenate(value, _field(expression, packet))
+                    field = _field(expression, packet)
+                    value = field if expression.number(1) == 1 else _concatenate(value, field)
                 case "bitwise" if value is not None:
                     value = bytes(byte & mask for byte, mask in zip(value, expression.data(4), strict=False))
-                case "cmp" | "range" if value is not None and _compare(expression, value):
-                    pass
+                case "cmp" | "range" if value is not None:
+                    holds = _compare(expression, value)
                 case "lookup" if value is not None:
                     element = self._element(expression.attributes[1], value)
-                    if (element is None) != bool(expression.number(5)):  # the flag of `!=`
-                        return None
-                    if element and expression.attributes.get(3) == bytes(4):  # a verdict map
-                        return _verdict(element)
-                case "limit" | "objref":  # objref: a named counter or limit
-                    pass
-                case _:
-                    return None
-        return rule.verdict
+                    holds = (element is None) == bool(expression.number(5))  # the flag of `!=`
+                    verdict = _verdict(element) if element and expression.is_verdict_map else verdict
+                case "match":
+                    holds = _has_state(expression, packet)
+                case name if name not in passes:
+                    value, holds = None, None
+                    verdict = _Verdict(_ACCEPT) if expression.is_verdict_map else verdict
+            if holds is False:
+                return None, True
+            is_certain &= bool(holds)
+        return verdict, is_certain
 
     def _element(self, set_name: bytes, key: bytes) -> bytes | None:
         """The data of an element of a set or map. None if there is no such element."""
@@ -146,10 +190,11 @@ class Table:
 
 def _field(load: _Expression, packet: Packet) -> bytes | None:
     """The field of the packet that the expression loads. None for other fields."""
-    is_ipv4, protocol = packet.source.version == 4, bytes([packet.protocol])
+    is_ipv4, protocol = packet.source.version == 4, b"" if packet.protocol is None else bytes([packet.protocol])
     if load.name == "ct":
+        # The keys are the state, the direction and the status, which says that there is no NAT.
         state = _ESTABLISHED if packet.is_reply else _NEW
-        return state.to_bytes(4, sys.byteorder) if load.number(2) == 0 else None
+        return {0: state.to_bytes(4, sys.byteorder), 1: bytes([packet.is_reply]), 2: bytes(4)}.get(load.number(2))
     if load.name == "meta":
         return {
             4: _index(packet.in_interface),
@@ -157,21 +202,28 @@ def _field(load: _Expression, packet: Packet) -> bytes | None:
             6: packet.in_interface.encode().ljust(16, b"\0"),
             7: packet.out_interface.encode().ljust(16, b"\0"),
             15: bytes([nft.NFPROTO_IPV4 if is_ipv4 else nft.NFPROTO_IPV6]),
-            16: protocol,
+            16: protocol or None,
         }.get(load.number(2))
     # By header (network or transport) and offset. nft loads adjacent fields together.
-    addresses, ports = (
-        packet.source.packed + packet.destination.packed,
-        b"".join(port.to_bytes(2) for port in packet.ports),
-    )
+    addresses = b"" if packet.has_any_address else packet.source.packed + packet.destination.packed
+    ports = b"".join(port.to_bytes(2) for port in packet.ports or ())
     field = {
         (1, 9 if is_ipv4 else 6): protocol,
         (1, 12 if is_ipv4 else 8): addresses,
-        (1, 16 if is_ipv4 else 24): packet.destination.packed,
+        (1, 16 if is_ipv4 else 24): addresses[len(addresses) // 2 :],
         (2, 0): ports,
         (2, 2): ports[2:],
     }.get((load.number(2), load.number(3)), b"")
     return field[: load.number(4)] if len(field) >= load.number(4) else None
+
+
+def _has_state(match: _Expression, packet: Packet) -> bool | None:
+    """Evaluate `-m conntrack --ctstate` of iptables. Return None for its other matches."""
+    settings = match.attributes.get(3, b"")
+    if _text(match.attributes[1]) != "conntrack" or len(settings) < _XT_CONNTRACK.size:
+        return None
+    fields, inverted, states = _XT_CONNTRACK.unpack_from(settings)
+    return bool(states & (_ESTABLISHED if packet.is_reply else _NEW)) != bool(inverted) if fields == 1 else None
 
 
 def _index(interface: str) -> bytes:

@@ -1,11 +1,12 @@
 """The packets that other programs' firewalls must accept, and the nftables rules that accept them. Pure."""
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Address
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import IPAddress, IPNetwork
@@ -13,7 +14,7 @@ from weavemesh.linux.firewalls.iptables import ALL_NODES, DNS_SERVER, MULTICAST_
 from weavemesh.linux.interface_names import HOST_PREFIX
 
 _POD_INTERFACE: Final = f"{HOST_PREFIX}0123456789"
-_CLIENT_PORT: Final = 49999
+CLIENT_PORT: Final = 49999
 _GROUP_QUERIES: Final = {4: ("ip", socket.IPPROTO_IGMP, 0x11), 6: ("ip6", socket.IPPROTO_ICMPV6, 130)}
 """The address family in a rule, the protocol, and the message type."""
 
@@ -23,17 +24,31 @@ class Packet(Struct, frozen=True):
 
     source: IPAddress
     destination: IPAddress
-    ports: tuple[int, int]
-    """Source and destination. IGMP and ICMP have their message type in the first byte."""
-    protocol: int = socket.IPPROTO_UDP
+    ports: tuple[int, int] | None
+    """Source and destination, or None for any. IGMP and ICMP have their message type in the first byte."""
+    protocol: int | None = socket.IPPROTO_UDP
     in_interface: str = ""
     out_interface: str = ""
     is_reply: bool = False
+    has_any_address: bool = False
+    """Whether the addresses stand only for their family."""
+
+    @property
+    def hook(self) -> str:
+        """The netfilter hook at which filters see the packet."""
+        return "forward" if self.in_interface and self.out_interface else "input" if self.in_interface else "output"
 
     def reply(self) -> "Packet":
         """The packet in the other direction."""
-        ports = self.ports[1], self.ports[0]
-        return Packet(self.destination, self.source, ports, self.protocol, self.out_interface, self.in_interface, True)
+        return replace(
+            self,
+            source=self.destination,
+            destination=self.source,
+            ports=self.ports and (self.ports[1], self.ports[0]),
+            in_interface=self.out_interface,
+            out_interface=self.in_interface,
+            is_reply=True,
+        )
 
 
 class Need(Struct, frozen=True):
@@ -60,6 +75,15 @@ class Traffic(Struct, frozen=True, kw_only=True):
     """Whether pods of this host have joined multicast groups."""
     sends_to_groups: bool = False
     """Whether this host has pods, and pods of other hosts have joined multicast groups."""
+    routes: Mapping[IPNetwork, tuple[str, ...]] = {}
+    """The networks for which this host is a gateway, with the interfaces that lead there."""
+    devices_port: int | None = None
+    """The UDP port at which devices connect. None while this host has none."""
+
+    def to_network(self, network: IPNetwork) -> list[Packet]:
+        """Return packets that stand for all that this gateway forwards to a routed network."""
+        anything = Packet(network[0], network[0], None, None, in_interface=self.interface, has_any_address=True)
+        return [replace(anything, out_interface=name) for name in self.routes[network]]
 
     def needs(self, hook: str) -> Iterator[Need]:
         """What the chains at this hook must accept."""
@@ -79,7 +103,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         packets = []
         for network in self.mesh:
             local, remote = self._addresses(network)
-            ports = _CLIENT_PORT, PROBE_PORT
+            ports = CLIENT_PORT, PROBE_PORT
             packets.append(Packet(local, remote, ports, in_interface=_POD_INTERFACE, out_interface=self.interface))
             packets.append(Packet(remote, local, ports, in_interface=self.interface, out_interface=_POD_INTERFACE))
         matches = (f'{end} "{prefix}*"' for prefix in prefixes(self.interface) for end in ("iifname", "oifname"))
@@ -89,7 +113,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         network, server = self.mesh[0], IPv4Address(DNS_SERVER)
         local, _ = self._addresses(network)
         queries = tuple(
-            Packet(local, server, (_CLIENT_PORT, 53), protocol, in_interface=_POD_INTERFACE)
+            Packet(local, server, (CLIENT_PORT, 53), protocol, in_interface=_POD_INTERFACE)
             for protocol in (socket.IPPROTO_UDP, socket.IPPROTO_TCP)
         )
         if is_input:

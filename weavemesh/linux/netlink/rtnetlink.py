@@ -82,6 +82,8 @@ class Link(Struct, frozen=True):
     """Free text on the interface; `ip link` shows it."""
     peer_netns: int | None = None
     """For a veth: this namespace's id for the namespace of the other end. None if both ends are in this one."""
+    master: int | None = None
+    """The index of the bridge that has this interface as a port."""
 
 
 class LinkAddress(Struct, frozen=True):
@@ -194,10 +196,15 @@ class RouteSocket(NetlinkSocket):
 
     def peer_has_address(self, link: Link, address: IPAddress) -> bool | None:
         """Whether the other end of a veth has this address. None if that end is in no other namespace."""
+        held = self.peer_addresses(link)
+        return None if held is None else address in held
+
+    def peer_addresses(self, link: Link) -> list[IPAddress] | None:
+        """The addresses of the other end of a veth. None if that end is in no other namespace."""
         if link.peer_netns is None:
             return None
         question = _AddressesInNetns()
-        question["family"], question["index"] = _family(address), link.peer_index
+        question["index"] = link.peer_index
         question["attrs"] = [("IFA_TARGET_NETNSID", link.peer_netns)]
         try:
             held = self._dump_if_any(request(f"list the addresses behind {link.name}", question, rtnl.RTM_GETADDR))
@@ -205,9 +212,8 @@ class RouteSocket(NetlinkSocket):
             if error.errno in (errno.ENODEV, errno.EINVAL):
                 return None
             raise
-        return any(
-            raw_attribute(message.content, _ADDRESS_HEADER.size, _IFA_ADDRESS) == address.packed for message in held
-        )
+        packed = (raw_attribute(message.content, _ADDRESS_HEADER.size, _IFA_ADDRESS) for message in held)
+        return [ip_address(bytes(address)) for address in packed if address]
 
     def pod_routes_and_neighbours(self) -> tuple[set[tuple[int, bytes]], set[tuple[int, bytes]]]:
         """Our routes through interfaces, and all permanent neighbour entries, each as interface index and destination.
@@ -596,7 +602,7 @@ def _decode_link(message: Message) -> Link:
     values = sockets.attributes(
         message,
         *("IFLA_IFNAME", "IFLA_LINKINFO", "IFLA_MTU", "IFLA_ADDRESS", "IFLA_LINK", "IFLA_IFALIAS"),
-        "IFLA_LINK_NETNSID",
+        *("IFLA_LINK_NETNSID", "IFLA_MASTER"),
     )
     information = values.get("IFLA_LINKINFO")
     return Link(
@@ -609,6 +615,7 @@ def _decode_link(message: Message) -> Link:
         peer_index=values.get("IFLA_LINK") or None,
         alias=values.get("IFLA_IFALIAS"),
         peer_netns=values.get("IFLA_LINK_NETNSID"),
+        master=values.get("IFLA_MASTER"),
     )
 
 

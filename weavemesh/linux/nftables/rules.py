@@ -146,7 +146,7 @@ class Table(Struct, frozen=True):
 # -- parts of rules ------------------------------------------------------------------------------------
 
 _CT_MARK, _CT_PORT = 3, 11
-_CT_DPORT, _CT_ZONE, _CT_DADDR = 12, 17, 20
+_CT_DPORT, _CT_ZONE, _CT_DADDR, _CT_DADDR6 = 12, 17, 20, 22
 _CT_SADDR: Final = {4: 19, 6: 21}
 """By the version of IP."""
 _PROTOCOLS: Final = {"igmp": 2} | {name: number for number, name in PROTOCOLS.items()}
@@ -283,7 +283,15 @@ def _ct(direction: Direction, key: int, register: int = expr.REGISTER) -> Expres
 
 def ct_saddr(direction: Direction, network: IPv4Network | IPv6Network) -> Part:
     """The source address of the tracked connection, in this direction, is in this network."""
-    load = _ct(direction, _CT_SADDR[network.version])
+    return _loaded_is_in(_ct(direction, _CT_SADDR[network.version]), network)
+
+
+def ct_target_in(network: IPv4Network | IPv6Network) -> Part:
+    """The client sends its packets to an address in this network, before destination NAT."""
+    return _loaded_is_in(_ct("original", _CT_DADDR if network.version == 4 else _CT_DADDR6), network)
+
+
+def _loaded_is_in(load: Expression, network: IPv4Network | IPv6Network) -> Part:
     size, rest = divmod(network.prefixlen, 8)
     if size and not rest:
         return load, expr.compare(network[0].packed[:size])

@@ -214,7 +214,7 @@ class Compiler:
         self._names = unique_names({policy: policy.name for policy in policies.policies})
         self._chains: dict[str, PolicyChain] = {}
         """By name."""
-        self._dns_rules: dict[tuple[PolicyChain, ...], list[nft.Rule]] = {}
+        self._dns_rules: dict[tuple[bool, tuple[PolicyChain, ...]], list[nft.Rule]] = {}
 
     def common(self, number: int, noisy: Sequence[IPv4Network] = ()) -> Iterator[Chain]:
         """The chains that all packets pass. `number` is that of the rules, as it is in the connection's mark.
@@ -366,8 +366,8 @@ class Compiler:
         """
         if side is not EGRESS or entry.kind != "container":
             return []
-        if (key := tuple(selecting)) not in self._dns_rules:
-            pod, server = Endpoint(entry.address, entry, True), Endpoint(_MESH_DNS, is_resolver=True)
+        pod, server = Endpoint(entry.address, entry, True), Endpoint(_MESH_DNS, is_resolver=True)
+        if (key := (pod.is_device, tuple(selecting))) not in self._dns_rules:
             self._dns_rules[key] = [
                 (nft.l4proto(protocol), nft.ct_target(_MESH_DNS, _DNS), side.allow)
                 for protocol in _DNS_FIELDS

@@ -4,8 +4,8 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from weavemesh.directory.requests import NodeAddresses
 from weavemesh.kubelets.plan import Plan, Tunnel, plan
-from weavemesh.kubelets.requests import NodeAddresses
 
 OWN, NAT, PRIVATE = "192.168.0.1", "198.51.100.7", "172.20.0.3"
 

@@ -1,0 +1,30 @@
+"""The fixed histories of continuous integration. `make test-histories` runs random ones."""
+
+import pytest
+
+from tests.histories.history import history_in
+from tests.toolkit.docker import missing_programs
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
+]
+
+HISTORIES = {
+    "overlapping networks": """route wide host2,host3; device laptop host1; overlap longer; remove-overlap
+        route office host2,host3; overlap shorter; remove-overlap; overlap equal; remove-overlap; exit-node host1
+        policy app=db both 7; invite host4; kill host2; remove-policy 0; up host2""",
+    "gateways and devices": """route office host2,host3; device phone host2; name printer; link-down host2 disabled
+        link-up host2; firewall host3 forward; remedy host3 forward; firewall host2 input; remedy host2 input
+        flush host2; policy role=guest out 0; remove-policy 0; fill-disk host2; remove-device phone""",
+}
+
+
+@pytest.mark.parametrize("name", HISTORIES)
+def test_packets_why_and_status_agree_with_the_model(lab, name):
+    with history_in(lab, seed=1) as history:
+        for text in HISTORIES[name].replace("\n", ";").split(";"):
+            history.perform(text.strip())
+    counts = history.laws.counts
+    assert counts["blocked"] and counts["reports"] and counts["explained"] > counts["unknown"]

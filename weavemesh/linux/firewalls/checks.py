@@ -1,0 +1,279 @@
+"""Adds our rules to the packet filters of other programs, and finds what they still drop. All functions block."""
+
+import shlex
+import socket
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from logging import INFO
+from typing import Final
+
+from msgspec import Struct
+from pyroute2.netlink import NETLINK_NETFILTER
+from pyroute2.netlink.nfnetlink import nftsocket as nft
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import IPNetwork
+from weavemesh.linux import codes
+from weavemesh.linux.failures import problem_of
+from weavemesh.linux.firewalls import firewalld, iptables
+from weavemesh.linux.firewalls.accept_rules import Table
+from weavemesh.linux.firewalls.iptables import COMMENT, Variant, Version
+from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Need, Packet, Traffic, prefixes
+from weavemesh.linux.host import host_addresses
+from weavemesh.linux.interface_names import DEVICES_INTERFACE
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, raw_attributes
+from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.rules import HOOKS, PREFIX
+
+_NFTA_CHAIN_HOOK: Final = 4
+_HEADER_BYTES: Final = 4
+"""struct nfgenmsg"""
+_FAMILY_OF_VERSION: Final = {4: nft.NFPROTO_IPV4, 6: nft.NFPROTO_IPV6}
+_HOOKS: Final = {HOOKS[hook]: hook for hook in ("forward", "input", "output")}
+_FAMILIES: Final = {nft.NFPROTO_INET: "inet", nft.NFPROTO_IPV4: "ip", nft.NFPROTO_IPV6: "ip6"}
+
+
+class _Chain(Struct, frozen=True):
+    """A base chain of nftables."""
+
+    family: int
+    table: str
+    name: str
+    policy_drops: bool
+    hook: str
+
+    @property
+    def title(self) -> str:
+        """The name in commands of nft(8)."""
+        return f"{_FAMILIES[self.family]} {self.table} {self.name}"
+
+    @property
+    def is_of_iptables(self) -> bool:
+        return self.family != nft.NFPROTO_INET and (self.table, self.name) == ("filter", self.hook.upper())
+
+    def sees(self, packet: Packet) -> bool:
+        """Whether it is for this address family."""
+        return self.family in (nft.NFPROTO_INET, _FAMILY_OF_VERSION[packet.source.version])
+
+
+class Findings(Struct):
+    problems: list[Problem]
+    drops_pods: bool
+    drops_devices: bool = False
+    blocked: set[IPNetwork] = set()
+
+
+def dropping(packet: Packet) -> Iterator[tuple[str, bool]]:
+    """Yield the chains that can drop the packet or its reply, and whether that is certain. Blocks. Raises OSError."""
+    for chain in _chains():
+        fates = [_fates(chain, sample) for sample in (packet, packet.reply())]
+        if any(False in possible for possible in fates):
+            yield chain.title, {False} in fates
+
+
+def _fates(chain: _Chain, packet: Packet) -> set[bool]:
+    if chain.hook == packet.hook and chain.sees(packet):
+        # After an error, the table has usually just changed, so another check follows.
+        with NetlinkSocket(NETLINK_NETFILTER) as kernel, suppress(KernelError):
+            table = Table(kernel, chain.family, chain.table)
+            if not table.is_dormant():
+                return table.fates(chain.name, packet, policy_drops=chain.policy_drops)
+    return {True}
+
+
+def find(traffic: Traffic) -> Findings:
+    """Add our rules where that is possible, and then look for the packets that are still dropped."""
+    chains = _chains()
+    problems = list(_check(traffic, chains))
+    forwarding = {firewalld.TABLE, *(chain.title for chain in chains if chain.hook == "forward")}
+    findings = Findings(problems, drops_pods=any(problem.subject in forwarding for problem in problems))
+    from_devices = list(_from_devices(traffic.devices_port)) if traffic.devices_port else []
+    for chain in chains:
+        blocked = [network for network in traffic.routes if _drops_all(chain, traffic.to_network(network))]
+        findings.blocked.update(blocked)
+        if blocked and not any(problem.subject == chain.title for problem in problems):
+            sentence = f"the nftables chain {chain.title} drops the packets that this gateway forwards to {blocked[0]}"
+            problems.append(codes.FIREWALL_DROPS(sentence, remedy=_remedy(chain, traffic), subject=chain.title))
+        if (port := traffic.devices_port) and _drops_all(chain, from_devices) and not _accepts_port(chain, port):
+            findings.drops_devices = True
+            sentence = f"the nftables chain {chain.title} drops UDP port {port}, so devices cannot connect"
+            problems.append(codes.FIREWALL_DROPS(sentence, remedy=_port_remedy(chain, port), subject=f"udp/{port}"))
+    return findings
+
+
+def _drops_all(chain: _Chain, packets: Sequence[Packet]) -> bool:
+    seen = [packet for packet in packets if chain.sees(packet)]
+    return bool(seen) and all(_fates(chain, packet) == {False} for packet in seen)
+
+
+def _from_devices(port: int) -> Iterator[Packet]:
+    """Yield a packet from each network at whose address devices may reach this host."""
+    names = dict(socket.if_nameindex())
+    with RouteSocket() as netlink:
+        addresses = host_addresses(netlink, DEVICES_INTERFACE)
+        packed = {address.packed for address in addresses}
+        held = netlink.addresses(wanted=lambda raw: raw.packed in packed)
+    for entry in held:
+        if not (name := names.get(entry.index, "wm")).startswith("wm"):
+            yield Packet(entry.address.ip, entry.address.ip, (CLIENT_PORT, port), in_interface=name)
+
+
+def _accepts_port(chain: _Chain, port: int) -> bool:
+    """People open the port only for the addresses from which their devices connect."""
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel, suppress(KernelError):
+        return Table(kernel, chain.family, chain.table).accepts_port(port)
+    return True
+
+
+def _port_remedy(chain: _Chain, port: int) -> str:
+    if chain.table == firewalld.TABLE:
+        return f"run `firewall-cmd --permanent --add-port={port}/udp && firewall-cmd --reload`"
+    if chain.is_of_iptables and not _is_native(chain):
+        program = "iptables" if chain.family == nft.NFPROTO_IPV4 else "ip6tables"
+        lasting = f"with ufw, `ufw allow {port}/udp` does that"
+        return f"run `{program} -I INPUT -p udp --dport {port} -j ACCEPT`, and add it to your firewall; {lasting}"
+    return _insertion(chain, [f"udp dport {port}"])
+
+
+def _check(traffic: Traffic, chains: Sequence[_Chain]) -> Iterator[Problem]:
+    names = prefixes(traffic.interface)
+    for version, variant in _iptables_chains(chains):
+        filter_chains = [
+            chain for chain in chains if chain.is_of_iptables and chain.family == _FAMILY_OF_VERSION[version]
+        ]
+        yield from _update_iptables(version, variant, filter_chains if variant == "nft" else [], traffic)
+    for chain in chains:
+        if chain.table != firewalld.TABLE and not chain.is_of_iptables:
+            yield from _problems_of(chain, traffic)
+    zones = {chain.family: chain for chain in chains if chain.table == firewalld.TABLE}.values()
+    if not all(_names_all(chain, names) for chain in zones) and not firewalld.trust(names):
+        yield codes.FIREWALL_DROPS(
+            "firewalld drops packets of pods, and the agent cannot change its zones",
+            remedy=firewalld.remedy(names),
+            subject=firewalld.TABLE,
+        )
+
+
+def _update_iptables(
+    version: Version, variant: Variant, chains: Sequence[_Chain], traffic: Traffic
+) -> Iterator[Problem]:
+    """Set our rules. `chains` are the same chains in nftables."""
+    try:
+        if iptables.update(version, variant, traffic.mesh):
+            log(INFO, Event.KERNEL_CHANGED, action=f"setting our rules in iptables-{variant} for IPv{version}")
+    except UserError as error:
+        if chains and all(map(_is_native, chains)):
+            yield from (problem for chain in chains for problem in _problems_of(chain, traffic))
+        else:
+            yield as_problem(error)
+        return
+    # FORWARD gets no rules if it only jumps to a chain that drops everything: see `iptables.changes`.
+    for chain in chains:
+        if chain.hook == "forward":
+            yield from _problems_of(chain, traffic, remedy=iptables.forward_remedy(version, traffic.mesh))
+
+
+def remove(prefixes: Sequence[str]) -> Iterator[str]:
+    for version, variant in _iptables_chains(_chains() if ruleset.is_available() else ()):
+        # Without the program, we cannot have added rules.
+        if iptables.find_program(version, variant) and iptables.update(version, variant, ()):
+            yield f"removed our rules from iptables-{variant} for IPv{version}"
+    if firewalld.distrust(prefixes):
+        yield "removed our interfaces from the zone `trusted` of firewalld"
+
+
+def _iptables_chains(chains: Sequence[_Chain]) -> list[tuple[Version, Variant]]:
+    """Each existing table `filter`."""
+    tables: set[tuple[Version, Variant]] = {
+        (4 if chain.family == nft.NFPROTO_IPV4 else 6, "nft") for chain in chains if chain.is_of_iptables
+    }
+    return sorted(tables) + [(version, "legacy") for version in iptables.legacy_versions()]
+
+
+def _is_native(chain: _Chain) -> bool:
+    """Whether nft(8) has made this chain, although it has the name of one of iptables."""
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        rules = Table(kernel, chain.family, chain.table).rules(chain.name)
+    return not any(rule.is_of_iptables for rule in rules)
+
+
+def _problems_of(chain: _Chain, traffic: Traffic, *, remedy: str = "") -> Iterator[Problem]:
+    """A problem if the chain drops by default, and lacks an accept rule for packets that the mesh needs."""
+    needs = [need for need in traffic.needs(chain.hook) if any(map(chain.sees, need.packets))]
+    if not needs:
+        return
+    try:
+        with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            unmet = _unmet(chain, Table(kernel, chain.family, chain.table), needs)
+    except KernelError:  # usually the table has just changed, so another check follows
+        return
+    if unmet:
+        yield codes.FIREWALL_DROPS(
+            f"the nftables chain {chain.title} drops {' and '.join(need.description for need in unmet)}",
+            remedy=remedy or _insertion(chain, (match for need in needs for match in need.matches)),
+            subject=chain.title,
+        )
+
+
+def _remedy(chain: _Chain, traffic: Traffic) -> str:
+    if chain.is_of_iptables and not _is_native(chain):
+        return iptables.forward_remedy(4 if chain.family == nft.NFPROTO_IPV4 else 6, traffic.mesh)
+    return _insertion(chain, (f'{end} "{traffic.interface}"' for end in ("iifname", "oifname")))
+
+
+def _insertion(chain: _Chain, matches: Iterable[str]) -> str:
+    rules = "; ".join(f'insert rule {chain.title} {match} accept comment "{COMMENT}"' for match in matches)
+    return f"run `nft {shlex.quote(rules)}`, and add these rules to the file that defines the table"
+
+
+def _unmet(chain: _Chain, table: Table, needs: Sequence[Need]) -> list[Need]:
+    if table.is_dormant() or not (chain.policy_drops or table.has_final_drop(chain.name)):
+        return []
+    # People restrict pods on purpose, with their own versions of our rules.
+    if chain.hook == "forward" and any(COMMENT.encode() in rule.userdata for rule in table.rules(chain.name)):
+        return []
+    return [
+        need
+        for need in needs
+        if not all(table.has_accept_rule(chain.name, packet) for packet in need.packets if chain.sees(packet))
+    ]
+
+
+def _names_all(chain: _Chain, prefixes: Sequence[str]) -> bool:
+    """True if rules of this table match interfaces with each of these name prefixes."""
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        rules = Table(kernel, chain.family, chain.table).rules()
+    compared = {value for rule in rules for value in rule.compared_values()}
+    return compared >= {prefix.encode() for prefix in prefixes}
+
+
+def _chains() -> list[_Chain]:
+    """The base chains of all other programs for forwarded packets, and for those to and from this host."""
+    messages = ruleset.dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN, family=socket.AF_UNSPEC, wanted=_has_hook)
+    return [
+        _Chain(
+            message["nfgen_family"],
+            message.get_attr("NFTA_CHAIN_TABLE"),
+            message.get_attr("NFTA_CHAIN_NAME"),
+            policy_drops=message.get_attr("NFTA_CHAIN_POLICY") == 0,
+            hook=hook,
+        )
+        for message in messages
+        if message["nfgen_family"] in _FAMILIES
+        and (hook := _HOOKS.get(message.get_nested("NFTA_CHAIN_HOOK", "NFTA_HOOK_HOOKNUM")))
+        and not message.get_attr("NFTA_CHAIN_TABLE").startswith(PREFIX)
+    ]
+
+
+def _has_hook(content: memoryview) -> bool:
+    """True if the message is about a base chain; others are not decoded, because kube-proxy has thousands."""
+    return any(kind == _NFTA_CHAIN_HOOK for kind, _ in raw_attributes(content[_HEADER_BYTES:]))
+
+
+def as_problem(error: UserError | OSError) -> Problem:
+    if isinstance(error, UserError):
+        return error.problem
+    return problem_of(codes.FIREWALL_UNREADABLE, "reading the packet filters", error)

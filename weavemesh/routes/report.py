@@ -1,0 +1,84 @@
+"""Says in words what is special or wrong about a route on this host. Pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import IPNetwork
+from weavemesh.peers.routes import LocalPrefix
+from weavemesh.routes import codes
+from weavemesh.routes.decision import Decision
+from weavemesh.routes.requests import RouteStatus
+
+NAMED_MAX: Final = 3
+"""Maximum number of exceptions to name in a sentence."""
+NOT_SERVED: Final = "does not serve it"
+
+
+def exceptions_of(exceptions: Sequence[LocalPrefix]) -> str:
+    """Return a phrase for the parts of a routed network that stay local. It is empty if there are none."""
+    named = []
+    for part in exceptions[:NAMED_MAX]:
+        addresses = part.prefix[0] if part.prefix.num_addresses == 1 else part.prefix
+        named.append(f"{addresses} on {part.interface}" if part.interface else str(addresses))
+    more = f" and {len(exceptions) - NAMED_MAX} more" if exceptions[NAMED_MAX:] else ""
+    return f"except for {', '.join(named)}{more}" if named else ""
+
+
+def problems_of(decision: Decision, status: RouteStatus, *, kept: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield the problems of a route. `kept` has the role of each address that the host depends on."""
+    network, subject = decision.routed.network, status.network
+    if decision.outage:
+        sentence = f"this host cannot be a gateway to {network}: {decision.outage}"
+        yield codes.GATEWAY_WITHDRAWN(sentence, remedy="restore its link and its route", subject=subject)
+    elif status.state == "no-gateway":
+        yield codes.NO_GATEWAY(str(status), remedy=no_gateway_remedy(status), subject=subject)
+    if decision.collision:
+        yield _overlap(decision)
+    if decision.routed.role == "client" and kept:
+        address, role = next(iter(kept.items()))
+        more = f" and {len(kept) - 1} more" if len(kept) > 1 else ""
+        yield codes.ROUTE_UNSAFE(
+            f"the route to {network} leaves out {address}{more}, whose packets stay unencrypted, because the route "
+            f"would have cut off this address, {role}",
+            remedy="route smaller networks that leave it out",
+            subject=subject,
+        )
+
+
+def no_gateway_remedy(status: RouteStatus) -> str:
+    """Return what to do about a route without a gateway."""
+    if NOT_SERVED not in status.reason:
+        return "check that a gateway runs, and see `weavemesh status` there"
+    if status.sources == ("local",):
+        command = f"weavemesh route add {status.network} --via {','.join(name.split()[0] for name in status.gateways)}"
+        return (
+            f"a gateway needs the route too, so run `{command}` there; if it has it, `weavemesh status` there says why"
+        )
+    return "`weavemesh status` and `weavemesh route list` on the gateway say why"
+
+
+def refusal(network: IPNetwork, kept: Mapping[str, str]) -> Problem:
+    """Return why `route add` refuses a network that contains addresses on which the host depends."""
+    address, role = next(iter(kept.items()))
+    sentence = f"a route to {network} would cut off {address}, {role}"
+    return codes.ROUTE_UNSAFE(sentence, remedy="route smaller networks that leave it out", subject=str(network))
+
+
+def _overlap(decision: Decision) -> Problem:
+    own, network = decision.collision, decision.routed.network
+    assert own is not None, "the caller has checked it"
+    if decision.routed.role == "skipped":
+        effect = "so this host cannot use the route"
+    elif own.is_container_bridge or own.containers:
+        effect = "so its containers cannot use the route, and their addresses and the host's stay local"
+    else:
+        effect = "so its machines with addresses of the route cannot connect to this host"
+    kind = "container bridge" if own.is_container_bridge else "local network"
+    remedy = (
+        "create that network again with another subnet; for Docker, `default-address-pools` in daemon.json sets them"
+        if own.is_container_bridge
+        else f"if both are the same network, route all of {own.destination}; otherwise renumber one of them"
+    )
+    sentence = f"the {kind} {own.interface} ({own.destination}) overlaps the route to {network}, {effect}"
+    return codes.ROUTE_OVERLAP(sentence, remedy=remedy, subject=str(network))

@@ -121,7 +121,9 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     two.ip("route", "add", "default", "via", "192.0.2.1")
     two.weavemesh("connect", "198.51.100.1")
     apply(one, f"{ROUTED}  198.51.100.0/24: [one]\n")
-    assert office.route_of(two, "198.51.100.0/24")["state"] == "skipped" and "route-unsafe" in codes_of(two)
+    assert office.route_of(two, "198.51.100.0/24")["exceptions"] == ["198.51.100.1/32"] and "route-unsafe" in codes_of(
+        two
+    )
 
 
 def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed(lab):

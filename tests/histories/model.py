@@ -256,7 +256,10 @@ class Model:
     def _gateways(self, client, network):
         host, working = self.hosts[client], self._working(client, network)
         before = host.last_gateways[network]
-        if not working:
+        if not host.is_running and host.config.routes != self.mesh_file.routes:
+            # Its last gateway may now serve another prefix with the same address.
+            yield UNSPECIFIED
+        elif not working:
             yield Obstacle("no gateway works", ("no-gateway", "gateway-withdrawn"), (client,))
         elif not host.is_running and not (before and set(before) <= set(working)):
             yield UNSPECIFIED

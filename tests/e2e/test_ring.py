@@ -6,7 +6,15 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, bring_up, kill_agent, leftovers, wait_until_well, without_ids
+from tests.toolkit.agent import (
+    addresses_of,
+    bring_up,
+    kill_agent,
+    leftovers,
+    wait_for_code,
+    wait_until_well,
+    without_ids,
+)
 from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -107,6 +115,7 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
     two.weavemesh("up", "--ipalloc-range", RANGE, "192.0.2.1")
     three.weavemesh("up", "--ipalloc-range", RANGE, "--lease", "1m", "192.0.2.1")
     lost = three.add_pod("pod1")
+    laptop = json.loads(three.weavemesh("device", "add", "laptop", "--json").stdout)["addresses"][0]
     kill_agent(three)
     ended = time.monotonic()
     wait_until(
@@ -122,6 +131,7 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
         return two.weavemesh("ipam", "claim", "heir", str(lost.ipv4), check=False).returncode == 0
 
     wait_until(is_claimed, what="them to be used")
+    two.weavemesh("ipam", "claim", "second-heir", laptop)
 
     # It learns this before it uses any address, and gets a new block.
     three.weavemesh("up")
@@ -132,6 +142,10 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
     wait_until(lambda: new.answers(str(near.ipv4), seconds=1), what="its containers to be reached")
     assert f"{lost.ipv4} in use here belongs to " in three.weavemesh("status", check=False).stdout
     lost.cni("DEL")
+    remedy = wait_for_code(three, "device-blocked")["remedy"]
+    wait_until(lambda: laptop not in three.run("wg", "show", "wmdevices").stdout, what="the device to be cut off")
+    assert "wmdevices" not in three.ip("route", "get", laptop)
+    three.weavemesh(*remedy.split("`")[1].split()[1:])
     wait_until_well(*trio)
 
 

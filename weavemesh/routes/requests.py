@@ -19,7 +19,7 @@ class RouteStatus(Struct, frozen=True, kw_only=True):
     peers: tuple[str | None, ...]
     """The ID of each. None while it is not found."""
     state: State
-    """`serving`: this host is a gateway. `skipped`: the host's own routes apply, as inside the network. `no-gateway`: packets are dropped."""
+    """`serving`: this host is a gateway. `skipped`: the host's own routes apply. `no-gateway`: packets are dropped."""
     gateway: str | None = None
     """The one in use, if the route is `active`."""
     reason: str = ""

@@ -183,6 +183,9 @@ def up(history, host):
 def down_and_up(history, host):
     for command in ("down", "up"):
         history.world.machines[host].weavemesh(command)
+    if host == "host1":
+        # `down` has disconnected the Docker container.
+        history.world.start_box()
 
 
 @step(hosts(_has_room, whole=True))

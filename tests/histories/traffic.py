@@ -93,7 +93,7 @@ class Traffic:
 
     def follow(self, ends, places):
         """Open the sockets of new ends, and close those of ends that are gone."""
-        wanted = {(end, places[end.name].netns): places[end.name] for end in ends}
+        wanted = {(end, places[end.name].netns.stat().st_ino): places[end.name] for end in ends}
         with self._lock:
             for key in self._sockets.keys() - wanted.keys():
                 self._sockets.pop(key).close()

@@ -116,12 +116,18 @@ class World:
         self.add_end(pod, pod.name, "pod", addresses, name, f"app={pod.name}")
         if name == "host1":
             self.docker = self._daemon.enter_context(dockerd(machine))
-            self.docker.wait_for_network()
-            self.docker.start("box", "--label=app=box")
-            box = self.docker.namespace("box")
-            held = json.loads(box.run("ip", "-j", "address", "show", "scope", "global").stdout)
-            ipv6 = [entry["local"] for link in held for entry in link["addr_info"] if entry.get("family") == "inet6"]
-            self.add_end(box, "box", "docker", (self.docker.address("box"), *ipv6), name, "app=box")
+            self.start_box()
+
+    def start_box(self):
+        """Start the Docker container, in place of an earlier one."""
+        self.docker.wait_for_network()
+        self.docker("rm", "-f", "box", check=False)
+        self.docker.start("box", "--label=app=box")
+        self.machines["host1"].run("ip", "netns", "delete", "box", check=False)
+        box = self.docker.namespace("box")
+        held = json.loads(box.run("ip", "-j", "address", "show", "scope", "global").stdout)
+        ipv6 = [entry["local"] for link in held for entry in link["addr_info"] if entry.get("family") == "inet6"]
+        self.add_end(box, "box", "docker", (self.docker.address("box"), *ipv6), "host1", "app=box")
 
     def lan_addresses(self, name):
         return f"172.20.0.{_NUMBERS[name]}/24", f"fd20::{_NUMBERS[name]}/64"

@@ -18,6 +18,7 @@ Modules
     joining.py             which ring a new peer copies
     bootstrap.py           the first ring, by an election: paxos.py, votes.py, electorate.py
     findings.py            what is wrong with other peers; reason.py: the form in which people are told
+    disputes.py            which conflicting claims to a block are reported
     wire.py                the messages between peers
 
 After each input and tick, the allocator first serves pending requests from our own space. It refuses those whose
@@ -40,6 +41,7 @@ from ipam_crdt import events, findings
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.bootstrap import Bootstrap
 from ipam_crdt.clock import Clock, Reading
+from ipam_crdt.disputes import Disputes
 from ipam_crdt.donor_selection import DonorSelection
 from ipam_crdt.errors import LocalMisuse, RemoteViolation
 from ipam_crdt.events import Gone, InitialPeers, Leave, Output, PeersProven, PeersReachable, StatementReceived, Yield
@@ -65,7 +67,7 @@ PREFIX_LENGTH_MAX = 30
 """A smaller range has no usable address: its first and its last one are reserved."""
 DAY_S = 86_400
 SHOWN_MAX = 8
-"""Disputes in the status; also wrong clocks."""
+"""Maximum number of wrong clocks in the status."""
 LEFT = Reason(
     Kind.HAS_LEFT, "this host has left the mesh", "run `weavemesh reset` and then `weavemesh up` to join as a new host"
 )
@@ -136,6 +138,7 @@ class Allocator:
         self._clock = Clock(now=now, wall_offset=unix_offset, last=self._state.written_at)
         self._statements = Statements(self._state, self._clock, self._shares, rng)
         self._reclaim = Reclaim(self._state, self._statements, self._clock, self._shares, rng)
+        self._disputes = Disputes(owner, self._statements, now)
         self._handover = Handover(self._outputs, self._state, self._statements, self._reclaim, self._clock)
         self._advance()
 
@@ -340,6 +343,7 @@ class Allocator:
         if self._state.ring is not None:
             if self._now >= self._reclaim.review_at:
                 self._apply(self._reclaim.review())
+                self._disputes.review(self._now)
                 if self._reclaim.is_heard:
                     self._state.give_up_disputed()
                     self._apply(self._state.compact(self._unix))
@@ -491,8 +495,7 @@ class Allocator:
             return
         for owner, addresses in islice(self._losses(self._state.ring).items(), findings.FINDINGS_MAX):
             yield findings.loss(owner, addresses, title)
-        disputes = {source: (block, owner) for source, block, owner in islice(self._statements.disputes(), SHOWN_MAX)}
-        for source, (block, owner) in disputes.items():
+        for source, block, owner in self._disputes.reported():
             yield findings.dispute(source, block, owner, title)
         # Statements from before our start show old clocks, until the peers have sent their newest ones.
         if self._now >= self._statements.listening_since + REVIEW_S:

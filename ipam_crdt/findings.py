@@ -93,8 +93,8 @@ def dispute(source: Owner, block: Block, owner: Owner, title: Title) -> Reason:
     return Reason(
         Kind.DISPUTE,
         f"{title(source)} states that it owns {block}, which belongs to {title(owner)}",
-        f"if the network between them was cut for long, run `weavemesh ipam yield {block}` on one of them, otherwise "
-        f"{title(source)} is compromised: change the cluster secret",
+        "if this lasts, compare `weavemesh status ipam` on both hosts; if each lists the block as its own, run "
+        f"`weavemesh ipam yield {block}` on {title(source)}, and restart its containers in that block",
         (source, owner),
     )
 

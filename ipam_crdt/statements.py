@@ -307,6 +307,19 @@ class Statements:
             )
             yield from disputed if within else islice(disputed, 1)
 
+    def claims_to_our_blocks(self) -> Iterator[tuple[Owner, Block]]:
+        """Yield each peer that claims a block of ours with a newer version than ours, with one such block. Peers with a
+        larger share come first.
+        """
+        for source in self._shares.largest_first(self._claimants()):
+            claimed = (
+                (source, part)
+                for block, stated in self._own_entries(source)
+                for part, ownership in self._ring.owned_within(self._state.owner, block)
+                if ownership < stated
+            )
+            yield from islice(claimed, 1)
+
     def claims(self) -> list[tuple[Block, Ownership]]:
         """Return what reachable peers claim for themselves, and the ring may not show."""
         reachable, latest = self._state.reachable, self._clock.latest

@@ -14,6 +14,7 @@ from tests.simulation.ipam_chaos import MEDIUM, draw, run_in
 from tests.simulation.ipam_simulator import LISTENING_S, IpamSimulator
 from tests.toolkit.simulator import each_seed
 from tests.unit.gossip.fake_signer import FakeSigner
+from tests.unit.ipam_crdt.peers import FAR
 from weavemesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.control.mesh_service import NoState
@@ -177,3 +178,28 @@ def test_host_restored_from_backup_learns_its_transfers(seed):
         assert first.core.owned(first.name) != shared
         sim.settle()
         assert first.core.owned(first.name) == shared
+
+
+class SlowStart(IpamOverGossip):
+    """Counts the conflicting claims that hosts see, and demands that they report none."""
+
+    conflicts = 0
+
+    def check(self, host):
+        self.conflicts += host.core.ready and any(host.core._statements.disputes())
+        assert not host.core.status().findings
+
+
+@pytest.mark.slow
+def test_overloaded_hosts_that_start_at_once_report_no_dispute():
+    sim = SlowStart(seed=1, host_count=12, universe="10.32.0.0/12", delay_s=(0.01, 1.0))
+    for host in sim.hosts:
+        sim.start(host)
+        sim.feed(host, Allocate("weavemesh:host", FAR))
+    while not all(host.told for host in sim.hosts):
+        index, seconds = sim.rng.randrange(len(sim.hosts)), sim.rng.uniform(0, 4)
+        sim.freeze(sim.hosts[index], seconds)
+        sim.gossip.freeze(sim.gossip.hosts[index], seconds)
+        sim.run(0.5)
+    sim.run(10)
+    assert sim.conflicts, "no host has seen a transfer out of order"

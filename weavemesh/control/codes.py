@@ -68,10 +68,13 @@ ADDRESS_RECLAIMED = Code(
 )
 BLOCK_DISPUTED = Code(
     name="block-disputed",
-    meaning="Two hosts claim the same block of addresses. This host keeps the owner that it knew.",
-    cause="Either the network between them was cut for longer than a lease, or one of them is compromised. Compare "
-    "`weavemesh status ipam` on both.",
-    remedy="After a cut, run `weavemesh ipam yield BLOCK` on one of them. Otherwise change the cluster secret.",
+    meaning="Two hosts claim the same block of addresses. This host keeps the owner that it knew, so the claim has no "
+    "effect here. The owner reports the claim at once, and other hosts when it has lasted two minutes.",
+    cause="A host was removed during a partition, or was restored from a backup. On an overloaded mesh, the news of a "
+    "transfer may only be late. Compare `weavemesh status ipam` on both hosts.",
+    remedy="If each host lists the block as its own, run `weavemesh ipam yield BLOCK` on the one that the message "
+    "names first, and restart its containers in that block. If that host keeps claiming a block that its own status "
+    "does not list, something else uses its key: see docs/guides/compromised-host.md.",
 )
 RING_LOST = Code(
     name="ring-lost",

@@ -82,7 +82,7 @@ def test_findings_of_the_ring():
     block = Block.of(IPv4Network("10.0.0.0/24"))
     dispute = problem_of(findings.dispute("b", block, "a", str.upper))
     assert dispute.sentence == "B states that it owns 10.0.0.0/24, which belongs to A"
-    assert "`weavemesh ipam yield 10.0.0.0/24`" in dispute.remedy
+    assert "`weavemesh ipam yield 10.0.0.0/24` on B" in dispute.remedy and "secret" not in dispute.remedy
     loss = problem_of(findings.loss("b", [block.start, block.start + 1], str.upper))
     assert loss.sentence.startswith("10.0.0.0 and 1 more in use here belong to B now")
     assert loss.remedy == "restart the containers with these addresses"

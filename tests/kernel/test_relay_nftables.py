@@ -12,6 +12,7 @@ from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
 from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
 from weavemesh.connectivity.relay_nftables import TABLE, KernelRelay, Traffic
+from weavemesh.linux.nftables import ruleset
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 PORT = 6783
@@ -119,6 +120,22 @@ def test_pairs_are_added_and_removed_independently(scene):
     scene.forward(moved)
     scene.say(0, b"to c, who moved", SECOND)
     assert scene.heard(1) == (b"to c, who moved", (scene.addresses[3], FIRST))
+
+
+def test_traffic_can_be_read_while_pairs_change(scene, monkeypatch):
+    first = Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND))
+    second = Forwarding(A, C, scene.end(0, SECOND), scene.end(2, FIRST))
+    scene.forward(first)
+    counters = ruleset.counters
+
+    async def counters_then_new_pair(table, name):
+        counted = await counters(table, name)
+        await scene.relay.forward([first, second])
+        return counted
+
+    monkeypatch.setattr(ruleset, "counters", counters_then_new_pair)
+    assert scene.traffic() == {(A, B): Traffic(0, 0)}
+    assert scene.traffic().keys() == {(A, B), (A, C)}
 
 
 def test_an_earlier_port_forwards_until_another_pair_has_it(scene):

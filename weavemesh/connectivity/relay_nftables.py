@@ -113,11 +113,13 @@ class KernelRelay:
 
     async def traffic(self) -> Mapping[Direction, Traffic]:
         """What was forwarded, by pair (the smaller name first)."""
-        if self._table is None:
+        # `forward` may replace both while the counters are read.
+        table, ends = self._table, self._ends
+        if table is None:
             return {}
-        counted = await ruleset.counters(self._table, "from4") | await ruleset.counters(self._table, "from6")
+        counted = await ruleset.counters(table, "from4") | await ruleset.counters(table, "from6")
         totals: dict[Direction, Traffic] = {}
-        for (sender, receiver), (end, _) in self._ends.items():
+        for (sender, receiver), (end, _) in ends.items():
             pair = (min(sender, receiver), max(sender, receiver))
             before, (packets, byte_count) = totals.get(pair, Traffic(0, 0)), counted[_source(end)]
             totals[pair] = Traffic(before.packets + packets, before.byte_count + byte_count)

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, ip_address, ip_network
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable, round_trip, title
+from weavemesh.base.host_port import split_address
 from weavemesh.directory.names import host_names, relative
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.report import PeerStatus, StatusReport
@@ -63,22 +64,26 @@ def netcheck(report: StatusReport) -> list[str]:
 
 
 def _conclusion(own: Sequence[str], seen: Sequence[str], *, peers: int, reached: int) -> str:
+    """Name the type of NAT. `seen` has the endpoint at which each other host sees this one."""
     if not seen:
         if reached:
             return "no host that answers has told at which address it sees this host, so the type of NAT is unknown"
         if not peers:
             return "there is no other host yet, so the type of NAT is unknown"
         return "no host answers this host's packets: a firewall may block UDP, or the other agents are down"
-    by_family = [[endpoint for endpoint in seen if endpoint.startswith("[") == is_ipv6] for is_ipv6 in (False, True)]
-    if all(endpoint in own for endpoint in seen):
+    # A host in the same network sees this host's own address, which says nothing about the NAT.
+    translated = Counter(endpoint for endpoint in seen if endpoint not in own)
+    if not translated:
         return "this host is not behind a NAT"
-    if max(len(Counter(family)) for family in by_family) > 1:
+    # Different addresses are no evidence, because they can belong to different uplinks or to nested NATs.
+    ports_by_address = Counter(split_address(endpoint)[0] for endpoint in translated)
+    if max(ports_by_address.values()) > 1:
         return (
             "this host is behind a symmetric NAT, so it needs a relay to reach hosts behind symmetric or "
             "port-restricted NATs"
         )
-    if max(len(family) for family in by_family) == 1:
-        return "this host is behind a NAT; its type is known when a second host sees this host"
+    if max(translated.values()) == 1:
+        return "this host is behind a NAT; its type is known when a second host sees this host at the same address"
     return "this host is behind a NAT that allows direct paths to most hosts"
 
 

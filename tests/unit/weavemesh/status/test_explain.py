@@ -5,7 +5,7 @@ import pytest
 
 from tests.unit.weavemesh.sample import A, B, C, peers, sound_report
 from weavemesh.base.errors import UserError
-from weavemesh.status.explain import netcheck, why
+from weavemesh.status.explain import _conclusion, netcheck, why
 from weavemesh.status.report import PathStatus, SeenStatus
 
 
@@ -73,6 +73,9 @@ def test_unknown_peers_and_addresses_are_refused(text):
         ("192.0.2.1:6783", {B: "192.0.2.1:6783", C: "192.0.2.1:6783"}, "not behind a NAT"),
         ("10.0.0.1:6783", {B: "192.0.2.1:20000", C: "192.0.2.1:20000"}, "allows direct paths to most hosts"),
         ("10.0.0.1:6783", {B: "192.0.2.1:20000", C: "192.0.2.1:30000"}, "symmetric NAT"),
+        ("10.0.0.1:6783", {B: "10.0.0.1:6783", C: "192.0.2.1:20000"}, "its type is known when a second host"),
+        ("10.0.0.1:6783", {B: "100.64.0.7:6783", C: "192.0.2.1:20000"}, "its type is known when a second host"),
+        ("[fd00::1]:6783", {B: "[2001:db8::1]:20000", C: "[2001:db8::1]:30000"}, "symmetric NAT"),
         ("10.0.0.1:6783", {B: "192.0.2.1:20000"}, "its type is known when a second host"),
         ("10.0.0.1:6783", {B: "192.0.2.1:20000", C: "[2001:db8::1]:20000"}, "its type is known when a second host"),
     ],
@@ -83,6 +86,12 @@ def test_type_of_nat(own, seen, conclusion):
     assert any(conclusion in sentence for sentence in sentences)
     for peer, endpoint in seen.items():
         assert any(peer in sentence and endpoint in sentence for sentence in sentences)
+
+
+@pytest.mark.parametrize(("port", "conclusion"), [(20000, "allows direct paths"), (30000, "symmetric NAT")])
+def test_host_in_the_same_network_does_not_change_the_type_of_nat(port, conclusion):
+    seen = ["10.0.0.1:6783", "192.0.2.1:20000", f"192.0.2.1:{port}"]
+    assert conclusion in _conclusion(["10.0.0.1:6783"], seen, peers=3, reached=3)
 
 
 def test_netcheck_counts_only_peers_that_answer():

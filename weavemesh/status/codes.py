@@ -40,8 +40,9 @@ NEIGHBOURS_FULL = Code(
 ROUTE_MISSING = Code(
     name="route-missing",
     meaning="A route to a pod or to the block of a host is missing, so packets to it are dropped.",
-    cause="Another process removes it. `ip monitor route` shows when.",
-    remedy="Tell that process to leave the routes of the interfaces `wm*` alone.",
+    cause="The agent has not added it yet, which can take a while on an overloaded host. If another process keeps "
+    "removing it, the status also reports `keeps-changing`. `ip monitor route` shows each change.",
+    remedy="Wait: the agent adds the route by itself. If the problem stays, see the agent's log.",
     follows=(linux.ROUTE_FAILED,),
 )
 ROUTE_OVERRIDDEN = Code(

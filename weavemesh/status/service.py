@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 from itertools import islice
 from typing import Any, Protocol, TypeVar
@@ -30,7 +30,7 @@ from weavemesh.pods.requests import PodStatus
 from weavemesh.pods.service import PodService
 from weavemesh.policy.requests import PolicyStatus
 from weavemesh.status import collect, host_requirements
-from weavemesh.status.codes import PODS_UNREADABLE
+from weavemesh.status.codes import PODS_UNREADABLE, ROUTE_MISSING, ROUTE_OVERRIDDEN
 from weavemesh.status.config_drift import config_drift
 from weavemesh.status.connecting import Connecting, is_connecting
 from weavemesh.status.diagnose import diagnose, with_findings
@@ -121,8 +121,7 @@ class StatusService(Service):
         addresses = {ident: ipv4 for ident, ipv4 in allocations.items() if ident not in (HOST_IDENT, EXPOSED_IDENT)}
         links = await self._pod_links(findings)
         if device is not None and device.up:  # otherwise the agent has not set up the host yet
-            routes = _wanted_routes(device, peers, {ident: addresses[ident] for ident in addresses.keys() & links})
-            findings += await host_requirements.unmet(self._pods.addresses.mesh(), routes, tuple(self._peers.routes))
+            findings += await self._unmet_requirements(device, peers, addresses.keys() & links)
         findings += await self._disk_problems(findings)
         report = diagnose(
             generated_at=known.unix_now,
@@ -150,6 +149,36 @@ class StatusService(Service):
             invitations=fields.get("invitations", ()),
             connecting_s=self._connecting.duration_s(report, known.now),
         )
+
+    async def _unmet_requirements(
+        self, device: ObservedState, peers: Sequence[PeerStatus], pods: Collection[str]
+    ) -> list[Problem]:
+        """Check the host's settings, and its routes to these peers and to the pods with these idents.
+
+        The agent may have changed a route on purpose since `device` was read, for example because a block has moved. So
+        a wrong route is checked again, and is reported only if it is still wanted.
+        """
+        mesh = self._pods.addresses.mesh()
+        routes = self._wanted_routes(device, peers, pods)
+        problems = await host_requirements.unmet(mesh, routes, tuple(self._peers.routes))
+        if not any(problem.code in (ROUTE_MISSING.name, ROUTE_OVERRIDDEN.name) for problem in problems):
+            return problems
+        present = await self._device([])
+        still_wanted = self._wanted_routes(present, peers, pods) if present else {}
+        routes = {network: name for network, name in routes.items() if still_wanted.get(network) == name}
+        return await host_requirements.unmet(mesh, routes, tuple(self._peers.routes))
+
+    def _wanted_routes(
+        self, device: ObservedState, peers: Sequence[PeerStatus], pods: Collection[str]
+    ) -> dict[IPNetwork, str]:
+        """Return the interface that must lead to each of these pods, and to the blocks of each peer."""
+        routes: dict[IPNetwork, str] = {
+            IPv4Network(address): host_ifname(ident) for ident in pods if (address := self._pool.address_of(ident))
+        }
+        # Invented hosts could keep the routes changing, and the check waits for a route that is missing.
+        keys = {peer.public_key for peer in peers if peer.foremost}
+        tunnels = [tunnel for tunnel in device.peers if tunnel.public_key.text() in keys]
+        return routes | {network: device.interface for tunnel in tunnels for network in tunnel.allowed_ips}
 
     async def _reported_problems(self) -> list[Problem]:
         """What the parts of the agent know to be wrong."""
@@ -266,14 +295,3 @@ async def _in_steps(items: Iterable[T], per_step: int) -> tuple[T, ...]:
         taken += step
         await asyncio.sleep(0)
     return tuple(taken)
-
-
-def _wanted_routes(
-    device: ObservedState, peers: Sequence[PeerStatus], pods: Mapping[str, IPv4Address]
-) -> dict[IPNetwork, str]:
-    """The interface that must lead to each pod of this host, and to the blocks of each peer."""
-    routes: dict[IPNetwork, str] = {IPv4Network(address): host_ifname(ident) for ident, address in pods.items()}
-    # Invented hosts could keep the routes changing, and the check waits for a route that is missing.
-    keys = {peer.public_key for peer in peers if peer.foremost}
-    tunnels = [tunnel for tunnel in device.peers if tunnel.public_key.text() in keys]
-    return routes | {network: device.interface for tunnel in tunnels for network in tunnel.allowed_ips}

@@ -2,7 +2,9 @@
 
 import asyncio
 from functools import partial
+from ipaddress import IPv4Network
 from random import Random
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -38,6 +40,7 @@ from weavemesh.control.targets import Targets
 from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.status import host_requirements, problem_log, text
+from weavemesh.status.codes import ROUTE_MISSING
 from weavemesh.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
 from weavemesh.status.service import StatusService
 
@@ -169,6 +172,27 @@ def test_service_adds_its_fields_lines_and_problems_to_the_status(play, troubled
         play(scenario)
     logged = [(record.msg, record.fields["code"]) for record in caplog.records if "code" in record.fields]
     assert logged == [("problem", "full"), ("problem-ended", "full")]
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_missing_route_is_reported_only_if_it_is_still_wanted(play, services, monkeypatch, has_moved):
+    block = IPv4Network("10.32.16.0/20")
+    peer = SimpleNamespace(public_key=NEW_KEY.text(), foremost=True)
+
+    def device(*allowed_ips):
+        return SimpleNamespace(interface="wm0", peers=[SimpleNamespace(public_key=NEW_KEY, allowed_ips=allowed_ips)])
+
+    async def without_any_route(_, routes):
+        return [ROUTE_MISSING(f"no route to {network}", remedy="") for network in routes]
+
+    async def scenario(*_):
+        (status,) = (service for service in services if isinstance(service, StatusService))
+        monkeypatch.setattr(host_requirements, "unmet", without_any_route)
+        monkeypatch.setattr(RecordingTunnel, "observe", AsyncMock(return_value=device(*[] if has_moved else [block])))
+        problems = await status._unmet_requirements(device(block), [peer], ())
+        assert [problem.sentence for problem in problems] == ([] if has_moved else [f"no route to {block}"])
+
+    play(scenario)
 
 
 def test_key_is_only_replaced_when_the_agent_is_ready(play):

@@ -38,7 +38,7 @@ from ipam_crdt.votes import ElectorateKind, Vote
 NAMES_SHOWN_MAX = 8
 """Names in one sentence, so that it fits a terminal."""
 SAME_LIST = "give each initial host the addresses of all the others"
-START_AGAIN = f"stop the initial hosts, `weavemesh reset` each of them, and start them again: {SAME_LIST}"
+START_AGAIN = f"run `weavemesh reset` on the initial hosts that have no address ring, and start them again: {SAME_LIST}"
 
 
 def voters(own: Vote, votes: Iterable[Vote]) -> list[Vote]:
@@ -60,7 +60,7 @@ def voters(own: Vote, votes: Iterable[Vote]) -> list[Vote]:
 def explain(own: Vote | None, votes: Iterable[Vote], reachable: Collection[Owner], title: Title) -> Reason:
     """Explain why there is no ring yet."""
     if own is None or own.electorate.kind is ElectorateKind.JOIN:
-        remedy = "start a host that creates one, or connect this host to a mesh"
+        remedy = "wait for a host of the mesh, or name one with `weavemesh connect HOST`"
         return Reason(Kind.NO_RING, "this host joins a mesh and creates none", remedy)
     everyone = sorted(votes, key=lambda vote: vote.name)
     if surplus := _surplus(own, everyone, title):
@@ -127,7 +127,7 @@ def _missing(own: Vote, counting: list[Vote], title: Title) -> Reason:
     return Reason(
         Kind.NO_RING,
         f"waiting for {quorum - len(heard)} more of {expected} initial hosts: heard of {_list(heard, title)}{unheard}",
-        "start the others, or restart only one host with --initial-peers 1",
+        "start the others, or wait if they run; `weavemesh status targets` shows why a host does not answer",
         silent,
     )
 

@@ -26,7 +26,7 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.control.address_pool import AllocationRefused
-from weavemesh.control.codes import LEFT, NO_RING
+from weavemesh.control.codes import INITIAL_PEERS_DIFFER, LEFT, NO_RING
 from weavemesh.control.mesh_merge import MeshMerge
 from weavemesh.host import Host
 from weavemesh.peers import clones
@@ -46,9 +46,10 @@ FIRST_TUNNELS_S = 2.0
 SERVING_S = 5.0
 """The longest that the start waits until pods can use all services. A busy dockerd needs seconds for a network."""
 ADDRESS_CHECK_S = 0.3
-_START_OTHERS = (
-    "start the other hosts of the mesh, or create a new mesh on one host, and only on one, by `weavemesh stop` and "
-    "`weavemesh up --no-resume`"
+_RING_NOT_SENT = NO_RING(
+    "the mesh exists, but its address ring has not arrived yet",
+    remedy="this host keeps asking; if this lasts, see `weavemesh status targets`, or name another host of the mesh "
+    "with `weavemesh connect HOST`",
 )
 
 
@@ -168,12 +169,19 @@ class Lifecycle(Service):
         if not self._pool.allocator.ready:
             self._membership.request_ring()
             startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
+        # The allocator explains an election, which does not matter once any host has a ring.
+        if refusal.code in (NO_RING.name, INITIAL_PEERS_DIFFER.name) and self._knows_of_ring():
+            refusal = _RING_NOT_SENT
         remedy = refusal.remedy
         if refusal.code == NO_RING.name:  # a failed connection may have a more specific remedy
-            remedy = next(filter(None, (failure.reason.remedy for failure in failures.values())), _START_OTHERS)
+            remedy = next(filter(None, (failure.reason.remedy for failure in failures.values())), remedy)
         links = "".join(f"; {target}: {failure.reason.sentence}" for target, failure in failures.items())
         obstacle = replace(refusal, sentence=f"waiting for an address: {refusal.sentence}{links}", remedy=remedy)
         self.readiness.step(f"waiting for an address: {refusal}{links}", obstacle)
+
+    def _knows_of_ring(self) -> bool:
+        """Whether another member has published a statement about addresses, even if it is unreachable now."""
+        return any(view.addresses and view.is_member for view in self._mesh.core.peers() if view.hops != 0)
 
     async def _wait_for_former_peers(self, owners: Collection[Owner]) -> None:
         """Wait for the records of all peers that owned addresses when the agent started.

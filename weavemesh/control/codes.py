@@ -17,8 +17,9 @@ NO_RING = Code(
     meaning="This host has no address ring yet, so neither it nor its pods get addresses. It waits for the other "
     "initial hosts, or for a host of the mesh that it joins.",
     cause="The message says whom it waits for. `weavemesh status targets` shows why a host does not answer.",
-    remedy="Start those hosts. If they do not exist, create a mesh on one host, and only on one: `weavemesh stop`, "
-    "then `weavemesh up --no-resume`.",
+    remedy="Start those hosts, or wait if they are only slow or cut off: the agent keeps trying. `weavemesh connect "
+    "HOST` names another host of the mesh. Do not create a second mesh, because two meshes with containers cannot be "
+    "merged. For a mesh that has never existed, docs/concepts/addresses.md says how to create it on one host.",
 )
 INITIAL_PEERS_DIFFER = Code(
     name="initial-peers-differ",

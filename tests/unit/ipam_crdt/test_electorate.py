@@ -85,11 +85,11 @@ def test_vote_of_a_joining_peer_does_not_count():
             "b",
             "b was started with --initial-peers 2 and this host with --initial-peers 3; start all initial hosts with",
         ),
-        ([addressed("a", "bcd")], "", "more than 3 initial hosts are at the addresses given: a, b, c, d; stop the"),
+        ([addressed("a", "bcd")], "", "more than 3 initial hosts are at the addresses given: a, b, c, d; run"),
         (
             [addressed("a", "bc"), addressed("c", "ad")],
             "",
-            "more than 3 initial hosts: c and this host together name a, b, c, d; stop the initial hosts, `weavemesh",
+            "more than 3 initial hosts: c and this host together name a, b, c, d; run `weavemesh reset` on",
         ),
         (
             [addressed("a", "bc"), addressed("b", "a", 1)],

@@ -1,15 +1,18 @@
 """The steps of a start that tests with real agents cannot put into a certain order."""
 
 import asyncio
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
+from ipam_crdt import Allocate, Electorate
+from tests.unit.ipam_crdt import peers
 from tests.unit.weavemesh.sample_host import lone_host
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.control.address_pool import NotDurable
+from weavemesh.control.address_pool import NotDurable, problem_of
 
 
 def test_host_gets_its_stored_address_while_the_pool_waits_for_a_full_disk(tmp_path):
@@ -27,5 +30,31 @@ def test_host_gets_its_stored_address_while_the_pool_waits_for_a_full_disk(tmp_p
             with pytest.raises(NotDurable):
                 await pool.release("net/pod/eth0")
             assert await asyncio.wait_for(lifecycle._get_address(), 30) == address
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("statement", "sentence"), [(b"", "waiting for 1 more of 2 initial hosts"), (b"blocks", "the mesh exists")]
+)
+def test_host_that_has_lost_its_link_to_the_first_host_is_not_told_to_create_a_mesh(
+    tmp_path, monkeypatch, statement, sentence
+):
+    async def scenario():
+        joining = peers.allocator(peers.BERT, Electorate.addressed(1))
+        peers.tell(joining, Allocate(HOST_IDENT, peers.FAR))
+        (waiting,) = joining.status().pending
+        with lone_host(tmp_path) as host:
+            first_host = SimpleNamespace(hops=None, reachable=False, is_member=True, addresses=statement)
+            lifecycle = Lifecycle(
+                host, tunnels=Mock(), probes=Mock(), services=(), epoch=1, lost_ring=None, on_ready=print
+            )
+            monkeypatch.setattr(host.mesh.core, "peers", lambda: [first_host])
+            monkeypatch.setattr(host.readiness, "step", step := Mock())
+            lifecycle._report_delay(problem_of(waiting.reason))
+        logged, obstacle = step.call_args.args
+        assert obstacle.code == "no-ring" and sentence in obstacle.sentence
+        assert "`weavemesh status targets`" in obstacle.remedy
+        assert not any(word in f"{logged} {obstacle}" for word in ("--no-resume", "--initial-peers", "new mesh"))
 
     asyncio.run(scenario())

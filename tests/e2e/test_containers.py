@@ -51,8 +51,9 @@ def test_each_interface_of_a_container_can_be_reached(pair):
     assert container.answers(str(far.ipv4)), "what has no source address yet has a way, too"
 
     # The containers survive `down` and `up`.
-    told = one.weavemesh("down").stdout
-    assert "disconnected from the mesh until the next `weavemesh up`: c, demo/pod1, pod1" in told
+    told = one.weavemesh("down")
+    assert "disconnected from the mesh until the next `weavemesh up`: c, demo/pod1, pod1" in told.stdout
+    assert "follow its other routes, unencrypted" in told.stderr
     assert not container.answers(str(far.ipv4), seconds=1)
     one.weavemesh("up")
     for place, address in ((container, SECOND), (pod, str(pod.ipv4)), (pod, added)):

@@ -15,6 +15,11 @@ from weavemesh.cli.shared.parameters import (
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.ipam.requests import LEAVE
 
+_UNENCRYPTED = (
+    "until the next `weavemesh up`, packets from this host to addresses of the mesh and of routed networks follow "
+    "its other routes, unencrypted"
+)
+
 
 @click.command(cls=Command, example="down")
 @click.option("--leave", is_flag=True, help="first give the addresses to other hosts, then also delete the identity")
@@ -24,13 +29,14 @@ from weavemesh.ipam.requests import LEAVE
 def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str | None) -> Result:
     """Stop the agent and remove the tunnels, but keep identity and addresses.
 
-    Running containers have no connection until the next `weavemesh up`. This also works if the agent hangs or does not
-    run.
+    Running containers have no connection until the next `weavemesh up`. The routes of the mesh are removed, too, so
+    this host's own packets for the mesh and for routed networks follow its default route, unencrypted. `weavemesh stop`
+    keeps the routes and tunnels. Both also work if the agent hangs or does not run.
     """
     installed = removal.Installed(cli, state_dir, interface)
     if not leave:
-        # Containers keep their interfaces. Routes keep their packets to the mesh from leaving the host unencrypted.
-        return sentences(removal.down(installed, keep_pods=True))
+        # Containers keep their interfaces, which are taken down so that no packet of theirs leaves unencrypted.
+        return sentences(removal.down(installed, keep_pods=True), notes=[_UNENCRYPTED])
     removal.refuse_foreign_files(installed.state_dir)
     if full_disk(installed.state_dir):
         # The agent would give up its tunnels, but could not tell the others.
@@ -40,4 +46,4 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
             code=DISK_FULL,
         )
     left = cli.agent().ask(LEAVE)
-    return sentences([*left.sentences, *removal.remove_from_host(installed)])
+    return sentences([*left.sentences, *removal.remove_from_host(installed)], notes=[_UNENCRYPTED])

@@ -164,9 +164,22 @@ class DonorSelection:
         return Reason(
             Kind.NO_FREE_ADDRESS,
             f"this host has no free address, and no other host gave it some: {states}",
-            "start these hosts, remove those that are gone, or stop some pods",
+            self._remedy(owners),
             tuple(owners[:NAMED_MAX]),
         )
+
+    def _remedy(self, owners: list[Owner]) -> str:
+        reachable = [owner for owner in owners if owner in self.reachable]
+        if any(owner not in self._denials for owner in reachable):
+            return "this host keeps asking; if this lasts, run `weavemesh status` on a host that has not answered"
+        if len(reachable) == len(owners):
+            return "stop some pods"
+        if not self.reachable:
+            return (
+                "start one of these hosts or stop some pods; if they were all removed, add a host, because a host "
+                "that is alone takes over no addresses"
+            )
+        return "start the unreachable hosts, stop some pods, or run `weavemesh rmpeer NAME` if a host is gone for good"
 
     def explain_claim(self, ring: Ring, address: int, title: Title = str) -> Reason:
         """Explain why a request for an address of another peer waits."""

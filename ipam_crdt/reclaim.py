@@ -15,6 +15,8 @@ Reclaim the blocks of a peer
    successors are gone, too, any other peer does it after 18 leases.
 4. The new owner holds the blocks for a while before it uses them. If two peers have reclaimed the same block, one of
    them gives way in this time.
+
+A peer that reaches no other peer reclaims nothing, because it may itself be the one that is cut off.
 """
 
 from collections.abc import Sequence
@@ -252,13 +254,20 @@ class Reclaim:
         return is_asked and int(self._statements.listening_since + self._clock.offset) <= signed_at(owner, stated)
 
     def free_in_s(self, owner: Owner) -> float:
-        """Return the least time until others use the addresses of a peer that is gone."""
-        stated, unix = self._statements.of(owner), self._clock.unix
-        has_successor = any(
-            successor == self._state.owner or successor in self._state.reachable for successor in stated.successors
-        )
-        leases = RECLAIM_LEASES * (1 if has_successor else self._statements.orphaned_leases(owner))
-        return _used_at(stated, max(unix, stated.written_at + leases * stated.lease_s)) - unix
+        """Return the least time until others use the addresses of a peer that is gone. If we reach no other peer, this
+        assumes that we reach one now.
+        """
+        stated, state, unix = self._statements.of(owner), self._state, self._clock.unix
+        is_successor = state.owner in stated.successors
+        has_other_successor = not state.reachable.isdisjoint(stated.successors)
+        leases = 1 if is_successor or has_other_successor else self._statements.orphaned_leases(owner)
+        reclaimed_at = max(unix, stated.written_at + RECLAIM_LEASES * leases * stated.lease_s)
+        listening_s = self._statements.listening_s(owner)
+        if not state.reachable:
+            reclaimed_at = max(reclaimed_at, unix + listening_s)
+        elif is_successor and not has_other_successor and not self.is_left_to_us(owner):
+            reclaimed_at = max(reclaimed_at, self._statements.listening_since + self._clock.offset + listening_s)
+        return _used_at(stated, reclaimed_at) - unix
 
     def _reclaim(self) -> list[Change]:
         """Take the blocks of peers that are gone, if it is our turn.

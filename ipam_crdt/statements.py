@@ -275,7 +275,11 @@ class Statements:
 
     def has_listened(self, owner: Owner) -> bool:
         """Whether we have listened for a lease of this peer. Before that, what we know about it may be old."""
-        return self._clock.now >= self.listening_since + min(self.of(owner).lease_s, LISTENED_S_MAX)
+        return self._clock.now >= self.listening_since + self.listening_s(owner)
+
+    def listening_s(self, owner: Owner) -> int:
+        """Return for how long we must listen to other peers before we treat this one as silent."""
+        return min(self.of(owner).lease_s, LISTENED_S_MAX)
 
     def orphaned_leases(self, owner: Owner) -> int:
         """Return after how many leases of silence the statements of all peers count for the blocks of this owner."""

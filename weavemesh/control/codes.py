@@ -32,7 +32,9 @@ NO_FREE_ADDRESS = Code(
     name="no-free-address",
     meaning="A pod waits for an address. This host has no free one, and no other host has given it a block.",
     cause="`weavemesh status ipam` shows who owns the addresses, and which owners are unreachable.",
-    remedy="Start the owners, run `weavemesh rmpeer NAME` for those that are gone, or remove some pods.",
+    remedy="Wait if an owner is only slow. Otherwise start the owners, remove some pods, or run `weavemesh rmpeer "
+    "NAME` for an owner that is gone for good. Its addresses are reused after two leases, and only while this host "
+    "reaches another one.",
 )
 OWNER_UNREACHABLE = Code(
     name="owner-unreachable",

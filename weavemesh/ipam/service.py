@@ -84,7 +84,7 @@ class IpamService(Service):
             return Changed(sentences=(f"{name} owns no addresses", *self._targets_of(owner)))
         return Changed(
             sentences=(
-                f"{name} is removed; other hosts can use its {count} addresses in {duration(free_in_s)}",
+                f"{name} is removed; {self._when_free(f'its {count} addresses', free_in_s)}",
                 "if it returns before that, it keeps them",
                 *self._targets_of(owner),
             )
@@ -97,8 +97,16 @@ class IpamService(Service):
         if not gone:
             return Changed(sentences=("all hosts that own addresses have the cluster secret",))
         removed = f"{self._listed(sorted(gone))} {'is' if len(gone) == 1 else 'are'} removed"
-        when = duration(max(gone.values()))
-        return Changed(sentences=(f"{removed}; other hosts can use the addresses in {when}",))
+        return Changed(sentences=(f"{removed}; {self._when_free('the addresses', max(gone.values()))}",))
+
+    def _when_free(self, addresses: str, free_in_s: float) -> str:
+        """Say when the addresses of removed hosts are reused."""
+        if self._reachable():
+            return f"other hosts can use {addresses} in {duration(free_in_s)} at the earliest"
+        return (
+            f"{addresses} stay reserved while this host reaches no other one, because it may itself be cut off; start "
+            f"or add another host, and they are free in {duration(free_in_s)} at the earliest"
+        )
 
     async def leave(self, _: Nothing) -> Changed:
         """Leave the mesh. Returns when another peer has taken over all our addresses."""

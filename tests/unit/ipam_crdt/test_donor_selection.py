@@ -4,6 +4,8 @@ from collections import Counter
 from ipaddress import IPv4Network
 from random import Random
 
+import pytest
+
 from ipam_crdt.block import Block
 from ipam_crdt.donor_selection import ANSWER_S, DENIED_BACKOFF_MAX_S, DENIED_BACKOFF_S, DonorSelection
 from ipam_crdt.ring import Ownership, Ring
@@ -130,6 +132,22 @@ def test_explanation_names_each_owner_and_its_state():
     for part in ("anne (has no free address)", "bert (has not answered)", "carl (unreachable)"):
         assert part in reason
     assert "no other host owns addresses" in donors.explain(ring_of(SELF)).sentence
+
+
+@pytest.mark.parametrize(
+    ("denying", "silent", "remedy"),
+    [
+        ([ANNE], [BERT], "this host keeps asking"),
+        ([ANNE, BERT], [], "start the unreachable hosts"),
+        ([ANNE, BERT, CARL], [], "stop some pods"),
+        ([], [], "start one of these hosts or stop some pods; if they were all removed, add a host"),
+    ],
+)
+def test_remedy_depends_on_why_no_owner_has_given_a_block(denying, silent, remedy):
+    donors = search(*denying, *silent)
+    for owner in denying:
+        donors.note_denial(owner, 0.0)
+    assert donors.explain(RING).remedy.startswith(remedy)
 
 
 def test_explanation_counts_further_owners():

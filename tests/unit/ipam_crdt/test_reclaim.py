@@ -45,6 +45,25 @@ def test_successor_reclaims_blocks_and_uses_them_later():
     )
 
 
+def test_lone_survivor_reclaims_when_it_has_company_again_and_as_soon_as_it_has_promised():
+    mesh = Mesh(ANNE, BERT)
+    network = mesh.give_space(BERT)
+    later(mesh, 0.1)
+    mesh.stop(BERT)
+    mesh.tell(ANNE, Gone(BERT))
+    later(mesh, 4)
+    assert mesh.owners(network) == {BERT}
+    promised_s = mesh[ANNE].status().gone[BERT]
+    assert promised_s == pytest.approx(1.5 * LEASE_S)
+    mesh.start(CARL)
+    mesh.wait(100)
+    assert mesh[ANNE].status().gone[BERT] == pytest.approx(promised_s - 101)
+    mesh.wait(promised_s - 110)
+    assert mesh[ANNE].usable() != (UNIVERSE,)
+    mesh.wait(30)
+    assert mesh[ANNE].usable() == (UNIVERSE,)
+
+
 @pytest.mark.slow
 def test_silent_peer_that_is_not_declared_gone_keeps_its_blocks():
     mesh, network = mesh_of_three()

@@ -89,7 +89,8 @@ def test_removal_says_when_the_addresses_are_free_and_can_be_repeated():
             for word in ("h2", two.identity.name):
                 changed = await one.handlers.remove(RemoveRequest(peer=word))
                 assert name in changed.sentences[0] and "16 addresses" in changed.sentences[0]
-                assert changed.sentences[0].endswith(("2 d", "1 d 23 h"))
+                assert "stay reserved while this host reaches no other one" in changed.sentences[0]
+                assert changed.sentences[0].endswith(("in 2 d at the earliest", "in 1 d 23 h at the earliest"))
             assert list(one.pool.allocator.status().gone) == [Owner(two.identity.name)]
             again = RingPeer(network, "h2", "h1", electorate=None, identity=two.identity, snapshot=two.snapshot)
             async with running(again):

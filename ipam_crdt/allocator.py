@@ -69,7 +69,9 @@ DAY_S = 86_400
 SHOWN_MAX = 8
 """Maximum number of wrong clocks in the status."""
 LEFT = Reason(
-    Kind.HAS_LEFT, "this host has left the mesh", "run `weavemesh reset` and then `weavemesh up` to join as a new host"
+    Kind.HAS_LEFT,
+    "this host has left the mesh",
+    "run `weavemesh reset` and then `weavemesh up HOST` to join as a new host",
 )
 
 

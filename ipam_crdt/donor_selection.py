@@ -186,7 +186,8 @@ class DonorSelection:
         owner = ring.owner_at(address)
         state = "has not answered" if owner in self.reachable else "is unreachable"
         sentence = f"{IPv4Address(address)} belongs to {title(owner)}, which {state}"
-        return Reason(Kind.OWNER_SILENT, sentence, "start that host or claim another address", (owner,))
+        remedy = f"{'try again' if owner in self.reachable else 'start that host'}, or claim another address"
+        return Reason(Kind.OWNER_SILENT, sentence, remedy, (owner,))
 
     def _others(self, ring: Ring) -> list[Owner]:
         return [owner for owner in ring.owners_within(self._subnet) if owner != self._owner]

@@ -53,7 +53,7 @@ class Rejected:
         reason = Reason(
             Kind.OTHER_UNIVERSE,
             f"has the address range {theirs} and this host {ours}, so they cannot share addresses",
-            "run `weavemesh reset` on the host with the wrong range, and start it with the other `--ipalloc-range`",
+            f"restart this host with `--ipalloc-range {theirs}`, or the other one with `--ipalloc-range {ours}`",
         )
         self._add(("ring", source), reason)
 
@@ -63,8 +63,8 @@ class Rejected:
             Kind.OTHER_RING,
             f"belongs to ring {theirs.hex()[:12]} and this host to ring {ours.hex()[:12]}: two meshes were created "
             "separately, and cannot share addresses",
-            "if this message stays, run `weavemesh reset` on each host of one mesh, and then `weavemesh up HOST` with "
-            "a host of the other",
+            "if this message stays, run `weavemesh reset` on each host of one mesh, which cuts off its containers, and "
+            "then `weavemesh up HOST` with a host of the other",
         )
         self._add(("ring", source), reason)
 

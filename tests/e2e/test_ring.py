@@ -88,7 +88,7 @@ def test_a_removed_host_that_returns_keeps_its_blocks(trio):
     one, two, three = join(trio)
     near, far, lost = one.add_pod("pod1"), two.add_pod("pod1"), three.add_pod("pod1")
     assert near.answers(str(lost.ipv4))
-    assert "secret rotate" in fails(one, "rmpeer", "three", says="a running host cannot be removed")
+    assert "weavemesh expel " in fails(one, "rmpeer", "three", says="a running host cannot be removed")
     before = owners(one)
     kill_agent(three)
     wait_until(

@@ -51,7 +51,7 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
 
     two.ip("link", "set", "eth0", "down")
     wait_until(lambda: not resolve(near, "web"), what="the end of the name")
-    wait_until(lambda: "two is down, last seen" in without_ids(str(one.status()["problems"])), what="the diagnosis")
+    wait_until(lambda: "two is down or cut off" in without_ids(str(one.status()["problems"])), what="the diagnosis")
     assert [problem["code"] for problem in one.status()["problems"]] == ["peer-unreachable"]
     assert "no tunnel to two " in one.weavemesh("rotate-key").stdout
 

@@ -8,8 +8,8 @@ REVISION_MISSING = Code(
     "If it has lost a revision, it also denies the connections of running containers.",
     cause="The host is new or restored, or its key was changed, and no host with the revision is reachable. Or the "
     "key has not signed a revision for this mesh. `weavemesh admin show --on all` shows what each host has.",
-    remedy="Start a host that has the revision, or run `weavemesh apply` here. If the mesh has no admin key, run "
-    "`weavemesh admin forget --clear`.",
+    remedy="Wait until a host that has the revision is reachable, or start one. Only if no host has it any more, run "
+    "`weavemesh apply` here. If the mesh has no admin key, run `weavemesh admin forget --clear`.",
 )
 REVISION_BEHIND = Code(
     name="revision-behind",

@@ -5,8 +5,8 @@ from weavemesh.base.problem import Code
 PACKETS_DROPPED = Code(
     name="packets-dropped",
     meaning="Test packets between pods stop on a host, and its agent knows no cause.",
-    cause="On that host, look for a rule that drops them with `nft list ruleset`, `iptables -S`, `ip6tables -S` and "
-    "`ip rule`.",
+    cause="An overloaded host can answer too late, so repeat the check. Then look for a rule that drops them on that "
+    "host, with `nft list ruleset`, `iptables -S`, `ip6tables -S` and `ip rule`.",
     remedy="Remove that rule, or let it accept packets of the interfaces `wm*`.",
 )
 PEER_REPORTS = Code(

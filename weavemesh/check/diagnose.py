@@ -24,7 +24,10 @@ HERE: Final = "this host"
 OUTSIDE: Final = "outside the mesh"
 MESH_NAMES: Final = "names of the mesh"
 OTHER_NAMES: Final = "other names"
-_REMEDY: Final = "find the rule with `nft list ruleset`, `iptables -S`, `ip6tables -S` or `ip rule`"
+_REMEDY: Final = (
+    "repeat the check if a host was busy; otherwise look for a rule with `nft list ruleset`, `iptables -S`, "
+    "`ip6tables -S` or `ip rule`"
+)
 
 
 class ProbeResult(Struct, frozen=True, kw_only=True):

@@ -211,8 +211,9 @@ class AddressPool(Service):
             async with asyncio.timeout(CHANGE_DEADLINE_S):
                 await done
         except TimeoutError:
-            sentence = f"the disk has not answered for {CHANGE_DEADLINE_S:g} s"
-            raise NotDurable(REFUSED(sentence, remedy="look for its errors with `dmesg`")) from None
+            sentence = f"the write has not finished within {CHANGE_DEADLINE_S:g} s"
+            remedy = "the agent keeps trying; unless this host is overloaded, look for disk errors with `dmesg`"
+            raise NotDurable(REFUSED(sentence, remedy=remedy)) from None
 
     async def wait_until(self, condition: Callable[[], bool], *, deadline_s: float) -> bool:
         """Whether the condition becomes true in time. It is checked whenever the allocator may have changed."""

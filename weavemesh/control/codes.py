@@ -4,8 +4,8 @@ from weavemesh.base.problem import Code
 
 HAS_LEFT = Code(
     name="has-left",
-    meaning="This host has left the mesh or was removed from it. Other hosts have its addresses, so it has no tunnels.",
-    cause="Somebody ran `weavemesh down --leave` here, or `weavemesh rmpeer` on another host.",
+    meaning="This host has left the mesh. Other hosts have its addresses, so it has no tunnels.",
+    cause="Somebody ran `weavemesh down --leave` here, and it did not finish.",
     remedy="Run `weavemesh reset`, and then `weavemesh up HOST` to join as a new host.",
 )
 LEFT = HAS_LEFT(
@@ -45,8 +45,9 @@ OWNER_UNREACHABLE = Code(
 INVALID_MESSAGE = Code(
     name="invalid-message",
     meaning="Another host sent something about addresses that the protocol does not allow. It was ignored.",
-    cause="Compare `weavemesh version` on both hosts. With equal releases, the other host may be compromised.",
-    remedy="Run the same release on both hosts. The problem ends with the next valid message.",
+    cause="Compare `weavemesh version` on both hosts. With equal releases, it is probably a bug.",
+    remedy="Run the same release on both hosts, or else report it with the output of `weavemesh report`. The problem "
+    "ends with the next valid message.",
 )
 OTHER_RANGE = Code(
     name="other-range",
@@ -60,7 +61,8 @@ OTHER_MESH = Code(
     meaning="A connected host belongs to a mesh that was created separately. Both meshes use the same addresses, so "
     "there is no tunnel between them.",
     cause="`weavemesh status --json` has the `ring_id` of each host. Each `weavemesh up` without hosts creates a mesh.",
-    remedy="Run `weavemesh reset` on each host of one mesh, and then `weavemesh up HOST` with a host of the other.",
+    remedy="A single host without containers joins the other mesh by itself. Otherwise run `weavemesh reset` on each "
+    "host of one mesh, which cuts off its containers, and then `weavemesh up HOST` with a host of the other.",
 )
 ADDRESS_RECLAIMED = Code(
     name="address-reclaimed",

@@ -6,7 +6,8 @@ DOCKER_UNREACHABLE = Code(
     name="docker-unreachable",
     meaning="dockerd runs, but does not answer the agent. New Docker containers cannot join the mesh.",
     cause="Try `docker -H unix:///run/docker.sock info`. `journalctl -u docker` shows the log of dockerd.",
-    remedy="Let dockerd listen at /run/docker.sock, too. If it hangs, restart it.",
+    remedy="Let dockerd listen at /run/docker.sock, too. If it is only busy, wait: the agent tries again. Restart it "
+    "only if it hangs, because that stops its containers unless `live-restore` is set.",
 )
 DOCKER_PLUGIN_FAILED = Code(
     name="docker-plugin-failed",

@@ -74,8 +74,8 @@ class IpamService(Service):
         if view is not None and view.reachable:
             raise UserError(
                 f"{name} is running, and a running host cannot be removed",
-                remedy="run `weavemesh down --leave` there; if the host is no longer yours, change the secret with "
-                "`weavemesh secret rotate`",
+                remedy="run `weavemesh down --leave` there; if you no longer trust that host, run "
+                f"`weavemesh expel {owner}`",
             )
         await self._change(ipam_crdt.Gone(owner))
         free_in_s = self._pool.allocator.status().gone.get(owner)
@@ -116,8 +116,8 @@ class IpamService(Service):
         if not any(allocator.owned(owner) for owner in self._reachable()):
             raise UserError(
                 "no other host of the mesh can be reached to take over this host's addresses",
-                remedy="run `weavemesh down` to keep them; or run `weavemesh reset` here, and then "
-                f"`weavemesh rmpeer {self._own_name}` on another host",
+                remedy="try again when one can be reached, or run `weavemesh down` to keep them; or run `weavemesh "
+                f"reset` here, and then `weavemesh rmpeer {self._own_name}` on another host",
             )
         if not allocator.has_left:
             await self._change(ipam_crdt.Leave())
@@ -148,9 +148,9 @@ class IpamService(Service):
     async def release(self, request: requests.ReleaseRequest) -> Changed:
         """Release the address of an ident. On disk when it returns."""
         if request.ident == HOST_IDENT:
-            raise UserError("this is the host's own address", remedy="run `weavemesh down` to release it")
+            raise UserError("this is the host's own address", remedy="the host keeps it until it leaves the mesh")
         if request.ident.startswith(DEVICE_IDENT):
-            raise UserError("a device uses this address", remedy="run `weavemesh device remove`")
+            raise UserError("a device uses this address", remedy="run `weavemesh device remove NAME`")
         if request.ident in (attached := await self._attached()):
             raise UserError(
                 f"{attached[request.ident]} is a pod on this host and uses its address",
@@ -227,7 +227,7 @@ class IpamService(Service):
         # If a host was replaced, the old peer with the same nickname stays known for a long time.
         matches = [name for name in named if allocator.owned(name)] or named
         if len(matches) > 1:
-            raise UserError(f"{text} is the name of {self._listed(matches)}", remedy="use the name of one of them")
+            raise UserError(f"{text} is the name of {self._listed(matches)}", remedy="use the ID of one of them")
         if matches:
             return matches[0]
         others = sorted(known - {Owner(self._own_name)})

@@ -48,7 +48,8 @@ class Excess:
         peers = [name for name in largest if is_peer_name(name)]
         return codes.SENDS_TOO_MUCH(
             self._sentence(largest, whats),
-            remedy=f"if a host is compromised, exclude it: see {GUIDE}",
+            remedy="this can happen while many hosts or containers start; if it lasts and nothing on that host "
+            f"explains it, see {GUIDE}",
             subject=", ".join(whats),
             peers=peers[-1:],
         )

@@ -37,8 +37,8 @@ TUNNEL_DEVICE_FAILED = Code(
     name="tunnel-device-failed",
     meaning="The agent cannot create, read or change the tunnel device. Packets to some or all hosts are dropped.",
     cause="The message names the step and the answer of the kernel or of wireguard-go. `dmesg` may say more.",
-    remedy="The agent tries again every 2 s. If the problem stays, delete the device with `ip link del wm0`: the "
-    "agent creates it again.",
+    remedy="The agent tries again every 2 s. If the problem stays and the host is not overloaded, delete the device "
+    "with `ip link del wm0`. That interrupts all tunnels until the agent has created it again.",
 )
 ROUTE_FAILED = Code(
     name="route-failed",

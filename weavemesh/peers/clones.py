@@ -61,8 +61,8 @@ class Clones:
         return codes.DUPLICATE_IDENTITY(
             f"two machines use this host's identity, {_place(original)} and {_place(copy)}",
             # The peer may lie about both places, to make a person reset an honest host.
-            remedy="if `weavemesh status` on the second one says that it is a copy, follow its advice; otherwise this "
-            "host is compromised: change the cluster secret",
+            remedy="if `weavemesh status` on the second one says that it is a copy, follow its advice; this message "
+            f"ends {duration(SHOWN_S)} after the copy has stopped",
             subject=peer,
             peers=[peer],
         )

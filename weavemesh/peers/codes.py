@@ -51,7 +51,8 @@ DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",
     meaning="Two machines have the same identity, because a disk or a state directory was copied.",
     cause="Run `weavemesh status` on both machines. The copy says that it is a copy.",
-    remedy="Run `weavemesh reset` on the copy. If neither says so, the host is compromised: change the cluster secret.",
+    remedy="Run `weavemesh reset` on the copy. The problem ends two minutes after the copy has stopped. If it stays "
+    "although you have no such machine, somebody else has the host's key: see docs/guides/compromised-host.md.",
 )
 COPIED_HOST = Code(
     name="copied-host",

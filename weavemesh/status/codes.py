@@ -62,8 +62,8 @@ NO_TUNNEL = Code(
     meaning="The agent of another host answers, but its tunnel does not. Packets between the pods of both hosts are "
     "lost.",
     cause="`weavemesh why NAME` says which paths were tried. `weavemesh netcheck` shows whether UDP passes at all.",
-    remedy="Open UDP port 6783 between the hosts. If both are behind NATs, add a host that both reach: it becomes "
-    "their relay.",
+    remedy="Wait if one of the hosts has just started or is overloaded. Otherwise open UDP port 6783 between them. If "
+    "both are behind NATs, add a host that both reach: it becomes their relay.",
 )
 TARGET_UNREACHABLE = Code(
     name="target-unreachable",

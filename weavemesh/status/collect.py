@@ -177,7 +177,8 @@ def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | No
         return None
     return OTHER_RANGE(
         "its --ipalloc-range6 differs from that of this host, so their pods have no IPv6 connection",
-        remedy="run `weavemesh reset` and then `weavemesh up` with the right --ipalloc-range6 on the wrong host",
+        remedy="on the host with the wrong one, run `weavemesh reset`, which cuts off its containers, and then "
+        "`weavemesh up HOST` with the right --ipalloc-range6",
     )
 
 

@@ -30,7 +30,7 @@ CONNTRACK_SHARE_MAX = 0.9
 TARGET_GRACE_S = 10.0
 """A target that is still being dialled is a problem only after this time."""
 _NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
-"""A silent host with such a dial failure is down, provided that the tunnel to another host works."""
+"""A silent host with such a dial failure is down or cut off, provided that the tunnel to another host works."""
 
 
 def diagnose(
@@ -141,7 +141,7 @@ def _unknown_owners(ipam: IpamStatus, *, known: Collection[str]) -> Iterator[Pro
     for entry in [entry for entry in ipam.entries if not entry.reachable and entry.peer not in known][:NAMED_MAX]:
         yield OWNER_UNREACHABLE(
             f"{title(nickname=entry.nickname, name=entry.peer)} owns addresses, but is unreachable",
-            remedy=f"start that host, or run `weavemesh rmpeer {entry.peer}` if it is gone",
+            remedy=f"start that host, or run `weavemesh rmpeer {entry.peer}` if it is gone for good",
             subject=entry.peer,
             peers=[entry.peer],
         )
@@ -261,6 +261,8 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
     """The remedy for a reachable peer without a live tunnel."""
     if not peer.addresses:
         return "run `weavemesh status` on that host"
+    if peer.tunnel == "none":
+        return "wait some seconds, then see the agent's log"
     if peer.endpoint is None:
         return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
     return f"check that UDP port {port} is open between the hosts"
@@ -283,7 +285,7 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
         and peer.dial_problem.code in _NO_ANSWER
         and any(other.tunnel == "live" for other in by_name.values())
     ):
-        return f"{_title(peer)} is down, {_last_seen(peer)}"
+        return f"{_title(peer)} is down or cut off, {_last_seen(peer)}"
     return f"{_title(peer)} is unreachable, {_last_seen(peer)}" + (f": {cause}" if cause else "")
 
 
@@ -313,6 +315,8 @@ def _last_seen(peer: PeerStatus) -> str:
 def _tunnel_failure(peer: PeerStatus) -> str:
     if not peer.addresses:
         return "it has no address in the mesh yet"
+    if peer.tunnel == "none":
+        return "this host has not set it up yet"
     if peer.endpoint is None:
         return "its address is not known"
     if peer.last_handshake_s is None:

@@ -57,7 +57,7 @@ def test_lone_survivor_reclaims_when_it_has_company_again_and_as_soon_as_it_has_
     assert promised_s == pytest.approx(1.5 * LEASE_S)
     mesh.start(CARL)
     mesh.wait(100)
-    assert mesh[ANNE].status().gone[BERT] == pytest.approx(promised_s - 101)
+    assert mesh[ANNE].status().gone[BERT] == pytest.approx(promised_s - 100)
     mesh.wait(promised_s - 110)
     assert mesh[ANNE].usable() != (UNIVERSE,)
     mesh.wait(30)

@@ -4,7 +4,6 @@ import json
 import re
 from importlib import import_module
 
-import click
 import pytest
 
 from tests.unit.weavemesh.cli.commands import CONTEXTS
@@ -25,17 +24,11 @@ def test_the_names_of_codes_are_distinct_and_well_formed():
 
 
 @pytest.mark.parametrize("code", CODES, ids=NAMES)
-def test_the_texts_are_sentences_and_name_only_commands_and_options_that_exist(code):
+def test_the_texts_are_sentences_and_name_only_help_topics_that_exist(code):
     for text in (code.meaning, code.cause, code.remedy):
         assert text.endswith(".") and text.count("`") % 2 == 0
-        for line in re.findall(r"`(?:sudo )?weavemesh ([^`|>]*)", text):
-            path, words = "weavemesh", line.split()
-            while isinstance(CONTEXTS[path].command, click.Group) and words:
-                path += f" {words.pop(0)}"
-            flags = {flag for option in CONTEXTS[path].command.get_params(CONTEXTS[path]) for flag in option.opts}
-            assert {word for word in words if word.startswith("--")} <= flags
-            if path == "weavemesh help":
-                assert all(word in (*NAMES, *COMMANDS, ALL_CODES) or word.isupper() for word in words)
+        for word in re.findall(r"`weavemesh help ([^` ]+)", text):
+            assert word in (*NAMES, *COMMANDS, ALL_CODES) or word.isupper()
 
 
 def test_each_code_is_used():

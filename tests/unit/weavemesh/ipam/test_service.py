@@ -61,7 +61,7 @@ def test_only_known_hosts_that_are_not_running_can_be_removed():
         assert unknown.problem.code == "refused" and "'h9'" in unknown.sentence
         assert f"h2 ({two.identity.name})" in unknown.remedy and one.identity.name not in unknown.remedy
         reachable = await refused(one.handlers.remove(RemoveRequest(peer="h2")))
-        assert "is running" in reachable.sentence and "secret rotate" in reachable.remedy
+        assert "is running" in reachable.sentence and f"expel {two.identity.name}" in reachable.remedy
         assert not one.pool.allocator.status().gone
 
     with_two(scenario)

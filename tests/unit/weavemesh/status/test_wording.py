@@ -37,7 +37,17 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
             f"no live tunnel to {N3}: its address is not known",
             "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach",
         ),
+        (
+            [replace(SILENT, endpoint=None, tunnel="none")],
+            f"no live tunnel to {N3}: this host has not set it up yet",
+            "wait some seconds, then see the agent's log",
+        ),
         ([LOST], LOST_SINCE, OPEN_TCP),
+        (
+            [SECOND, replace(LOST, tunnel="silent", dial_problem=NO_ANSWER)],
+            f"{N3} is down or cut off, last seen 2 min 12 s ago",
+            OPEN_TCP,
+        ),
         (
             [replace(peer, reachable=False, dial_problem=NO_ANSWER) for peer in (SECOND, THIRD)],
             f"{N2} and {N3} are unreachable: no answer",

@@ -1,0 +1,86 @@
+"""Messages and help texts name only commands that exist, and advise nothing drastic for a passing problem."""
+
+import ast
+import re
+from pathlib import Path
+
+import click
+import pytest
+
+from tests.unit.weavemesh.cli.commands import CONTEXTS, parse
+from weavemesh.cli.help import all_codes
+
+PROJECT = Path(__file__).resolve().parents[2]
+MODULES = sorted(path for package in ("gossip", "ipam_crdt", "weavemesh") for path in (PROJECT / package).rglob("*.py"))
+VARIABLE = "VALUE"
+"""Replaces each expression of an f-string."""
+
+PASSING = {
+    *("not-ready", "no-ring", "no-free-address", "owner-unreachable", "block-disputed", "route-missing"),
+    *("peer-unreachable", "target-unreachable", "no-route-to-host", "no-tunnel", "tunnel-device-down", "wrong-clock"),
+    *("sends-too-much", "packets-dropped", "revision-behind", "revision-missing", "docker-unreachable"),
+}
+"""The codes that a healthy host can report while it is overloaded or briefly cut off."""
+DRASTIC = re.compile(r"weavemesh (reset|secret|expel)|--init\b|--initial-peers|--no-resume|(new|cluster) secret")
+
+
+def texts_of(source):
+    """Yield each string and f-string that is not a docstring."""
+    nodes = [*ast.walk(ast.parse(source))]
+    skipped = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    skipped |= {part for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
+    for node in nodes:
+        match node:
+            case ast.JoinedStr(values=parts) if node not in skipped:
+                yield "".join(part.value if isinstance(part, ast.Constant) else VARIABLE for part in parts)
+            case ast.Constant(value=str(text)) if node not in skipped:
+                yield text
+
+
+TEXTS = [(path.relative_to(PROJECT), text) for path in MODULES for text in texts_of(path.read_text())]
+
+
+def usage_error(line):
+    """Return why the command line refuses a line. A text may leave out arguments, and may use placeholders."""
+    line = re.sub(r"^weavemesh (--on \S+) (.*)", r"weavemesh \2 \1", line).replace(" --help", "")
+    line = line.replace(f" --{VARIABLE} {VARIABLE}", "")
+    path = max((path for path in CONTEXTS if f"{line} ".startswith(f"{path} ")), key=len)
+    rest = line.removeprefix(path).split()
+    if isinstance(CONTEXTS[path].command, click.Group) and rest and not rest[0].startswith(("-", VARIABLE)):
+        return f"no command {rest[0]}"
+    try:
+        parse(line)
+    except click.MissingParameter:
+        return None
+    except click.BadParameter as error:
+        return None if any(word.isupper() for word in rest) else error.format_message()
+    except click.UsageError as error:
+        return None if error.message == f"{rest[-1]} needs a value" else error.format_message()
+    return None
+
+
+def test_each_command_in_a_text_is_accepted_by_the_command_line():
+    lines = {(path, line) for path, text in TEXTS for line in re.findall(r"`(?:sudo )?(weavemesh [^`|>&]*)", text)}
+    assert len(lines) > 100
+    assert not [f"{path}: {line}: {error}" for path, line in lines if (error := usage_error(line.strip()))]
+
+
+@pytest.mark.parametrize(
+    "line", ["restart", "status links", "route delete VALUE", "up --force", "--on all admin renew", "stop now"]
+)
+def test_each_kind_of_wrong_command_is_found(line):
+    assert usage_error(f"weavemesh {line}")
+
+
+def test_no_text_advises_up_without_a_host_after_a_reset():
+    """That would create a second mesh."""
+    assert not [f"{path}: {text}" for path, text in TEXTS if re.search(r"`weavemesh reset`.*`weavemesh up`", text)]
+
+
+def test_no_text_calls_a_host_compromised():
+    assert not [f"{path}: {text}" for path, text in TEXTS if re.search(r"is compromised[:,;.]", text)]
+
+
+def test_help_for_a_passing_problem_advises_nothing_drastic():
+    remedies = {code.name: code.remedy for code in all_codes()}
+    assert not [name for name in PASSING if DRASTIC.search(remedies[name])]

@@ -36,8 +36,8 @@ def test_rules_of_a_host(machine):
             ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state invalid,untracked drop
             ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state related ct original ip saddr 10.32.0.0/12 \
                 ct reply ip saddr 10.32.0.0/12 drop
-            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state new ct status & dnat == 0 \
-                reject with icmpx admin-prohibited
+            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state established,new ct direction original \
+                ct status & dnat == 0 reject with icmpx admin-prohibited
         }
         chain input {
             type filter hook input priority filter;

@@ -9,6 +9,7 @@ before and after all other chains. So firewalls, policies and `weavemesh.dns.fal
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
@@ -16,10 +17,11 @@ from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.types import HOST_IDENT
+from weavemesh.base.types import DEVICE_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.dns.sockets import PORT
 from weavemesh.host import Host
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
+from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.elements import Group, element, group_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -39,8 +41,8 @@ class DeviceFirewall:
 
     def __init__(self, host: Host) -> None:
         self._host, self._is_enabled = host, False
-        self._containers: dict[PeerName, Group] = {}
-        """The addresses on each host that has not changed since."""
+        self._containers: dict[PeerName, tuple[Group, set[int]]] = {}
+        """For each host that has not changed since: the addresses of its containers, and its own."""
         self._guard = NftTableGuard(NAME, takes_over=True)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         host.directory.host_changed.watch(self._on_host_changed)
@@ -77,17 +79,23 @@ class DeviceFirewall:
             return
         groups = {}
         for peer in directory.hosts():
-            if (group := self._containers.get(peer)) is None:
-                addresses = {int(user.address) for user in directory.users(peer) if user.kind != "host"}
-                group = self._containers[peer] = group_of(element(0, address) for address in addresses)
+            if (known := self._containers.get(peer)) is None:
+                users = list(directory.users(peer))
+                addresses = {int(user.address) for user in users if user.kind != "host"}
+                own = {int(user.address) for user in users} - addresses
+                known = self._containers[peer] = group_of(element(0, address) for address in addresses), own
                 await asyncio.sleep(0)
-            groups[peer] = group
+            groups[peer] = known[0]
         sets = tuple(
             nft.Set(f"containers{mesh.version}", (nft.ADDRESS_TYPES[mesh.version],), 0, mesh[0].packed[:-4])
             for mesh in self._host.pool.networks()
         )
         chains = (*self._filter(), *(_dns_translation(address) if address else ()))
-        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups))
+        allocations = self._host.pool.allocator.allocations().items()
+        devices = {int(ipv4) for ident, ipv4 in allocations if ident.startswith(DEVICE_IDENT)}
+        hosts = {address for _, addresses in self._containers.values() for address in addresses}
+        is_forbidden = partial(_is_between, clients=devices, servers=hosts, mesh=self._host.pool.networks())
+        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups), missed_nat=is_forbidden)
 
     def _filter(self) -> Iterator[nft.Chain]:
         anywhere: list[nft.Rule] = [(nft.CT_DIRECTION_REPLY,)]
@@ -105,6 +113,12 @@ class DeviceFirewall:
             routed = (rule for route in self._host.peers.routes for rule in _routed(route, hook=hook, tunnel=tunnel))
             rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *((*match, nft.ACCEPT) for match in matches), *routed)
             yield nft.Chain(hook, (*rules, (nft.DROP,)), hook, nft.FILTER - 20)
+
+
+def _is_between(connection: Connection, *, clients: set[int], servers: set[int], mesh: tuple[IPNetwork, ...]) -> bool:
+    """A device may have connected to a host while the table was missing. The rules would let that connection go on."""
+    client, server = (int.from_bytes(address[-4:]) for address in (connection.client, connection.target))
+    return client in clients and server in servers and all(connection.ends_in(mesh))
 
 
 def _routed(route: RoutedNetwork, *, hook: nft.Hook, tunnel: str) -> Iterator[nft.Rule]:

@@ -7,8 +7,8 @@
   the routes (`fib`), or on a kernel without that expression, sets of the pods' addresses.
 - `sources`: packets from the tunnel must be for an address of the mesh. WireGuard checks only their source, so a peer
   could otherwise reach the networks behind this host, and the host's other addresses.
-- `from_outside`: new connections from outside to addresses of the mesh are rejected. Exceptions are destination NAT, as
-  for a Service or a host port, and a host that is exposed.
+- `from_outside`: connections from outside to addresses of the mesh are rejected, also those that began while the table
+  was missing. Exceptions are destination NAT, as for a Service or a host port, and a host that is exposed.
 - `input` and `output`: the tunnel device's own packets never go to or come from addresses of the mesh. Otherwise a peer
   could give such an address as its endpoint, and this host would encrypt each packet again and again.
 - `forward`: sets the maximum segment size of TCP connections through tunnels to what the routes of both directions
@@ -173,7 +173,12 @@ class PodFilter(Struct, frozen=True, kw_only=True):
                 # ICMP errors from outside about connections inside the tunnel could reduce its MTU.
                 inside = nft.ct_saddr("original", network), nft.ct_saddr("reply", network)
                 yield *inwards, nft.CT_STATE_RELATED, *inside, nft.DROP
-                yield *inwards, nft.CT_STATE_NEW, nft.no(nft.CT_STATUS_DNAT), self._refusal(nft.REJECT_ADMIN_PROHIBITED)
+                yield (
+                    *inwards,
+                    nft.CT_FROM_CLIENT,
+                    nft.no(nft.CT_STATUS_DNAT),
+                    self._refusal(nft.REJECT_ADMIN_PROHIBITED),
+                )
 
     def _input(self) -> Iterator[Rule]:
         """Control links never use the tunnels that they set up. Pods must not reach the control port."""

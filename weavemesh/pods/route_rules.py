@@ -41,7 +41,7 @@ def _of_client(route: RoutedNetwork, *, tunnel: str, port: int) -> _Rules:
     yield "from_routed", (nft.saddr(network), nft.DROP)
     yield "to_routed", (nft.daddr(network), nft.DROP)
     # A gateway can send from any address of the network. It may only reply.
-    for state in (nft.CT_STATE_NEW, nft.CT_STATE_INVALID_OR_UNTRACKED):
+    for state in (nft.CT_FROM_CLIENT, nft.CT_STATE_INVALID_OR_UNTRACKED):
         yield "from_outside", (nft.iifname(tunnel), nft.saddr(network), state, nft.DROP)
     # A gateway's address in the network is one of its endpoints. Its tunnel must not move into the route.
     yield "output", (nft.oifname(tunnel), nft.daddr(network), nft.match("udp sport", port), nft.DROP)

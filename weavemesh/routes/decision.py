@@ -47,7 +47,9 @@ class HostNetworks(Struct, frozen=True):
 
     routes: tuple[HostRoute, ...] = ()
     addresses: Mapping[IPAddress, str] = {}
-    """The interface of each of the host's own addresses."""
+    """The interface of each address that the host has in a routed network."""
+    down: frozenset[str] = frozenset()
+    """The interfaces of those addresses that are down or have no carrier."""
 
     def overlapping(self, network: IPNetwork) -> list[HostRoute]:
         """Return the routes that overlap the network, other than default routes."""
@@ -141,7 +143,7 @@ def _without_serving(facts: Facts, host: HostNetworks) -> Decision:
     # In a cloud's private network, a host has one subnet, and reaches its resolver and peers through its router.
     bridges = {route.interface for route in host.routes if route.is_container_bridge}
     for own, interface in host.addresses.items() if facts.needed else ():
-        if own in network and interface not in bridges:
+        if own in network and interface not in bridges and interface not in host.down:
             reason = f"it has the address {own} on {interface}, and depends on {facts.needed[0]}"
             return Decision(_direct(RoutedNetwork(network, "inside"), host), reason)
     return _client(network, host, needed=facts.needed)
@@ -182,6 +184,10 @@ def _outage(facts: Facts, host: HostNetworks) -> str | None:
     network = facts.network
     paths = host.paths(network)
     if not paths and not facts.had_own_route:
+        # An interface that is down has no routes, but its address shows that it leads to the network.
+        for address, interface in host.addresses.items():
+            if address in network and interface in host.down:
+                return f"{interface} is down"
         for route in host.overlapping(network):
             if within(network, route.destination):
                 return f"the container bridge {route.interface} has the network {route.destination}"

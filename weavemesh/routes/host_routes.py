@@ -5,19 +5,21 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from weavemesh.base.types import IPAddress, IPNetwork, overlap
-from weavemesh.linux.host import LOCAL_BRIDGES
+from weavemesh.linux.host import LOCAL_BRIDGES, inside
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.routes.decision import HostNetworks, HostRoute
 
 
 def read(networks: Collection[IPNetwork]) -> HostNetworks:
-    """Read all routing tables, and the containers on bridges that enclose these networks. Blocks. Raises OSError."""
-    names = dict(socket.if_nameindex())
+    """Read all routing tables, and the addresses and containers in these networks. Blocks. Raises OSError."""
+    names, is_routed = dict(socket.if_nameindex()), inside(networks)
     with RouteSocket() as netlink:
-        held = [(route, names[route.index]) for route in netlink.others_routes() if route.index in names]
-        unicast = [(route, name) for route, name in held if route.kind == "unicast"]
-        carriers = {name: _has_carrier(name) for name in {name for _, name in unicast}}
+        held = (route for route in netlink.others_routes() if route.kind == "unicast")
+        unicast = [(route, names[route.index]) for route in held if route.index in names]
+        own = netlink.addresses(wanted=lambda raw: is_routed(raw.packed))
+        addresses = {entry.address.ip: names[entry.index] for entry in own if entry.index in names}
+        carriers = {name: _has_carrier(name) for name in {*addresses.values(), *(name for _, name in unicast)}}
         enclosing = {
             name
             for route, name in unicast
@@ -36,7 +38,8 @@ def read(networks: Collection[IPNetwork]) -> HostNetworks:
         )
         for route, name in unicast
     )
-    return HostNetworks(routes, {route.destination[0]: name for route, name in held if route.kind == "local"})
+    down = (name for name in addresses.values() if not carriers[name] and not LOCAL_BRIDGES.fullmatch(name))
+    return HostNetworks(routes, addresses, frozenset(down))
 
 
 def _containers_on(netlink: RouteSocket, interface: str) -> Iterator[IPAddress]:

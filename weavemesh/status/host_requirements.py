@@ -94,7 +94,7 @@ def _unmet_routes(
         more = f" and {len(missing) - 1} more networks" if len(missing) > 1 else ""
         yield codes.ROUTE_MISSING(
             f"this host has no route to {missing[0]}{more}, so it drops packets to pods there",
-            remedy="find the process that removes it with `ip monitor route`",
+            remedy="the agent adds it by itself; if this lasts, see its log",
         )
     elif overriding_route := _overriding_route(mesh, to_pods):
         yield overriding_route

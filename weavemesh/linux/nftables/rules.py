@@ -576,6 +576,11 @@ CT_STATE_RELATED: Final = (
     expr.compare(expr.number(0), expr.NOT_EQUAL),
 )
 CT_STATE_NEW: Final = (expr.load("ct", 0), expr.masked(expr.number(8)), expr.compare(expr.number(0), expr.NOT_EQUAL))
+CT_FROM_CLIENT: Final = (
+    *(expr.load("ct", 0), expr.masked(expr.number(2 | 8)), expr.compare(expr.number(0), expr.NOT_EQUAL)),
+    *(expr.load("ct", 1), expr.compare(b"\0")),
+)
+"""`ct state established,new ct direction original`. Unlike `new` alone, it also stops a connection that is open."""
 CT_STATUS_DNAT: Final = (
     expr.load("ct", 2),
     expr.masked(expr.number(0x20)),

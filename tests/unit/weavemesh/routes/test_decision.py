@@ -110,6 +110,12 @@ def test_a_gateway_without_its_link_becomes_a_client(routes):
     )
 
 
+def test_a_gateway_that_gets_the_route_while_its_link_is_down_does_not_use_its_default_route():
+    host = HostNetworks(UPLINK, {ip_address("172.20.0.2"): "lan0"}, down=frozenset({"lan0"}))
+    decision = decide(Facts(network=ip_network("172.20.0.0/24"), is_gateway=True), host)
+    assert (decision.routed.role, decision.outage) == ("client", "lan0 is down")
+
+
 def test_a_gateway_serves_through_its_default_route_unless_a_container_bridge_has_the_network():
     assert decided("203.0.113.7/32", is_gateway=True).routed.role == "gateway"
     assert "docker0" in decided("172.20.0.0/24", docker("172.20.0.0/16"), is_gateway=True).outage

@@ -2,8 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from weavemesh.base import autosave as autosave_module
 from weavemesh.base.autosave import Autosave
+from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
 
 
@@ -56,3 +59,44 @@ def test_failed_write_is_reported_and_tried_again():
 
     asyncio.run(scenario())
     assert attempts == [b"state", b"state"]
+
+
+class FullDisk:
+    """Holds a state that was loaded as b"old", and that cannot be written."""
+
+    def __init__(self):
+        self.state = b"old"
+        self.autosave = Autosave(lambda: self.state, self.write)
+        self.autosave.mark_loaded()
+
+    def write(self, _):
+        raise UserError("the disk is full", remedy="make room", code=DISK_FULL)
+
+    def set(self, state):
+        self.state = state
+        self.autosave.changed()
+
+
+def test_only_a_state_that_differs_from_the_file_is_reported_as_not_stored():
+    async def scenario():
+        disk, reported = FullDisk(), []
+        for state in (b"old", b"new", b"old"):
+            disk.set(state)
+            await disk.autosave.save_now()
+            reported.append([(problem.code, problem.subject) for problem in disk.autosave.unstored("the names")])
+        return reported
+
+    assert asyncio.run(scenario()) == [[], [("disk-full", "the names")], []]
+
+
+@pytest.mark.parametrize("before", [b"old", b"revoked"])
+def test_a_refused_change_is_undone_and_an_earlier_one_stays_pending(before):
+    async def scenario():
+        disk = FullDisk()
+        disk.set(b"granted")
+        with pytest.raises(UserError, match="the disk is full"):
+            await disk.autosave.save_or_undo(lambda: disk.set(before))
+        assert disk.state == before
+        assert bool(disk.autosave.unstored("the names")) == (before != b"old")
+
+    asyncio.run(scenario())

@@ -2,9 +2,11 @@
 
 import os
 import subprocess
+from functools import partial
 
 import pytest
 
+from weavemesh.base import reserve
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.state_folder import StateFolder
@@ -77,6 +79,27 @@ def test_no_incomplete_identity_or_secret_is_left(small_disk):
     with pytest.raises(UserError, match="is full"):
         ClusterSecret.generate().write(small_disk / "secret")
     assert os.listdir(small_disk) == ["filler"]
+
+
+def test_the_reserve_serves_several_writes_although_the_disk_fills_again(small_disk):
+    reserve.refill(small_disk)
+    assert os.listdir(small_disk) == [], "the reserve must not fill a disk itself"
+    subprocess.run(["mount", "-o", "remount,size=256k", small_disk], check=True)
+    reserve.refill(small_disk)
+
+    def write_secret(name):
+        fill(small_disk)
+        write = partial(ClusterSecret.generate().write, small_disk / name)
+        reserve.draw_on(write, state_dir=small_disk, otherwise="or unplug it")
+
+    for name in "abcd":
+        write_secret(name)
+    with pytest.raises(UserError, match=r"is full.*; or unplug it"):
+        write_secret("e")
+    assert sorted(os.listdir(small_disk)) == [*"abcd", "filler"]
+    (small_disk / "filler").unlink()
+    reserve.refill(small_disk)
+    assert (small_disk / reserve.FILE).stat().st_size == reserve.SIZE_BYTES
 
 
 def test_a_read_only_disk_is_reported(small_disk):

@@ -108,15 +108,15 @@ def overwrite_in_place(path: Path, content: bytes) -> None:
         raise unwritable(path, error) from error
 
 
-def full_disk(folder: Path) -> Problem | None:
-    """The problem if the disk of this folder has no blocks or no inodes left for the agent's state."""
+def full_disk(folder: Path, *, after_bytes: int = 0) -> Problem | None:
+    """Return a problem if the folder's disk lacks blocks or inodes for the agent's state once it has `after_bytes`."""
     try:
         disk = os.statvfs(folder)
     except OSError:
         return None
     blocks, inodes = (disk.f_bfree, disk.f_ffree) if os.geteuid() == 0 else (disk.f_bavail, disk.f_favail)
     # A file system without a limit on inodes reports that it has none.
-    if blocks * disk.f_frsize >= FREE_BYTES_MIN and (inodes > 0 or disk.f_files == 0):
+    if blocks * disk.f_frsize >= FREE_BYTES_MIN + after_bytes and (inodes > 0 or disk.f_files == 0):
         return None
     sentence = f"the disk that holds {folder} is full, so pods get no addresses"
     return codes.DISK_FULL(sentence, remedy="free some space there")

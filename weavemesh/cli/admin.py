@@ -3,6 +3,8 @@
 import os
 import shlex
 import time
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import click
@@ -10,6 +12,7 @@ import click
 from weavemesh.admin import requests
 from weavemesh.admin.revision import Revision
 from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.base import reserve
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.own_pod import is_in_pod
@@ -69,9 +72,10 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -
     if before is not None and before.number > 1:
         number = before.number + 1 if before.number < shared.NUMBER_CAP else 2
         revision = Revision.sign(key, before.content(), number=number, ring_id=report.ipam.ring_id, parent=before)
-    if replace and AdminKey.load(path) is not None:
-        print_note(f"the former key is now in {set_aside(path, '.old')}")
-    key.write(path)
+    if replace:
+        _replace_key(cli, key, path=path)
+    else:
+        key.write(path)
     print_note(
         shared.key_advice(path) if cli.hosts is None else f"the admin key is in {path}; keep a copy in a safe place"
     )
@@ -90,6 +94,23 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -
     print_note("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
     line = shlex.join(["weavemesh", "--on", ",".join(dict.fromkeys([*cli.on, "all"])), "admin", "trust", anchor])
     return plain(requests.Trusted(admin=anchor, key_file=str(path)), [line])
+
+
+def _replace_key(cli: Invocation, key: AdminKey, *, path: Path) -> None:
+    """Write the new key, and keep the former one beside it. Raises UserError if that fails; then nothing has moved."""
+    write = partial(key.write, path)
+    if os.geteuid() == 0:
+        otherwise = "or name a file on another disk with --key; `weavemesh --on all admin forget` ends the old key now"
+        write = partial(reserve.draw_on, write, state_dir=cli.state_dir(), otherwise=otherwise)
+    former = None if AdminKey.load(path) is None else set_aside(path, ".old")
+    try:
+        write()
+    except UserError:
+        if former is not None:
+            former.rename(path)
+        raise
+    if former is not None:
+        print_note(f"the former key is now in {former}")
 
 
 def _possibly_newer(report: StatusReport) -> list[PeerStatus]:

@@ -5,11 +5,14 @@ It never prints an existing secret. `weavemesh.credentials.accepted_secrets` exp
 
 import os
 import sys
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 import click
 
 from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.base import reserve
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
@@ -19,6 +22,8 @@ from weavemesh.config.kept import last_options
 from weavemesh.control.requests import RELOAD_SECRETS
 from weavemesh.credentials import accepted_secrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
+
+_WITHOUT_ROOM: Final = "until then, `weavemesh down` cuts this host off from all that have the old secret"
 
 
 @click.command(cls=Command, example="secret --write && weavemesh secret fingerprint")
@@ -57,7 +62,7 @@ def secret(
     if action == "new":
         if secret_file is not None:
             raise UserError("--secret-file is for 'secret fingerprint'", remedy="use --write FILE", exit_status=2)
-        return _new(write, force=force)
+        return _new(cli, write, force=force)
     if write is not None:
         raise UserError(f"'secret {action}' takes no --write", remedy="leave out --write", exit_status=2)
     given = secret_file or os.environ.get("WEAVEMESH_SECRET_FILE")
@@ -69,14 +74,17 @@ def secret(
     return plain({"fingerprint": fingerprint}, [fingerprint])
 
 
-def _new(write: str | None, *, force: bool) -> Result:
+def _new(cli: Invocation, write: str | None, *, force: bool) -> Result:
     new = ClusterSecret.generate()
     if write is None:
         return plain({"secret": new.text()}, [new.text()])
     path = Path(write) if write else DEFAULT_FILE
     if force or not os.path.lexists(path):
         accepted_secrets.drop_next(path)
-    new.write(path, force=force)
+    if force and os.geteuid() == 0:
+        reserve.draw_on(partial(new.write, path, force=True), state_dir=cli.state_dir(), otherwise=_WITHOUT_ROOM)
+    else:
+        new.write(path, force=force)
     sentence = f"the new cluster secret is in {path} (fingerprint {new.fingerprint()}); copy this file to all hosts"
     return sentences([sentence])
 
@@ -88,9 +96,14 @@ def _rotate(agent: ApiClient, path: Path, *, state_dir: Path, forget: bool, stdi
             remedy="change it as described in docs/guides/cluster-secret.md",
         )
     accepted_secrets.drop_leftover(path, state_dir=state_dir)
-    if stdin and path.exists():
-        ClusterSecret.parse(sys.stdin.read()).write(accepted_secrets.beside(path, accepted_secrets.NEXT), force=True)
-    done = accepted_secrets.end_rotation(path) if forget else accepted_secrets.begin_rotation(path)[0]
+    given = ClusterSecret.parse(sys.stdin.read()) if stdin and path.exists() else None
+
+    def change_files() -> str:
+        if given is not None:
+            given.write(accepted_secrets.beside(path, accepted_secrets.NEXT), force=True)
+        return accepted_secrets.end_rotation(path) if forget else accepted_secrets.begin_rotation(path)[0]
+
+    done = reserve.draw_on(change_files, state_dir=state_dir, otherwise=_WITHOUT_ROOM)
     # This records the new pair, in case no agent runs.
     accepted_secrets.drop_leftover(path, state_dir=state_dir)
     try:

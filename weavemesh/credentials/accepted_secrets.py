@@ -191,7 +191,10 @@ def end_rotation(path: Path) -> str:
     following = beside(path, NEXT)
     if following.exists():
         ClusterSecret.load(following, environment={})  # otherwise the next start would fail
-        following.replace(path)
+        try:
+            following.replace(path)
+        except OSError as error:
+            raise unwritable(path, error) from error
     return "the old secret is no longer accepted"
 
 

@@ -17,9 +17,11 @@ Handshakes that this host starts between steps 2 and 3 fail, but those of the ot
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from logging import INFO
 from pathlib import Path
 
+from weavemesh.base import reserve, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import PublicKey
@@ -48,7 +50,11 @@ class KeyRotation:
         self._requests: asyncio.Queue[asyncio.Future[PublicKey | UserError]] = asyncio.Queue()
 
     async def run(self) -> None:
-        """Replace the key for each request, until cancelled. A rotation is completed even if its caller has left."""
+        """Serve requests until cancelled, and keep disk space in reserve for the next key."""
+        await supervision.supervise(self._serve, partial(reserve.maintain, self._folder))
+
+    async def _serve(self) -> None:
+        """Replace the key for each request. A rotation is completed even if its caller has left."""
         while True:
             outcome = await self._requests.get()
             if outcome.cancelled():
@@ -83,8 +89,10 @@ class KeyRotation:
             return 0.0  # the file is missing: treat the key in use as new
 
     async def _replace_key(self) -> PublicKey | UserError:
+        renew = partial(self._identity.renew_wireguard_key, self._folder)
+        otherwise = "until then, `weavemesh down` cuts all tunnels of this host"
         try:
-            await asyncio.to_thread(self._identity.renew_wireguard_key, self._folder)
+            await asyncio.to_thread(reserve.draw_on, renew, state_dir=self._folder, otherwise=otherwise)
         except UserError as error:
             return error
         await self._settle()

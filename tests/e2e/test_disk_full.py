@@ -1,14 +1,18 @@
-"""A host whose disk is full starts again and stays connected. Its commands say what they could not store."""
+"""A host whose disk is full starts again and stays connected. It can still take access away."""
 
 import json
 
 import pytest
 
-from tests.toolkit.agent import leftovers, logged_internal_errors, wait_until_connected, wait_until_well
-from tests.toolkit.disks import DISK, RUN, STATE, fill, mount_small_disks
+from tests.toolkit import agent
+from tests.toolkit.agent import SECRET_FILE, file_of, leftovers, logged_internal_errors, resolve, wait_until_well
+from tests.toolkit.disks import DISK, RUN, STATE, fill, free, mount_small_disks
 from tests.toolkit.lab import wait_until
+from tests.toolkit.mesh_file import KEY_FILE, anchor_of, apply, invite, policies_of
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+CLOSED = "policies: {closed: {for: app=db, in: none}}"
 
 
 def codes(machine):
@@ -19,7 +23,17 @@ def saved_options(machine):
     return json.loads(machine.run("cat", f"{STATE}/last-options.json").stdout)["options"]
 
 
-def assert_not_stored(machine, *arguments):
+def unstored(machine):
+    """Return the subjects of the changes that `status` reports as not stored."""
+    return {problem["subject"] for problem in machine.status()["problems"] if "not stored yet" in problem["sentence"]}
+
+
+def assert_warns(machine, command):
+    result = machine.weavemesh(*command.split())
+    assert "not stored yet, so a restart would" in " ".join((result.stdout + result.stderr).split()), command
+
+
+def assert_refused(machine, *arguments):
     result = machine.weavemesh(*arguments, check=False)
     assert (result.returncode, result.stdout) == (1, ""), arguments
     assert "`weavemesh help disk-full`" in result.stderr, result.stderr
@@ -34,11 +48,11 @@ def test_a_host_with_a_full_disk(trio):
     two.weavemesh("down")
     fill(two)
 
-    assert_not_stored(two, "up", "--interface", "wm1")
+    assert_refused(two, "up", "--interface", "wm1")
     # The new lease must be stored, so the address pool waits for the disk from the first link on.
     assert "is full" in two.weavemesh("up", "--lease", "2d").stderr
     three.weavemesh("up", "192.0.2.1")
-    wait_until_connected(*pods, three.add_pod("pod1"))
+    agent.wait_until_connected(*pods, three.add_pod("pod1"))
     assert "disk-full" in codes(two)
 
     two.run("rm", f"{DISK}/fill")
@@ -53,34 +67,93 @@ def test_a_host_with_a_full_disk(trio):
     assert leftovers(two) == []
 
 
-def test_commands_on_a_full_disk(pair):
-    one, _ = pair
+def test_access_is_taken_away_at_once_and_stored_later(lab):
+    one, guest = lab.lan("one", "guest")
     mount_small_disks(one)
-    one.weavemesh("up")
-    containers = {name: one.add_container(name)[0] for name in ("web", "db", "collector")}
+    one.weavemesh("up", "--init")
+    (web, _), (tool, _), (_, [closed, _]) = (one.add_container(name) for name in ("web", "tool", "db"))
     for name in ("web", "db"):
-        one.weavemesh("mirror", name, "--to", "collector")
+        one.weavemesh("mirror", name, "--to", "tool")
+    exposed = json.loads(one.weavemesh("expose", "--json").stdout)["addresses"][0]
+    one.weavemesh("dns", "add", "printer", "192.168.1.9")
+    invitation = invite(one)
+    one.write_file("/run/closed.yaml", CLOSED)
+    assert web.answers(closed) and web.answers(exposed) and resolve(web, "printer")
     fill(one)
 
-    for command in ("connect 192.0.2.2", "connect 192.0.2.2", "dns add printer 192.168.1.9", "down --leave"):
-        assert_not_stored(one, *command.split())
-    # These have no effect, also not later.
-    for command in ("expose", "ipam allocate spare"):
-        assert_not_stored(one, *command.split())
+    # What gives access has no effect, also not later.
+    for command in ("dns add scanner 192.168.1.8", "invite", "mirror tool --to web", "down --leave"):
+        assert_refused(one, *command.split())
+    assert "cannot record the use" in guest.weavemesh(*invitation, check=False).stderr
+    assert not unstored(one) - {"the address ring"}
+    assert_refused(one, "ipam", "allocate", "spare")
 
-    assert_not_stored(one, "mirror", "web", "--stop")
-    assert [mirror["pod"] for mirror in one.status()["mirrors"]] == ["db"]
-    one.weavemesh("mirror", "db", "--stop")
+    assert_warns(one, "policy apply /run/closed.yaml")
+    assert not web.answers(closed, seconds=0.5)
+    assert_warns(one, "hide")
+    assert not web.answers(exposed, seconds=0.5)
+    assert_refused(one, "expose")
+    assert_warns(one, "mirror web --stop")
+    assert "web to" not in one.nft("list", "table", "netdev", "weavemesh-mirror")
+    assert_warns(one, "invite --revoke")
+    assert "revoked" in guest.weavemesh(*invitation, check=False).stderr
+    one.weavemesh("dns", "remove", "printer")
+    assert not resolve(web, "printer")
+    assert_warns(one, "detach web")
+    assert "mesh0" not in web.run("ip", "link").stdout
+    assert unstored(one) == {
+        f"the {name}" for name in ("network policies", "address ring", "mirrors", "invitations", "names")
+    }
+
+    free(one)
+    wait_until_well(one)
+    assert logged_internal_errors(one) == []
+    agent.kill_agent(one)
+    one.weavemesh("up")
+    status = one.status()
+    assert [mirror["pod"] for mirror in status["mirrors"]] == ["db"]
+    assert [(entry["state"], entry["used_from"]) for entry in status["invitations"]] == [("revoked", [])]
+    assert sorted(pod["pod"] for pod in status["pods"]) == ["db", "tool"]
+    assert policies_of(one) == [("closed", "local")] and not tool.answers(exposed, seconds=0.5)
+    assert not resolve(tool, "printer") and not resolve(tool, "scanner")
+
+
+def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
+    one, bad = lab.lan("one", "bad")
+    mount_small_disks(one)
+    for folder in ("/etc/weavemesh", "/var/lib/weavemesh-admin"):
+        one.run("sh", "-c", f"mkdir -p {DISK}{folder} {folder} && mount --bind {DISK}{folder} {folder}")
+    one.weavemesh("up", "--init", "--policy-from", "bad")
+    bad.weavemesh(*invite(one)[:3])
+    _, (address, _) = one.add_container("db")
+    wait_until(lambda: bad.answers(address, seconds=1), what="the tunnel")
+
+    def on_full_disk(command):
+        fill(one)
+        return one.weavemesh(*command.split(), check=False)
+
     fill(one)
-    assert "is full" in one.weavemesh("detach", "web", check=False).stderr
-    assert "mesh0" not in containers["web"].run("ip", "link").stdout
+    bad.write_file("/run/closed.yaml", CLOSED)
+    bad.weavemesh("policy", "apply", "/run/closed.yaml")
+    wait_until(lambda: "the network policies" in unstored(one), what="the policy of the other host")
+    wait_until(lambda: not bad.reaches(address, 80, seconds=0.5), what="the closed container")
+    address = agent.addresses_of(one)[0]
+    assert "the mesh file is not stored yet" in " ".join(apply(one, CLOSED).stderr.split())
+    assert "the mesh file" in unstored(one) and ("closed", "mesh file") in policies_of(bad)
+    for command in ("rotate-key", "admin create --replace --yes", "secret rotate"):
+        assert on_full_disk(command).returncode == 0, command
+    assert anchor_of(one).partition("@")[0] in file_of(one, "/etc/weavemesh/admin.trust").read_text()
+    wait_until(lambda: bad.answers(address, seconds=1), what="the tunnel with the new key")
+    assert on_full_disk("secret rotate --forget").returncode == 0
+    wait_until(lambda: not bad.answers(address, seconds=0.5), what="the end of the tunnel")
 
-    one.run("rm", f"{DISK}/fill")
-    wait_until(lambda: saved_options(one).get("targets") == ["192.0.2.2:6783"], what="the host to be saved")
-    wait_until(lambda: "disk-full" not in codes(one), what="the ring to be saved")
-    assert one.weavemesh("ipam", "lookup", "spare", check=False).returncode == 1
-    assert one.weavemesh("hide").stdout == "this host was not exposed\n"
+    # Without a reserve, nothing changes, and the error says what else cuts the access.
+    one.run("rm", "-f", f"{STATE}/reserve")
+    key = file_of(one, KEY_FILE).read_text()
+    assert "admin forget" in on_full_disk("admin create --replace --yes").stderr
+    assert "weavemesh down" in on_full_disk("secret rotate").stderr
+    assert file_of(one, KEY_FILE).read_text() == key and not file_of(one, f"{SECRET_FILE}.next").exists()
 
-    one.weavemesh("expose")
-    fill(one)
-    assert_not_stored(one, "hide")
+    for command in ("admin forget --clear", "stop", "down"):
+        assert on_full_disk(command).returncode == 0, command
+    assert not file_of(one, f"{STATE}/revision").exists()

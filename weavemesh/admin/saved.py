@@ -27,5 +27,8 @@ def read(folder: StateFolder) -> Saved:
 
 
 def write(folder: StateFolder, saved: Saved) -> None:
-    """Blocks. Raises UserError."""
-    folder.write(FILE, msgspec.msgpack.encode(saved))
+    """Write the file, or remove it if there is no revision, which works on a full disk. Blocks. Raises UserError."""
+    if saved.revision is None:
+        folder.remove(FILE)
+    else:
+        folder.write(FILE, msgspec.msgpack.encode(saved))

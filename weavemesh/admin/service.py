@@ -14,6 +14,7 @@ from weavemesh.admin.replica import CHANNEL, Replica
 from weavemesh.admin.revision import Content, Revision
 from weavemesh.admin.trust import Trust, TrustFiles
 from weavemesh.base import supervision
+from weavemesh.base.autosave import not_stored, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
@@ -213,7 +214,7 @@ class AdminService(Service):
 
     async def _reconcile(self) -> Sequence[Problem]:
         current, content = self._replica.current, self._content
-        problems = [] if (error := await self._store()) is None else [error.problem]
+        problems = await self._store()
         try:
             if content is not None:
                 await self._routes.set_signed({text: dict(gateways) for text, gateways in content.routes.items()})
@@ -231,9 +232,12 @@ class AdminService(Service):
         self._publish()
         return problems
 
-    async def _store(self) -> UserError | None:
-        """Store the revision, then the trust. If only the latter fits on the disk, a restart closes this host."""
-        failure = None
+    async def _store(self) -> tuple[Problem, ...]:
+        """Store the revision, then the trust, and return the problems if that fails. Both apply in any case.
+
+        If only the trust fits on the disk, a restart closes this host.
+        """
+        unstored: tuple[Problem, ...] = ()
         async with self._storing:
             wanted, trust = saved.Saved(self._replica.revision, self._has_conflict), self._trust
             try:
@@ -241,17 +245,15 @@ class AdminService(Service):
                     await asyncio.to_thread(saved.write, self._host.folder, wanted)
                     self._stored = wanted
             except UserError as error:
-                failure = error
+                effect = "lose it until this host gets it again"
+                unstored = (not_stored("the mesh file", cause=error.problem, effect=effect),)
             try:
                 if trust != self._stored_trust:
                     await asyncio.to_thread(self._files.write, trust)
                     self._stored_trust = trust
             except UserError as error:
-                failure = error
-        if failure is None:
-            return None
-        sentence = f"the mesh file or its key is not stored: {failure.sentence}"
-        return UserError.of(replace(failure.problem, sentence=sentence))
+                unstored += (not_stored("the trusted admin key", cause=error.problem),)
+        return unstored
 
     # Requests
 
@@ -293,8 +295,7 @@ class AdminService(Service):
             self._trust = replace(self._trust, protected_by="")
             self._replica.revision, self._has_conflict = None, False
         self._on_changed()
-        if (error := await self._store()) is not None and self._trust != self._stored_trust:
-            raise error
+        unstored = await self._store()
         if request.clear:
             await self._reconciler.wait_attempted()
-        return Changed()
+        return Changed(sentences=warnings(unstored))

@@ -106,10 +106,20 @@ class TrustFiles(NamedTuple):
         # The service cannot write beside the secret, and the run directory exists only once an agent has started.
         for other in (self.beside_secret, self.run_dir / FILE):
             with suppress(UserError):
-                write_private(other, sealed, overwrite=True)
+                _write_replica(other, sealed)
 
     def copy_beside_secret(self) -> None:
         """Bring that replica up to date, for an agent that cannot write there."""
         with suppress(UserError):
             sealed = state_folder.seal(msgspec.json.encode(self.read()))
-            write_private(self.beside_secret, sealed, overwrite=True)
+            _write_replica(self.beside_secret, sealed)
+
+
+def _write_replica(path: Path, sealed: bytes) -> None:
+    """Write in place if the disk is full, because an outdated replica would bring a replaced key back after `reset`."""
+    try:
+        write_private(path, sealed, overwrite=True)
+    except UserError as error:
+        if not error.is_disk_full:
+            raise
+        overwrite_in_place(path, sealed)

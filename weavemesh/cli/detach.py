@@ -1,10 +1,15 @@
 """Disconnect a container, a process or a network namespace from the mesh."""
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import ExitStack
 
 import click
 
+from weavemesh.api.client import ApiClient
+from weavemesh.base.autosave import warnings
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.cli.shared.attaching import container_id, docker_container, opened, send
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -14,6 +19,8 @@ from weavemesh.cli.shared.parameters import (
 )
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cni.manual_attachment import NETWORKS, Attachment
+from weavemesh.pods.requests import RING_SUBJECT
+from weavemesh.status.requests import STATUS
 
 
 @click.command(cls=Command, example="detach mycontainer")
@@ -28,8 +35,26 @@ def detach(cli: Invocation, netns: str, ifname: str) -> Result:
     else:
         with opened(netns) as descriptor:
             ident = container_id(asyncio.run(docker_container(netns, descriptor)), descriptor)
-    # On a full disk, each request removes its interface and then fails.
-    with ExitStack() as each:
-        for network in NETWORKS:
-            each.callback(send, cli.run_dir, Attachment(network, ident, ifname).call("DEL"))
-    return sentences([f"{netns} is detached"])
+    attachments = [Attachment(network, ident, ifname) for network in NETWORKS]
+    notes: tuple[str, ...] = ()
+    try:
+        # On a full disk, each request removes its interface and then fails, so that a runtime would repeat it.
+        with ExitStack() as each:
+            for attachment in attachments:
+                each.callback(send, cli.run_dir, attachment.call("DEL"))
+    except UserError:
+        if (unstored := _unstored_release(cli.agent(), attachments)) is None:
+            raise
+        notes = warnings([unstored])
+    return sentences([f"{netns} is detached"], notes=notes)
+
+
+def _unstored_release(agent: ApiClient, attachments: Iterable[Attachment]) -> Problem | None:
+    """Return the problem of the address ring if the attachments are gone, and only their release is not stored."""
+    try:
+        report = agent.ask(STATUS)
+    except UserError:
+        return None
+    if {pod.ident for pod in report.pods} & {attachment.ident for attachment in attachments}:
+        return None
+    return next((problem for problem in report.own_problems if problem.subject == RING_SUBJECT), None)

@@ -87,6 +87,7 @@ class Directory(Service):
         self.own_changed = Notifier[()]("a change of a name")
         """An entry of this host has changed."""
         self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(FILE, content))
+        self._file.mark_loaded()
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """By namespace and name."""
         self._policies = b""
@@ -305,7 +306,7 @@ class Directory(Service):
     # Names that users add
 
     async def add(self, entry: Entry) -> None:
-        """Add a custom name on this host. On disk when it returns. UserError if that is not possible."""
+        """Add a custom name on this host, and store it. Raises UserError if that fails; then nothing has changed."""
         try:
             msgspec.convert(entry.name, Name)
         except msgspec.ValidationError as error:
@@ -322,11 +323,17 @@ class Directory(Service):
             raise UserError(
                 f"this host already has {len(self._own)} names", remedy="remove others with `weavemesh dns remove`"
             )
-        self.put(_custom_ident(entry), entry)
-        await self._durable_change()
+        ident = _custom_ident(entry)
+        before = self._own.get(ident)
+        self.put(ident, entry)
+        if entry != before:
+            await self._file.save_or_undo(lambda: self.withdraw(ident) if before is None else self.put(ident, before))
 
-    async def remove(self, name: str, address: IPv4Address | None) -> None:
-        """Remove a custom name of this host, from one address or from all. UserError if there is none."""
+    async def remove(self, name: str, address: IPv4Address | None) -> tuple[Problem, ...]:
+        """Remove a custom name of this host, from one address or from all. Raises UserError if there is none.
+
+        Returns the problem if the removal is not stored yet.
+        """
         removed = [
             ident
             for ident, entry in self._own.items()
@@ -338,7 +345,8 @@ class Directory(Service):
             )
         for ident in removed:
             self.withdraw(ident)
-        await self._durable_change()
+        await self._file.save_now()
+        return self._unstored()
 
     # What runs on this host
 
@@ -410,12 +418,16 @@ class Directory(Service):
 
     async def problems(self) -> Iterable[Problem]:
         if not self._left_out:
-            return ()
+            return self._unstored()
         sentence = (
             f"other hosts do not know {self._left_out} names of this host, "
             "so network policies there may deny their connections"
         )
-        return [codes.TOO_MANY_NAMES(sentence, remedy="run fewer containers here, or give them fewer labels")]
+        remedy = "run fewer containers here, or give them fewer labels"
+        return (codes.TOO_MANY_NAMES(sentence, remedy=remedy), *self._unstored())
+
+    def _unstored(self) -> tuple[Problem, ...]:
+        return self._file.unstored("the names")
 
     async def run(self) -> None:
         """Save the entries of this host soon after each change, until cancelled."""
@@ -429,12 +441,6 @@ class Directory(Service):
         await self._file.save_now()
         if self._file.problem is not None:
             raise NotDurable(self._file.problem.problem)
-
-    async def _durable_change(self) -> None:
-        try:
-            await self.durable()
-        except NotDurable as error:
-            raise error.user_error() from error
 
     def _own_changed(self) -> None:
         self._file.changed()

@@ -3,7 +3,8 @@
 import asyncio
 import secrets
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from logging import INFO
 from typing import Final
 
@@ -13,12 +14,12 @@ from msgspec.structs import replace
 
 from weavemesh.admin.service import AdminService
 from weavemesh.base import supervision
+from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.host_port import split_address
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
-from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import KEY_BYTES
@@ -53,7 +54,7 @@ class _Record(Struct, frozen=True, kw_only=True):
 
 
 class InvitationService(Service):
-    """A use is on disk before the guest gets the secret."""
+    """A use is on disk before the guest gets the secret. A revocation applies even if it cannot be stored."""
 
     def __init__(
         self, host: Host, *, guests: Guests, routes: RouteService, policies: PolicySources, admin: AdminService
@@ -68,12 +69,19 @@ class InvitationService(Service):
         self._fingerprints: tuple[str, ...] = ()
         self._outdated: set[str] = set()
         """The invitations that a change of the secret has ended in this run, even if that is not on disk yet."""
-        self._reconciler = Reconciler(self._store_outdated)
+        self._file = Autosave(self._encode, partial(host.folder.write, FILE))
+        self._file.mark_loaded()
         self._follow_secrets()
         host.peers.watch(self._follow_secrets)
 
     async def run(self) -> None:
-        await supervision.supervise(self._answer_guests, self._reconciler.run)
+        try:
+            await supervision.supervise(self._answer_guests, self._file.run)
+        finally:
+            await self._file.save_now()
+
+    async def problems(self) -> Iterable[Problem]:
+        return self._file.unstored("the invitations")
 
     async def _answer_guests(self) -> None:
         while True:
@@ -117,27 +125,21 @@ class InvitationService(Service):
         """End the invitations of another secret for good, so that abandoning a rotation does not revive them."""
         if self._fingerprints != (fingerprints := self._secrets.fingerprints()):
             self._fingerprints = fingerprints
-            self._outdated |= {
-                name for name, record in self._records.items() if self._refusal(record) == "secret-changed"
-            }
-            self._reconciler.wake()
+            for name, record in self._records.items():
+                if not record.is_revoked and self._refusal(record) == "secret-changed":
+                    self._outdated.add(name)
+                    self._file.changed()
 
-    async def _store_outdated(self) -> Sequence[Problem]:
-        async with self._changing:
-            ended = {
-                name: replace(record, is_revoked=True, is_outdated=True)
-                for name, record in self._records.items()
-                if name in self._outdated and not record.is_revoked
-            }
-            try:
-                if ended:
-                    await self._store(self._records | ended)
-            except UserError as error:
-                return [error.problem]
-        return ()
+    def _encode(self) -> bytes:
+        ended = {
+            name: replace(record, is_revoked=True, is_outdated=True)
+            for name, record in self._records.items()
+            if name in self._outdated
+        }
+        return msgspec.msgpack.encode(self._records | ended)
 
     def _refusal(self, record: _Record) -> Refusal | None:
-        if record.is_outdated or (record.invitation.name in self._outdated and not record.is_revoked):
+        if record.is_outdated or record.invitation.name in self._outdated:
             return "secret-changed"
         if record.is_revoked:
             return "revoked"
@@ -246,12 +248,18 @@ class InvitationService(Service):
                 for name, record in self._records.items()
                 if request.id in ("", name) and self._refusal(record) in (None, "used", "secret-changed")
             }
-            await self._store(self._records | revoked)
-        return Changed(sentences=tuple(f"the invitation {name} is revoked" for name in revoked) or ("none was open",))
+            self._set(self._records | revoked)
+            self._file.changed()
+            await self._file.save_now()
+        done = [f"the invitation {name} is revoked" for name in revoked] or ["none was open"]
+        return Changed(sentences=(*done, *warnings(await self.problems())))
 
     async def _store(self, records: dict[str, _Record]) -> None:
-        await asyncio.to_thread(self._host.folder.write, FILE, msgspec.msgpack.encode(records))
+        """Replace the records, and store them. Raises UserError if that fails; then nothing has changed."""
+        undo = partial(self._set, self._records)
         self._set(records)
+        self._file.changed()
+        await self._file.save_or_undo(undo)
 
     def _set(self, records: dict[str, _Record]) -> None:
         self._records, known = records, self._guests.issuers

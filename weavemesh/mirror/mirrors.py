@@ -7,13 +7,14 @@ collector, so both may restart with another address. It ends when one of them wa
 import asyncio
 import socket
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address
 from logging import INFO
 from typing import Final
 
 from gossip import PeerName
 from weavemesh.base import supervision
+from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
@@ -22,7 +23,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.control.address_pool import AddressPool, NotDurable
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.directory.service import Directory
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables import ruleset
@@ -50,15 +51,17 @@ class Mirrors:
     """Copies packets as the mirrors say, and saves each change of them."""
 
     def __init__(self, *, directory: Directory, pool: AddressPool, folder: StateFolder) -> None:
-        self._directory, self._pool, self._folder = directory, pool, folder
+        self._directory, self._pool = directory, pool
         self._mirrors = {mirror.pod: mirror for mirror in saved.read(folder)}
         self._informed_at = asyncio.get_running_loop().time() + (START_S if self._mirrors else 0)
         """From then on, a collector that is not in the directory is gone."""
         self._gone_since: dict[str, float] = {}
         """By pod: when the pod or its collector was first missing."""
         self._guard = NftTableGuard(rules.NAME, family="netdev")
-        self._saving = asyncio.Lock()
-        self._is_saved = True
+        self._file = Autosave(lambda: saved.encode(self), partial(saved.write, folder))
+        self._file.mark_loaded()
+        self._changing = asyncio.Lock()
+        """Held while a new mirror is being stored, so that no pass begins to copy its packets."""
         self.has_egress: bool | None = None
         """False if the kernel cannot copy packets to a pod, but only those from it. None: not known yet."""
         self._reconciler = Reconciler(self._reconcile, interval_s=CHANGE_INTERVAL_S)
@@ -72,8 +75,9 @@ class Mirrors:
         return iter(tuple(self._mirrors.values()))
 
     def problems(self) -> Iterator[Problem]:
-        """Why packets are not copied."""
+        """Yield the reasons why packets are not copied, or why a change is not stored."""
         yield from self._kernel_problems()
+        yield from self._unstored()
         now = asyncio.get_running_loop().time()
         for mirror in self:
             gone_s = now - self._gone_since.get(mirror.pod, now)
@@ -83,6 +87,9 @@ class Mirrors:
                     remedy=f"start it, or the mirror ends in {duration(GONE_S - gone_s)}",
                     subject=mirror.pod,
                 )
+
+    def _unstored(self) -> tuple[Problem, ...]:
+        return self._file.unstored("the mirrors")
 
     def _kernel_problems(self) -> Iterator[Problem]:
         yield from self._reconciler.problems
@@ -99,43 +106,39 @@ class Mirrors:
 
         Raises UserError if that fails; then nothing has changed.
         """
-        before = self._mirrors.get(mirror.pod)
-        await self._store(mirror.pod, mirror)
+        async with self._changing:
+            undo = partial(self._set, mirror.pod, self._mirrors.get(mirror.pod))
+            self._set(mirror.pod, mirror)
+            await self._file.save_or_undo(undo)
         await self._reconcile_now()
         if problem := next(self._kernel_problems(), None):
-            await self._store(mirror.pod, before)
-            await self._reconcile_now()
+            undo()
+            await asyncio.gather(self._file.save_now(), self._reconcile_now())
             raise UserError(problem.sentence, remedy=f"{problem.remedy}; nothing was changed")
 
-    async def remove(self, pod: str) -> None:
-        """End the mirror of a pod. Raises UserError if it has none, or if it has ended but is still on disk."""
-        if pod not in self._mirrors:
-            raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
-        try:
-            await self._store(pod, None)
-        except UserError as error:
-            raise NotDurable(error.problem).user_error() from error
-        finally:
-            await self._reconcile_now()
+    async def remove(self, pod: str) -> tuple[Problem, ...]:
+        """End the mirror of a pod, and return the problem if that is not stored. Raises UserError if it has none."""
+        async with self._changing:
+            if pod not in self._mirrors:
+                raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
+            self._set(pod, None)
+        await asyncio.gather(self._file.save_now(), self._reconcile_now())
+        return self._unstored()
 
     async def run(self) -> None:
         """Keep interfaces and rules as they should be, until cancelled. The kernel then continues to copy."""
-        await supervision.supervise(self._guard.run, self._reconciler.run)
+        try:
+            await supervision.supervise(self._guard.run, self._reconciler.run, self._file.run)
+        finally:
+            await self._file.save_now()
 
-    async def _store(self, pod: str, mirror: Mirror | None) -> None:
-        """Set or remove the mirror of a pod. Raises UserError if the disk fails; a removal takes effect even then."""
-        async with self._saving:
-            if mirror is None:
-                self._mirrors.pop(pod, None)
-                self._is_saved = False
-            await self._save({**self._mirrors, pod: mirror} if mirror else self._mirrors)
-
-    async def _save(self, mirrors: dict[str, Mirror]) -> None:
-        if mirrors:
-            await asyncio.to_thread(saved.write, self._folder, mirrors.values())
+    def _set(self, pod: str, mirror: Mirror | None) -> None:
+        """Set or remove the mirror of a pod."""
+        if mirror is None:
+            self._mirrors.pop(pod, None)
         else:
-            await asyncio.to_thread(self._folder.remove, saved.FILE)  # this works on a full disk
-        self._mirrors, self._is_saved = mirrors, True
+            self._mirrors[pod] = mirror
+        self._file.changed()
 
     def _on_host_changed(self, peer: PeerName) -> None:
         """Only this host and those of the collectors matter."""
@@ -153,12 +156,9 @@ class Mirrors:
 
     async def _reconcile(self) -> Iterable[Problem]:
         now = asyncio.get_running_loop().time()
-        async with self._saving:
+        async with self._changing:
             self._end_old(now)
-            if not self._is_saved:
-                with suppress(UserError):  # the next pass tries again
-                    await self._save(self._mirrors)
-        self._reconciler.resync_s = CHECK_INTERVAL_S if self._mirrors or not self._is_saved else None
+        self._reconciler.resync_s = CHECK_INTERVAL_S if self._mirrors else None
         return () if self._gone_since and now < self._informed_at else await self._apply()
 
     def _end_old(self, now: float) -> None:
@@ -169,8 +169,7 @@ class Mirrors:
         for pod, since in self._gone_since.items():
             if now - since >= GONE_S:
                 log(INFO, "mirror-ended", pods=pod, reason="the pod or the collector is gone")
-                del self._mirrors[pod]
-                self._is_saved = False
+                self._set(pod, None)
 
     def _missing(self, mirror: Mirror) -> str | None:
         """The pod if it does not run on this host, or the collector if it does not run or its host does not answer."""

@@ -36,6 +36,15 @@ def read(folder: StateFolder) -> tuple[Mirror, ...]:
         raise NewerState(folder.path / FILE, error, otherwise="remove it, and start the mirrors again") from error
 
 
-def write(folder: StateFolder, mirrors: Iterable[Mirror]) -> None:
-    """Blocks. UserError."""
-    folder.write(FILE, msgspec.msgpack.encode(tuple(mirrors)))
+def encode(mirrors: Iterable[Mirror]) -> bytes:
+    """Return the content for `write`, which is empty if there are no mirrors."""
+    listed = sorted(mirrors, key=lambda mirror: mirror.pod)
+    return msgspec.msgpack.encode(listed) if listed else b""
+
+
+def write(folder: StateFolder, content: bytes) -> None:
+    """Write the file, or remove it if the content is empty, which works on a full disk. Blocks. Raises UserError."""
+    if content:
+        folder.write(FILE, content)
+    else:
+        folder.remove(FILE)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address
 
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.problem import Problem
@@ -59,8 +60,8 @@ class MirrorService(Service):
 
     async def stop(self, request: requests.UnmirrorRequest) -> Changed:
         """End the mirror of a pod. Raises UserError if it has none."""
-        await self._mirrors.remove(request.pod)
-        return Changed(sentences=(f"packets of {request.pod} are no longer copied",))
+        unstored = await self._mirrors.remove(request.pod)
+        return Changed(sentences=(f"packets of {request.pod} are no longer copied", *warnings(unstored)))
 
     async def _checked(self, request: requests.MirrorRequest) -> tuple[Mirror, IPv4Address]:
         """The mirror, and the address of its collector. UserError if there cannot be such a mirror."""

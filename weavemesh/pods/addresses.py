@@ -8,7 +8,9 @@ from math import inf
 from msgspec.structs import replace
 
 from ipam_crdt import Claim, Release
+from weavemesh.base.autosave import not_stored
 from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.control.address_pool import AddressPool, AllocationRefused
 from weavemesh.control.codes import LEFT
@@ -16,6 +18,7 @@ from weavemesh.directory.model import Entry, container_entry
 from weavemesh.directory.service import Directory
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.pods.model import PodAddress, short_container_id
+from weavemesh.pods.requests import RING_SUBJECT
 from weavemesh.pods.titles import in_use
 from weavemesh.policy.enforce.enforcer import Enforcer
 
@@ -124,6 +127,11 @@ class PodAddresses:
         """
         self._directory.withdraw(ident)
         await self._pool.release(ident)
+
+    def unstored(self) -> tuple[Problem, ...]:
+        """Return the problem while the address ring, and so a release, cannot be written."""
+        error = self._pool.problem
+        return () if error is None else (not_stored(RING_SUBJECT, cause=error.problem),)
 
     def address_of(self, ident: str) -> PodAddress | None:
         """The address that `ident` has now."""

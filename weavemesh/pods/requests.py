@@ -1,8 +1,13 @@
 """What one can ask the agent about its exposed address, and its pods in the status."""
 
+from typing import Final
+
 from msgspec import Struct
 
 from weavemesh.base.request import Changed, Nothing, Request
+
+RING_SUBJECT: Final = "the address ring"
+"""The subject of the problem that says that the ring, and so the release of an address, is not stored yet."""
 
 
 class ExposeRequest(Struct, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ from logging import WARNING
 from math import inf
 
 from weavemesh.base import supervision
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
@@ -145,6 +146,7 @@ class PodService(Service):
             *self._filter_problems(),
             *([self._nat_problem] if self._nat_problem and self._config.masquerade else []),
             *self._repairs.problems,
+            *self.addresses.unstored(),
         )
 
     async def links(self) -> dict[str, PodLink]:
@@ -213,7 +215,8 @@ class PodService(Service):
         return requests.Exposed(addresses=tuple(map(str, address.all())))
 
     async def _hide(self, _: Nothing) -> Changed:
-        """Release the additional address. This is on disk when it returns."""
+        """Release the additional address. This also works if the disk cannot be written."""
+        unstored: tuple[Problem, ...] = ()
         address = self.addresses.address_of(EXPOSED_IDENT)
         if address is None:
             return Changed()
@@ -223,10 +226,12 @@ class PodService(Service):
         except WiringFailed as error:
             raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
         except NotDurable as error:
-            await self.update_filter()
-            raise error.user_error() from error
+            if not (unstored := self.addresses.unstored()):  # the disk hangs, or the agent stops
+                await self.update_filter()
+                raise error.user_error() from error
         await self.update_filter()
-        return Changed(sentences=(f"this host no longer has {' and '.join(map(str, address.all()))}",))
+        done = f"this host no longer has {' and '.join(map(str, address.all()))}"
+        return Changed(sentences=(done, *warnings(unstored)))
 
     async def _declare(self) -> bool:
         """Declare the packet filter as it should be now. False if that has failed."""

@@ -121,7 +121,7 @@ class Applied(Struct, frozen=True, kw_only=True):
     policies: dict[str, str]
     """By name: `created`, `configured` or `unchanged`."""
     problems: tuple[Problem, ...] = ()
-    """Why rules do not have the effect that they seem to have."""
+    """Why rules do not have the effect that they seem to have, or why the change is not stored yet."""
 
 
 class DeleteRequest(Struct, frozen=True, kw_only=True):

@@ -9,6 +9,7 @@ from typing import Protocol
 import msgspec
 
 from gossip import PeerName
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import WAIT_S_MAX, Changed, Nothing, Poll
@@ -41,7 +42,10 @@ class GroupRules(Protocol):
 
 
 class PolicyService(Service):
-    """A change is answered when it is on disk, and enforced for connections, multicast groups and domains."""
+    """A change is answered when it is enforced for connections, multicast groups and domains, and stored if possible.
+
+    Any change may deny something, so a disk that cannot be written refuses none.
+    """
 
     def __init__(
         self,
@@ -108,7 +112,7 @@ class PolicyService(Service):
     async def apply(self, request: requests.ApplyRequest) -> requests.Applied:
         """Add or replace policies of this host."""
         outcomes = self._sources.apply(request.documents)
-        await asyncio.gather(self._sources.save(), self.wait_applied())
+        unstored, _ = await asyncio.gather(self._sources.save(), self.wait_applied())
         problems = [
             problem
             for problem in await self._sources.problems()
@@ -120,13 +124,13 @@ class PolicyService(Service):
             problems += await self._domain_check.problems_before_start()
         else:
             problems += self._domain_check.bypasses()
-        return requests.Applied(policies=dict(outcomes), problems=tuple(problems))
+        return requests.Applied(policies=dict(outcomes), problems=(*problems, *unstored))
 
     async def delete(self, request: requests.DeleteRequest) -> Changed:
         """Delete policies of this host."""
         self._sources.delete(request.names)
-        await asyncio.gather(self._sources.save(), self.wait_applied(needs_holding=False))
-        return Changed(sentences=tuple(f"policy/{name} deleted" for name in request.names))
+        unstored, _ = await asyncio.gather(self._sources.save(), self.wait_applied(needs_holding=False))
+        return Changed(sentences=(*(f"policy/{name} deleted" for name in request.names), *warnings(unstored)))
 
     async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
         """Replace all policies from Kubernetes."""

@@ -185,6 +185,7 @@ class PolicySources(Service):
             if name in (LOCAL, KUBERNETES, *self.hosts):
                 source = saved.source(name)
                 self._use(name, source, source.read(name))
+        self._file.mark_loaded()
         self._cached = {name: self._directory.policies(self.hosts[name]) for name in self.hosts.keys() & self._sources}
         """What the cache has of these hosts. It may be older than the file, so it counts only when it is confirmed."""
         self._publish()
@@ -207,13 +208,11 @@ class PolicySources(Service):
         return self._sources.get(KUBERNETES, Source())
 
     async def problems(self) -> Iterable[Problem]:
-        of_hosts = filter(None, (self._disk_problem(), *map(self._problem_of, self._policy_from)))
-        return (*of_hosts, *(problem for problems in self._invalid.values() for problem in problems))
+        of_hosts = filter(None, map(self._problem_of, self._policy_from))
+        return (*self._unstored(), *of_hosts, *(problem for problems in self._invalid.values() for problem in problems))
 
-    def _disk_problem(self) -> Problem | None:
-        if (error := self._file.problem) is None:
-            return None
-        return replace(error.problem, sentence=f"a restart would forget changes of network policies: {error.sentence}")
+    def _unstored(self) -> tuple[Problem, ...]:
+        return self._file.unstored("the network policies")
 
     async def published(self, peer: PeerName) -> Policies:
         """The policies that were applied on another host, as far as they can be read, and those of the mesh file."""
@@ -229,11 +228,10 @@ class PolicySources(Service):
         finally:
             await self._file.save_now()
 
-    async def save(self) -> None:
-        """Return when all changes are on disk. UserError."""
+    async def save(self) -> tuple[Problem, ...]:
+        """Write all changes, and return the problem if that fails. They apply anyway, and the write is retried."""
         await self._file.save_now()
-        if problem := self._disk_problem():
-            raise UserError.of(problem)
+        return self._unstored()
 
     async def set_cluster(self, source: Source) -> None:
         """Set what comes from the API server."""

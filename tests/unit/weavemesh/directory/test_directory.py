@@ -160,7 +160,7 @@ def test_a_full_disk_refuses_a_custom_name_but_not_the_details_of_pods(host, mon
         assert directory.own("net/a/eth0").labels == {"app": "web"}
         with pytest.raises(UserError) as refused:
             await directory.add(Entry(address, "www", "custom"))
-        assert refused.value.is_disk_full
+        assert refused.value.is_disk_full and directory.resolve("www") == []
 
     asyncio.run(host.run(scenario))
 

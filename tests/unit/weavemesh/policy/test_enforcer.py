@@ -449,8 +449,14 @@ def test_full_disk_keeps_no_change_from_other_hosts(host, monkeypatch):
     async def scenario(agent):
         with monkeypatch.context() as patch:
             patch.setattr(host.state, "write", write)
-            with pytest.raises(UserError, match=r"a restart would forget .*: the disk is full; free some space"):
-                await agent.apply(policy("db"))
+            (warning,) = (await agent.policy.apply(requests.ApplyRequest(documents=(policy("web"),)))).problems
+            assert "not stored yet" in warning.sentence and warning in await agent.sources.problems()
+            # A node that got an error here would never become ready.
+            await agent.set_cluster((), {"shop": {}})
+            await agent.apply(policy("db"))
+            deleted = await agent.policy.delete(requests.DeleteRequest(names=("web",)))
+            assert deleted.sentences == ("policy/web deleted", f"warning: {warning}")
+        assert await agent.sources.save() == ()
         assert [found.name for found in agent.sources.by_source[LOCAL]] == ["db"]
         await until(lambda: host.documents.published and document.decode_policies(host.documents.published[-1]))
 

@@ -76,6 +76,9 @@ def test_access_is_taken_away_at_once_and_stored_later(lab):
         one.weavemesh("mirror", name, "--to", "tool")
     exposed = json.loads(one.weavemesh("expose", "--json").stdout)["addresses"][0]
     one.weavemesh("dns", "add", "printer", "192.168.1.9")
+    one.weavemesh("connect", "192.0.2.9")
+    one.weavemesh("route", "add", "192.0.2.2", "--via=one")
+    one.weavemesh("device", "add", "phone")
     invitation = invite(one)
     one.write_file("/run/closed.yaml", CLOSED)
     assert web.answers(closed) and web.answers(exposed) and resolve(web, "printer")
@@ -85,6 +88,8 @@ def test_access_is_taken_away_at_once_and_stored_later(lab):
     for command in ("dns add scanner 192.168.1.8", "invite", "mirror tool --to web", "down --leave"):
         assert_refused(one, *command.split())
     assert "cannot record the use" in guest.weavemesh(*invitation, check=False).stderr
+    for command in ("device add laptop", "route add 192.0.2.3 --via=one"):
+        assert_refused(one, *command.split())
     assert not unstored(one) - {"the address ring"}
     assert_refused(one, "ipam", "allocate", "spare")
 
@@ -97,23 +102,39 @@ def test_access_is_taken_away_at_once_and_stored_later(lab):
     assert "web to" not in one.nft("list", "table", "netdev", "weavemesh-mirror")
     assert_warns(one, "invite --revoke")
     assert "revoked" in guest.weavemesh(*invitation, check=False).stderr
-    one.weavemesh("dns", "remove", "printer")
+    assert_warns(one, "dns remove printer")
     assert not resolve(web, "printer")
+    assert_warns(one, "forget 192.0.2.9")
+    assert_warns(one, "route remove 192.0.2.2")
+    assert_warns(one, "device remove phone")
+    assert "wmdevices" not in one.ip("link") and not one.status()["routes"]
     assert_warns(one, "detach web")
     assert "mesh0" not in web.run("ip", "link").stdout
     assert unstored(one) == {
-        f"the {name}" for name in ("network policies", "address ring", "mirrors", "invitations", "names")
+        f"the {name}"
+        for name in (
+            "network policies",
+            "address ring",
+            "mirrors",
+            "invitations",
+            "names",
+            "hosts to connect to",
+            "routes",
+            "devices",
+        )
     }
 
     free(one)
     wait_until_well(one)
     assert logged_internal_errors(one) == []
+    assert not saved_options(one).get("targets")
     agent.kill_agent(one)
     one.weavemesh("up")
     status = one.status()
     assert [mirror["pod"] for mirror in status["mirrors"]] == ["db"]
     assert [(entry["state"], entry["used_from"]) for entry in status["invitations"]] == [("revoked", [])]
     assert sorted(pod["pod"] for pod in status["pods"]) == ["db", "tool"]
+    assert not status["routes"] and "phone" not in one.weavemesh("device", "list").stdout
     assert policies_of(one) == [("closed", "local")] and not tool.answers(exposed, seconds=0.5)
     assert not resolve(tool, "printer") and not resolve(tool, "scanner")
 
@@ -153,6 +174,7 @@ def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
     assert "admin forget" in on_full_disk("admin create --replace --yes").stderr
     assert "weavemesh down" in on_full_disk("secret rotate").stderr
     assert file_of(one, KEY_FILE).read_text() == key and not file_of(one, f"{SECRET_FILE}.next").exists()
+    assert_warns(one, "rmpeer bad")
 
     for command in ("admin forget --clear", "stop", "down"):
         assert on_full_disk(command).returncode == 0, command

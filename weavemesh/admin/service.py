@@ -115,8 +115,7 @@ class AdminService(Service):
             return None
         return codes.REVISION_MISSING(
             sentence,
-            remedy="start a host that has it, or run `weavemesh apply` here; if this mesh has no admin key, run "
-            "`weavemesh admin forget --clear`",
+            remedy="wait for a host that has it, or start one; only if none has it, run `weavemesh apply` here",
         )
 
     def _summary(self) -> ConfigSummary:

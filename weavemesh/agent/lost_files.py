@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base import codes
-from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.directory import document
@@ -80,8 +79,7 @@ class LostFiles(Service):
         has_mesh_file = policy_sources.MESH_FILE in self._sources.by_source or (config and config.admin_key)
         if is_lost or (not has_mesh_file and await asyncio.to_thread(kernel_table.is_present)):
             self._sources.apply([{"policies": {CLOSING_POLICY: policy_sources.CLOSING_RULES}}])
-            with suppress(UserError):  # it is tried again, and the status reports it
-                await self._sources.save()
+            await self._sources.save()
 
 
 def _has_published_policies(content: bytes | None) -> bool:

@@ -335,8 +335,7 @@ def _lock(path: Path) -> int:
         os.close(descriptor)
         raise UserError(
             f"another weavemesh agent uses the state directory {path}" + (f" (process {holder})" if holder else ""),
-            remedy=(f"stop it with `kill {holder}`" if holder else "stop it first")
-            + ", or choose another directory with --state-dir",
+            remedy="stop it with `weavemesh stop` and its --run-dir, or choose another directory with --state-dir",
         ) from error
     except OSError as error:
         os.close(descriptor)

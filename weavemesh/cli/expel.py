@@ -6,6 +6,7 @@ from contextlib import closing
 
 import click
 
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable, title
 from weavemesh.base.host_port import split_address
@@ -15,12 +16,14 @@ from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.render import answers_of, print_note
 from weavemesh.cli.shared.result import Result, sentences
+from weavemesh.pods.requests import RING_SUBJECT
 from weavemesh.remote import expulsion, ssh
 from weavemesh.remote.expulsion import Member
 from weavemesh.remote.hosts import AskedHost, Hosts
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.explain import distinct_names, find_peer
 from weavemesh.status.report import PeerStatus, StatusReport
+from weavemesh.status.requests import STATUS
 
 
 @click.command(cls=Command, example="expel host3")
@@ -62,6 +65,7 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
         expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
     done = [f"{_title(expelled)} is expelled; all who stay have a new cluster secret"]
     done.append("other hosts can use its addresses when its lease ends; `weavemesh status ipam` says when")
+    done += warnings(problem for problem in cli.agent().ask(STATUS).own_problems if problem.subject == RING_SUBJECT)
     if any(expelled.name in route.peers and "mesh file" in route.sources for route in report.routes):
         done.append("the mesh file still names it as a gateway; remove it there, and run `weavemesh apply`")
     if any(peer.config and peer.config.admin_key for peer in report.peers):

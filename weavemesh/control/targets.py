@@ -13,9 +13,10 @@ from typing import Final
 from gossip import ConnectTargets, ForgetTargets, Target, TargetPhase, TargetResolved
 from ipam_crdt import ElectorateChanged
 from weavemesh.base import supervision
-from weavemesh.base.autosave import Autosave
+from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import CONTROL_PORT, join_address, split_address
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
@@ -23,7 +24,7 @@ from weavemesh.config.agent_config import INITIAL_PEERS_MAX, TARGETS_MAX, AgentC
 from weavemesh.config.options import save_targets, variable
 from weavemesh.config.options_file import PATH as OPTIONS_PATH
 from weavemesh.control import initial_peers, requests
-from weavemesh.control.address_pool import AddressPool, NotDurable
+from weavemesh.control.address_pool import AddressPool
 from weavemesh.control.membership import Membership
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.peers.table import PeerTable
@@ -61,8 +62,12 @@ class Targets(Service):
     def answers(self) -> Answers:
         return {requests.CONNECT: self.connect, requests.FORGET: self.forget}
 
+    async def problems(self) -> tuple[Problem, ...]:
+        # A node gets its targets from the API server again.
+        return self._file.unstored("the hosts to connect to") if self._config.node is None else ()
+
     async def connect(self, request: requests.ConnectRequest) -> Changed:
-        """Dial these targets as well, or only these. Do it now, even after failed attempts. On disk when it returns."""
+        """Dial these targets as well, or only these. Do it now, even after failed attempts."""
         targets = self._parse(request.targets)
         kept = () if request.replace else (view.target for view in self._mesh.core.targets())
         if (count := len({*targets, *kept})) > TARGETS_MAX:  # the next start would refuse them
@@ -78,14 +83,16 @@ class Targets(Service):
                 *(f"connecting to {target}" for target in added),
                 *(f"{target} is forgotten" for target in forgotten),
                 *(self._until_restart() if added or forgotten else ()),
+                *warnings(await self.problems()),
             )
         )
 
     async def forget(self, request: requests.ForgetRequest) -> Changed:
-        """Do not dial these targets any more. On disk when it returns."""
+        """Do not dial these targets any more. This also works if the disk cannot be written."""
         _, forgotten = await self._change_targets(ForgetTargets(self._parse(request.targets)))
         sentences = tuple(f"{target} is forgotten" for target in forgotten)
-        return Changed(sentences=(*sentences, *self._until_restart()) if forgotten else ())
+        sentences += self._until_restart() if forgotten else ()
+        return Changed(sentences=(*sentences, *warnings(await self.problems())))
 
     def _until_restart(self) -> tuple[str, ...]:
         """The hosts in the options file of the service replace the saved ones at each start."""
@@ -101,9 +108,6 @@ class Targets(Service):
         if after != before:
             self._file.changed()
         await self._file.save_now()
-        # A node gets its targets from the API server again, and an error would hold up its controller.
-        if self._file.problem is not None and self._config.node is None:
-            raise NotDurable(self._file.problem.problem).user_error()
         return sorted(after - before), sorted(before - after)
 
     def _parse(self, texts: tuple[str, ...]) -> tuple[Target, ...]:

@@ -84,7 +84,9 @@ class ClusterSecret:
         text = _AROUND.sub("", text)
         if not text:
             raise UserError(
-                "the cluster secret is empty", remedy="create one with `weavemesh secret --write`", code=SECRET_UNUSABLE
+                "the cluster secret is empty",
+                remedy="copy it from a host of the mesh; only for a new mesh, run `weavemesh secret --write`",
+                code=SECRET_UNUSABLE,
             )
         if text.lower().startswith(PREFIX):
             return cls(_repair(text))

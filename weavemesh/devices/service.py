@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from msgspec.structs import replace
 
 from weavemesh.base import supervision
-from weavemesh.base.autosave import Autosave
+from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import join_address
 from weavemesh.base.problem import Problem
@@ -57,6 +57,7 @@ class DeviceService(Service):
         self._host_key = X25519PrivateKey.from_private_bytes(bytes(self._tunnel.saved.host_key))
         self._changing = asyncio.Lock()
         self._file = Autosave(lambda: saved.encode(self._tunnel.saved), partial(host.folder.write, saved.FILE))
+        self._file.mark_loaded()
 
     @property
     def _devices(self) -> Mapping[str, Device]:
@@ -87,10 +88,7 @@ class DeviceService(Service):
             )
 
     async def problems(self) -> Iterable[Problem]:
-        if (error := self._file.problem) is None:
-            return self._tunnel.problems
-        sentence = f"a restart would bring back removed devices: {error.sentence}"
-        return (*self._tunnel.problems, replace(error.problem, sentence=sentence))
+        return (*self._tunnel.problems, *self._file.unstored("the devices"))
 
     async def _finish_interrupted_change(self) -> None:
         with suppress(UserError):  # the status says why
@@ -183,11 +181,10 @@ class DeviceService(Service):
         async with self._changing:
             if title not in self._devices:
                 raise UserError(f"this host has no device {title}", remedy="`weavemesh device list` shows its devices")
-            failure = await self._store({other: device for other, device in self._devices.items() if other != title})
+            await self._store({other: device for other, device in self._devices.items() if other != title})
             await self._tunnel.apply()
             await self._tunnel.release_removed()
-        unsaved = [f"a restart would bring it back: {failure}"] if failure else []
-        return Changed(sentences=(f"the device {title} is removed", *unsaved))
+        return Changed(sentences=(f"the device {title} is removed", *warnings(self._file.unstored("the devices"))))
 
     async def _store(self, devices: Mapping[str, Device]) -> UserError | None:
         """Replace the devices. Return why that is not on disk yet; it is written as soon as possible."""

@@ -10,6 +10,7 @@ from logging import WARNING
 from typing import Final
 
 from gossip import NO_ADDRESSES, Lineage
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
@@ -108,10 +109,10 @@ class DnsService(Service):
         return Changed(sentences=(f"{name} is now a name of {address}",))
 
     async def remove_name(self, request: NameRequest) -> Changed:
-        """Remove a name that was added on this host. On disk when it returns."""
+        """Remove a name that was added on this host. This also works if the disk cannot be written."""
         name = self._relative(request.name)
-        await self._directory.remove(name, _ipv4(request.address))
-        return Changed(sentences=(f"{name} is removed",))
+        unstored = await self._directory.remove(name, _ipv4(request.address))
+        return Changed(sentences=(f"{name} is removed", *warnings(unstored)))
 
     async def status(self) -> Mapping[str, object]:
         if self._domain is None:

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 import ipam_crdt
 from gossip import Mesh, PeerName
 from ipam_crdt import Owner
+from weavemesh.base.autosave import not_stored, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable, title
 from weavemesh.base.request import Changed, Nothing
@@ -23,6 +24,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.ipam import requests
 from weavemesh.peers.ipv6 import embedded_address
 from weavemesh.pods.model import WiringFailed
+from weavemesh.pods.requests import RING_SUBJECT
 from weavemesh.pods.service import PodService
 from weavemesh.pods.titles import in_use
 
@@ -63,7 +65,7 @@ class IpamService(Service):
         }
 
     async def remove(self, request: requests.RemoveRequest) -> Changed:
-        """Declare that a peer will not return. On disk when it returns, with what happens to its addresses."""
+        """Declare that a peer will not return, and say what happens to its addresses."""
         self._refuse_without_ring()
         if request.peer is None:
             return await self._remove_those_without_secret()
@@ -77,7 +79,7 @@ class IpamService(Service):
                 remedy="run `weavemesh down --leave` there; if you no longer trust that host, run "
                 f"`weavemesh expel {owner}`",
             )
-        await self._change(ipam_crdt.Gone(owner))
+        unstored = await self._take_away(ipam_crdt.Gone(owner))
         free_in_s = self._pool.allocator.status().gone.get(owner)
         count = sum(network.num_addresses for network in self._pool.allocator.owned(owner))
         if free_in_s is None:
@@ -87,17 +89,18 @@ class IpamService(Service):
                 f"{name} is removed; {self._when_free(f'its {count} addresses', free_in_s)}",
                 "if it returns before that, it keeps them",
                 *self._targets_of(owner),
+                *unstored,
             )
         )
 
     async def _remove_those_without_secret(self) -> Changed:
         allocator = self._pool.allocator
-        await self._change(ipam_crdt.Gone(None))
+        unstored = await self._take_away(ipam_crdt.Gone(None))
         gone = allocator.status().gone
         if not gone:
             return Changed(sentences=("all hosts that own addresses have the cluster secret",))
         removed = f"{self._listed(sorted(gone))} {'is' if len(gone) == 1 else 'are'} removed"
-        return Changed(sentences=(f"{removed}; {self._when_free('the addresses', max(gone.values()))}",))
+        return Changed(sentences=(f"{removed}; {self._when_free('the addresses', max(gone.values()))}", *unstored))
 
     def _when_free(self, addresses: str, free_in_s: float) -> str:
         """Say when the addresses of removed hosts are reused."""
@@ -146,7 +149,7 @@ class IpamService(Service):
         return await self._allocated(request.ident, _address(request.address))
 
     async def release(self, request: requests.ReleaseRequest) -> Changed:
-        """Release the address of an ident. On disk when it returns."""
+        """Release the address of an ident."""
         if request.ident == HOST_IDENT:
             raise UserError("this is the host's own address", remedy="the host keeps it until it leaves the mesh")
         if request.ident.startswith(DEVICE_IDENT):
@@ -158,9 +161,9 @@ class IpamService(Service):
             )
         address = self._pool.address_of(request.ident)
         self._directory.withdraw(request.ident)
-        await self._change(ipam_crdt.Release(request.ident))
+        unstored = await self._take_away(ipam_crdt.Release(request.ident))
         sentence = f"{request.ident} has no address" if address is None else f"{address} is free again"
-        return Changed(sentences=(sentence,))
+        return Changed(sentences=(sentence, *unstored))
 
     async def yield_range(self, request: requests.YieldRequest) -> Changed:
         """Leave a range to another peer that claims it. If `peer` is this host, use what it was given unasked."""
@@ -198,6 +201,17 @@ class IpamService(Service):
             await self._pool.change(event)
         except NotDurable as error:
             raise error.user_error() from error
+
+    async def _take_away(self, event: ipam_crdt.Input) -> tuple[str, ...]:
+        """Make a change that must also work on a full disk, and return the warning if it is not stored yet."""
+        try:
+            await self._change(event)
+        except UserError:
+            if (error := self._pool.problem) is None:  # the disk hangs, or the agent stops
+                raise
+            effect = "undo it, and other hosts do not know of it"
+            return warnings([not_stored(RING_SUBJECT, cause=error.problem, effect=effect)])
+        return ()
 
     async def _attached(self) -> Mapping[str, str]:
         """The names of this host's pods, by ident."""

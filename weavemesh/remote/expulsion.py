@@ -103,7 +103,13 @@ def _new_secret(path: Path, *, recipients: frozenset[str], expelled: PeerStatus)
         unfinished = ClusterSecret.parse(earlier.secret)
         if earlier.recipients <= recipients and unfinished.fingerprint() not in expelled.secrets:
             secret = unfinished
-    write_private(path, msgspec.json.encode(_Journal(secret.text(), recipients)), overwrite=True)
+    try:
+        write_private(path, msgspec.json.encode(_Journal(secret.text(), recipients)), overwrite=True)
+    except UserError as error:
+        if not error.is_disk_full:
+            raise
+        # Without a journal, the next run generates another secret. An outdated one would miss recipients.
+        path.unlink(missing_ok=True)
     return secret
 
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import closing, suppress
+from functools import partial
 from ipaddress import ip_address
 from logging import INFO
 from typing import Final
@@ -43,7 +44,7 @@ class Router:
         self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE)
         self.routes: dict[IPNetwork, Route] = {}
         """The routes in effect: those of the mesh file, and the local ones that overlap none of them."""
-        self.local_file = saved.RouteFile(host.folder, name=saved.FILE)
+        self._local_file = saved.RouteFile(host.folder, name=saved.FILE)
         self._signed_file = saved.RouteFile(host.folder, name=saved.SIGNED_FILE)
         networks = (*self.local, *self.signed)
         self._networks = host_routes.read(networks) if networks else HostNetworks()
@@ -57,7 +58,7 @@ class Router:
 
     async def run(self) -> None:
         """Follow the gateways and the host's own routes until cancelled. Idle until there is a route."""
-        local, signed = self.local_file.autosave, self._signed_file.autosave
+        local, signed = self._local_file.autosave, self._signed_file.autosave
         await local.save_now()
         await self._host.peers.routes.changed.wait_until(lambda: self.routes)
         try:
@@ -78,19 +79,22 @@ class Router:
         if is_new and route.kept and is_client and not self._networks.touches(network):
             raise UserError.of(report.refusal(network, route.kept))
         await self._wait_for_gateways({network: route})
-        before_all, self.local = self.local, self.local | {network: route}
-        self._decide()
-        await self.local_file.autosave.save_now()
-        if error := self.local_file.autosave.problem:
-            self.local = before_all
-            self._decide()
-            raise error
+        undo = partial(self._set_local, self.local)
+        self._set_local(self.local | {network: route})
+        await self._local_file.autosave.save_or_undo(undo)
 
     async def remove(self, network: IPNetwork) -> None:
         """Remove a route at once. If that cannot be stored now, it is stored later."""
-        self.local = {other: route for other, route in self.local.items() if other != network}
+        self._set_local({other: route for other, route in self.local.items() if other != network})
+        await self._local_file.autosave.save_now()
+
+    def unstored(self) -> tuple[Problem, ...]:
+        """Return the problem if a restart would undo a change of the routes."""
+        return self._local_file.autosave.unstored("the routes") or self._signed_file.autosave.unstored("the routes")
+
+    def _set_local(self, routes: dict[IPNetwork, Route]) -> None:
+        self.local = routes
         self._decide()
-        await self.local_file.autosave.save_now()
 
     async def set_signed(self, routes: dict[IPNetwork, Route]) -> None:
         """Replace the routes of the mesh file. Each leaves out the addresses on which this host depends."""
@@ -182,7 +186,7 @@ class Router:
         used = (self.routes[routed.network] for routed in table if routed.role == "client")
         peers = frozenset(peer for route in used for peer in route.gateways.values() if peer)
         self._gateways.watch(peers - {self._host.identity.name})
-        self.local_file.update(self.local)
+        self._local_file.update(self.local)
         self._signed_file.update(self.signed)
 
     def _decision(self, network: IPNetwork, route: Route) -> Decision:

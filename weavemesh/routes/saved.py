@@ -87,6 +87,7 @@ class RouteFile:
     def __init__(self, folder: StateFolder, *, name: str) -> None:
         self._content = folder.read(name) or encode({})
         self.autosave = Autosave(lambda: self._content, partial(folder.write, name))
+        self.autosave.mark_loaded()
 
     def update(self, routes: Mapping[IPNetwork, Route]) -> None:
         if (content := encode(routes)) != self._content:

@@ -9,10 +9,9 @@ from ipaddress import ip_address, ip_network
 from math import inf
 from typing import Final
 
-from msgspec.structs import replace
-
 from gossip import PeerName
 from weavemesh.base import supervision
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
@@ -70,9 +69,7 @@ class RouteService(Service):
         return [("Route", status.summary) for status in self._router.statuses.values()]
 
     async def problems(self) -> Iterable[Problem]:
-        error = self._router.local_file.autosave.problem
-        sentence = f"a restart would forget changes of routes: {error.sentence}" if error else ""
-        return [*self._router.problems, *([replace(error.problem, sentence=sentence)] if error else [])]
+        return (*self._router.problems, *self._router.unstored())
 
     async def _list(self, _: Nothing) -> tuple[requests.RouteStatus, ...]:
         return self.statuses()
@@ -138,8 +135,7 @@ class RouteService(Service):
         sentence = f"the route to {network} is removed"
         if network in self._router.signed:
             sentence = f"this host's own route to {network} is removed; the mesh file still has one"
-        error = self._router.local_file.autosave.problem
-        return Changed(sentences=(sentence, *([f"a restart would bring it back: {error}"] if error else [])))
+        return Changed(sentences=(sentence, *warnings(self._router.unstored())))
 
     def _refuse_option(self, network: IPNetwork) -> None:
         if (route := self._router.local.get(network)) and route.is_option:

@@ -12,9 +12,11 @@ from weavemesh.admin.revision import Revision
 from weavemesh.admin.trust import TrustFiles
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
 from weavemesh.base.state_folder import StateFolder
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.render import print_note
 from weavemesh.config import options_file
 from weavemesh.config.kept import last_options
 from weavemesh.credentials.admin_key import PRIVATE_PREFIX, TrustAnchor
@@ -68,7 +70,8 @@ def trust_files(cli: Invocation, *, state_dir: Path) -> TrustFiles:
 def change_trust(files: TrustFiles, request: requests.TrustRequest, *, agent: ApiClient) -> None:
     """Let the agent of this host make the change, or write its files if none runs. Raises UserError."""
     try:
-        agent.ask(requests.TRUST, request)
+        for warning in agent.ask(requests.TRUST, request).sentences:
+            print_note(printable(warning))
     except AgentNotRunning:
         with StateFolder.open(files.state_dir) as folder:
             trust = files.read().trusting(TrustAnchor.parse(request.anchor) if request.anchor else None)

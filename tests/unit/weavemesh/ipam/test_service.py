@@ -222,18 +222,16 @@ def test_invalid_requests_and_addresses_in_use_are_refused():
     with_two(scenario)
 
 
-def test_change_that_is_not_on_disk_is_an_error(monkeypatch):
+def test_change_that_is_not_on_disk_says_so(monkeypatch):
     monkeypatch.setattr(pool_module, "CHANGE_DEADLINE_S", 0.1)
     monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
 
     async def scenario(one, two):
         await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.disk_error = UserError("the disk is full", remedy="make room")
-        for asking in (
-            one.handlers.release(ReleaseRequest(ident="printer")),
-            one.handlers.yield_range(YieldRequest(range="10.32.0.0/24", peer="h2")),
-        ):
-            assert "not on disk yet" in (await refused(asking)).sentence
+        assert "not stored yet" in (await one.handlers.release(ReleaseRequest(ident="printer"))).sentences[-1]
+        asking = one.handlers.yield_range(YieldRequest(range="10.32.0.0/24", peer="h2"))
+        assert "not on disk yet" in (await refused(asking)).sentence
         one.disk_error = None
         await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
 

@@ -54,9 +54,12 @@ def test_what_the_operator_has_chosen_meanwhile_stays(pair):
     one.weavemesh("up")
     one.add_pod("web")
     one.run("sysctl", "net.ipv6.conf.eth0.accept_ra=0")
+    one.ip("link", "add", "later", "type", "veth", "peer", "later-peer")
+    assert "net.ipv6.conf.later.accept_ra = 2" in settings(one)
     one.write_file("/etc/sysctl.d/99-wm-router.conf", f"{FORWARDS}\n{COUNTS}")
     assert "because of /etc/sysctl.d/99-wm-router.conf" in one.weavemesh("down").stdout
     assert {FORWARDS, COUNTS, "net.ipv6.conf.eth0.accept_ra = 0", "net.ipv6.conf.all.forwarding = 0"} <= settings(one)
+    assert "net.ipv6.conf.later.accept_ra = 1" in settings(one)
     one.run("rm", "/etc/sysctl.d/99-wm-router.conf")
     one.weavemesh("down")
     assert FORWARDS not in settings(one)

@@ -1,9 +1,14 @@
 """Host settings are changed in a real network namespace, which has its own copy of net/."""
 
+import socket
+import struct
 from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import IPv6Address
 
 import pytest
 
+from tests.toolkit.lab import wait_until
 from weavemesh.linux.sysctl import Change, Settings
 
 pytestmark = pytest.mark.root
@@ -44,6 +49,28 @@ def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(one_
     assert read(one_pass, "net/ipv6/conf/eth0/accept_ra") == "2"
     again = one_pass(Settings.prepare_host)
     assert (again.changed, again.problems) == ([], [])
+
+
+def test_an_interface_that_appears_later_gets_an_address_from_a_router_advertisement(one_pass, machine):
+    one_pass(Settings.prepare_host)
+    machine.ip("link", "add", "plugged", "type", "veth", "peer", "router")
+    machine.ip("address", "add", "fe80::1/64", "dev", "router", "nodad")
+    for name in ("plugged", "router"):
+        machine.ip("link", "set", name, "up")
+    # The advertisement has one option: a /64 for autoconfiguration that is valid for an hour (RFC 4861, 4.2 and 4.6.2).
+    advertisement = struct.pack("!BBHBBHII", 134, 0, 0, 64, 0, 0, 0, 0)
+    advertisement += struct.pack("!BBBBIII", 3, 4, 64, 0xC0, 3600, 3600, 0) + IPv6Address("2001:db8:7::").packed
+
+    def advertise():
+        with suppress(OSError), socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as router:
+            router.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+            router.sendto(advertisement, ("ff02::1", 0, 0, socket.if_nametoindex("router")))
+
+    def has_address():
+        machine.call(advertise)
+        return "2001:db8:7:" in machine.run("ip", "-6", "address", "show", "dev", "plugged").stdout
+
+    wait_until(has_address, what="an address from the advertised prefix")
 
 
 def test_an_interface_that_ignores_router_advertisements_still_ignores_them(one_pass):

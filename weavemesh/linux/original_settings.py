@@ -19,7 +19,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
-from weavemesh.linux.sysctl import ACCOUNTING, FORWARDING, TIMESTAMPS, Settings
+from weavemesh.linux.sysctl import ACCOUNTING, DEFAULT_ACCEPT_RA, FORWARDING, TIMESTAMPS, Settings
 
 FILE: Final = "original-settings"
 """In the run folder."""
@@ -75,7 +75,7 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
         if switch in values and settings.read(switch) != "0" and (user := next(_users(version, stored), None)):
             name = switch.replace("/", ".")
             sentences.append(f"left {name} on because of {user}; if nothing needs it, run `sysctl -w {name}=0`")
-        elif settings.restore(switch, values):
+        elif settings.restore(switch, _inherited(values, stored) | values):
             stored.values = {key: value for key, value in stored.values.items() if key not in values}
     for key in (ACCOUNTING, TIMESTAMPS):
         if key in stored.values and (_enabling_file(key.replace("/", ".")) or settings.ensure(key, stored.values[key])):
@@ -85,6 +85,14 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
     else:
         (run_dir / FILE).unlink()
     return [*map(str, settings.changed), *sentences, *map(str, settings.problems)]
+
+
+def _inherited(values: Mapping[str, str], stored: _Record) -> dict[str, str]:
+    """Return the accept_ra values that newer interfaces would have inherited without the agent."""
+    if DEFAULT_ACCEPT_RA not in values:
+        return {}
+    newer = (name for index, name in socket.if_nameindex() if index not in stored.interfaces)
+    return {f"net/ipv6/conf/{name}/accept_ra": values[DEFAULT_ACCEPT_RA] for name in newer}
 
 
 def _users(version: int, stored: _Record) -> Iterator[str]:

@@ -24,6 +24,8 @@ ACCOUNTING: Final = "net/netfilter/nf_conntrack_acct"
 """Whether the kernel counts the packets and bytes of connections that begin from now on."""
 TIMESTAMPS: Final = "net/netfilter/nf_conntrack_timestamp"
 """Whether the kernel records when they begin."""
+DEFAULT_ACCEPT_RA: Final = "net/ipv6/conf/default/accept_ra"
+"""A new interface inherits this value."""
 _ACCEPT_REDIRECTS: Final = "net/ipv4/conf/all/accept_redirects"
 _SEND_REDIRECTS: Final = "net/ipv4/conf/all/send_redirects"
 """The kernel clears it whenever one of its WireGuard devices comes up."""
@@ -33,7 +35,8 @@ Recorder = Callable[[Mapping[str, str]], None]
 
 _STRICT, _LOOSE = "1", "2"  # rp_filter (Linux Documentation/networking/ip-sysctl.rst)
 _ACCEPT_UNLESS_FORWARDING, _ACCEPT_ALWAYS = "1", "2"  # accept_ra
-_NOT_INTERFACES: Final = frozenset(("all", "default", "lo"))
+_WITHOUT_ADVERTISEMENTS: Final = frozenset(("all", "lo"))
+"""The entries of net/ipv6/conf whose accept_ra has no effect."""
 
 
 class Change(Struct, frozen=True):
@@ -88,7 +91,7 @@ class Settings(Struct):
         if self.read(FORWARDING[6]) != "0":
             return
         # By default, a host that forwards ignores router advertisements. It would then lose an IPv6 default route
-        # that came from one.
+        # that came from one, and an interface that is plugged in later would get no address.
         kept = [self._keep_advertisements(folder.name) for folder in self._ipv6_interfaces()]
         if all(kept):
             self.ensure(FORWARDING[6], "1")
@@ -157,10 +160,11 @@ class Settings(Struct):
         return {key: value for key in keys if (value := self.read(key)) is not None}
 
     def _ipv6_interfaces(self) -> list[Path]:
+        """Return the settings directories of the present interfaces, and `default` for future ones."""
         folder = self.root / "net/ipv6/conf"
         if not folder.is_dir():
             return []
-        return sorted(path for path in folder.iterdir() if path.name not in _NOT_INTERFACES)
+        return sorted(path for path in folder.iterdir() if path.name not in _WITHOUT_ADVERTISEMENTS)
 
     def _keep_advertisements(self, interface: str) -> bool:
         key = f"net/ipv6/conf/{interface}/accept_ra"

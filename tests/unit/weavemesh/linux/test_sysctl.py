@@ -38,6 +38,7 @@ def test_forwarding_is_enabled_and_router_advertisements_are_still_accepted(tree
     first.prepare_host()
     assert list(map(str, first.changed)) == [
         "net.ipv4.ip_forward set from 0 to 1",
+        "net.ipv6.conf.default.accept_ra set from 1 to 2",
         "net.ipv6.conf.eth0.accept_ra set from 1 to 2",
         "net.ipv6.conf.all.forwarding set from 0 to 1",
     ]
@@ -53,7 +54,7 @@ def test_a_host_that_already_forwards_still_ignores_router_advertisements(tree):
 
 
 def test_ipv6_is_not_forwarded_if_this_loses_router_advertisements(tree, monkeypatch):
-    deny(monkeypatch, "accept_ra")
+    deny(monkeypatch, "eth0/accept_ra")
     settings = Settings(root=tree)
     settings.prepare_host()
     assert settings.read("net/ipv6/conf/all/forwarding") == "0"

@@ -100,9 +100,10 @@ class PolicyFiles:
         self._check_text(kind, line)
         if kind in _KINDS and ("." not in group or group.endswith("k8s.io")):
             return True
-        if "networkpolic" in kind.lower() or get_close_matches(kind, _KINDS, cutoff=0.85):
+        if _may_restrict_traffic(kind, group, table.get("spec")):
             of_group = f" of {group}" if "." in group else ""
-            raise self.error(f"the kind {kind}{of_group} is not supported", _WRITE_A_POLICY, line)
+            remedy = f"{_WRITE_A_POLICY}; if this object is not meant to restrict connections, leave it out"
+            raise self.error(f"the kind {kind}{of_group} is not supported", remedy, line)
         self._skipped[kind] += 1
         return False
 
@@ -207,6 +208,30 @@ class PolicyFiles:
     def error(self, sentence: str, remedy: str, line: int | None) -> UserError:
         """Return the error for this line of the file that is being read."""
         return UserError(f"{self._file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
+
+
+def _may_restrict_traffic(kind: str, group: str, spec: object) -> bool:
+    """Whether an object of an unknown kind has the name or the shape of a network policy.
+
+    Every vendor has its own kinds, so no list of them stays complete. Kubernetes' own other policies, such as those for
+    admission, are not about traffic.
+    """
+    is_custom = "." in group and not group.endswith(".k8s.io")
+    words = ("networkpolic", "firewall", *(("policy",) if is_custom else ()))
+    if any(word in kind.lower() for word in words) or get_close_matches(kind, _KINDS, cutoff=0.85):
+        return True
+    fields = spec.items() if isinstance(spec, dict) else ()
+    has_rule_list = any(key.startswith(("ingress", "egress")) and isinstance(value, list) for key, value in fields)
+    return has_rule_list or (is_custom and _has_verdict(spec))
+
+
+def _has_verdict(value: object) -> bool:
+    """Whether a field `action` at any depth allows or denies something."""
+    if isinstance(value, dict):
+        action = value.get("action")
+        is_verdict = isinstance(action, str) and action.lower() in ("allow", "deny")
+        return is_verdict or any(map(_has_verdict, value.values()))
+    return isinstance(value, list) and any(map(_has_verdict, value))
 
 
 def _number(text: str) -> int | float | str:

@@ -153,3 +153,39 @@ REFUSED = {
 def test_the_error_names_the_cause(message):
     with pytest.raises(UserError, match=message):
         files(REFUSED[message])
+
+
+def foreign(api_version, kind, spec):
+    return f"apiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: other}}\nspec: {spec}\n"
+
+
+@pytest.mark.parametrize(
+    ("api_version", "kind", "spec"),
+    [
+        ("k8s.ovn.org/v1", "EgressFirewall", "{egress: [{type: Deny, to: {cidrSelector: 0.0.0.0/0}}]}"),
+        ("security.istio.io/v1", "AuthorizationPolicy", "{}"),
+        ("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy", "{}"),
+        ("example.org/v1", "HostFirewall", "{}"),
+        ("example.org/v1", "SecurityGroup", "{ingressRules: [{protocol: tcp}]}"),
+        ("example.org/v1", "TrafficPermission", "{from: [{default: {action: Deny}}]}"),
+    ],
+)
+def test_an_object_with_the_name_or_shape_of_a_policy_is_refused(api_version, kind, spec):
+    with pytest.raises(UserError, match=f"the kind {kind} of .* is not supported"):
+        files(f"{TEXT}---\n{foreign(api_version, kind, spec)}")
+
+
+@pytest.mark.parametrize(
+    ("api_version", "kind", "spec"),
+    [
+        ("networking.k8s.io/v1", "Ingress", "{ingressClassName: nginx, rules: [{host: example.org}]}"),
+        ("policy/v1", "PodDisruptionBudget", "{minAvailable: 1}"),
+        ("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy", "{failurePolicy: Fail}"),
+        ("monitoring.coreos.com/v1", "ServiceMonitor", "{endpoints: [{relabelings: [{action: drop}]}]}"),
+        ("example.org/v1", "Dashboard", "{ingress: {enabled: true}}"),
+    ],
+)
+def test_an_object_that_restricts_no_traffic_is_skipped(api_version, kind, spec):
+    assert list(files(f"{TEXT}---\n{foreign(api_version, kind, spec)}").notes()) == [
+        f"skipped what is no network policy: 1 {kind}"
+    ]

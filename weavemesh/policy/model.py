@@ -15,7 +15,7 @@ If no tier decides, the connection is allowed.
 from collections.abc import Mapping
 from functools import cached_property
 from ipaddress import ip_network
-from typing import Final, Literal
+from typing import Final, Literal, assert_never
 
 from msgspec import Struct
 
@@ -115,6 +115,17 @@ class Resolvers(Struct, frozen=True):
 
 
 Peer = Pods | Network | Domains | Nodes | Resolvers
+"""End each dispatch on this type with `assert_never`. A deny rule that ignored a new kind of peer would fail open."""
+
+
+def _needs_labels(peer: Peer) -> bool:
+    match peer:
+        case Pods():
+            return True
+        case Network() | Domains() | Nodes() | Resolvers():
+            return False
+        case _:
+            assert_never(peer)
 
 
 class PortRange(Struct, frozen=True):
@@ -143,6 +154,11 @@ class Rule(Struct, frozen=True):
     """None: everything, protocols without ports included. Empty: nothing."""
     name: str = ""
     """For people. Only some formats have it."""
+
+    @property
+    def needs_labels(self) -> bool:
+        """Whether the rule selects the other end by its labels, which may not have arrived yet."""
+        return any(map(_needs_labels, self.peers or ()))
 
     @property
     def named_protocols(self) -> tuple[Protocol, ...]:

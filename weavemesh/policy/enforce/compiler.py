@@ -18,7 +18,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_network
 from itertools import product
-from typing import Final
+from typing import Final, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -437,17 +437,20 @@ class Compiler:
             yield from (parts for _, parts in _pairs(self._peer(peer, side), after))
 
     def _peer(self, peer: model.Peer | None, side: Side) -> Iterator[_Parts]:
-        if peer is None:
-            yield None, ()
-        elif isinstance(peer, model.Network):
-            network = ip_network(peer.block)
-            yield network.version, (side.peer_is(network),)
-        elif isinstance(peer, model.Pods):
-            for family in self.families:
-                yield family.version, (side.peer_in(family.version, self._sets[peer] + family.suffix),)
-        else:
-            for addresses, family in product(_addresses_of(peer), self.families):
-                yield family.version, (side.peer_in(family.version, address_set(addresses, family.version)),)
+        match peer:
+            case None:
+                yield None, ()
+            case model.Network():
+                network = ip_network(peer.block)
+                yield network.version, (side.peer_is(network),)
+            case model.Pods():
+                for family in self.families:
+                    yield family.version, (side.peer_in(family.version, self._sets[peer] + family.suffix),)
+            case model.Domains() | model.Nodes() | model.Resolvers():
+                for addresses, family in product(_addresses_of(peer), self.families):
+                    yield family.version, (side.peer_in(family.version, address_set(addresses, family.version)),)
+            case _:
+                assert_never(peer)
 
     def _ports(self, rule: model.Rule, side: Side) -> Iterator[_Parts]:
         if rule.ports is None:
@@ -465,7 +468,7 @@ class Compiler:
 
     def _unknown(self, rule: model.Rule, side: Side) -> Iterator[tuple[nft.Part, ...]]:
         """Peers that a selector could match, but whose labels nobody has published yet."""
-        if any(isinstance(peer, model.Pods) for peer in rule.peers or ()):
+        if rule.needs_labels:
             for family in self.families:
                 known = side.peer_in(family.version, self._sets[_KNOWN] + family.suffix)
                 for version, port in self._ports(rule, side):
@@ -480,9 +483,8 @@ class Compiler:
         for family in self.families:
             known = side.peer_in(family.version, self._sets[_KNOWN] + family.suffix)
             verdicts.append((family.version, (side.peer_is(family.network), nft.no(known), side.deny)))
-        has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
         possible = model.Rule(
-            "deny", None if has_selector else rule.peers, tuple(map(model.PortRange, rule.named_protocols))
+            "deny", None if rule.needs_labels else rule.peers, tuple(map(model.PortRange, rule.named_protocols))
         )
         yield from self._matching(possible, side, verdicts, name, others)
 
@@ -498,9 +500,8 @@ def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[
     """The sets that the rules use."""
     for direction in directions or model.DIRECTIONS:
         for rule in policy.rules(direction) or ():
-            pods = [peer for peer in rule.peers or () if isinstance(peer, model.Pods)]
-            yield from pods
-            if (pods or rule.named_protocols) and rule.action != "accept":
+            yield from (peer for peer in rule.peers or () if isinstance(peer, model.Pods))
+            if (rule.needs_labels or rule.named_protocols) and rule.action != "accept":
                 yield _KNOWN
             for port in rule.ports or ():
                 if isinstance(port, model.PortName):
@@ -508,10 +509,16 @@ def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[
 
 
 def _addresses_of(peer: model.Peer) -> Sequence[Addresses]:
-    """The sets that it uses, apart from those of pods."""
-    if isinstance(peer, model.Domains):
-        return peer.names
-    return (peer,) if isinstance(peer, model.Nodes | model.Resolvers) else ()
+    """Return the address sets that a peer uses. The sets of pods are not among them."""
+    match peer:
+        case model.Domains():
+            return peer.names
+        case model.Nodes() | model.Resolvers():
+            return (peer,)
+        case model.Pods() | model.Network():
+            return ()
+        case _:
+            assert_never(peer)
 
 
 def _named_ports(port: model.PortName) -> Iterable[PortMembers]:

@@ -7,7 +7,7 @@ not changed stays the same object, so that `weavemesh.linux.nftables.ruleset` fi
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from math import inf
-from typing import Final
+from typing import Final, assert_never
 
 from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
@@ -18,7 +18,7 @@ from weavemesh.policy.enforce.compiler import Compiler, Family, HostChains, PodC
 from weavemesh.policy.enforce.kernel_table import NAME
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
 from weavemesh.policy.enforce.names import Addresses, address_set, describe
-from weavemesh.policy.model import Nodes, Policies
+from weavemesh.policy.model import Nodes, Policies, Resolvers
 
 _NUMBERS: Final = 64
 """Of rules, in six bits of a connection's mark."""
@@ -168,15 +168,17 @@ class PolicyRules:
     def _address_sets_of(self, addresses: Addresses) -> Iterator[Map]:
         for family in self._compiler.families:
             name = address_set(addresses, family.version)
-            if isinstance(addresses, str):
-                yield Map(name, (family.type,), None, is_live=True)
-                yield Map(USED_SETS[family.version], (family.type,), None, timeout_s=_USED_S, is_live=True)
-                continue
-            every = (
-                map(ip_address, self._policies.addresses_of(addresses))
-                if isinstance(addresses, Nodes)
-                else self._resolvers
-            )
+            match addresses:
+                case str():
+                    yield Map(name, (family.type,), None, is_live=True)
+                    yield Map(USED_SETS[family.version], (family.type,), None, timeout_s=_USED_S, is_live=True)
+                    continue
+                case Nodes():
+                    every = frozenset(map(ip_address, self._policies.addresses_of(addresses)))
+                case Resolvers():
+                    every = self._resolvers
+                case _:
+                    assert_never(addresses)
             yield set_of(name, family.type, (address.packed for address in every if address.version == family.version))
 
     def _sets_of(self, name: str) -> tuple[Set, ...]:

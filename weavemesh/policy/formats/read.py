@@ -2,14 +2,14 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, assert_never
 
 from msgspec.structs import replace
 
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
 from weavemesh.policy.formats.short_form import read_short_form
-from weavemesh.policy.model import Nodes, Pods, Policy, Rule
+from weavemesh.policy.model import Domains, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
@@ -72,25 +72,16 @@ def _checked(policy: Policy) -> Policy:
             f"{policy.name!r} cannot be the name of a policy", remedy="use lower-case letters, digits, `-` and `.`"
         )
 
-    def pods(given: Pods) -> Pods:
-        if given.namespace or given.namespaces != EVERYTHING:
-            raise PolicyInvalid(
-                f"it selects a namespace ({given.namespace or given.namespaces}), but containers on hosts without "
-                "Kubernetes have none",
-                remedy="remove `namespace` and all namespace selectors, and select labels or addresses instead",
-            )
-        return Pods(given.pods, namespace="")
-
     def rule(given: Rule) -> Rule:
         if given.peers is None:
             return given
         if _has_nodes(given):
             return closed_rule(accepts=given.action == "accept")[0]
-        return replace(given, peers=tuple(pods(peer) if isinstance(peer, Pods) else peer for peer in given.peers))
+        return replace(given, peers=tuple(map(_local_peer, given.peers)))
 
     return replace(
         policy,
-        subject=pods(policy.subject),
+        subject=_containers(policy.subject),
         ingress=None if policy.ingress is None else tuple(map(rule, policy.ingress)),
         egress=None if policy.egress is None else tuple(map(rule, policy.egress)),
         unsupported=tuple(
@@ -100,6 +91,27 @@ def _checked(policy: Policy) -> Policy:
             if _has_nodes(given)
         ),
     )
+
+
+def _containers(pods: Pods) -> Pods:
+    """Return the same selector for containers, which have no namespace. Raises PolicyInvalid if it names one."""
+    if pods.namespace or pods.namespaces != EVERYTHING:
+        raise PolicyInvalid(
+            f"it selects a namespace ({pods.namespace or pods.namespaces}), but containers on hosts without "
+            "Kubernetes have none",
+            remedy="remove `namespace` and all namespace selectors, and select labels or addresses instead",
+        )
+    return Pods(pods.pods, namespace="")
+
+
+def _local_peer(peer: Peer) -> Peer:
+    match peer:
+        case Pods():
+            return _containers(peer)
+        case Network() | Domains() | Nodes() | Resolvers():
+            return peer
+        case _:
+            assert_never(peer)
 
 
 def _has_nodes(rule: Rule) -> bool:

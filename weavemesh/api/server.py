@@ -22,6 +22,7 @@ from weavemesh.base.unix_socket import LocalSocket
 
 BODY_BYTES_MAX = 64 * 1024 * 1024
 """The longest request has all network policies of a cluster. A usual one has 1 KiB."""
+_SWITCHES = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 
 class ApiServer(Service):
@@ -77,7 +78,9 @@ def _content(request: Request[Any, Any], received: HttpRequest) -> object:
 def _value(name: str, kind: type, texts: list[str]) -> object:
     """A field of a query. It is a switch, a number, a text, or a list of texts."""
     if kind is bool:
-        return True
+        if (switch := _SWITCHES.get(texts[-1].lower())) is None:
+            raise Refused(400, f"{name}={texts[-1]!r} is neither true nor false", "use 1 or 0")
+        return switch
     if kind is str:
         return texts[-1]
     if kind not in (int, float):

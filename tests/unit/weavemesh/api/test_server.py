@@ -16,6 +16,7 @@ from weavemesh.api import http_server, server
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.base.errors import UserError
 from weavemesh.base.unix_socket import LocalSocket
+from weavemesh.status.requests import STATUS
 
 
 def served(path, scenario, agent=None):
@@ -107,6 +108,7 @@ def test_unusable_api_socket_path_is_refused(tmp_path):
         (request("GET", "/v1/stop"), 405),
         (request("GET", "/v1/ready?wait_s=long"), 400),
         (request("GET", "/v1/ready?known=1e9"), 400),
+        (request("GET", "/v1/status?brief=maybe"), 400),
         (request("POST", "/v1/forget"), 400),
         (request("POST", "/v1/connect", b"\xff"), 400),
         (request("POST", "/v1/connect", b'{"targets": "a:1"}'), 400),
@@ -127,6 +129,25 @@ def test_every_request_is_answered(tmp_path, raw, status):
             error_of(body)
 
     served(tmp_path / SOCKET_NAME, scenario)
+
+
+@pytest.mark.parametrize(
+    ("query", "is_brief"),
+    [("", False), ("?brief=1", True), ("?brief=True", True), ("?brief=0", False), ("?brief=false", False)],
+)
+def test_a_switch_in_a_query_has_its_value(tmp_path, query, is_brief):
+    class Echo(SampleAgent):
+        def answers(self):
+            async def echo(content):
+                return content.brief
+
+            return {STATUS: echo}
+
+    async def scenario(_):
+        status, body = await ask(tmp_path / SOCKET_NAME, request("GET", f"/v1/status{query}"))
+        assert (status, body) == (200, is_brief)
+
+    served(tmp_path / SOCKET_NAME, scenario, Echo())
 
 
 def test_too_large_request_is_refused(tmp_path, monkeypatch):

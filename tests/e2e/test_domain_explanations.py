@@ -126,6 +126,42 @@ def test_policy_that_denies_dns_is_reported_with_a_rule_that_helps(host):
     wait_until_well(host)
 
 
+def test_container_keeps_its_resolver_when_the_host_gets_another(host, module_lab):
+    internet, former = module_lab.machines[1], "192.0.2.98"
+    usual = host.run("cat", "/etc/resolv.conf").stdout.split()[1::2]
+    internet.ip("address", "add", f"{former}/24", "dev", "eth0")
+    dns.set_resolvers(host, former)
+    apply(host, "policies: {early: {for: app=early, out: [to: 'domain:*.example.com']}}")
+    early, _ = host.add_container("early")
+    dns.set_resolvers(host, *usual)
+
+    def shown():
+        return host.weavemesh("status", check=False).stdout
+
+    wait_until(lambda: f"no longer uses {former}; still trusted until you restart early" in shown(), what="the change")
+    host.weavemesh("stop")
+    host.weavemesh("up")
+    with dns.resolver(internet, former):
+        early.call(lambda: look_up(former, "9.example.com"))
+    assert early.reaches(address(9), 443)
+    wait_until_well(host)
+
+    internet.ip("address", "delete", f"{former}/24", "dev", "eth0")
+    host.run("conntrack", "-D", "-d", former)
+
+    def problems():
+        with pytest.raises(OSError):
+            early.call(lambda: look_up(former, "10.example.com", seconds=0.2))
+        return host.status()["own_problems"]
+
+    (problem,) = wait_until(problems, what="the problem")
+    assert (problem["code"], problem["remedy"].partition(":")[0]) == ("resolver-outdated", "restart early")
+    assert problem["sentence"] in why(host, "early", "10.example.com")
+    host.weavemesh("detach", "early")
+    assert former not in shown()
+    assert former not in host.run("nft", "list", "ruleset").stdout
+
+
 def test_container_with_another_way_out_is_reported(host):
     host.add_netns("side")
     host.weavemesh("attach", "side", "--label=app=side")

@@ -18,8 +18,10 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress
 from weavemesh.control.address_pool import AddressPool
+from weavemesh.directory.model import Entry
 from weavemesh.directory.service import Directory
 from weavemesh.domains.follower import Follower
+from weavemesh.domains.former_resolvers import FormerResolvers
 from weavemesh.domains.reader import Reader
 from weavemesh.domains.reuse import AddressReuse
 from weavemesh.domains.sets import DomainSets
@@ -53,10 +55,14 @@ class DomainService(Service):
         self._reuse = AddressReuse(directory, pool, self.sets)
         self._reader = Reader(self.sets)
         self._follower = Follower(self._reader, tunnel=tunnel)
+        self._former = FormerResolvers(folder)
+        self._is_open = False
+        self.outdated: list[tuple[Entry, frozenset[IPAddress]]] = []
+        """The pods with domain rules that started with resolvers which the host no longer has, and those resolvers."""
         self.host_resolvers = host_resolvers()
         """The resolvers of the host that pods can reach."""
         self.resolvers = self._current_resolvers()
-        """The same, and the addresses of the mesh's DNS server."""
+        """The trusted resolvers: those of the host, those in `outdated`, and the mesh's DNS server."""
         self.resolvers_changed = Notifier[()]("a change of the resolvers")
         self._cluster_resolvers: frozenset[IPAddress] = frozenset()
         self._held: frozenset[IPAddress] = frozenset()
@@ -98,15 +104,28 @@ class DomainService(Service):
 
     async def open(self) -> None:
         await self.sets.load()
+        await asyncio.to_thread(self._former.load, self._directory.pods())
+        self._is_open = True
 
     async def run(self) -> None:
-        await supervision.supervise(self.sets.run, self._follower.run, self._watch_files)
+        await supervision.supervise(self.sets.run, self._follower.run, self._watch_files, self._former.autosave.run)
 
     async def ready(self) -> None:
         self._is_started = True
         self._refresh()
         with suppress(UserError):  # the status says why
             await self.wait_applied()
+
+    async def close(self) -> None:
+        await self._former.autosave.save_now()
+
+    def status_lines(self) -> Iterable[tuple[str, str]]:
+        if not self.outdated:
+            return ()
+        pod, former = self.outdated[0]
+        more = f" and {len(self.outdated) - 1} more" if self.outdated[1:] else ""
+        servers = ", ".join(sorted(map(str, former)))
+        return [("Resolvers", f"the host no longer uses {servers}; still trusted until you restart {pod.title}{more}")]
 
     async def problems(self) -> Iterable[Problem]:
         return (*self.sets.problems(), *self._follower.problems())
@@ -122,7 +141,7 @@ class DomainService(Service):
 
     def _current_resolvers(self) -> frozenset[IPAddress]:
         own = (self._mesh_dns, self._peers.own_address) if self._mesh_dns else ()
-        return self.host_resolvers.union(filter(None, own))
+        return self.host_resolvers.union(filter(None, own), *(former for _, former in self.outdated))
 
     def _on_peers_changed(self) -> None:
         if self._current_resolvers() != self.resolvers:
@@ -131,6 +150,11 @@ class DomainService(Service):
     def _refresh(self) -> None:
         # Also for each new pod: its runtime has just read the files.
         self.host_resolvers = host_resolvers()
+        if self._is_open:
+            pods = self._directory.pods()
+            self._former.update(self.host_resolvers, pods)
+            held = ((pod, self._former.of(ident)) for ident, pod in pods.items() if pod.address in self._held)
+            self.outdated = [(pod, former) for pod, former in held if former]
         before, self.resolvers = self.resolvers, self._current_resolvers()
         if self._is_started:
             self._follower.follow(

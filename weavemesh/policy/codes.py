@@ -73,6 +73,13 @@ RESOLVER_IGNORED = Code(
     cause="The pod has `dnsPolicy: None`, and its `dnsConfig` names neither the cluster's DNS nor the node's.",
     remedy="Remove `dnsPolicy` from the pod, or name the cluster's DNS in its `dnsConfig`.",
 )
+RESOLVER_OUTDATED = Code(
+    name="resolver-outdated",
+    meaning="A container with domain rules queries a resolver that the host had when the container started. That "
+    "resolver does not respond, so the container finds no addresses.",
+    cause="The host's resolvers have changed, for example by DHCP. Runtimes copy /etc/resolv.conf only at the start.",
+    remedy="Restart the container. With the options of `weavemesh dns-args`, it follows such changes by itself.",
+)
 DOMAINS_BYPASSED = Code(
     name="domains-bypassed",
     meaning="A network policy names domains for a container whose default route does not lead through the mesh. Its "

@@ -5,7 +5,8 @@ import json
 import shlex
 import time
 from collections.abc import Iterable, Sequence
-from ipaddress import IPv4Address, ip_network
+from contextlib import suppress
+from ipaddress import IPv4Address, ip_address, ip_network
 from math import inf
 from typing import Final
 
@@ -17,6 +18,7 @@ from weavemesh.directory.model import Entry, NamedPort
 from weavemesh.directory.service import Directory
 from weavemesh.domains.node_dns_cache import cache_addresses
 from weavemesh.domains.service import DomainService
+from weavemesh.linux.netlink import conntrack
 from weavemesh.policy import codes, model
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.evaluation import evaluate
@@ -28,6 +30,8 @@ SEARCH_INTERVAL_S: Final = 60.0
 """Between two searches for the DNS pods of the cluster. With a thousand nodes, one can take a second."""
 BYPASSES_MAX: Final = 3
 """Maximum number of containers to report."""
+UNANSWERED_S: Final = 1.0
+"""A younger query may still get its response."""
 _WITHOUT_DEFAULT_ROUTE: Final = "attached/"
 """Begins the idents of containers that were attached by hand, without `--default-route`."""
 _PORT: Final = 53
@@ -65,8 +69,8 @@ class DomainCheck:
         return problems[:BYPASSES_MAX]
 
     async def denied_queries(self, pods: Iterable[Entry]) -> list[Problem]:
-        """One for each rule or set of policies that denies the queries of such pods, and one for ignored resolvers."""
-        policies = self._sources.policies
+        """Return the reasons why these pods' queries allow no domain: a denial, or an ignored or silent resolver."""
+        policies, pods = self._sources.policies, list(pods)
         alike: dict[tuple[tuple[str, ...], Nameservers], list[Entry]] = {}
         for pod in pods:
             selecting = policies.selecting(pod)
@@ -80,7 +84,38 @@ class DomainCheck:
             elif decision := await self._denial(policies, same[0], nameservers):
                 denied.setdefault((decision.policies, nameservers), []).extend(same)
         problems = [self._problem(policies, *key, same) for key, same in denied.items()]
+        problems += await self._silent_former_resolvers(pods)
         return [*problems, _ignored(ignored)] if ignored else problems
+
+    async def _silent_former_resolvers(self, pods: Sequence[Entry]) -> list[Problem]:
+        """Return a problem if some of these pods query a resolver that the host no longer has, and get no response."""
+        addresses = {pod.address for pod in pods}
+        former = {pod.address: (pod, servers) for pod, servers in self._domains.outdated if pod.address in addresses}
+        queries: list[conntrack.Connection] = []
+        with suppress(OSError):
+            if former:
+                queries = await asyncio.to_thread(conntrack.connections, lambda query: query.target_port == _PORT)
+        answered: set[IPAddress] = set()
+        unanswered: dict[IPAddress, tuple[str, IPAddress]] = {}
+        for query in queries:
+            client = IPv4Address(self._endpoints.in_mesh(ip_address(query.client)).packed[-4:])
+            if client not in former:
+                continue
+            pod, servers = former[client]
+            if query.is_answered:
+                answered.add(client)
+            elif ip_address(query.target) in servers and time.time() - (query.started_at or 0) > UNANSWERED_S:
+                unanswered[client] = pod.title, ip_address(query.target)
+        failing = sorted((pair for client, pair in unanswered.items() if client not in answered), key=str)
+        if not failing:
+            return []
+        who = _listed([title for title, _ in failing])
+        return [
+            codes.RESOLVER_OUTDATED(
+                f"DNS queries of {who} get no response from {failing[0][1]}, which the host no longer uses",
+                remedy=f"restart {who}: a container gets the host's resolvers only at its start",
+            )
+        ]
 
     async def problems_before_start(self) -> list[Problem]:
         """Those of the containers that run, and those that containers will have which the policies select."""

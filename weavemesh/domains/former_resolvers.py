@@ -1,0 +1,76 @@
+"""Remembers which resolvers the host had when its running pods started.
+
+A container runtime copies resolv.conf once, at the start of a container. If DHCP then changes the host's resolvers, the
+container keeps querying the former ones.
+"""
+
+from collections.abc import Collection
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from weavemesh.base import state_folder
+from weavemesh.base.autosave import Autosave
+from weavemesh.base.errors import UserError
+from weavemesh.base.types import IPAddress
+
+FILE: Final = "resolvers"
+"""Name of the file in the state directory."""
+
+
+class _Saved(msgspec.Struct, frozen=True):
+    current: list[str]
+    """The host's resolvers. They may change while no agent runs."""
+    by_pod: dict[str, list[str]]
+
+
+class FormerResolvers:
+    """Keeps the earlier resolvers of each pod that has outlived a change, until that pod ends."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / FILE
+        self._current: frozenset[IPAddress] | None = None
+        """The host's resolvers at the last update. None until the host has had a pod."""
+        self._by_pod: dict[str, frozenset[IPAddress]] = {}
+        """The resolvers at the start of a pod, by its ident. Pods that started after the last change are missing."""
+        self._pods: Collection[str] = ()
+        self.autosave = Autosave(self._encode, self._write)
+
+    def load(self, pods: Collection[str]) -> None:
+        """Read what the previous agent has saved. `pods` are the idents of the pods that it has left running.
+
+        An unusable file is ignored, because restarting the affected containers repairs the loss.
+        """
+        self._pods = frozenset(pods)
+        with suppress(UserError, msgspec.DecodeError, ValueError):
+            if content := state_folder.read_or_give_up(self._path, state_folder.unseal):
+                saved = msgspec.json.decode(content, type=_Saved)
+                self._by_pod = {pod: frozenset(map(ip_address, texts)) for pod, texts in saved.by_pod.items()}
+                self._current = frozenset(map(ip_address, saved.current))
+
+    def update(self, resolvers: frozenset[IPAddress], pods: Collection[str]) -> None:
+        """Record the host's present resolvers, and the idents of its running pods."""
+        if self._current is None and not pods:
+            return
+        by_pod = self._by_pod
+        if self._current is not None and resolvers != self._current:
+            by_pod = dict.fromkeys(self._pods, self._current) | by_pod
+        by_pod = {pod: given for pod, given in by_pod.items() if pod in pods and given != resolvers}
+        self._pods = frozenset(pods)
+        if (resolvers, by_pod) != (self._current, self._by_pod):
+            self._current, self._by_pod = resolvers, by_pod
+            self.autosave.changed()
+
+    def of(self, pod: str) -> frozenset[IPAddress]:
+        """Return the resolvers that the host had at the start of the pod with this ident, and no longer has."""
+        return self._by_pod.get(pod, frozenset()).difference(self._current or ())
+
+    def _encode(self) -> bytes:
+        by_pod = {pod: sorted(map(str, given)) for pod, given in self._by_pod.items()}
+        return msgspec.json.encode(_Saved(sorted(map(str, self._current or ())), by_pod))
+
+    def _write(self, content: bytes) -> None:
+        state_folder.write_file(self._path, state_folder.seal(content))

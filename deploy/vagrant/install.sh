@@ -35,4 +35,5 @@ if [ -z "$package" ]; then
 fi
 echo "Installing ${package##*/}"
 waiting env WEAVEMESH_NO_ADVICE=1 dpkg --install "$package" >/dev/null
-weavemesh cni install
+# The demo has no container runtime, so the warnings about the plugins for published ports and bandwidth do not apply.
+warnings=$(weavemesh cni install 2>&1 >/dev/null) || fail "$warnings"

@@ -34,4 +34,11 @@ is_ready || {
         sleep 2
     done
 }
-weavemesh status || true
+
+# A host that is joining at this moment has no tunnel yet, which the status reports as a problem.
+echo "Waiting until all is well, for at most five minutes"
+deadline=$(($(date +%s) + 300))
+until status=$(weavemesh status) || [ "$(date +%s)" -ge $deadline ]; do
+    sleep 5
+done
+echo "$status"

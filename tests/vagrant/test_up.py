@@ -4,6 +4,7 @@ The tests share the machines, and run in the order of this file.
 """
 
 import json
+import re
 import tempfile
 from pathlib import Path
 
@@ -18,6 +19,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(2 * COMMAND_S)]
 HOSTS = ("h1", "h2", "h3")
 NAT = "198.51.100.2"
 SETTLE_S = 900
+WELL = ("all is well", "2 of 2 other hosts have a live tunnel", "WireGuard, kernel")
 
 
 def section(heading):
@@ -30,6 +32,7 @@ class Demo:
 
     def __init__(self, workstation):
         self.workstation = workstation
+        self.printed_at_start = ""
 
     def type(self, commands):
         """Run commands in the user's shell. pytest shows their output with a failure, or with -rP."""
@@ -44,11 +47,9 @@ class Demo:
         return json.loads(self.on(host, "sudo weavemesh status --json || true"))
 
     def wait_until_well(self, host):
-        expected = ("all is well", "2 of 2 other hosts have a live tunnel", "WireGuard, kernel")
-
         def is_well():
             shown = self.on(host, "sudo weavemesh status || true")
-            return all(words in shown for words in expected)
+            return all(words in shown for words in WELL)
 
         wait_until(is_well, what=f"{host} to be well", seconds=SETTLE_S)
 
@@ -72,9 +73,16 @@ def directory():
 @pytest.fixture(scope="module")
 def demo(directory, module_lab):
     demo = Demo(start_workstation(module_lab, directory))
-    # The status at the end may come before the last tunnel is up. The first test waits for that.
-    demo.type(f"cd ../..\n{section('Start').rstrip()} || [ $? = 1 ]")
+    printed = demo.type(f"cd ../..\n{section('Start')}")
+    # `vagrant ssh` gives the last command a terminal, so its output may have colours.
+    demo.printed_at_start = re.sub(r"\x1b\[[\d;]*m", "", printed)
     return demo
+
+
+def test_the_start_shows_no_problem_and_no_warning(demo):
+    assert re.findall(r"Verdict: ([\w ]+)", demo.printed_at_start) == ["all is well"] * (len(HOSTS) + 1)
+    assert all(words in demo.printed_at_start.rpartition("Verdict: ")[2] for words in WELL)
+    assert "containernetworking-plugins" not in demo.printed_at_start
 
 
 def test_all_hosts_are_well_on_kernel_wireguard(demo):

@@ -43,7 +43,16 @@ def overview(report: StatusReport) -> str:
 
 
 def verdict(report: StatusReport) -> Iterator[Line]:
-    """The first lines of the status."""
+    """Yield the first lines of the short status."""
+    yield from _summary(report)
+    yield _datapath(report)
+
+
+def _datapath(report: StatusReport) -> Line:
+    return "Datapath", f"WireGuard, {report.encryption.datapath}"
+
+
+def _summary(report: StatusReport) -> Iterator[Line]:
     encryption = report.encryption
     yield "Verdict", Styled(report.verdict, "good" if report.ok else "bad")
     dropped = "" if encryption.live_tunnels == encryption.peers else "; packets for the others are dropped"
@@ -62,7 +71,7 @@ def notices(report: StatusReport) -> Iterator[Line]:
 
 def _overview(report: StatusReport) -> Iterator[Line]:
     agent, encryption = report.agent, report.encryption
-    yield from verdict(report)
+    yield from _summary(report)
     for problem in report.problems:
         yield from problem_fields(problem)
     yield None
@@ -85,7 +94,7 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield from _ipam_overview(report.ipam)
     yield None
     yield "Service", Styled("tunnels", "strong")
-    yield "Datapath", f"WireGuard, {encryption.datapath}"
+    yield _datapath(report)
     yield "Interface", agent.interface if agent.mtu is None else f"{agent.interface} (mtu {agent.mtu})"
     yield "Port", f"{agent.port} (UDP; TCP for control links, {encryption.control})"
     yield "Secret", f"fingerprint {encryption.secret_fingerprint}"

@@ -23,6 +23,13 @@ def test_each_host_has_a_row():
     ]
 
 
+def test_the_first_lines_name_the_implementation_of_wireguard():
+    report = sound_report()
+    for datapath in ("kernel", "userspace (wireguard-go)"):
+        shown = peer_view(replace(report, encryption=replace(report.encryption, datapath=datapath)))
+        assert shown.splitlines()[2] == f"  Datapath: WireGuard, {datapath}"
+
+
 def test_problems_follow_the_hosts():
     shown = peer_view(ailing_report())
     assert shown.index("Verdict") < shown.index("unreachable  ") < shown.index("weavemesh help peer-unreachable")

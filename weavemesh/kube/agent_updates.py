@@ -27,6 +27,7 @@ from weavemesh.kube.informer import Informer
 from weavemesh.kube.node import PEER, Node, WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
+from weavemesh.kube.policy_versions import PolicyVersions
 from weavemesh.kube.resolvers import Resolvers
 from weavemesh.pods.codes import CNI_PLUGIN_MISSING
 from weavemesh.policy import requests
@@ -83,6 +84,7 @@ class AgentUpdates:
         self._cluster_policies = Informer(
             cluster_api.CLUSTER_NETWORK_POLICIES, read_cluster_network_policy, connected, changed
         )
+        self._policy_versions = PolicyVersions(connected, changed, informer=self._cluster_policies)
         self._namespaces = Informer(cluster_api.NAMESPACES, read_namespace, connected, changed)
         self._nodes = Informer(cluster_api.NODES, read_watched_node, connected, self._nodes_changed)
         self._needs_nodes = False
@@ -104,6 +106,7 @@ class AgentUpdates:
             "pods": self._pods.run,
             "policies": self._policies.run,
             "cluster-policies": self._cluster_policies.run,
+            "policy-versions": self._policy_versions.run,
             "namespaces": self._namespaces.run,
             "nodes": self._nodes.run,
             "resolvers": self._resolvers.run,
@@ -155,6 +158,7 @@ class AgentUpdates:
         self._send_nodes()
         problems = (
             self._outdated(),
+            self._policy_versions.problem,
             self._resolvers.problem() if self._resolvers.needed.is_set() else None,
             self._collision,
             *self._missing_plugins(),

@@ -71,9 +71,15 @@ NAMESPACES: Final = Resource("/api/v1/namespaces")
 SERVICES: Final = Resource("/api/v1/services")
 SERVICE_CIDRS: Final = Resource("/apis/networking.k8s.io/v1/servicecidrs", is_optional=True)
 NETWORK_POLICIES: Final = Resource("/apis/networking.k8s.io/v1/networkpolicies")
-CLUSTER_NETWORK_POLICIES: Final = Resource(
-    "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies", is_optional=True
-)
+POLICY_GROUP, POLICY_VERSION = "policy.networking.k8s.io", "v1alpha2"
+
+
+def cluster_network_policies(version: str) -> Resource:
+    """Return the resource of the ClusterNetworkPolicies in this version of their API."""
+    return Resource(f"/apis/{POLICY_GROUP}/{quote(version)}/clusternetworkpolicies", is_optional=True)
+
+
+CLUSTER_NETWORK_POLICIES: Final = cluster_network_policies(POLICY_VERSION)
 
 
 def pods_on(node: str) -> Resource:
@@ -126,6 +132,13 @@ class Cluster:
         # The API server has all objects in memory. Without version 0, it would read those of all nodes from etcd.
         query = f"?fieldSelector={quote(resource.selector)}&resourceVersion=0" if resource.selector else ""
         return self._read("GET", resource.path + query, ObjectList)
+
+    def versions(self, group: str) -> tuple[str, ...]:
+        """Return the served versions of an API group, which every user may ask for. Raises ClusterError."""
+        try:
+            return tuple(served.version for served in self._read("GET", f"/apis/{group}", _ApiGroup).versions)
+        except Missing:
+            return ()
 
     def watch(
         self, resource: Resource, version: str, *, opened: Callable[[], None] = lambda: None
@@ -230,6 +243,16 @@ def _tls_context() -> ssl.SSLContext:
     # The CA of a cluster can be an intermediate one, whose root the pods do not get.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
+
+
+class _GroupVersion(msgspec.Struct):
+    version: str
+
+
+class _ApiGroup(msgspec.Struct):
+    """metav1.APIGroup, which lists the versions of a group."""
+
+    versions: tuple[_GroupVersion, ...] = ()
 
 
 class _Status(msgspec.Struct):

@@ -47,7 +47,8 @@ class Informer(Generic[T]):
         self._by_uid: dict[str, T] = {}
         self._version: str | None = None
         """From which to watch. None: list the objects first."""
-        self._is_missing = False
+        self.is_missing = False
+        """Whether the API server does not know this optional kind."""
         self._pause_s = RETRY_S
         self._failures = FailureLog(Event.CLUSTER_FAILED)
         self._failure_count = 0
@@ -97,16 +98,16 @@ class Informer(Generic[T]):
             self._answered()
             self._failures.succeeded()
             self._version, self._pause_s = None, RETRY_S
-            if self._is_missing:  # ask twice: a server that has just started may not know all kinds yet
+            if self.is_missing:  # ask twice: a server that has just started may not know all kinds yet
                 self._set({})
-            time.sleep(MISSING_S if self._is_missing else RETRY_S)
-            self._is_missing = True
+            time.sleep(MISSING_S if self.is_missing else RETRY_S)
+            self.is_missing = True
 
     def _list(self, cluster: Cluster) -> None:
         listed = cluster.list(self._resource)
         by_uid = {meta_of(content).uid: self._read(content) for content in listed.items}
         self._set({uid: value for uid, value in by_uid.items() if value is not None})
-        self._version, self._is_missing = listed.metadata.resource_version, False
+        self._version, self.is_missing = listed.metadata.resource_version, False
 
     def _apply(self, event: WatchEvent) -> str:
         """Apply a change. Returns the version after it."""

@@ -16,6 +16,13 @@ POLICY_UNSUPPORTED = Code(
     cause="The message and `weavemesh policy list` name each such field, and what follows from it.",
     remedy="Write the policy without this field.",
 )
+POLICY_VERSION_UNSUPPORTED = Code(
+    name="policy-version-unsupported",
+    meaning="The cluster has ClusterNetworkPolicies in an API version that this release cannot read. None of them is "
+    "enforced. NetworkPolicies still are.",
+    cause="`kubectl get crd clusternetworkpolicies.policy.networking.k8s.io -o yaml` shows the served versions.",
+    remedy="Install a CustomResourceDefinition that serves v1alpha2, or upgrade weavemesh.",
+)
 RULE_INEFFECTIVE = Code(
     name="rule-ineffective",
     meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",

@@ -90,7 +90,8 @@ def used():
         "publish": lambda: cluster.publish("n", {"weavemesh.io/peer": "p"}),
     }
     public = {name for name in vars(Cluster) if not name.startswith("_")}
-    assert public - {"of_this_pod", "close"} == set(calls), "a method is missing here"
+    # Kubernetes grants discovery, which `versions` uses, to all service accounts.
+    assert public - {"of_this_pod", "close", "versions"} == set(calls), "a method is missing here"
     for call in calls.values():
         call()
     return set(recorder.used)

@@ -97,6 +97,12 @@ class FakeCluster(Cluster):
             items = tuple(msgspec.Raw(msgspec.json.encode(one)) for one in objects.values())
             return ObjectList(Meta(resource_version=str(self._version)), items)
 
+    def versions(self, group: str) -> tuple[str, ...]:
+        with self._lock:
+            self._refuse_if_down()
+            paths = (resource.path.split("/") for resource in self.others)
+            return tuple(dict.fromkeys(path[3] for path in paths if path[2] == group))
+
     def watch(
         self, resource: Resource, version: str, *, opened: Callable[[], None] = lambda: None
     ) -> Iterator[WatchEvent]:

@@ -13,7 +13,7 @@ from tests.unit.weavemesh.local_api import DirectClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
 from weavemesh.directory.model import NamedPort, PodDetails
-from weavemesh.kube import agent_updates, informer, resolvers
+from weavemesh.kube import agent_updates, cluster_api, informer, policy_versions, resolvers
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on, services_in
 from weavemesh.kube.node import ADDRESS, PEER
@@ -303,3 +303,16 @@ def test_a_missing_standard_plugin_is_a_problem_while_a_pod_needs_it(cluster, pl
     block_until(lambda: [(one.code, one.subject) for one in agent.problems] == [("cni-plugin-missing", plugin)])
     put_pod(cluster, labels={})
     block_until(lambda: not agent.problems)
+
+
+def test_policies_in_a_version_that_cannot_be_read_are_reported(cluster, monkeypatch):
+    monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
+    other_kind = cluster_api.Resource(f"/apis/{cluster_api.POLICY_GROUP}/v1alpha1/adminnetworkpolicies")
+    cluster.put_other(other_kind, metadata={"name": "old"})
+    cluster.put_other(cluster_api.cluster_network_policies("v1beta1"), metadata={"name": "deny"})
+    agent = begin(cluster)
+    block_until(lambda: [problem.code for problem in agent.problems] == ["policy-version-unsupported"])
+    assert "serves them as v1beta1" in agent.problems[0].sentence
+    block_until(lambda: agent.cluster_policies)
+    cluster.others[CLUSTER_NETWORK_POLICIES] = {}
+    block_until(lambda: agent.problems == ())

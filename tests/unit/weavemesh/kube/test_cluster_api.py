@@ -241,3 +241,11 @@ def test_outside_a_pod_there_is_an_error(monkeypatch):
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(ClusterError, match="this is not a Kubernetes pod"):
         Cluster.of_this_pod()
+
+
+def test_the_versions_of_a_group_come_from_discovery():
+    group = b'{"kind": "APIGroup", "versions": [{"groupVersion": "example.org/v1beta1", "version": "v1beta1"}]}'
+    with cluster_of((200, group), (404, b"404 page not found")) as (cluster, server):
+        assert cluster.versions("example.org") == ("v1beta1",)
+        assert cluster.versions("example.net") == ()
+        assert server.requests[0][:2] == ("GET", "/apis/example.org")

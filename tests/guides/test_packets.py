@@ -8,7 +8,8 @@ import pytest
 
 from tests.guides.guide import follows
 from tests.guides.hosts import connect, docker_with_images, wait_for_name
-from tests.toolkit.agent import file_of
+from tests.toolkit.agent import file_of, wait_until_well
+from tests.toolkit.changing_dns import addresses_in, look_up
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, require, ssh_server
 from tests.toolkit.policy_recipes import recipes
@@ -99,6 +100,23 @@ def test_policies_in_the_short_form_and_from_kubectl(guide, host1):
     assert tool.reaches(cache, 6379) and not tool.reaches(db, 5432, seconds=1)
     guide.run()
     assert not tool.reaches(cache, 6379, seconds=1)
+
+
+@follows("docs/guides/network-policy.md", "Protect the hosts")
+def test_only_the_firewall_table_closes_the_ports_of_a_host(guide, mesh):
+    host1, host2 = mesh
+    host1.write_file(f"{HOME}/mesh.yaml", "policies: {default-deny: {for: any, in: none}}")
+    host1.weavemesh("apply", f"{HOME}/mesh.yaml")
+    (near, near_addresses), (far, _) = host1.add_container("near"), host2.add_container("far")
+    addresses = next(peer["addresses"] for peer in host1.status()["peers"] if peer["ourselves"])
+    paths = [(pod, address) for pod in (near, far) for address in addresses]
+    assert len(paths) == 4 and all(pod.reaches(address, 22) for pod, address in paths)
+    host1.write_file(f"{HOME}/protect-host.nft", guide.file())
+    guide.run()
+    assert not any(pod.reaches(address, 22, seconds=0.3) for pod, address in [*paths, (near, "192.0.2.1")])
+    assert all(host1.reaches(address, 22) for address in near_addresses) and host2.reaches("192.0.2.1", 22)
+    assert addresses_in(near.call(lambda: look_up("169.254.1.1", "host1.mesh.internal"))) == addresses[:1]
+    wait_until_well(host1, host2)
 
 
 def add_pod(machine, namespace, name):

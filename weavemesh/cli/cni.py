@@ -32,6 +32,7 @@ def install(*, bin_dir: str, conf_dir: str, force: bool) -> Result:
     installation.check_complete()  # fail before the executables are installed
     chain, missing = installation.chained_plugins(Path(bin_dir))
     done = installation.install_executables(Path(bin_dir))
+    done += installation.install_loopback(Path(bin_dir))
     done += installation.install_configuration(Path(conf_dir), force=force, chain=chain)
     installation.remember_folders(Path(bin_dir), Path(conf_dir))
     return sentences(done, notes=list(missing.values()))
@@ -49,4 +50,5 @@ def uninstall(*, bin_dir: str, conf_dir: str, force: bool) -> Result:
     # The configuration goes first, so that runtimes stop calling the plugin.
     done = installation.remove_configuration(Path(conf_dir), force=force)
     done += installation.remove_executables(Path(bin_dir))
+    done += installation.remove_loopback(Path(bin_dir), conf_dirs=[Path(conf_dir)])
     return sentences(done or ["weavemesh was not installed there"])

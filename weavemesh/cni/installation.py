@@ -100,7 +100,7 @@ def install_executables(bin_dir: Path) -> list[str]:
 def install_loopback(bin_dir: Path) -> list[str]:
     """After `install_executables`: provide the plugin `loopback` if the node has none. Returns sentences. UserError.
 
-    It is never removed. It needs no agent, and the next network may rely on it because it was there.
+    It needs no agent. On Kubernetes it is never removed, because the next network may rely on it.
     """
     path = bin_dir / LOOPBACK
     try:
@@ -109,6 +109,23 @@ def install_loopback(bin_dir: Path) -> list[str]:
         return [_install_file(path, (bin_dir / NAME).read_bytes(), mode=0o755)]
     except OSError as error:
         raise _unwritable(bin_dir, error) from error
+
+
+def remove_loopback(bin_dir: Path, *, conf_dirs: Iterable[Path]) -> list[str]:
+    """Remove our `loopback`, unless these directories configure another network that may need it.
+
+    Returns sentences that say what was done. Raises UserError if the file cannot be removed.
+    """
+    path = bin_dir / LOOPBACK
+    try:
+        if path.is_symlink() or not path.is_file() or MAGIC not in path.read_bytes():
+            return []
+        if any(folder.is_dir() and _configurations(folder) for folder in conf_dirs):
+            return [f"kept {path}, which the other CNI networks may need"]
+        path.unlink()
+    except OSError as error:
+        raise _unwritable(bin_dir, error) from error
+    return [f"removed {path}"]
 
 
 def _build(bin_dir: Path) -> bytes:
@@ -229,7 +246,7 @@ def remove_everywhere() -> list[str]:
         except OSError as error:
             raise _unwritable(folder, error) from error
     for folder in _folders():
-        sentences += remove_executables(folder)
+        sentences += remove_executables(folder) + remove_loopback(folder, conf_dirs=_folders())
     FOLDERS_FILE.unlink(missing_ok=True)
     return sentences + remove_results(RESULTS)
 

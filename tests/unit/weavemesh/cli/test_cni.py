@@ -44,7 +44,7 @@ def test_install_writes_executables_and_configuration(package, capsys):
     finally:
         os.umask(before)
     binaries, config = package / "bin", package / "conf" / "10-weavemesh.conflist"
-    assert listing(binaries) == ["weavemesh", "weavemesh-ipam"]
+    assert listing(binaries) == ["loopback", "weavemesh", "weavemesh-ipam"]
     for name in listing(binaries):
         assert (binaries / name).read_bytes() == FIRST and not (binaries / name).is_symlink()
         assert (binaries / name).stat().st_mode & 0o777 == 0o755
@@ -52,6 +52,7 @@ def test_install_writes_executables_and_configuration(package, capsys):
     assert capsys.readouterr().out.splitlines() == [
         f"installed {binaries / 'weavemesh'}",
         f"installed {binaries / 'weavemesh-ipam'}",
+        f"installed {binaries / 'loopback'}",
         f"installed {config}",
     ]
 
@@ -98,7 +99,7 @@ def test_uninstall_removes_only_files_of_weavemesh(package, capsys):
     assert run("uninstall", package) == 0
     printed = capsys.readouterr().out.splitlines()
     assert printed[0] == f"removed {package / 'conf' / '10-weavemesh.conflist'}", "the configuration is removed first"
-    assert listing(package / "bin") == ["bridge", "weavemesh-ipam"]
+    assert listing(package / "bin") == ["bridge", "loopback", "weavemesh-ipam"], "the other network may need loopback"
     assert listing(package / "conf") == ["87-podman.conflist"]
     assert run("uninstall", package) == 0
 
@@ -108,7 +109,7 @@ def test_uninstall_refuses_a_changed_configuration(package, capsys):
     (package / "conf" / "10-weavemesh.conflist").write_text("mine")
     assert run("uninstall", package) == 1
     assert "was changed" in capsys.readouterr().err
-    assert listing(package / "bin") == ["weavemesh", "weavemesh-ipam"]
+    assert listing(package / "bin") == ["loopback", "weavemesh", "weavemesh-ipam"]
     assert run("uninstall", package, "--force") == 0
 
 
@@ -135,7 +136,7 @@ def test_a_missing_executable_is_built_once_there_is_a_compiler(package, capsys,
     assert not (package / "conf").exists()
 
     assert run("install", package) == 0
-    assert listing(package / "bin") == ["weavemesh", "weavemesh-ipam"]
+    assert listing(package / "bin") == ["loopback", "weavemesh", "weavemesh-ipam"]
     answer = subprocess.check_output(package / "bin" / "weavemesh", env={"CNI_COMMAND": "VERSION"})
     assert "0.4.0" in json.loads(answer)["supportedVersions"]
 
@@ -148,10 +149,13 @@ def test_the_plugin_is_removed_from_all_folders_and_users_lose_no_file(package):
     (second / "conf" / "blue.conflist").write_text('{"ipam": {"type": "weavemesh-ipam"}}')
     (second / "conf" / "podman.conflist").write_text('{"type": "bridge"}')
     sentences = installation.remove_everywhere()
-    assert listing(first / "bin") == listing(first / "conf") == listing(second / "bin") == []
+    assert listing(first / "conf") == []
+    assert listing(first / "bin") == listing(second / "bin") == ["loopback"]
     assert listing(second / "conf") == ["10-weavemesh.conflist.disabled", "blue.conflist", "podman.conflist"]
     assert [sentence.partition(",")[0] for sentence in sentences if sentence.startswith("kept")] == [
-        f"kept {second}/conf/blue.conflist"
+        f"kept {second}/conf/blue.conflist",
+        f"kept {first}/bin/loopback",
+        f"kept {second}/bin/loopback",
     ]
     assert installation.remove_everywhere() == []
 
@@ -236,6 +240,17 @@ def test_loopback_is_provided_and_updated_unless_the_node_has_its_own(package):
     loopback.unlink()
     loopback.symlink_to("/only/on/the/host")
     assert installation.install_loopback(loopback.parent) == [] and loopback.is_symlink()
+
+
+@pytest.mark.parametrize("remove", [lambda path: run("uninstall", path), lambda _: installation.remove_everywhere()])
+def test_only_our_own_loopback_is_removed_with_the_last_network(package, remove):
+    run("install", package)
+    remove(package)
+    assert listing(package / "bin") == []
+    (package / "bin" / "loopback").write_bytes(b"the standard plugin")
+    run("install", package)
+    remove(package)
+    assert (package / "bin" / "loopback").read_bytes() == b"the standard plugin"
 
 
 def test_in_a_container_a_link_to_a_standard_plugin_counts(package):

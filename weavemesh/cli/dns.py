@@ -16,7 +16,7 @@ from weavemesh.cli.shared.parameters import (
 )
 from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.directory.requests import ask_names
-from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
+from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest, check_destination
 
 _COLUMNS = (
     Column("NAME", Cut(9, to=24, tail=5)),
@@ -42,7 +42,7 @@ def add(cli: Invocation, name: str, addresses: Sequence[str]) -> Output:
     """
     for text in addresses:  # all of them, before the first one is added
         try:
-            IPv4Address(text)
+            check_destination(IPv4Address(text))
         except ValueError as error:
             raise UserError(f"{text!r} is not an IPv4 address", remedy="write it like 10.32.0.7") from error
 

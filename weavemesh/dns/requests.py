@@ -1,9 +1,11 @@
 """What one can ask the agent about names that users add, and its DNS server in the status."""
 
 from collections.abc import Mapping
+from ipaddress import IPv4Address
 
 from msgspec import Struct
 
+from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Request
 
@@ -15,6 +17,14 @@ class NameRequest(Struct, frozen=True, kw_only=True):
     """With or without the domain of the mesh."""
     address: str | None = None
     """None to remove the name from all addresses."""
+
+
+def check_destination(address: IPv4Address) -> None:
+    """Raise UserError if no client can connect to this address, so that a name for it would be useless."""
+    if address.packed[0] == 0 or address == IPv4Address("255.255.255.255"):
+        raise UserError(
+            f"{address} is not the address of a host", remedy="give the address at which clients reach the server"
+        )
 
 
 class DnsStatus(Struct, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ from weavemesh.directory.service import Directory
 from weavemesh.dns import fallback, redirect, systemd_resolved
 from weavemesh.dns.forwarder import Forwarder
 from weavemesh.dns.other_hosts import OtherHosts
-from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, DnsStatus, NameRequest
+from weavemesh.dns.requests import ADD_NAME, REMOVE_NAME, DnsStatus, NameRequest, check_destination
 from weavemesh.dns.resolvers import Resolvers
 from weavemesh.dns.server import Server
 from weavemesh.dns.service_names import ServiceNames
@@ -100,6 +100,7 @@ class DnsService(Service):
         name, address = self._relative(request.name), _ipv4(request.address)
         if address is None:
             raise UserError("the address is missing", remedy="see `weavemesh dns add --help`", exit_status=2)
+        check_destination(address)
         entry = Entry(address, name, "custom")
         await self._directory.add(entry)
         if conflict := self._directory.conflict(entry):

@@ -239,6 +239,15 @@ fetch_dependencies() (
     done
 )
 
+# link_for_sudo DIRECTORY SUDOERS...: links the command in DIRECTORY if sudo does not search /usr/local/bin, as on RHEL.
+link_for_sudo() {
+    link=$1/weavemesh && shift
+    secure_path=$(grep -hs '^[[:space:]]*Defaults[[:space:]].*secure_path' "$@" | tail -n 1)
+    case $secure_path in '' | */usr/local/bin*) return ;; esac
+    [ -e "$link" ] || ln -sf "$PREFIX/bin/weavemesh" "$link" 2>/dev/null ||
+        say "sudo does not search /usr/local/bin, and $link cannot be written; run \`sudo /usr/local/bin/weavemesh\`" >&2
+}
+
 install_wheel() {
     fetch 'weavemesh-[^/]*\.tar\.gz'
     tar -xzOf "$file" "${file%.tar.gz}/constraints.txt" >hashes
@@ -274,6 +283,7 @@ install_wheel() {
     pip install --no-index --no-deps wheels/*
     mkdir -p /usr/local/bin /etc/weavemesh
     ln -sf $PREFIX/bin/weavemesh /usr/local/bin/
+    link_for_sudo /usr/bin /etc/sudoers /etc/sudoers.d/*
     # Copies, because zsh complains at each start about a link that leads nowhere. Release 0.1.0 has no such files.
     for script in bash-completion/completions/weavemesh.bash zsh/site-functions/_weavemesh \
         fish/vendor_completions.d/weavemesh.fish; do

@@ -44,6 +44,23 @@ def test_scripts_wait_for_the_lock_of_apts_lists(tmp_path, name):
     assert script.returncode == 0
 
 
+@pytest.mark.parametrize(
+    ("sudoers", "is_linked"),
+    [
+        ("Defaults    secure_path = /sbin:/bin:/usr/sbin:/usr/bin", True),
+        ('Defaults\tsecure_path="/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"', False),
+        ("# Defaults secure_path = /sbin:/bin", False),
+    ],
+)
+def test_the_command_is_linked_where_sudo_finds_it(tmp_path, sudoers, is_linked):
+    (tmp_path / "sudoers").write_text(f"Defaults env_reset\n{sudoers}\n")
+    write_program(tmp_path / "opt/bin/weavemesh", "")
+    functions = (PROJECT / "deploy/release/install.sh").read_text().rstrip().rpartition("\n")[0]
+    script = f"{functions}\nPREFIX=$PWD/opt\nlink_for_sudo . sudoers sudoers.d/*"
+    subprocess.run(["sh", "-euc", script], cwd=tmp_path, check=True)
+    assert (tmp_path / "weavemesh").exists() == is_linked
+
+
 def test_other_errors_of_apt_end_the_script_at_once():
     command = ["sh", PROJECT / "scripts/wait-for-apt.sh", "sh", "-c", "echo out; echo 'E: broken' >&2; exit 100"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -81,6 +81,8 @@ def test_an_endpoint_inside_the_mesh_causes_no_loop(trio, mesh):
     inside = addresses_of(liar)[0]
     wait_until_well(one, other, liar)
     liar.weavemesh("stop")
+    # `up` accepts such an address only if the host has already stored it.
+    liar.write_file("/etc/weavemesh/options", f"WEAVEMESH_ADVERTISE={inside}:6783")
     liar.nft(DROP_CONNECTIVITY_CHECKS)
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")):
         liar.weavemesh("up", "192.0.2.1", "--advertise", f"{inside}:6783")

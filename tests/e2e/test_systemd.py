@@ -125,24 +125,38 @@ def test_systemd_tries_again_as_long_as_that_can_help(host):
     assert "no cluster secret" in host.run("cat", LOG).stdout
 
     host.write_file(OPTIONS_FILE, "WEAVEMESH_SECRET_FILE=/etc/elsewhere\nWEAVEMESH_RUN_DIR=/run/weavemesh/other\n")
-    host.run("chmod", "644", "/etc/elsewhere")
+    host.ip("route", "add", "10.32.5.0/24", "dev", "lo")
     host.run("systemctl", "start", "weavemesh", check=False)
     wait_until(lambda: int(shown(host, "NRestarts")) > 5, what="more attempts than systemd makes by default")
-    host.run("chmod", "600", "/etc/elsewhere")
+    host.ip("route", "delete", "10.32.5.0/24", "dev", "lo")
     wait_until_well(host)
     host.weavemesh("secret", "fingerprint")
 
 
 def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host):
     host.run("systemctl", "start", "weavemesh")
+    host.write_file(f"{OPTIONS_FILE}.shared", ClusterSecret.generate().text(), mode=0o644)
     for line, remedy in {
         "WEAVEMESH_IPALLOC_RANGE=10.128.0.0/16": "start it with --ipalloc-range 10.32.0.0/12",
+        "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/64": "start it without --ipalloc-range6 again",
+        "WEAVEMESH_SECRET=password": "--force-weak-secret",
+        f"WEAVEMESH_SECRET_FILE={OPTIONS_FILE}.shared": "chmod 600",
         "WEAVEMESH_STATE_DIR=/var/lib/elsewhere": "ReadWritePaths=",
     }.items():
         host.write_file(OPTIONS_FILE, line)
         host.run("systemctl", "restart", "weavemesh", check=False)
         assert_stopped(host)
         assert remedy in host.run("cat", LOG).stdout
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/64")
+    host.run("systemctl", "enable", "weavemesh")
+    assert host.weavemesh("up", check=False).returncode == 1, "only systemd sees the status that prevents a restart"
+
+
+def test_the_service_starts_with_a_stored_port_that_up_refuses(host):
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_PORT=6785")
+    host.run("systemctl", "start", "weavemesh")
+    assert host.status()["agent"]["port"] == 6785
+    assert "warning: --port: weavemesh needs UDP port 6785" in host.run("cat", LOG).stdout
 
 
 def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host):

@@ -18,7 +18,9 @@ from weavemesh.base.private_file import PRIVATE_FOLDER_MODE, make_folder, write_
 from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options
+from weavemesh.control.codes import OTHER_RANGE, RING_UNUSABLE
 from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
+from weavemesh.credentials.codes import KEY_DAMAGED, SECRET_UNUSABLE
 from weavemesh.linux import container_host
 from weavemesh.linux.systemd import Unit, service_of
 
@@ -32,6 +34,9 @@ FAILURE_FILE: Final = "start-failure"
 """Why the agent has not started."""
 STOPPED_FILE: Final = "stopped-service"
 """The name of a service that a command has stopped, if `weavemesh up` could not tell otherwise that it is in charge."""
+
+_OPERATOR_CODES: Final = frozenset(code.name for code in (SECRET_UNUSABLE, KEY_DAMAGED, RING_UNUSABLE, OTHER_RANGE))
+"""The failures of a start that lie in this host's own files, and so recur at each attempt."""
 
 _T = TypeVar("_T")
 
@@ -209,6 +214,16 @@ def add_skipped_variables(environment: MutableMapping[str, str]) -> None:
 def start_request(run_dir: Path) -> StartRequest:
     """What `weavemesh up` asks of this start. Empty if systemd starts the agent for another reason."""
     return _read(run_dir / REQUEST_FILE, StartRequest) or StartRequest()
+
+
+def needs_operator(error: UserError, *, is_configured: bool) -> bool:
+    """Whether another start would fail in the same way. `is_configured`: the options and the secret were accepted.
+
+    A failing disk, a taken port, an overlapping route or another host's secret can change without this host's operator.
+    """
+    if is_configured:
+        return error.problem.code in _OPERATOR_CODES
+    return not (isinstance(error.__cause__, OSError) or error.is_disk_full)
 
 
 def report_failure(run_dir: Path, *, error: UserError) -> None:

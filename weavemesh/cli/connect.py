@@ -9,7 +9,7 @@ from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Output, Result, sentences
-from weavemesh.cli.shared.targets import normalized
+from weavemesh.cli.shared.targets import reachable
 from weavemesh.control.requests import CONNECT, ConnectRequest
 
 
@@ -21,7 +21,7 @@ def connect(cli: Invocation, *, targets: Sequence[str], replace: bool) -> Output
     """Connect the running agent to more hosts."""
 
     def ask(agent: ApiClient) -> Result:
-        wanted = normalized(targets, agent)
+        wanted = reachable(targets, agent)
         changed = agent.ask(CONNECT, ConnectRequest(targets=wanted, replace=replace))
         return sentences(changed.sentences or [f"already connecting to {', '.join(wanted)}"])
 

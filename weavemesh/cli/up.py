@@ -34,7 +34,7 @@ from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
 from weavemesh.base.state_folder import DEFAULT_FOLDER, LOCK_FILE
-from weavemesh.cli.shared import completion, new_host
+from weavemesh.cli.shared import completion, new_host, unusable_options
 from weavemesh.cli.shared.agent_log import print_to_log
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -45,7 +45,7 @@ from weavemesh.cli.shared.parameters import (
 )
 from weavemesh.cli.shared.render import print_note, render
 from weavemesh.cli.shared.result import Result, sentences
-from weavemesh.cli.shared.targets import normalized
+from weavemesh.cli.shared.targets import reachable
 from weavemesh.config import options, options_file
 from weavemesh.config.agent_config import AgentConfig, check, differing, without_effect
 from weavemesh.config.kept import KEPT, invited_options, kept_options, last_options
@@ -166,10 +166,11 @@ def up(
     # The agent must not inherit it.
     from_variable = os.environ.pop(token.VARIABLE, None) or None
     invitation = from_variable if invitation is None else invitation
-    _check_rights()
     is_service = foreground and REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ)
     if is_service:
         _complete_environment(start)
+    else:
+        _check_rights()
     written = merge(given_options(given), environment_options(os.environ))
     if written.secret_file:
         # The agent changes to the root folder, and a later start may come from any folder.
@@ -177,6 +178,8 @@ def up(
     if is_service:
         _be_service(start, written)
         return None
+    if REPORT_ENV not in os.environ:
+        unusable_options.refuse_new(written, state_dir=start.state_dir, knows_ranges=invitation is None)
     if init or enable or unset or invitation is not None:
         steps = new_host.Steps(init=init, invitation=invitation, enable=enable, unset=unset)
         written = new_host.set_up(steps, written, state_dir=start.state_dir, run_dir=cli.run_dir, resume=not no_resume)
@@ -226,6 +229,8 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
     config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
     for sentence in without_effect(config):
         print_note(sentence)
+    for error in unusable_options.unusable(config):
+        print_note(f"warning: {error}")
     if config.admin and TrustFiles.of(config).read().has_retired(config.admin):
         print_note("warning: --admin has no effect, because `weavemesh admin` has retired that key on this host")
     return replace(config, written=written, kept=kept, is_state_dir_kept=is_state_dir_kept)
@@ -375,6 +380,7 @@ def _await_service(start: _Start, service: Service) -> None:
 
 def _complete_environment(start: _Start) -> None:
     try:
+        _check_rights()
         systemd_service.add_skipped_variables(os.environ)
     except UserError as error:
         error.exit_status = _NO_RESTART_STATUS
@@ -388,6 +394,7 @@ def _be_service(start: _Start, written: Options) -> None:
     request = systemd_service.start_request(run)
     start.no_resume |= request.no_resume
     start.given_state_dir = start.given_state_dir or request.state_dir
+    is_configured = False
     try:
         config = _configure(start, _with_request(written, request.options), os.environ)
         if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):
@@ -398,6 +405,7 @@ def _be_service(start: _Start, written: Options) -> None:
                 exit_status=_NO_RESTART_STATUS,
             )
         ClusterSecret.load(config.secret_file, environment=dict(os.environ), force=config.force_weak_secret)
+        is_configured = True
         # Two containers that are restarted would end each other's agent again and again.
         running = None if systemd_service.is_container(os.environ) else RunningAgent.find(run)
         if running is not None and Service.in_charge(run, agent_pid=running.pid) is None:
@@ -413,6 +421,9 @@ def _be_service(start: _Start, written: Options) -> None:
         if error.is_permanent:
             error.exit_status = _NO_RESTART_STATUS
         systemd_service.report_failure(run, error=error)
+        # A waiting `weavemesh up` exits with the reported status. Only systemd sees this one.
+        if systemd_service.needs_operator(error, is_configured=is_configured):
+            error.exit_status = _NO_RESTART_STATUS
         raise
 
 
@@ -450,7 +461,7 @@ def _connect_running(start: _Start, given: Options, pid: int) -> Result:
     """Connect the running agent to more hosts, and wait until it is ready."""
     client = start.cli.agent()
     if given.targets:
-        targets = normalized(given.targets, client)
+        targets = reachable(given.targets, client)
         changed = client.ask(CONNECT, ConnectRequest(targets=targets))
         done = changed.sentences or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
     else:

@@ -1,10 +1,17 @@
 """The hosts that an agent connects to, as commands name them."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from weavemesh.api.client import ApiClient
-from weavemesh.config.agent_config import parse_target
+from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import split_address
+from weavemesh.base.types import IPNetwork
+from weavemesh.config.agent_config import DEFAULT_DNS_DOMAIN, parse_target
 from weavemesh.status.requests import BRIEF, STATUS
+
+_BROADCAST = IPv4Address("255.255.255.255")
+_OUTSIDE = "give the address that the host has outside the mesh"
 
 
 def normalized(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
@@ -13,3 +20,38 @@ def normalized(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
         parse_target(text, default_port=1)  # report a typing error even if no agent runs
     port = client.ask(STATUS, BRIEF).agent.port
     return tuple(dict.fromkeys(parse_target(text, default_port=port) for text in targets))
+
+
+def reachable(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
+    """Return the normalized targets. Raises UserError for a new one that no control link can reach."""
+    wanted, report = normalized(targets, client), client.ask(STATUS, BRIEF)
+    ranges = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
+    known = {target.address for target in report.router.targets}
+    for target in wanted:
+        error = unreachable(target, ranges=ranges, domain=report.dns.domain if report.dns else None)
+        if error is not None and target not in known:
+            raise error
+    return wanted
+
+
+def unreachable(target: str, *, ranges: Iterable[IPNetwork], domain: str | None) -> UserError | None:
+    """Return the error if hosts can never connect at this normalized target. The other arguments describe the mesh."""
+    host, _ = split_address(target)
+    try:
+        address = ip_address(host)
+    except ValueError:
+        # A domain that the operator has chosen may also have the names of real hosts.
+        if domain == DEFAULT_DNS_DOMAIN and host.removesuffix(".").endswith(f".{domain}"):
+            return UserError(f"{host} is a name in the mesh, which exists only once hosts connect", remedy=_OUTSIDE)
+        return None
+    if address == _BROADCAST:
+        return UserError(f"{address} is the broadcast address", remedy="give the address of one host")
+    if isinstance(address, IPv6Address) and address.is_link_local and not address.scope_id:
+        return UserError(f"{address} is a link-local address", remedy="give another address of that host")
+    if network := next((network for network in ranges if address in network), None):
+        option = "--ipalloc-range6" if network.version == 6 else "--ipalloc-range"
+        return UserError(
+            f"{address} is in the mesh's own range {network}, and hosts cannot connect through their own tunnels",
+            remedy=f"{_OUTSIDE}; if this is that address, the mesh needs another {option}",
+        )
+    return None

@@ -30,6 +30,13 @@ def where(tmp_path, monkeypatch):
     [
         (["host1:x"], 2, "the host 'host1:x' has the port 'x'"),
         (["--port", "0"], 2, "--port (or WEAVEMESH_PORT)"),
+        (["--port", "6785"], 2, "needs UDP port 6785 for multicast"),
+        (["--port", "6787"], 2, "needs UDP port 6787 for devices"),
+        (["--port", "4789"], 2, "needs UDP port 4789 for mirrors"),
+        (["--port", "26800"], 2, "needs UDP port 26800 for relaying"),
+        (["--metrics-addr", "127.0.0.1:6783"], 2, "needs TCP port 6783 for control links"),
+        (["10.32.0.1"], 1, "10.32.0.1 is in the mesh's own range 10.32.0.0/12"),
+        (["--advertise", "10.40.0.1"], 1, "10.40.0.1 is in the mesh's own range"),
         (["--secret-file", "/nonexistent/secret"], 1, "there is no cluster secret"),
     ],
 )

@@ -1,0 +1,47 @@
+"""`weavemesh up` refuses a new value that cannot work, but none that a host has stored."""
+
+import pytest
+
+from weavemesh.base.errors import UserError
+from weavemesh.cli.shared.unusable_options import refuse_new
+from weavemesh.config import options_file
+from weavemesh.config.options import Options, save_options
+
+
+@pytest.fixture
+def variables(monkeypatch):
+    """The variables in the service's options file."""
+    written = {}
+    monkeypatch.setattr(options_file, "variables", lambda: written)
+    return written
+
+
+@pytest.mark.usefixtures("variables")
+def test_the_values_of_the_last_start_are_accepted_again(tmp_path):
+    stored = Options(port="6785", targets=("10.32.0.1",))
+    save_options(tmp_path, stored)
+    for written in (Options(), stored):
+        refuse_new(written, state_dir=tmp_path, knows_ranges=True)
+    with pytest.raises(UserError, match="port 6787"):
+        refuse_new(Options(port="6787"), state_dir=tmp_path, knows_ranges=True)
+
+
+def test_the_values_of_the_options_file_are_accepted(tmp_path, variables):
+    variables["WEAVEMESH_PORT"] = "6785"
+    refuse_new(Options(port="6785"), state_dir=tmp_path, knows_ranges=True)
+
+
+@pytest.mark.usefixtures("variables")
+def test_an_address_is_compared_with_the_range_that_the_mesh_has(tmp_path):
+    written = Options(advertise=("10.32.0.1",))
+    # An invitation brings the range later.
+    refuse_new(written, state_dir=tmp_path, knows_ranges=False)
+    save_options(tmp_path, Options(ipalloc_range="10.200.0.0/16"))
+    refuse_new(written, state_dir=tmp_path, knows_ranges=True)
+    with pytest.raises(UserError, match=r"own range 10\.200\.0\.0/16"):
+        refuse_new(Options(targets=("10.200.0.1",)), state_dir=tmp_path, knows_ranges=True)
+
+
+@pytest.mark.usefixtures("variables")
+def test_a_host_that_does_not_relay_may_use_a_relay_port(tmp_path):
+    refuse_new(Options(port="26800", no_relay=True), state_dir=tmp_path, knows_ranges=True)

@@ -1,0 +1,57 @@
+"""Finds options that are well-formed but cannot work: ports that weavemesh uses itself, and unreachable addresses.
+
+Earlier releases have accepted such values, and a host that has stored one must still start. So `weavemesh up` refuses
+only a new value, and warns of a stored one.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from weavemesh.base.errors import UserError
+from weavemesh.cli.shared.targets import unreachable
+from weavemesh.config import options_file
+from weavemesh.config.agent_config import AgentConfig, check
+from weavemesh.config.kept import KEPT, last_options
+from weavemesh.config.options import Options, environment_options, merge
+from weavemesh.connectivity.relay import RELAY_PORTS
+from weavemesh.devices.requests import PORT as DEVICES_PORT
+from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
+from weavemesh.mirror.devices import VXLAN_PORT
+
+_OWN_PORTS: Final = {MULTICAST_PORT: "multicast", DEVICES_PORT: "devices", VXLAN_PORT: "mirrors"}
+
+
+def unusable(config: AgentConfig, *, knows_ranges: bool = True) -> Iterator[UserError]:
+    """Yield an error for each value that cannot work. Without `knows_ranges`, the mesh's ranges are not final."""
+    user = "relaying" if config.relay and config.port in RELAY_PORTS else _OWN_PORTS.get(config.port)
+    if user is not None:
+        sentence = f"--port: weavemesh needs UDP port {config.port} for {user}"
+        yield UserError(sentence, remedy="choose another port", exit_status=2)
+    if config.metrics_addr is not None and config.metrics_addr.port == config.port:
+        sentence = f"--metrics-addr: weavemesh needs TCP port {config.port} for control links"
+        yield UserError(sentence, remedy="choose another port, such as 6782", exit_status=2)
+    ranges = config.ranges if knows_ranges else ()
+    for target in (*config.targets, *(endpoint.text() for endpoint in config.advertise)):
+        if error := unreachable(target, ranges=ranges, domain=config.dns_domain):
+            yield error
+
+
+def refuse_new(written: Options, *, state_dir: Path, knows_ranges: bool) -> None:
+    """Raise UserError for an unusable value that is neither in the last start's options nor in the options file."""
+
+    def errors(options: Options) -> list[UserError]:
+        # The start itself reports malformed options.
+        with suppress(UserError):
+            config = check(options, state_dir=state_dir, run_dir=Path(), environment={})
+            return list(unusable(config, knows_ranges=knows_ranges))
+        return []
+
+    last, of_file = last_options(state_dir), Options()
+    with suppress(UserError):
+        of_file = environment_options(options_file.variables())
+    stored = {error.sentence for options in (last, merge(of_file, last.only(KEPT))) for error in errors(options)}
+    for error in errors(merge(written, of_file, last.only(KEPT))):
+        if error.sentence not in stored:
+            raise error

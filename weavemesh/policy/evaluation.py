@@ -6,7 +6,7 @@ policies behind a denied packet, and decides which members of a multicast group 
 
 from collections.abc import Sequence
 from ipaddress import ip_network
-from typing import Final
+from typing import Final, assert_never
 
 from msgspec import Struct
 
@@ -50,15 +50,19 @@ def evaluate(
 
 def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
     """Whether the peer of a rule selects this endpoint."""
-    if isinstance(peer, model.Network):
-        return peer.contains(end.address)
-    if isinstance(peer, model.Domains):
-        return any(map(peer.matches, end.names))
-    if isinstance(peer, model.Nodes):
-        return str(end.address) in policies.addresses_of(peer)
-    if isinstance(peer, model.Resolvers):
-        return end.is_resolver
-    return end.entry is not None and not end.is_unknown and peer.matches(end.entry, policies.namespaces)
+    match peer:
+        case model.Network():
+            return peer.contains(end.address)
+        case model.Domains():
+            return any(map(peer.matches, end.names))
+        case model.Nodes():
+            return str(end.address) in policies.addresses_of(peer)
+        case model.Resolvers():
+            return end.is_resolver
+        case model.Pods():
+            return end.entry is not None and not end.is_unknown and peer.matches(end.entry, policies.namespaces)
+        case _:
+            assert_never(peer)
 
 
 def has_known_labels(end: Endpoint, policies: model.Policies) -> bool:
@@ -98,10 +102,9 @@ class _Connection(Struct, frozen=True):
         """Whether that depends on labels or named ports of the other endpoint that are not known yet."""
         if has_known_labels(self.peer, self.policies):
             return False
-        has_selector = any(isinstance(peer, model.Pods) for peer in rule.peers or ())
         if self.direction == "egress" and self.protocol in rule.named_protocols:
-            return has_selector or rule.peers is None or any(map(self._is_peer, rule.peers))
-        return has_selector and self._has_port(rule)
+            return rule.needs_labels or rule.peers is None or any(map(self._is_peer, rule.peers))
+        return rule.needs_labels and self._has_port(rule)
 
     def _has_port(self, rule: model.Rule) -> bool:
         return rule.ports is None or any(map(self._is_port, rule.ports))

@@ -13,6 +13,7 @@ from tests.toolkit.agent import logged_internal_errors, share_secret, wait_until
 from tests.toolkit.browser import browser, require_chromium
 from tests.toolkit.lab import BIN, Lab, interrupt, running, wait_until
 from tests.toolkit.login import install, ssh_server
+from tests.toolkit.office import NETWORK, PRINTER, office_behind
 from weavemesh.cli.shared.program import INTERRUPTED_STATUS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -46,11 +47,15 @@ def application(pod):
 
 @pytest.fixture(scope="module")
 def hosts():
-    """Only the host of the database knows its policy. The first host can log in to the others."""
+    """Only the host of the database knows its policy. The first host can log in to the others.
+
+    The first host also routes an office through the fourth. A laptop is a device of the second and the third.
+    """
     require_chromium()
     with Lab() as lab, ExitStack() as stack:
         hosts = lab.lan("host1", "host2", "host3", "host4")
         install({host: f"192.0.2.{number}" for number, host in enumerate(hosts, start=1)})
+        office = office_behind(lab, hosts[3])
         share_secret(*hosts)
         hosts[0].weavemesh("up")
         for host in hosts[1:]:
@@ -58,6 +63,10 @@ def hosts():
             stack.enter_context(ssh_server(host, client=hosts[0]))
         hosts[3].write_file("/run/policy.yaml", POLICY)
         hosts[3].weavemesh("policy", "apply", "/run/policy.yaml")
+        for host in (hosts[3], hosts[0]):
+            host.weavemesh("route", "add", NETWORK, "--via=host4")
+        for host in hosts[1:3]:
+            host.weavemesh("device", "add", "laptop")
         pods = {name: hosts[host].add_container(name, {"app": application(name)}) for name, host in PODS.items()}
         wait_until_well(*hosts)
         for name, (pod, _) in pods.items():
@@ -65,6 +74,8 @@ def hosts():
             servers = [word for server in calls for word in (pods[server][1][0], str(PORTS[application(server)]))]
             port = str(PORTS.get(application(name), 0))
             stack.enter_context(running(pod.start(sys.executable, "-c", PROGRAM, port, *servers)))
+        stack.enter_context(running(office.start(sys.executable, "-c", PROGRAM, "631")))
+        stack.enter_context(running(pods["web-1"][0].start(sys.executable, "-c", PROGRAM, "0", PRINTER, "631")))
         yield hosts
         assert not any(map(logged_internal_errors, hosts))
 
@@ -92,6 +103,7 @@ def lines(page):
 def test_all_hosts_show_who_talks_with_whom_and_what_is_denied(hosts):
     expected = {
         "web to api, tcp/8080: RATE",
+        f"web to {NETWORK}, tcp/631: RATE",
         "api to cache, tcp/6379: RATE",
         "api to database, tcp/5432: RATE",
         "stranger to database, tcp/5432: denied by only-api",
@@ -101,6 +113,8 @@ def test_all_hosts_show_who_talks_with_whom_and_what_is_denied(hosts):
         if folder := os.environ.get("WEAVEMESH_PICTURES"):
             page.screenshot(Path(folder) / "shop.png")
         assert page.texts(".host strong") == [host.name for host in hosts]
+        assert page.text(".counts") == "4 hosts · 7 containers · 1 device"
+        assert page.texts(".row.route") == [f"{NETWORK} via host4"]
         page.click(".label.denied[title^=stranger]")
         wait_until(lambda: "ingress is denied: only-api" in page.text(".sentences"), what="the explanation")
         assert "egress is allowed" in page.text(".sentences")
@@ -121,6 +135,7 @@ def test_one_host_shows_its_own_view_and_a_broken_tunnel(hosts):
         try:
             wait_until(lambda: page.text(f"{fourth} small") == "no answer", what="the broken tunnel in the page")
             assert "database" in page.text(fourth)
+            wait_until(lambda: page.texts(".row.route.bad") == [f"{NETWORK} no gateway"], what="the broken route")
             page.click(fourth)
             wait_until(lambda: "packets are lost" in page.text(".sentences"), what="the explanation")
         finally:

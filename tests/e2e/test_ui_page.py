@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from tests.toolkit import made_up_mesh
 from tests.toolkit.browser import browser, require_chromium
 from tests.toolkit.lab import wait_until
-from tests.toolkit.made_up_mesh import MadeUpMesh, served, shop
+from tests.toolkit.made_up_mesh import MadeUpAgent, MadeUpMesh, served, shop
+from weavemesh.directory.model import DEVICE_LABEL
+from weavemesh.routes.requests import RouteStatus
 from weavemesh.ui import watch
 
 pytestmark = pytest.mark.timeout(600)
@@ -132,6 +134,55 @@ def test_the_pods_of_a_silent_host_are_counted_apart(page):
     with showing(page, mesh.hosts()):
         assert page.text(".counts") == "4 hosts · 6 pods, 2 unreachable"
         assert page.text(".box[title=web] small") == "shop · 2 pods, 1 unreachable"
+
+
+def test_a_device_counts_once_and_containers_are_not_called_pods(page):
+    mesh = MadeUpMesh(3)
+    web, laptops = mesh.add_pod("web", 0), [mesh.add_pod("laptop", host, {DEVICE_LABEL: "true"}) for host in (0, 1)]
+    mesh.pods = [replace(pod, kind="container") for pod in mesh.pods]
+    mesh.connect(laptops[0], web, 80)
+    for address in ("169.254.1.1", "fe80::1", mesh.peers[0].addresses[0]):
+        mesh.connect(web, address, 22)
+    mesh.silent = {1}
+    with showing(page, mesh.hosts()):
+        assert page.text(".counts") == "3 hosts · 1 container · 1 device"
+        assert {"laptop device of node1, node2", "web 1 container"} <= set(page.texts(".box"))
+        assert "pod" not in page.text("main")
+        go(page, ".box[title=laptop]", ["laptop"])
+        assert page.texts("#panel section:has(a[href*=host]) .row") == ["node1 10.32.0.3", "node2 10.32.1.2 no answer"]
+        go(page, "#path a", [])
+        go(page, ".box[title=hosts]", ["hosts"])
+        assert page.texts("#panel .row[data-group] .main") == ["node1", "node2", "node3"]
+
+
+def test_routes_show_their_gateways_and_their_connections(page, monkeypatch):
+    mesh, status = shop(), MadeUpAgent.status
+    peers = tuple(peer.name for peer in mesh.peers[2:])
+    office = RouteStatus(
+        network="172.20.0.0/24", gateways=("node3", "node4"), peers=peers, state="active", gateway="node4"
+    )
+    broken = RouteStatus(network="fd20::/64", gateways=(MARKUP,), peers=(None,), state="no-gateway", reason=MARKUP)
+    routes = {"node1": (office, broken), "node4": (replace(office, state="serving", gateway=None),)}
+
+    def with_routes(agent, query):
+        report = status(agent, query)
+        return replace(report, routes=routes.get(report.agent.nickname, ()))
+
+    monkeypatch.setattr(MadeUpAgent, "status", with_routes)
+    mesh.connect(mesh.pods[0], "172.20.0.9", 631)
+    with showing(page, mesh.hosts()):
+        assert page.texts(".row.route") == ["fd20::/64 no gateway", "172.20.0.0/24 via node4"]
+        assert page.texts(".gateway") == 2 * ["gateway to 172.20.0.0/24"]
+        go(page, ".box[title^='172.20']", ["172.20.0.0/24"])
+        assert set(page.texts(".box strong")) == {"web", "172.20.0.9"}
+        assert page.texts("#panel .row")[:2] == ["node3 not in use", "node4 in use"]
+        assert page.texts(".sentences li") == ["node1: via node4", "node4: directly, as a gateway"]
+        routes["node2"] = (replace(office, state="no-gateway", gateway=None),)
+        wait_until(lambda: page.text(".top p") == "no gateway on node2", what="the host without a gateway")
+        page.press("/fd20" + ENTER)
+        wait_until(lambda: page.texts(".box.down") == ["fd20::/64 no gateway"], what="the route without connections")
+        assert page.texts("#panel .row") == [f"{MARKUP} not in the mesh"] and MARKUP in page.text(".sentences")
+        assert page.script("return document.images.length") == 1
 
 
 def test_a_narrow_window_scrolls_to_what_is_selected(page):

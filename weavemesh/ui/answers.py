@@ -1,12 +1,19 @@
 """What the agents have answered, as far as the map needs it."""
 
+from typing import Final
+
 from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.base.problem import Problem
+from weavemesh.config.routes import ROUTES_MAX
 from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flows
+from weavemesh.routes.requests import RouteStatus
 from weavemesh.status.report import StatusReport
+
+HOST_ROUTES_MAX: Final = 2 * ROUTES_MAX
+"""A host has its own routes and those of the mesh file."""
 
 
 class HostAnswer(Struct, frozen=True, kw_only=True):
@@ -23,6 +30,7 @@ class HostAnswer(Struct, frozen=True, kw_only=True):
     """The peers that do not answer it."""
     is_cut_off: bool = False
     """Most peers do not answer it."""
+    routes: tuple[RouteStatus, ...] = ()
     flows: Flows | None = None
     error: Problem | None = None
     exit_status: int = 1
@@ -41,6 +49,7 @@ class HostAnswer(Struct, frozen=True, kw_only=True):
             problems=report.problems,
             silent=silent,
             is_cut_off=2 * len(silent) > len(others),
+            routes=report.routes[:HOST_ROUTES_MAX],
             flows=flows,
         )
 

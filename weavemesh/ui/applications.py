@@ -3,7 +3,6 @@
 import re
 from typing import Final
 
-from weavemesh.directory.model import DEVICE_LABEL
 from weavemesh.directory.requests import NameStatus
 
 LABELS: Final = (
@@ -28,8 +27,6 @@ def application_of(pod: NameStatus) -> tuple[str, str]:
     Without any of the LABELS, it is the name of the pod without its number.
     """
     namespace = pod.namespace or pod.labels.get(_PROJECT, "")
-    if DEVICE_LABEL in pod.labels:
-        return namespace, f"{pod.name} (device)"
     name = next(filter(None, map(pod.labels.get, LABELS)), None)
     if name is None:
         return namespace, _GENERATED.sub("", pod.name) or pod.name

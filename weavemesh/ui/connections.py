@@ -5,18 +5,19 @@ The hosts of both ends see a connection. Only the one that denies it knows that;
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Final, Literal
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from weavemesh.base.formatting import printable, protocol_and_port
+from weavemesh.directory.model import DEVICE_LABEL
+from weavemesh.directory.requests import NameStatus
 from weavemesh.flows.requests import Flow
 from weavemesh.pods.model import GATEWAY_IPV4, GATEWAY_IPV6
-from weavemesh.status.mesh_text import some_names
 from weavemesh.ui.answers import HostAnswer, MeshAnswer
 from weavemesh.ui.applications import application_of
+from weavemesh.ui.routes import RouteLookup
 
 FLOWS_MAX: Final = 50_000
 """Of all hosts. With more, the page is no longer fluent. The hosts with the most lose their quietest ones."""
@@ -34,14 +35,16 @@ _WEIGHTS: Final[Mapping[State, int]] = {"unanswered": 0, "allowed": 1, "would be
 class End(Struct, frozen=True, array_like=True):
     """A pod, or something else that has a connection with one."""
 
-    kind: Literal["pod", "host", "domain", "outside", "unknown"]
+    kind: Literal["pod", "container", "device", "host", "domain", "outside", "unknown"]
     """unknown: an address of the mesh that nothing has now, or an earlier pod with an address that is used again."""
     address: str
     name: str
     namespace: str = ""
     application: str = ""
     host: str | None = None
-    """The peer on which it runs."""
+    """The peer on which it runs. A device that was added on several hosts is one end on each."""
+    route: str = ""
+    """The routed network through which its clients reach it, if there is one."""
 
 
 class Connection(Struct, array_like=True):
@@ -73,12 +76,12 @@ class Connections:
         """Of the ends in the mesh, by each of their addresses."""
         self._titles: dict[str, str] = {}
         """Of the pods, in the same way."""
-        self._gateways: dict[int, set[str]] = {}
-        """Of the ends behind routes."""
         self._strangers: dict[object, int] = {}
-        self._ranges: list[IPv4Network | IPv6Network] = []
+        self._range: IPv4Network | None = None
+        self._ipv6_range: IPv6Network | None = None
         with suppress(ValueError):
-            self._ranges.append(ip_network(mesh.report.ipam.range))
+            self._range = IPv4Network(mesh.report.ipam.range)
+            self._ipv6_range = IPv6Network(mesh.report.ipam.ipv6_range or "")
         self._add_names(mesh, peers)
         self._joined: dict[tuple[int, int, str], Connection] = {}
         answered = [(host, host.flows) for host in hosts if host.flows is not None]
@@ -89,9 +92,6 @@ class Connections:
             self.left_out += flows.missed + len(flows.flows) - len(shown)
             for key, connection in self._of_host(host, shown).items():
                 self._joined[key] = _joined(self._joined.get(key), connection, is_same=True)
-        for number, gateways in self._gateways.items():
-            end = self.ends[number]
-            self.ends[number] = replace(end, name=f"{end.name} via {some_names(sorted(gateways))}")
 
     def all(self) -> list[Connection]:
         return list(self._joined.values())
@@ -102,27 +102,22 @@ class Connections:
             if name.kind == "custom" or not room.get(name.peer):
                 continue
             room[name.peer] -= 1
-            address = printable(name.addresses[0])
-            if name.kind == "host":
-                end = End("host", address, printable(name.name), host=name.peer)
-            else:
-                texts = map(printable, (name.name, *application_of(name)))
-                end = End("pod", address, next(texts), next(texts), next(texts), name.peer)
+            if name.kind != "host":
                 self._titles |= dict.fromkeys(name.addresses, f"{name.namespace}/{name.name}".removeprefix("/"))
             self._numbers |= dict.fromkeys(name.addresses, len(self.ends))
-            self.ends.append(end)
+            self.ends.append(_named_end(name))
 
     def _of_host(self, host: HostAnswer, flows: Iterable[Flow]) -> dict[tuple[int, int, str], Connection]:
         """A host has several flows for IPv4 and IPv6, and for each Service."""
         connections: dict[tuple[int, int, str], Connection] = {}
+        routes = RouteLookup(host.routes)
         for flow in flows:
             ago_s = 0 if flow.state else int(min(max(host.at - flow.at, 0), DENIED_S + 1))
             if flow.verdict != "allowed" and (not flow.policies or ago_s > DENIED_S):
                 continue  # it would be allowed now, or nobody tries any more
-            client = self._number(host, flow.source, flow.source_name, None, is_client=True)
-            server = self._number(host, flow.destination, flow.destination_name, flow.domain, is_client=False)
-            if flow.gateway and self.ends[server].kind in ("outside", "domain"):
-                self._gateways.setdefault(server, set()).add(printable(flow.gateway))
+            client = self._number(host, flow.source, flow.source_name, is_client=True)
+            route = "" if flow.destination in self._numbers else routes.network_of(flow.destination)
+            server = self._number(host, flow.destination, flow.destination_name, domain=flow.domain, route=route)
             if not any(
                 end.host == host.peer or end.kind == "unknown" for end in (self.ends[client], self.ends[server])
             ):
@@ -134,28 +129,56 @@ class Connections:
             connections[key] = _joined(connections.get(key), connection, is_same=False)
         return connections
 
-    def _number(self, host: HostAnswer, address: str, name: str | None, domain: str | None, *, is_client: bool) -> int:
+    def _number(
+        self,
+        host: HostAnswer,
+        address: str,
+        name: str | None,
+        *,
+        domain: str | None = None,
+        route: str = "",
+        is_client: bool = False,
+    ) -> int:
         """An address outside the mesh is one end as a client, and another one as a server."""
         is_other_pod = name is not None and name != self._titles.get(address, name)
         if address in self._numbers and not is_other_pod:
             return self._numbers[address]
-        end = self._stranger(host, printable(address), name, domain)
-        key = address if end.kind == "unknown" and not is_other_pod else (end, end.kind == "outside" and is_client)
+        end = self._stranger(host, printable(address), name, domain=domain, route=route)
+        key = end.address if end.kind == "unknown" and not is_other_pod else (end, end.kind == "outside" and is_client)
         if key not in self._strangers:
             self._strangers[key] = len(self.ends)
             self.ends.append(end)
         return self._strangers[key]
 
-    def _stranger(self, host: HostAnswer, address: str, name: str | None, domain: str | None) -> End:
+    def _stranger(self, host: HostAnswer, address: str, name: str | None, *, domain: str | None, route: str) -> End:
         if address in _GATEWAYS:
             return End("host", address, printable(host.name) or "this host", host=host.peer)
         if domain:
-            return End("domain", address, printable(domain))
+            return End("domain", address, printable(domain), route=route)
+        inside = self._mesh_address(address)
+        if inside is None and name is None:
+            return End("outside", address, address, route=route)
+        return End("unknown", inside or address, printable(name or inside or address))
+
+    def _mesh_address(self, text: str) -> str | None:
+        """Return the IPv4 form of an address of the mesh, or None for any other address."""
         try:
-            is_inside = name is not None or any(ip_address(address) in network for network in self._ranges)
+            address = ip_address(text)
         except ValueError:
-            is_inside = False
-        return End("unknown" if is_inside else "outside", address, printable(name or address))
+            return None
+        if isinstance(address, IPv6Address) and self._ipv6_range and address in self._ipv6_range:
+            address = IPv4Address(address.packed[-4:])
+        return str(address) if self._range and address in self._range else None
+
+
+def _named_end(name: NameStatus) -> End:
+    address, title = printable(name.addresses[0]), printable(name.name)
+    if name.kind == "host":
+        return End("host", address, title, host=name.peer)
+    if DEVICE_LABEL in name.labels:
+        return End("device", address, title, printable(name.namespace), host=name.peer)
+    namespace, application = map(printable, application_of(name))
+    return End("pod" if name.kind == "pod" else "container", address, title, namespace, application, name.peer)
 
 
 def _urgency(flow: Flow) -> tuple[bool, float]:

@@ -16,6 +16,7 @@ from weavemesh.status.explain import distinct_names
 from weavemesh.status.report import PeerStatus, StatusReport
 from weavemesh.ui.answers import Answers, HostAnswer
 from weavemesh.ui.connections import Connection, Connections, End
+from weavemesh.ui.routes import Route, joined_routes
 
 PROBLEMS_MAX: Final = 20
 """Of one host."""
@@ -72,6 +73,7 @@ class View(Struct, frozen=True, kw_only=True):
     is_kubernetes: bool
     hosts: Sequence[Host]
     indirect: Sequence[Indirect]
+    routes: Sequence[Route]
     problems: Sequence[MeshProblem]
     ends: Sequence[End]
     connections: Sequence[Connection]
@@ -111,6 +113,7 @@ def view(answers: Answers) -> View:
         is_kubernetes=answers.are_nodes or any(peer.node for peer in peers if peer.ourselves),
         hosts=hosts,
         indirect=_indirect(report, titles),
+        routes=joined_routes(asked, titles),
         problems=problems,
         ends=connections.ends,
         connections=connections.all(),

@@ -2,9 +2,9 @@
 
 import { h, name } from "./dom.js";
 import { layers, place } from "./layout.js";
-import { isDenied } from "./mesh.js";
+import { isDenied, routeState } from "./mesh.js";
 import { pictureOf } from "./picture.js";
-import { count, hostName, order, podCount, shortened, some, traffic } from "./words.js";
+import { count, firstNames, hostName, order, POD_KINDS, podCounts, shortened, sizeOf, some, traffic } from "./words.js";
 
 // The first one with which the picture fits. `ranks` are layers of boxes.
 const LIMITS = [
@@ -155,14 +155,21 @@ export const stateClass = (state) => (isDenied(state) ? "denied" : state);
 
 // The line below the name.
 export function detailOf(scope, group) {
-  const inside = group.ends.filter((end) => scope.has(end)).length;
-  const isPart = inside > 0 && inside < group.ends.length;
-  const pods = isPart ? `${inside} of ${group.ends.length} pods` : podCount(group.ends);
+  if (group.kind === "route") return [routeState(group, scope.hosts()).text];
   const [end] = group.ends;
-  if (group.kind === "application") return [group.namespace, pods].filter(Boolean);
+  if (group.kind === "device") {
+    const hosts = group.ends.map(({ host }) => hostName(host)).sort(order);
+    return [group.namespace, `device of ${firstNames(hosts)}`].filter(Boolean);
+  }
+  const [inside, all] = [sizeOf(group.ends.filter((other) => scope.has(other))), sizeOf(group.ends)];
+  const isPart = inside > 0 && inside < all;
+  const pods = isPart ? [`${inside} of ${count(all, end.kind)}`] : podCounts(group.ends);
+  if (group.kind === "application") return [group.namespace, ...pods].filter(Boolean);
   if (group.kind === "namespace")
-    return isPart ? [pods] : [count(new Set(group.ends.map((pod) => pod.groups.app)).size, "app"), pods];
-  if (group.kind === "pod") return [`on ${hostName(end.host)}`];
+    return isPart || end.kind === "device"
+      ? pods
+      : [count(new Set(group.ends.map((pod) => pod.groups.app)).size, "app"), ...pods];
+  if (POD_KINDS.includes(group.kind)) return [`on ${hostName(end.host)}`];
   return [group.what ?? (end.name === end.address ? "address" : end.address)];
 }
 
@@ -180,7 +187,9 @@ function boxSize(scope, group, inner) {
 
 function box(scope, group, links) {
   const isInside = group.ends.some((end) => scope.has(end));
-  const isDown = group.ends.every((end) => end.host?.state === "silent");
+  const isRoute = group.kind === "route";
+  const isSilent = !isRoute && group.ends.every((end) => end.host?.state === "silent");
+  const isDown = isSilent || (isRoute && routeState(group, scope.hosts()).isBroken);
   const isOnlyDenied =
     links.every(({ from, to, state }) => to !== group && (from !== group || isDenied(state))) &&
     links.some(({ from }) => from === group);
@@ -194,7 +203,7 @@ function box(scope, group, links) {
     "a.box",
     { key: group.key, href: scope.toGroup(group), class: classes, "data-group": group.key, title: group.name },
     h("strong", null, h("i.dot"), name(shortened(group.name))),
-    h("small", null, isDown ? "its host is silent" : dotted(detailOf(scope, group))),
+    h("small", null, isSilent ? "its host is silent" : dotted(detailOf(scope, group))),
   );
 }
 
@@ -300,8 +309,9 @@ function legend(scope, lines = []) {
 
 // ---- without connections ----
 
-function withoutLinks(scope, groups) {
+function withoutLinks(scope, others) {
   const { mesh } = scope;
+  const groups = scope.group?.kind === "route" ? [scope.group] : others;
   const step = (text, command) => [h("p", null, text), h("pre", null, command)];
   if (scope.hosts().every((host) => !host.is_asked) && !mesh.seen_from)
     return h(
@@ -310,7 +320,7 @@ function withoutLinks(scope, groups) {
       h("h3", null, "No connections are known here"),
       h("p", null, "No agent of this part of the mesh has answered."),
     );
-  if (mesh.pods.length === 0) {
+  if (mesh.pods.length === 0 && scope.group?.kind !== "route") {
     const pod = mesh.is_kubernetes
       ? step("Pods appear here as soon as they run:", "kubectl create deployment web --image=nginx")
       : step(

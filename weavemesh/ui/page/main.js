@@ -7,7 +7,7 @@ import { meshOf } from "./mesh.js";
 import { FAILURES, opened, panelOf, questionOf, resultsOf, troubleOf } from "./panel.js";
 import { placesOf, tunnelsOf } from "./places.js";
 import { Scope } from "./scope.js";
-import { count, podCount } from "./words.js";
+import { count, podCounts } from "./words.js";
 
 const PAUSE_MS = 2000; // between two requests
 const FIRST_PAUSE_MS = 400; // while hosts have yet to answer
@@ -36,7 +36,7 @@ function stateOf({ mesh }) {
   const waiting = mesh.hosts.filter(({ state }) => state === "waiting").length;
   const pill = (kind, text) => h("a.pill", { key: text.replace(/[\d,]/g, ""), href: "#", class: [kind] }, text);
   return [
-    h("span.counts", null, `${count(mesh.hosts.length, "host")} · ${podCount(mesh.pods)}`),
+    h("span.counts", null, [count(mesh.hosts.length, "host"), ...podCounts(mesh.pods)].join(" · ")),
     problems.length > 0 && pill("bad", count(problems.length, "problem")),
     Object.entries(FAILURES).map(([state, { title, tone }]) => {
       const number = links.filter((link) => link.state === state).length;

@@ -2,10 +2,10 @@
 
 import { h, name, sentence } from "./dom.js";
 import { detailOf, dotted, portsOf, stateClass, verdictOf } from "./graph.js";
-import { byUrgency, isDenied, linksOf } from "./mesh.js";
+import { byUrgency, isDenied, linksOf, routeState } from "./mesh.js";
 import { STATES } from "./places.js";
 import { keyOf } from "./scope.js";
-import { ago, count, order, podCount, roundTrip, some, traffic } from "./words.js";
+import { ago, capitalised, count, order, POD_KINDS, podCounts, roundTrip, some, traffic } from "./words.js";
 
 const CARDS_MAX = 5; // of problems, and of denied links
 const ROWS_MAX = 8; // in a list, until the user asks for more
@@ -40,7 +40,8 @@ function chosen(scope) {
 
 // The problems of the hosts in the scope, and the links between applications that do not work.
 export function troubleOf(scope) {
-  const ids = new Set(scope.group ? scope.pods.map((pod) => pod.host.id) : scope.hosts().map((host) => host.id));
+  const members = scope.group?.gateways ?? scope.pods;
+  const ids = new Set(scope.group ? members.map(({ host }) => host?.id) : scope.hosts().map((host) => host.id));
   const failing = scope.connections.filter(({ state }) => state !== "allowed");
   return {
     problems: scope.mesh.problems.filter(({ about }) => !scope.level || about.some((id) => ids.has(id))),
@@ -89,6 +90,8 @@ export function panelOf(scope, links, sentences) {
         ),
       ),
     cards,
+    scope.group?.kind === "route" ? routeDetails(scope) : !scope.group && routeList(scope),
+    scope.group?.kind === "device" && tunnelList(scope),
     list(
       "Connections",
       links.filter(({ state }) => state === "allowed"),
@@ -111,13 +114,20 @@ export function panelOf(scope, links, sentences) {
 function partsOf(scope) {
   const { group, level } = scope;
   const of = (ends, closer) => [...new Set(ends.map((end) => end.groups[closer]))];
-  if (level === "pod") return ["", []];
-  if (group?.kind === "others") return ["Addresses", of(group.ends, "pod")];
-  if (level === "app") return ["Pods", of(scope.pods, "pod")];
+  if (level === "pod" || group?.kind === "device") return ["", []];
+  if (group?.kind === "others" || group?.kind === "route") return ["Addresses", of(group.ends, "pod")];
+  if (level === "app") return [`${capitalised(group.ends[0].kind)}s`, of(scope.pods, "pod")];
   const [apps, namespaces] = [of(scope.pods, "app"), of(scope.pods, "namespace")];
   return level !== "host" && apps.length > 2 * ROWS_MAX && namespaces.length > 2
-    ? ["Namespaces", namespaces]
-    : ["Applications", apps];
+    ? [namespacesTitle(scope.mesh), namespaces]
+    : [appsTitle(apps), apps];
+}
+
+const namespacesTitle = (mesh) => (mesh.pods.some(({ kind }) => kind === "pod") ? "Namespaces" : "Projects");
+
+function appsTitle(apps) {
+  const devices = apps.filter(({ kind }) => kind === "device").length;
+  return devices === 0 ? "Applications" : devices < apps.length ? "Applications and devices" : "Devices";
 }
 
 function heading(scope) {
@@ -130,30 +140,38 @@ function heading(scope) {
       h("h2", { class: [group?.colour] }, group?.colour && h("i.dot"), name(title)),
       h("p", null, ...facts),
     );
-  const pods = podCount(scope.pods);
-  if (level === "place") return top("Place", scope.levels.place, dotted([count(scope.hosts().length, "host"), pods]));
+  const pods = podCounts(scope.pods);
+  if (level === "place")
+    return top("Place", scope.levels.place, dotted([count(scope.hosts().length, "host"), ...pods]));
   if (level === "host")
     return top(
       "Host",
       host.name,
       dotted(
-        [STATES[host.state], host.address, pods, host.rtt_ms !== null && roundTrip(host.rtt_ms), host.version].filter(
-          Boolean,
-        ),
+        [
+          STATES[host.state],
+          host.address,
+          ...pods,
+          host.rtt_ms !== null && roundTrip(host.rtt_ms),
+          host.version,
+        ].filter(Boolean),
       ),
     );
   const [end] = group.ends;
-  if (group.kind === "pod")
+  if (group.kind === "route") return top("Routed network", group.name, dotted(detailOf(scope, group)));
+  if (group.kind === "device") return top("Device", group.name, name(group.namespace));
+  if (POD_KINDS.includes(group.kind))
     return top(
-      "Pod",
+      capitalised(group.kind),
       group.name,
       dotted([end.namespace, end.address].filter(Boolean)),
       " · on ",
       h("a", { href: scope.toHost(end.host) }, name(end.host.name)),
     );
   const hosts = scope.pods.length ? [`on ${count(new Set(scope.pods.map((pod) => pod.host)).size, "host")}`] : [];
+  const namespace = end.kind === "pod" ? "Namespace" : end.kind === "container" && end.namespace ? "Project" : "Group";
   return top(
-    { application: "Application", namespace: "Namespace" }[group.kind] ?? "Not a pod",
+    { application: "Application", namespace, host: "Host" }[group.kind] ?? "Other",
     group.name,
     dotted([...detailOf(scope, group), ...hosts]),
   );
@@ -243,6 +261,63 @@ const pathRow = (scope, { to, relay }) =>
     relay === null ? "no path" : ["through ", name(relay)],
   );
 
+// Lists the hosts on which the selected device was added.
+const tunnelList = (scope) =>
+  list(
+    "Tunnels",
+    scope.group.ends.toSorted((one, other) => order(one.host.name, other.host.name)),
+    ({ host, address }) =>
+      row({ key: address, href: scope.toHost(host) }, name(host.name), address, STATES[host.state]),
+  );
+
+// Lists the routes that the hosts in the scope have, the broken ones first.
+function routeList(scope) {
+  const routes = scope.mesh.routes
+    .map((route) => ({ route, ...routeState(route, scope.hosts()) }))
+    .filter(({ uses }) => uses.length > 0)
+    .sort((one, other) => other.isBroken - one.isBroken);
+  return list("Routes", routes, ({ route, isBroken, text }) =>
+    row(
+      { key: route.key, href: scope.toGroup(route), class: ["route", isBroken && "bad"], "data-group": route.key },
+      name(route.name),
+      null,
+      name(text),
+    ),
+  );
+}
+
+// Lists the gateways of the selected route, and says what each host does with its packets.
+function routeDetails(scope) {
+  const { uses, used } = routeState(scope.group, scope.hosts());
+  const gatewayRow = ({ name: title, host }) => {
+    const fault = host ? host.state === "silent" && STATES.silent : "not in the mesh";
+    return row(
+      { key: title, href: host && scope.toHost(host), class: [fault ? "bad" : used.includes(title) && "good"] },
+      name(title),
+      null,
+      fault || (used.includes(title) ? "in use" : "not in use"),
+    );
+  };
+  const useItem = ({ state, gateway, reason, hosts }) =>
+    h(
+      "li",
+      { class: [state === "no-gateway" && "bad"] },
+      some(hosts, 3, (host) => name(host.name)),
+      ": ",
+      {
+        active: ["via ", name(gateway)],
+        serving: "directly, as a gateway",
+        skipped: "skipped",
+        "no-gateway": "no gateway, so packets are dropped",
+      }[state],
+      reason && [" (", sentence(reason), ")"],
+    );
+  return [
+    list("Gateways", scope.group.gateways, gatewayRow),
+    h("section", { key: "uses" }, h("h3", null, "How hosts reach it"), h("ul.sentences", null, uses.map(useItem))),
+  ];
+}
+
 // Agents write "nickname (name)". If no other host has this nickname, it is enough.
 const withoutIds = (mesh, text) =>
   text.replace(/ \((\w{16})\)/g, (whole, id) => (mesh.hostById.get(id)?.name.includes(id) === false ? "" : whole));
@@ -301,8 +376,9 @@ function explanation(scope, sentences) {
 // What has this text in its name or address.
 export function resultsOf(scope, text) {
   const matches = (...names) => names.some((other) => other.toLowerCase().includes(text.toLowerCase()));
+  const addressesOf = (group) => (group.kind === "device" ? group.ends.map((end) => end.address) : []);
   const groups = [...scope.mesh.groups.values()]
-    .filter((group) => matches(group.name, group.key))
+    .filter((group) => matches(group.name, group.key, ...addressesOf(group)))
     .sort((one, other) => order(one.name, other.name));
   const hosts = scope.mesh.hosts.filter((host) => matches(host.name, host.address, host.id));
   const of = (title, ...kinds) =>
@@ -315,9 +391,12 @@ export function resultsOf(scope, text) {
     list("Hosts", hosts, (host) =>
       row({ key: host.id, href: scope.toHost(host) }, name(host.name), null, name(host.place)),
     ),
-    of("Namespaces", "namespace"),
+    of(namespacesTitle(scope.mesh), "namespace"),
     of("Applications", "application"),
     of("Pods", "pod"),
+    of("Containers", "container"),
+    of("Devices", "device"),
+    of("Routes", "route"),
     of("Others", "others", "outside", "unknown", "domain"),
   ];
   return lists.some(Boolean) ? lists : h("p.note", null, "Nothing has this name or address.");

@@ -31,7 +31,7 @@ function choicesOf(scope) {
   if (!known.has(scope)) {
     const ends = [...new Set(scope.connections.flatMap(({ client, server }) => [client, server]))];
     // The neighbours of an application in its own namespace are never one box.
-    const own = scope.group?.ends[0].groups.namespace;
+    const own = scope.group?.ends[0]?.groups.namespace;
     const ways = levelsFor(scope).map(
       ([inside, outside]) =>
         (end) =>
@@ -74,7 +74,8 @@ export function pictureOf(scope, drawn, boxesMax) {
     }
   }
   const byName = (one, other) => order(one.key, other.key);
-  const others = [...new Set(scope.pods.map(groupOf))].filter((group) => !groups.has(group));
+  const routes = scope.level ? [] : scope.mesh.routes;
+  const others = [...new Set(scope.pods.map(groupOf)), ...routes].filter((group) => !groups.has(group));
   return {
     groups: [...groups].sort(byName),
     shown,

@@ -1,7 +1,7 @@
 // Draws where it runs: a frame for each place, and in it a tile for each host. More hosts get smaller tiles.
 
 import { h, name } from "./dom.js";
-import { count, hostName, order, podCount, roundTrip, shortened } from "./words.js";
+import { count, firstNames, hostName, order, podCounts, roundTrip, shortened } from "./words.js";
 
 const LARGE_MAX = 12; // hosts
 const SMALL_MAX = 60; // in the whole mesh; those of one place always have their names
@@ -29,9 +29,10 @@ export function placesOf(scope, pointed) {
   const letters = Math.max(...hosts.map((host) => hostName(host).length));
   const group = mesh.groups.get(pointed) ?? scope.group;
   const selected = scope.selected.flatMap(({ client, server }) => [client.host, server.host]);
+  const members = group?.gateways ?? group?.ends;
   const lit = new Set(
     mesh.groups.has(pointed) || !selected.length
-      ? (group?.ends.flatMap((end) => end.host ?? []) ?? (scope.level ? scope.hosts() : []))
+      ? (members?.flatMap((member) => member.host ?? []) ?? (scope.level ? scope.hosts() : []))
       : selected,
   );
   const hasLight = lit.size > 0 && (group || !hosts.every((host) => lit.has(host)));
@@ -65,7 +66,8 @@ function tile(scope, host, classes) {
   const relayed = host.paths.filter(({ relay }) => relay !== null).length;
   const own = host.id === scope.mesh.seen_from ? "this host" : host.rtt_ms !== null && roundTrip(host.rtt_ms);
   const state = STATES[host.state] || [own, relayed > 0 && `${relayed} relayed`].filter(Boolean).join(" · ");
-  const text = [host.name, podCount(host.pods), state].filter(Boolean).join(", ");
+  const role = host.routes.length > 0 && "gateway";
+  const text = [host.name, ...podCounts(host.pods), role, state].filter(Boolean).join(", ");
   const attributes = {
     key: host.id,
     href: scope.toHost(host),
@@ -96,13 +98,15 @@ function tile(scope, host, classes) {
       pods.length > 1 && ` ×${pods.length}`,
     ),
   );
-  const more =
-    apps.length > fitting.length ? `and ${apps.length - fitting.length} more` : apps.length === 0 && "no pods";
+  const none = scope.mesh.is_kubernetes ? "no pods" : "no containers";
+  const more = apps.length > fitting.length ? `and ${apps.length - fitting.length} more` : apps.length === 0 && none;
+  const networks = firstNames(host.routes.map((route) => route.name));
   return h(
     "a.host",
     attributes,
     head(state),
     h("span.apps", null, chips, more && h("span.app", { key: "more" }, more)),
+    networks && h("span.apps.gateway", null, h("span", null, "gateway to ", name(networks))),
   );
 }
 

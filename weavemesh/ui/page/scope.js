@@ -85,6 +85,7 @@ export class Scope {
 
   // The place and the host stay if the group has something there.
   toGroup(group) {
+    if (group.kind === "route") return this.address({ app: group.key });
     const kept = Object.entries(this.levels).filter(([level]) => level === "place" || level === "host");
     const where = group.ends.some((end) => this.has(end, Object.fromEntries(kept))) ? Object.fromEntries(kept) : {};
     const { namespace, app } = group.ends[0].groups;

@@ -5,13 +5,28 @@ export const order = new Intl.Collator("en", { numeric: true }).compare;
 export const count = (number, one, several = `${one}s`) =>
   `${number.toLocaleString("en")} ${number === 1 ? one : several}`;
 
-// The pods of a silent host stay on the map, but do not count as running.
-export function podCount(pods) {
-  const lost = pods.filter((pod) => pod.host?.state === "silent").length;
-  if (lost === 0) return count(pods.length, "pod");
-  if (lost === pods.length) return count(lost, "unreachable pod");
-  return `${count(pods.length - lost, "pod")}, ${lost.toLocaleString("en")} unreachable`;
+export const capitalised = (word) => word[0].toUpperCase() + word.slice(1);
+
+// The kinds of ends that hosts carry. The page's code calls all of them pods, and its texts tell them apart.
+export const POD_KINDS = ["pod", "container", "device"];
+
+// A device that was added on several hosts counts once.
+export const sizeOf = (pods) => new Set(pods.map((pod) => pod.groups.pod)).size;
+
+// Returns a text for each kind that occurs. The pods of a silent host stay on the map, but do not count as running.
+export function podCounts(pods) {
+  return POD_KINDS.flatMap((kind) => {
+    const all = pods.filter((pod) => pod.kind === kind);
+    const running = sizeOf(all.filter((pod) => pod.host.state !== "silent"));
+    const lost = sizeOf(all) - running;
+    if (lost === 0) return running ? count(running, kind) : [];
+    if (running === 0) return count(lost, `unreachable ${kind}`);
+    return `${count(running, kind)}, ${lost.toLocaleString("en")} unreachable`;
+  });
 }
+
+// Lists the first two names, and counts the others.
+export const firstNames = (names) => some(names, 2).flat(Infinity).filter(Boolean).join("");
 
 export function rate(bytesPerSecond) {
   if (bytesPerSecond < 1) return "idle";

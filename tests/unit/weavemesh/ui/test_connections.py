@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.toolkit.made_up_mesh import MadeUpMesh, shop
+from weavemesh.directory.model import DEVICE_LABEL
 from weavemesh.ui import connections
 from weavemesh.ui.applications import application_of
 from weavemesh.ui.view import view
@@ -34,6 +35,19 @@ def test_both_addresses_of_a_pod_are_one_end(mesh):
     mesh.connect(mesh.web, mesh.db, 80, 1.0)
     mesh.connect(mesh.web, mesh.db, 80, 2.0, destination="fd00::2")
     assert shown(mesh)["web", "db"].bytes_per_s == 3.0
+
+
+def test_both_addresses_of_a_pod_that_is_gone_are_one_end(mesh):
+    mesh.connect(mesh.web, "10.33.0.9", 80, 1.0)
+    mesh.connect(mesh.web, "fd12:3456:789a::a21:9", 80, 2.0)
+    assert {ends: row.bytes_per_s for ends, row in shown(mesh).items()} == {("web", "10.33.0.9"): 3.0}
+
+
+def test_pods_containers_and_devices_are_told_apart(mesh):
+    mesh.pods[1] = replace(mesh.db, kind="container", namespace="")
+    mesh.add_pod("shop/laptop-2", 2, {DEVICE_LABEL: "true", "app": "web"})
+    ends = [(end.kind, end.name, end.application) for end in view(mesh.answers()).ends if end.kind != "host"]
+    assert ends == [("pod", "web", "web"), ("container", "db", "db"), ("device", "laptop-2", "")]
 
 
 def test_a_connection_that_the_other_host_denies_is_denied_and_not_unanswered(mesh):

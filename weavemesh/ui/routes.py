@@ -6,6 +6,7 @@ Each host chooses its own gateway, so one route can be in a different state on e
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
+from typing import Final
 
 from msgspec import Struct
 
@@ -14,6 +15,9 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.config.routes import GATEWAYS_MAX
 from weavemesh.routes.requests import RouteStatus, State
 from weavemesh.ui.answers import HostAnswer
+
+EXCEPTIONS_MAX: Final = 100
+"""The number of exceptions that are read for one route, because each connection is compared with all of them."""
 
 
 class Gateway(Struct, frozen=True):
@@ -72,6 +76,7 @@ class RouteLookup:
             with suppress(ValueError):
                 name = "" if route.state == "skipped" else printable(route.network)
                 self._networks.append((ip_network(route.network), name))
+                self._networks += ((ip_network(part), "") for part in route.exceptions[:EXCEPTIONS_MAX])
         self._networks.sort(key=lambda pair: -pair[0].prefixlen)
 
     def network_of(self, address: str) -> str:

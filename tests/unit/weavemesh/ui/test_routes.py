@@ -76,6 +76,12 @@ def test_the_longest_prefix_decides():
     assert list(found) == ["172.20.0.0/16", OFFICE, "", "fd20::/64", ""]
 
 
+def test_a_part_that_stays_with_the_host_is_not_routed():
+    routes = route("172.20.0.0/16", exceptions=("172.20.200.0/24",)), route("172.20.200.8/32")
+    found = map(RouteLookup(routes).network_of, ("172.20.0.9", "172.20.200.9", "172.20.200.8"))
+    assert list(found) == ["172.20.0.0/16", "", "172.20.200.8/32"]
+
+
 def test_odd_routes_of_one_host_do_no_harm():
     odd = route("no network", peers=(), gateway="stranger")
     assert page_of(MadeUpMesh(4), odd).routes == [Route("no network", [], [Use("active", None, "", PEERS[:1])])]

@@ -6,15 +6,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from tests.toolkit.agent import (
-    addresses_of,
-    bring_up,
-    kill_agent,
-    leftovers,
-    wait_for_code,
-    wait_until_well,
-    without_ids,
-)
+from tests.toolkit import agent
+from tests.toolkit.agent import addresses_of, bring_up, kill_agent, leftovers, wait_until_well, without_ids
 from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -142,7 +135,7 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
     wait_until(lambda: new.answers(str(near.ipv4), seconds=1), what="its containers to be reached")
     assert f"{lost.ipv4} in use here belongs to " in three.weavemesh("status", check=False).stdout
     lost.cni("DEL")
-    remedy = wait_for_code(three, "device-blocked")["remedy"]
+    remedy = agent.wait_for_code(three, "device-blocked")["remedy"]
     wait_until(lambda: laptop not in three.run("wg", "show", "wmdevices").stdout, what="the device to be cut off")
     assert "wmdevices" not in three.ip("route", "get", laptop)
     three.weavemesh(*remedy.split("`")[1].split()[1:])

@@ -83,7 +83,7 @@ def test_flow_that_began_without_the_table_is_translated(router, rules, source, 
         guard = NftTableGuard(table.name)
         async with asyncio.TaskGroup() as group, asyncio.timeout(30):
             running = group.create_task(guard.run())
-            guard.declare(table, missed_nat=missed_nat)
+            guard.declare(table, is_stale=missed_nat)
             if is_running:
                 await guard.wait_applied()
                 await until(lambda: not guard._was_missing)

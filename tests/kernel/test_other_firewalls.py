@@ -18,7 +18,7 @@ def test_rules_without_a_problem_are_read_only_after_a_change(machine, monkeypat
         checks.append(traffic)
         return []
 
-    monkeypatch.setattr(other_firewalls, "_check", check)
+    monkeypatch.setattr(checks, "_check", check)
     monkeypatch.setattr(other_firewalls, "INTERVAL_S", 0.001)
     monkeypatch.setattr(other_firewalls, "PAUSE_S", 0)
     monkeypatch.setattr(iptables, "legacy_versions", list)

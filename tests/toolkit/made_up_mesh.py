@@ -139,6 +139,12 @@ class MadeUpAgent(DirectClient):
 
     def tunnels_watch(self, _): ...
 
+    def devices(self, _):
+        return ()
+
+    def obstacles(self, _):
+        return []
+
     def names(self, _):
         hosts = (_name(peer, peer.nickname, peer.addresses[0], kind="host") for peer in self._mesh.peers)
         return (*hosts, *self._mesh.pods)

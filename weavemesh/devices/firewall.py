@@ -95,7 +95,7 @@ class DeviceFirewall:
         devices = {int(ipv4) for ident, ipv4 in allocations if ident.startswith(DEVICE_IDENT)}
         hosts = {address for _, addresses in self._containers.values() for address in addresses}
         is_forbidden = partial(_is_between, clients=devices, servers=hosts, mesh=self._host.pool.networks())
-        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups), missed_nat=is_forbidden)
+        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups), is_stale=is_forbidden)
 
     def _filter(self) -> Iterator[nft.Chain]:
         anywhere: list[nft.Rule] = [(nft.CT_DIRECTION_REPLY,)]

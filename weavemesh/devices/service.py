@@ -13,23 +13,14 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from msgspec.structs import replace
 
-from weavemesh.base import supervision
+from weavemesh.base import supervision, types
 from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import join_address
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.types import (
-    DEVICE_IDENT,
-    KEY_BYTES,
-    IPAddress,
-    IPNetwork,
-    PresharedKey,
-    PublicKey,
-    overlap,
-    without,
-)
+from weavemesh.base.types import DEVICE_IDENT, KEY_BYTES, IPAddress, IPNetwork, PresharedKey, PublicKey
 from weavemesh.config.routes import parse_network
 from weavemesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.control.initial_peers import resolve_all
@@ -133,7 +124,7 @@ class DeviceService(Service):
         offered = (network for network in map(ip_network, device.networks) if device.has_ipv6 or network.version == 4)
         return requests.DeviceSettings(
             addresses=self._addresses_of(device),
-            networks=tuple(str(part) for network in offered for part in without(network, excluded)),
+            networks=tuple(str(part) for network in offered for part in types.without(network, excluded)),
             endpoint=endpoint,
             host_key=PublicKey(self._host_key.public_key().public_bytes_raw()).text(),
             preshared_key=device.preshared_key.text(),
@@ -143,7 +134,7 @@ class DeviceService(Service):
 
     def _excluded(self, text: str) -> IPNetwork:
         network = parse_network(text)
-        if any(overlap(network, mesh) for mesh in self._addresses.mesh()):
+        if any(types.overlap(network, mesh) for mesh in self._addresses.mesh()):
             remedy = "name a routed network; policies restrict what a device reaches in the mesh"
             raise UserError(f"{network} overlaps the mesh's range", remedy=remedy, exit_status=2)
         return network
@@ -265,4 +256,4 @@ def _missing(device: Device, networks: Iterable[IPNetwork]) -> tuple[str, ...]:
     """Return the networks of which the device's file lacks a part by accident."""
     known = [*map(ip_network, (*device.networks, *device.excluded))]
     wanted = (network for network in networks if device.has_ipv6 or network.version == 4)
-    return tuple(str(network) for network in wanted if without(network, known))
+    return tuple(str(network) for network in wanted if types.without(network, known))

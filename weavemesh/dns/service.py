@@ -256,7 +256,7 @@ class DnsService(Service):
         if self._can_redirect:
             ports = {address: port for address, (port, _) in self._served.items()}
             self._table.declare(
-                redirect.table(ports, tunnel=self._interface), missed_nat=partial(redirect.missed_nat, ports)
+                redirect.table(ports, tunnel=self._interface), is_stale=partial(redirect.missed_nat, ports)
             )
 
     async def _serve(self, datagrams: socket.socket, listener: socket.socket) -> None:

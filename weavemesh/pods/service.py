@@ -270,7 +270,7 @@ class PodService(Service):
             sources=sources,
             can_reject=features.has(features.REJECT),
         )
-        self._table.declare(wanted.table(), missed_nat=wanted.missed_nat)
+        self._table.declare(wanted.table(), is_stale=wanted.missed_nat)
         self._filtered = mesh
         self.other_filters.declare(mesh, host=self._pool.address_of(HOST_IDENT), has_dns=self.dns_domain is not None)
         self._expose_problems = () if exposed is None else await self._route_exposed(exposed)

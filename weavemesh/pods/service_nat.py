@@ -98,4 +98,4 @@ class ServiceNat(Service):
         pods = filter(None, map(self._addresses.address_of, self._addresses.idents()))
         addresses = [address for pod in pods for address in pod.all()]
         mesh = self._addresses.mesh()
-        self._table.declare(table(mesh, addresses, tunnel=self._config.interface), missed_nat=partial(missed_nat, mesh))
+        self._table.declare(table(mesh, addresses, tunnel=self._config.interface), is_stale=partial(missed_nat, mesh))

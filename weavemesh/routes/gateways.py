@@ -18,7 +18,6 @@ from weavemesh.connectivity.probe_service import TunnelProbes
 from weavemesh.connectivity.stopped_agents import ping
 from weavemesh.host import Host
 from weavemesh.peers.peer import ProbeName
-from weavemesh.routes.report import NOT_SERVED
 
 ATTACHMENT: Final = "routes"
 PING_S: Final = 0.5
@@ -75,6 +74,10 @@ class Gateways:
             self._lost_pings = {peer: self._lost_pings.get(peer, 0) for peer in peers}
             self.changed.notify()
 
+    def is_up(self, peer: PeerName | None) -> bool:
+        """Whether this is another host, and not known to be down."""
+        return peer in self._watched and peer not in self._down
+
     def fault(self, peer: PeerName | None, network: IPNetwork) -> str | None:
         """Why a gateway cannot be used for this network, as a predicate. None if it can."""
         if peer is None:
@@ -83,7 +86,7 @@ class Gateways:
             return "does not answer"
         if peer not in self._served:
             self._served[peer] = self._directory.attachment(peer, ATTACHMENT).split()
-        return None if str(network).encode() in self._served[peer] else NOT_SERVED
+        return None if str(network).encode() in self._served[peer] else "does not serve it"
 
     async def run(self) -> None:
         """Ping until cancelled."""

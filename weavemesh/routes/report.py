@@ -12,7 +12,6 @@ from weavemesh.routes.requests import RouteStatus
 
 NAMED_MAX: Final = 3
 """Maximum number of exceptions to name in a sentence."""
-NOT_SERVED: Final = "does not serve it"
 
 
 def exceptions_of(exceptions: Sequence[LocalPrefix]) -> str:
@@ -25,14 +24,19 @@ def exceptions_of(exceptions: Sequence[LocalPrefix]) -> str:
     return f"except for {', '.join(named)}{more}" if named else ""
 
 
-def problems_of(decision: Decision, status: RouteStatus, *, kept: Mapping[str, str]) -> Iterator[Problem]:
-    """Yield the problems of a route. `kept` has the role of each address that the host depends on."""
+def problems_of(
+    decision: Decision, status: RouteStatus, *, kept: Mapping[str, str], is_any_up: bool = False
+) -> Iterator[Problem]:
+    """Yield the problems of a route.
+
+    `kept` has the role of each address that the host depends on. `is_any_up` says whether a gateway answers.
+    """
     network, subject = decision.routed.network, status.network
     if decision.outage:
         sentence = f"this host cannot be a gateway to {network}: {decision.outage}"
         yield codes.GATEWAY_WITHDRAWN(sentence, remedy="restore its link and its route", subject=subject)
     elif status.state == "no-gateway":
-        yield codes.NO_GATEWAY(str(status), remedy=no_gateway_remedy(status), subject=subject)
+        yield codes.NO_GATEWAY(str(status), remedy=_no_gateway_remedy(status, is_any_up=is_any_up), subject=subject)
     if decision.collision:
         yield _overlap(decision)
     if decision.routed.role == "client" and kept:
@@ -46,9 +50,8 @@ def problems_of(decision: Decision, status: RouteStatus, *, kept: Mapping[str, s
         )
 
 
-def no_gateway_remedy(status: RouteStatus) -> str:
-    """Return what to do about a route without a gateway."""
-    if NOT_SERVED not in status.reason:
+def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool) -> str:
+    if not is_any_up:
         return "check that a gateway runs, and see `weavemesh status` there"
     if status.sources == ("local",):
         command = f"weavemesh route add {status.network} --via {','.join(name.split()[0] for name in status.gateways)}"

@@ -169,15 +169,14 @@ class Router:
         self.routes = _apart(self.local, self.signed) | self.signed
         for route in self.local.values():
             route.gateways = {name: self._gateways.find(name, before=peer) for name, peer in route.gateways.items()}
-        table, statuses, self.problems = [], {}, list(self._shadowed())
+        table, statuses, decisions = [], {}, {}
         for network, route in self.routes.items():
             route.had_own_route |= self._is_gateway(route) and bool(self._networks.paths(network))
-            decision = self._decision(network, route)
+            decision = decisions[network] = self._decision(network, route)
             status = statuses[network] = self._status(decision, route)
             if status != self.statuses.get(network):
                 log(INFO, Event.ROUTE_CHANGED, reason=str(status))
             table.append(replace(decision.routed, gateway=route.active if decision.routed.role == "client" else None))
-            self.problems += report.problems_of(decision, status, kept=route.kept)
         self.statuses = statuses
         self._host.peers.routes.set(tuple(table))
         served = [routed for routed in table if routed.role == "gateway"]
@@ -186,6 +185,12 @@ class Router:
         used = (self.routes[routed.network] for routed in table if routed.role == "client")
         peers = frozenset(peer for route in used for peer in route.gateways.values() if peer)
         self._gateways.watch(peers - {self._host.identity.name})
+        self.problems = list(self._shadowed())
+        for network, route in self.routes.items():
+            is_any_up = any(map(self._gateways.is_up, route.gateways.values()))
+            self.problems += report.problems_of(
+                decisions[network], statuses[network], kept=route.kept, is_any_up=is_any_up
+            )
         self._local_file.update(self.local)
         self._signed_file.update(self.signed)
 

@@ -20,8 +20,7 @@ from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Packet
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, RouteSocket
 from weavemesh.pods.model import GATEWAY_IPV4
-from weavemesh.policy.requests import ConnectionRequest
-from weavemesh.status.requests import OBSTACLES
+from weavemesh.status.requests import OBSTACLES, ObstacleQuery
 
 ATTACHMENT: Final = "firewall"
 """A host lists here whose packets its firewalls drop: `pods`, `devices` or both."""
@@ -43,7 +42,7 @@ class ObstacleService(Service):
     def answers(self) -> Answers:
         return {OBSTACLES: self._obstacles}
 
-    async def _obstacles(self, request: ConnectionRequest) -> list[str]:
+    async def _obstacles(self, request: ObstacleQuery) -> list[str]:
         try:
             client, server = ip_address(request.client), ip_address(request.server)
         except ValueError as error:
@@ -51,7 +50,7 @@ class ObstacleService(Service):
         sentences = [sentence for end in dict.fromkeys((client, server)) for sentence in self._of_end(end)]
         if client.version == server.version:
             source, server, notes = self._on_the_host(client, server, request.port)
-            ports = None if request.port is None else (CLIENT_PORT, request.port)
+            ports = (CLIENT_PORT, request.port) if 0 < request.port < 2**16 else None
             packet = Packet(source, server, ports, _PROTOCOLS.get(request.protocol))
             with suppress(OSError, UserError):  # the status reports firewalls that cannot be read
                 notes += await asyncio.to_thread(lambda: list(self._of_firewalls(packet)))
@@ -69,9 +68,7 @@ class ObstacleService(Service):
         elif b"pods" in dropped and peer != self._host.identity.name:
             yield f"a firewall on {name} may drop the packets of {entry.title}; see `weavemesh status` there"
 
-    def _on_the_host(
-        self, client: IPAddress, server: IPAddress, port: int | None
-    ) -> tuple[IPAddress, IPAddress, list[str]]:
+    def _on_the_host(self, client: IPAddress, server: IPAddress, port: int) -> tuple[IPAddress, IPAddress, list[str]]:
         """Return the addresses that the host's firewalls see, and why the packets never get there, if that is so."""
         user = self._directory.user(client)
         if user is None or user[0] != self._host.identity.name:

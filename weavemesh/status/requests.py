@@ -5,7 +5,6 @@ from typing import Any
 from msgspec import Struct
 
 from weavemesh.base.request import Nothing, Request
-from weavemesh.policy.requests import ConnectionRequest
 from weavemesh.status.report import StatusReport
 
 
@@ -16,6 +15,15 @@ class StatusQuery(Struct, frozen=True, kw_only=True):
     """`weavemesh.status.report` says what a brief one lacks."""
 
 
+class ObstacleQuery(Struct, frozen=True, kw_only=True):
+    """A connection between two addresses. Without a protocol or a port, it stands for any."""
+
+    client: str
+    server: str
+    protocol: str = ""
+    port: int = 0
+
+
 BRIEF = StatusQuery(brief=True)
 
 STATUS = Request("GET", "/v1/status", StatusQuery, StatusReport)
@@ -23,5 +31,5 @@ ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
 """The same, with the fields that services add to those of `StatusReport`."""
 REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])
 """The content of a bug report, without secrets."""
-OBSTACLES = Request("POST", "/v1/obstacles", ConnectionRequest, list[str])
-"""Sentences about the firewalls that stop a connection between two addresses. An empty protocol stands for any."""
+OBSTACLES = Request("GET", "/v1/obstacles", ObstacleQuery, list[str])
+"""Sentences about the firewalls that stop a connection."""

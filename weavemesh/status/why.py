@@ -20,7 +20,7 @@ from weavemesh.routes.requests import RouteStatus
 from weavemesh.status import codes
 from weavemesh.status.explain import domain_of, find_peer, peers_called, why
 from weavemesh.status.report import StatusReport
-from weavemesh.status.requests import OBSTACLES
+from weavemesh.status.requests import OBSTACLES, ObstacleQuery
 from weavemesh.status.settled_status import settled_status
 
 _DROPPING: Final = (codes.FORWARDING_OFF.name, codes.ROUTE_MISSING.name, codes.ROUTE_OVERRIDDEN.name)
@@ -106,8 +106,8 @@ def _obstacles(
     except (UserError, ValueError):
         return []
     protocol, number = port or ("", None)
-    question = ConnectionRequest(
-        client=_in_family(report, start, server), server=str(server), protocol=protocol, port=number
+    question = ObstacleQuery(
+        client=_in_family(report, start, server), server=str(server), protocol=protocol, port=number or 0
     )
     sentences, is_answered = _of_device(client, question), False
     for agent in filter(None, (client, other)):
@@ -133,7 +133,7 @@ def _in_family(report: StatusReport, text: str, server: IPAddress) -> str:
     return str(ip_address(ip_network(report.ipam.ipv6_range)[0].packed[:-4] + ipv4.packed))
 
 
-def _of_device(client: ApiClient, question: ConnectionRequest) -> list[str]:
+def _of_device(client: ApiClient, question: ObstacleQuery) -> list[str]:
     """A device's file decides what it sends into the tunnel. The host knows only what it has printed."""
     devices: tuple[DeviceStatus, ...] = ()
     with suppress(UserError):

@@ -68,7 +68,7 @@ class NftTableGuard:
         """Another program has changed the table."""
         self._was_missing = False
         """The kernel has lacked rules of the table, and connections may have begun meanwhile."""
-        self._missed_nat: Callable[[conntrack.Connection], bool] | None = None
+        self._is_stale: Callable[[conntrack.Connection], bool] | None = None
         self.replaced = Notifier[()]("a change of an nftables table")
         """The table was made as a whole. Before that, the kernel may have had other rules, or none."""
         self.live = live
@@ -79,13 +79,13 @@ class NftTableGuard:
         """Why the kernel does not have the declared table."""
         return self._reconciler.problems
 
-    def declare(self, table: Table | None, *, missed_nat: Callable[[conntrack.Connection], bool] | None = None) -> None:
+    def declare(self, table: Table | None, *, is_stale: Callable[[conntrack.Connection], bool] | None = None) -> None:
         """Set what the table should be; None: there should be none. Declaring the same again does nothing.
 
-        `missed_nat` recognises a connection that began without the table's NAT rules. It is called in another thread.
+        `is_stale` recognises a connection that missed the rules because the table was gone. It runs in another thread.
         """
         assert table is None or table.name == self._name, "this guards another table"
-        self._missed_nat = missed_nat
+        self._is_stale = is_stale
         if table != self._declared or not self._is_declared.is_set():
             self._declared = table
             self._is_declared.set()
@@ -172,16 +172,16 @@ class NftTableGuard:
         if before is None:
             self.replaced.notify()
         if self._was_missing:
-            await self._delete_untranslated()
+            await self._delete_stale()
         if is_damaged:
             await asyncio.sleep(PAUSE_S)
 
-    async def _delete_untranslated(self) -> None:
+    async def _delete_stale(self) -> None:
         self._was_missing = False
-        if self._missed_nat is None or not kernel_features.has(kernel_features.CT_NETLINK):
+        if self._is_stale is None or not kernel_features.has(kernel_features.CT_NETLINK):
             return
         try:
-            if count := await asyncio.to_thread(conntrack.delete, self._missed_nat):
+            if count := await asyncio.to_thread(conntrack.delete, self._is_stale):
                 action = f"deleting {count} conntrack entries that were made without the table {self._name}"
                 log(INFO, Event.KERNEL_CHANGED, action=action)
         except OSError as error:

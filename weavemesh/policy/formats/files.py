@@ -213,11 +213,11 @@ class PolicyFiles:
 def _may_restrict_traffic(kind: str, group: str, spec: object) -> bool:
     """Whether an object of an unknown kind has the name or the shape of a network policy.
 
-    Every vendor has its own kinds, so no list of them stays complete. Kubernetes' own other policies, such as those for
-    admission, are not about traffic.
+    Every vendor has its own kinds, so no list of them stays complete. The word "policy" alone says nothing, because
+    policies for admission or backups have it too.
     """
     is_custom = "." in group and not group.endswith(".k8s.io")
-    words = ("networkpolic", "firewall", *(("policy",) if is_custom else ()))
+    words = ("networkpolic", "firewall", "authorizationpolic")
     if any(word in kind.lower() for word in words) or get_close_matches(kind, _KINDS, cutoff=0.85):
         return True
     fields = spec.items() if isinstance(spec, dict) else ()

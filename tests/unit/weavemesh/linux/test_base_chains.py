@@ -2,7 +2,7 @@
 
 import pytest
 
-from weavemesh.linux.firewalls.other_firewalls import _has_hook
+from weavemesh.linux.firewalls.checks import _has_hook
 from weavemesh.linux.netlink.sockets import pack_attribute
 
 TABLE, HANDLE, NAME, HOOK, USE, PAD = 1, 2, 3, 4, 6, 9

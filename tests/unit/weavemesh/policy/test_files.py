@@ -179,6 +179,7 @@ def test_an_object_with_the_name_or_shape_of_a_policy_is_refused(api_version, ki
     ("api_version", "kind", "spec"),
     [
         ("networking.k8s.io/v1", "Ingress", "{ingressClassName: nginx, rules: [{host: example.org}]}"),
+        ("kyverno.io/v1", "ClusterPolicy", "{rules: [{name: require-labels}]}"),
         ("policy/v1", "PodDisruptionBudget", "{minAvailable: 1}"),
         ("admissionregistration.k8s.io/v1", "ValidatingAdmissionPolicy", "{failurePolicy: Fail}"),
         ("monitoring.coreos.com/v1", "ServiceMonitor", "{endpoints: [{relabelings: [{action: drop}]}]}"),

@@ -121,6 +121,10 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     two.ip("route", "add", "default", "via", "192.0.2.1")
     two.weavemesh("connect", "198.51.100.1")
     apply(one, f"{ROUTED}  198.51.100.0/24: [one]\n")
+    one.environment["SSH_CONNECTION"] = "203.0.113.5 50000 192.0.2.1 22"
+    lockout = apply(one, f"{ROUTED}  198.51.100.0/24: [one]\n  203.0.113.0/24: [two]\n", check=False)
+    assert lockout.returncode and "logged in from 203.0.113.5" in " ".join(lockout.stderr.split())
+    one.environment.clear()
     assert office.route_of(two, "198.51.100.0/24")["exceptions"] == ["198.51.100.1/32"] and "route-unsafe" in codes_of(
         two
     )

@@ -114,16 +114,20 @@ class Laws:
         }
         return [*list(changed.values())[:QUESTIONS], *askable[:QUESTIONS]]
 
+    def _agent_of(self, name):
+        return self._world.agent(name) if self._model.hosts[name].is_running else None
+
     def _why(self, questions):
         for probe in questions:
             client, server, address, protocol = probe
             start = next(own for own in client.addresses if own.version == address.version)
             # As with `--on all`, the host of the server is asked, too. Otherwise `why` is on its own.
-            has_other = server.in_mesh and self._model.hosts[server.host].is_running and protocol == "tcp"
-            other = self._world.agent(server.host) if has_other else None
+            other = self._agent_of(server.host) if server.in_mesh and protocol == "tcp" else None
             try:
                 agent = self._world.agent(client.host)
-                answer = " | ".join(explain(agent, str(start), str(address), (protocol, PORT), other=other))
+                answer = " | ".join(
+                    explain(agent, str(start), str(address), (protocol, PORT), other=other, agent_of=self._agent_of)
+                )
             except UserError as error:
                 yield f"law 2: `why` fails for {probe}: {error}"
                 continue

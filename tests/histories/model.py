@@ -224,7 +224,9 @@ class Model:
         local = self._local(client.host, address)
         if local == "overlap":
             if server.kind in ("office", "gateway"):
-                is_reported = network is not None and host.overlap != "longer"
+                is_reported = (
+                    network in (OFFICE[0], WIDE_OFFICE[0]) and OVERLAPS[host.overlap][0].prefixlen <= network.prefixlen
+                )
                 codes = ("route-overlap",) * is_reported
                 yield Obstacle("a local network has the address", codes, (client.host,), _NO_SERVER.excuse)
         elif server.kind in ("neighbor", "bridged"):

@@ -68,7 +68,8 @@ def test_a_client_tunnels_each_address_unless_it_has_a_reason_to_keep_it(situati
             or address in facts.needed
         )
         ours = [prefix.prefixlen for prefix in routed.prefixes if address in prefix]
-        assert routed.leads_to(address) == bool(ours) == (not is_kept)
+        assert bool(ours) == (not is_kept)
+        assert routed.leads_to(address) == (not is_kept and address not in host.addresses)
         # The kernel prefers another program's route of the same length, even on a link without carrier.
         theirs = [route.destination.prefixlen for route in host.routes if address in route.destination]
         assert is_kept or max(theirs, default=0) < max(ours) or max(theirs) == address.max_prefixlen
@@ -80,7 +81,8 @@ def test_only_a_host_in_the_network_uses_its_own_routes_without_a_report(situati
     decision = decide(facts, host)
     role, network = decision.routed.role, facts.network
     assert (role == "gateway") == (facts.is_gateway and decision.outage is None)
-    assert role != "skipped" or decision.collision
+    if role == "skipped" and not decision.collision:
+        assert not without(network, (exception.prefix for exception in decision.routed.exceptions))
     if role == "inside":
         on_link = any(route.destination == network and route.has_carrier for route in host.paths(network))
         assert on_link or any(address in network for address in host.addresses)

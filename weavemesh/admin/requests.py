@@ -29,6 +29,8 @@ class MeshFileState(Struct, frozen=True, kw_only=True):
     """Whether this host has lost a revision that was not empty, and has closed its containers."""
     gateways: Mapping[str, str | None]
     """The ID for each name of the query. None if no host has that name, or several have it."""
+    logins: tuple[str, ...] = ()
+    """The addresses from which the operator is logged in to this host."""
 
 
 class SubmitRequest(Struct, frozen=True, kw_only=True):

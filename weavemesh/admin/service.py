@@ -27,6 +27,7 @@ from weavemesh.peers.config_summary import ConfigSummary
 from weavemesh.peers.summary import summary_of
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import CLOSING_RULES, MESH_FILE, PolicySources
+from weavemesh.routes.dependencies import logins
 from weavemesh.routes.service import RouteService
 
 LAGGARDS_S: Final = 2.0
@@ -273,6 +274,7 @@ class AdminService(Service):
             is_current=self._replica.current is not None,
             is_lost=self._is_lost(),
             gateways={name: self._routes.find_gateway(name) for name in query.gateways},
+            logins=tuple(map(str, await logins())) if query.gateways else (),
         )
 
     async def _submit(self, request: requests.SubmitRequest) -> Changed:

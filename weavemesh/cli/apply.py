@@ -3,7 +3,7 @@
 import difflib
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
@@ -111,11 +111,17 @@ def apply(
     key = _load_key(key_path(cli, key_file), state=state)
     has_conflict = any(peer.config and peer.config.has_conflict for peer in config_drift.members(report))
     if has_conflict or not state.is_current or set(changes.values()) - {"unchanged"}:
-        if (losses := [*_losses(before, after, state=state, report=report)]) and not yes:
+        lockouts = list(_lockouts(before, after, logins=state.logins))
+        if (losses := [*_losses(before, after, state=state, report=report), *lockouts]) and not yes:
             confirm(losses)
+        for sentence in lockouts if yes else ():
+            print_note(f"warning: {sentence}")
         parent = _submit(agent, key, after, state=state, report=report, parent=parent)
     assert parent is not None
-    return _result(_await_spread(agent, parent), revision=parent, changes=changes, lines=lines, has_summary=True)
+    report = _await_spread(agent, parent)
+    for problem in (problem for problem in report.problems if problem.subject in after.routes):
+        print_note(f"warning: {printable(str(problem))}")
+    return _result(report, revision=parent, changes=changes, lines=lines, has_summary=True)
 
 
 def _show(agent: ApiClient) -> Result:
@@ -196,6 +202,13 @@ def _losses(before: Content, after: Content, *, state: requests.MeshFileState, r
     )
     for name in sorted(name for name in old.keys() & new if old[name] != new[name]):
         yield f"the gateway {name} was the host {old[name]}, and is now another one, {new[name]}"
+
+
+def _lockouts(before: Content, after: Content, *, logins: Sequence[str]) -> Iterator[str]:
+    """Only the host that is asked knows the operator's address, so only it leaves that out of a new route."""
+    for network in sorted(after.routes.keys() - before.routes.keys()):
+        for login in dict.fromkeys(login for login in logins if ip_address(login) in ip_network(network)):
+            yield f"you are logged in from {login}, and the route to {network} ends your access to the other hosts"
 
 
 def _await_spread(agent: ApiClient, revision: Revision) -> StatusReport:

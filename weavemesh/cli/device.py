@@ -71,6 +71,9 @@ def add(
 
     The private key is made by this command, printed once, and stored nowhere.
     """
+    if no_ipv6 and endpoint and endpoint.startswith("["):
+        remedy = "name an IPv4 address or a DNS name with --endpoint"
+        raise UserError("a device without IPv6 cannot connect to an IPv6 address", remedy=remedy, exit_status=2)
     private_key = None
     if public_key is None:
         generated = X25519PrivateKey.generate()

@@ -47,6 +47,9 @@ from weavemesh.status.why import explain
 def why(cli: Invocation, source: str, destination: str | None, port: Port | None) -> Output:
     """Explain the path between two hosts or pods, and whether network policies allow a connection."""
 
+    def agent_of(name: str) -> ApiClient | None:
+        return cli.hosts.running(name).agent if cli.hosts is not None and len(cli.hosts) > 1 else None
+
     def ask(agent: ApiClient, other: ApiClient | None = None) -> Result:
         if group := multicast.asked_group(source, destination):
             return _result(multicast.explain(agent, source, group, port))
@@ -55,7 +58,7 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
             from weavemesh.kube.why import explain_on_node  # noqa: PLC0415
 
             return _result(explain_on_node(agent, source, destination, port))
-        return _result(explain(agent, source, destination, port, other=other))
+        return _result(explain(agent, source, destination, port, other=other, agent_of=agent_of))
 
     if cli.hosts is None or destination is None:
         return cli.ask(ask)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within, without
-from weavemesh.peers.routes import LocalPrefix, RoutedNetwork
+from weavemesh.peers.routes import LocalPrefix, Role, RoutedNetwork
 
 SHORTEST_SPECIFIC: Final = 2
 """VPNs write a default route as two routes to /1, so those count as default routes."""
@@ -162,7 +162,12 @@ def _client(network: IPNetwork, host: HostNetworks, *, needed: Iterable[IPAddres
     for dead in (route.destination for route in host.overlapping(network) if not route.is_live):
         if within(dead, network) and any(within(dead, prefix) for prefix in prefixes):
             prefixes = [*(prefix for prefix in prefixes if prefix != dead), *dead.subnets()]
-    routed = RoutedNetwork(network, "client", None, tuple(dict.fromkeys(prefixes)), exceptions=tuple(exceptions))
+    # The kernel looks up the host's own addresses first, so the prefixes may cover them.
+    for address, interface in host.addresses.items():
+        if address in network and not any(address in exception.prefix for exception in exceptions):
+            exceptions.append(LocalPrefix(ip_network(address), interface))
+    role: Role = "client" if prefixes else "skipped"
+    routed = RoutedNetwork(network, role, None, tuple(dict.fromkeys(prefixes)), exceptions=tuple(exceptions))
     own = {interface for address, interface in host.addresses.items() if address in network}
     colliding = (route for route in losing if route.is_container_bridge or route.containers or route.interface in own)
     return Decision(routed, collision=next(colliding, None))

@@ -36,13 +36,18 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         for peer in (device.peers if device else ())
         if peer.endpoint and time.time() - (peer.last_handshake or 0) < HANDSHAKE_LIVE_S
     )
-    logins = [ssh_connection, *await asyncio.to_thread(_ssh_connections)]
     return {
         **dict.fromkeys(hosts, "at which this host reaches another one"),
         **dict.fromkeys(host_resolvers(), "a resolver of this host"),
         **dict.fromkeys(await _api_servers() if host.config.node else (), "the API server"),
-        **dict.fromkeys(_addresses(login.partition(" ")[0] for login in logins), "from which you are logged in"),
+        **dict.fromkeys(await logins(ssh_connection), "from which you are logged in"),
     }
+
+
+async def logins(ssh_connection: str = "") -> list[IPAddress]:
+    """Return the ssh clients of the running commands that can add a route, and that of this SSH_CONNECTION."""
+    connections = [ssh_connection, *await asyncio.to_thread(_ssh_connections)]
+    return list(_addresses(connection.partition(" ")[0] for connection in connections))
 
 
 def api_service() -> IPAddress | None:

@@ -11,9 +11,10 @@ from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.routes.decision import HostNetworks, HostRoute
 
 
-def read(networks: Collection[IPNetwork]) -> HostNetworks:
+def read(networks: Collection[IPNetwork], *, tunnel: str) -> HostNetworks:
     """Read all routing tables, and the addresses and containers in these networks. Blocks. Raises OSError."""
-    names, is_routed = dict(socket.if_nameindex()), inside(networks)
+    # A route that somebody has added through the tunnel device leads to no network of this host.
+    names, is_routed = {index: name for index, name in socket.if_nameindex() if name != tunnel}, inside(networks)
     with RouteSocket() as netlink:
         held = (route for route in netlink.others_routes() if route.kind == "unicast")
         unicast = [(route, names[route.index]) for route in held if route.index in names]

@@ -21,7 +21,7 @@ def exceptions_of(exceptions: Sequence[LocalPrefix]) -> str:
         addresses = part.prefix[0] if part.prefix.num_addresses == 1 else part.prefix
         named.append(f"{addresses} on {part.interface}" if part.interface else str(addresses))
     more = f" and {len(exceptions) - NAMED_MAX} more" if exceptions[NAMED_MAX:] else ""
-    return f"except for {', '.join(named)}{more}" if named else ""
+    return f"{', '.join(named)}{more} {'stay' if named[1:] else 'stays'} local" if named else ""
 
 
 def problems_of(
@@ -34,18 +34,21 @@ def problems_of(
     network, subject = decision.routed.network, status.network
     if decision.outage:
         sentence = f"this host cannot be a gateway to {network}: {decision.outage}"
-        yield codes.GATEWAY_WITHDRAWN(sentence, remedy="restore its link and its route", subject=subject)
+        remedy = "restore its link and its route"
+        if decision.collision and decision.collision.is_container_bridge:
+            remedy = "a route cannot lead to a container bridge; attach those containers to the mesh, or renumber it"
+        yield codes.GATEWAY_WITHDRAWN(sentence, remedy=remedy, subject=subject)
     elif status.state == "no-gateway":
         yield codes.NO_GATEWAY(str(status), remedy=_no_gateway_remedy(status, is_any_up=is_any_up), subject=subject)
     if decision.collision:
         yield _overlap(decision)
-    if decision.routed.role == "client" and kept:
+    if kept and decision.routed.role in ("client", "skipped") and decision.routed.exceptions:
         address, role = next(iter(kept.items()))
         more = f" and {len(kept) - 1} more" if len(kept) > 1 else ""
         yield codes.ROUTE_UNSAFE(
             f"the route to {network} leaves out {address}{more}, whose packets stay unencrypted, because the route "
             f"would have cut off this address, {role}",
-            remedy="route smaller networks that leave it out",
+            remedy=_narrowing(network),
             subject=subject,
         )
 
@@ -65,7 +68,11 @@ def refusal(network: IPNetwork, kept: Mapping[str, str]) -> Problem:
     """Return why `route add` refuses a network that contains addresses on which the host depends."""
     address, role = next(iter(kept.items()))
     sentence = f"a route to {network} would cut off {address}, {role}"
-    return codes.ROUTE_UNSAFE(sentence, remedy="route smaller networks that leave it out", subject=str(network))
+    return codes.ROUTE_UNSAFE(sentence, remedy=_narrowing(network), subject=str(network))
+
+
+def _narrowing(network: IPNetwork) -> str:
+    return "route smaller networks that leave it out" if network.num_addresses > 1 else "do without this route"
 
 
 def _overlap(decision: Decision) -> Problem:

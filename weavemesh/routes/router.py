@@ -47,7 +47,7 @@ class Router:
         self._local_file = saved.RouteFile(host.folder, name=saved.FILE)
         self._signed_file = saved.RouteFile(host.folder, name=saved.SIGNED_FILE)
         networks = (*self.local, *self.signed)
-        self._networks = host_routes.read(networks) if networks else HostNetworks()
+        self._networks = host_routes.read(networks, tunnel=host.config.interface) if networks else HostNetworks()
         self.statuses: dict[IPNetwork, RouteStatus] = {}
         self.problems: list[Problem] = []
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
@@ -75,8 +75,14 @@ class Router:
             route.continue_from(before)
         is_new = not route.is_checked
         await self._check({network: route}, ssh_connection=ssh_connection)
-        is_client = self._decision(network, route).routed.role == "client"
-        if is_new and route.kept and is_client and not self._networks.touches(network):
+        routed = self._decision(network, route).routed
+        if (
+            is_new
+            and route.kept
+            and routed.role != "gateway"
+            and routed.exceptions
+            and not self._networks.touches(network)
+        ):
             raise UserError.of(report.refusal(network, route.kept))
         await self._wait_for_gateways({network: route})
         undo = partial(self._set_local, self.local)
@@ -127,7 +133,9 @@ class Router:
         )
 
     async def _read_host(self, new: Collection[IPNetwork] = ()) -> None:
-        self._networks = await asyncio.to_thread(host_routes.read, (*self.routes, *new))
+        self._networks = await asyncio.to_thread(
+            host_routes.read, (*self.routes, *new), tunnel=self._host.config.interface
+        )
 
     async def _watch_host(self) -> None:
         with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
@@ -225,7 +233,7 @@ class Router:
             peers=tuple(gateways.values()),
             state=_STATES.get(routed.role, "active" if in_use else "no-gateway"),
             gateway=in_use,
-            reason=", ".join(filter(None, (*reasons, report.exceptions_of(routed.exceptions)))),
+            reason="; ".join(filter(None, (", ".join(filter(None, reasons)), report.exceptions_of(routed.exceptions)))),
             is_option="option" in sources,
             sources=sources,
             exceptions=tuple(str(exception.prefix) for exception in routed.exceptions),

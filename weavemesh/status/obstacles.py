@@ -92,9 +92,11 @@ class ObstacleService(Service):
             indexes = [netlink.index_towards(end) for end in (packet.source, packet.destination)]
         if packet.destination == GATEWAY_IPV4:
             indexes[1] = LOOPBACK_INDEX
-        if None in indexes or indexes[0] == indexes[1]:
+        if None in indexes:
             return
         names = ["" if index == LOOPBACK_INDEX else socket.if_indextoname(index or 0) for index in indexes]
+        if set(names) in ({""}, {self._host.config.interface}):
+            return
         name = title(nickname=self._directory.nickname(own := self._host.identity.name), name=own)
         for chain, is_certain in checks.dropping(replace(packet, in_interface=names[0], out_interface=names[1])):
             if is_certain:

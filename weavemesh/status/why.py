@@ -1,6 +1,6 @@
 """Explains a path, and what the network policies say of a connection, by questions to the agent (`weavemesh why`)."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Final
@@ -19,7 +19,7 @@ from weavemesh.policy.requests import JUDGE, ConnectionRequest
 from weavemesh.routes.requests import RouteStatus
 from weavemesh.status import codes
 from weavemesh.status.explain import domain_of, find_peer, peers_called, why
-from weavemesh.status.report import StatusReport
+from weavemesh.status.report import PeerStatus, StatusReport
 from weavemesh.status.requests import OBSTACLES, ObstacleQuery
 from weavemesh.status.settled_status import settled_status
 
@@ -34,11 +34,13 @@ def explain(
     port: tuple[str, int | None] | None = None,
     *,
     other: ApiClient | None = None,
+    agent_of: Callable[[str], ApiClient | None] = lambda _: None,
 ) -> list[str]:
     """The sentences of `weavemesh why`. Each end is the name or address of a peer, pod or container.
 
     Without `destination`, it is this host. `port` is the protocol and the port of the destination.
-    `other` is the agent of the destination's host, which knows its policies. UserError for an unknown end.
+    `other` is the agent of the destination's host, which knows its policies and its firewall. `agent_of` finds the
+    agent of a gateway by its name. Raises UserError for an unknown end.
     """
     report = settled_status(client)
     if destination is None and report.routes and _route_to(report, ask_names(client, start), start):
@@ -70,7 +72,10 @@ def explain(
         sentences += _through_route(report, ends[0], route, address)
         with suppress(UserError):  # the start is outside the mesh
             sentences += map(printable, filter(None, [_missing(client, report, ends[0], is_ipv6=":" in route.network)]))
-        return [*sentences, *_obstacles(client, report, ends[0], address, port)]
+        is_local = not address or any(ip_address(address) in ip_network(part) for part in route.exceptions)
+        gateway = next((peer for peer in report.peers if peer.name == route.peer and not is_local), None)
+        other = agent_of(gateway.nickname or gateway.name) if gateway else None
+        return [*sentences, *_obstacles(client, report, ends[0], address, port, other=other, gateway=gateway)]
     try:
         ends.append(_end(client, report, destination, titles))
     except UserError as error:
@@ -95,8 +100,12 @@ def _obstacles(
     port: tuple[str, int | None] | None,
     *,
     other: ApiClient | None = None,
+    gateway: PeerStatus | None = None,
 ) -> list[str]:
-    """Return the sentences about the firewalls, the host settings and the device's file that can stop the packets."""
+    """Return the sentences about the firewalls, the host settings and the device's file that can stop the packets.
+
+    `other` is the agent of the destination's host, or of the `gateway`.
+    """
     if destination is None:
         return []
     try:
@@ -116,7 +125,7 @@ def _obstacles(
             sentences += answer
             is_answered = agent is other
     for peer in report.peers if port and not is_answered else ():
-        if str(server) in peer.addresses and not peer.ourselves:
+        if (peer is gateway or str(server) in peer.addresses) and not peer.ourselves:
             name = title(nickname=peer.nickname, name=peer.name)
             sentences.append(f"this host does not know the firewall of {name}; run the same command there")
     sentences += (

@@ -131,7 +131,7 @@ def _accepts_port(chain: _Chain, port: int) -> bool:
 def _port_remedy(chain: _Chain, port: int) -> str:
     if chain.table == firewalld.TABLE:
         return f"run `firewall-cmd --permanent --add-port={port}/udp && firewall-cmd --reload`"
-    if chain.is_of_iptables and not _is_native(chain):
+    if chain.is_of_iptables and not _is_native(chain, whole_table=True):
         program = "iptables" if chain.family == nft.NFPROTO_IPV4 else "ip6tables"
         lasting = f"with ufw, `ufw allow {port}/udp` does that"
         return f"run `{program} -I INPUT -p udp --dport {port} -j ACCEPT`, and add it to your firewall; {lasting}"
@@ -193,10 +193,10 @@ def _iptables_chains(chains: Sequence[_Chain]) -> list[tuple[Version, Variant]]:
     return sorted(tables) + [(version, "legacy") for version in iptables.legacy_versions()]
 
 
-def _is_native(chain: _Chain) -> bool:
+def _is_native(chain: _Chain, *, whole_table: bool = False) -> bool:
     """Whether nft(8) has made this chain, although it has the name of one of iptables."""
     with NetlinkSocket(NETLINK_NETFILTER) as kernel:
-        rules = Table(kernel, chain.family, chain.table).rules(chain.name)
+        rules = Table(kernel, chain.family, chain.table).rules(None if whole_table else chain.name)
     return not any(rule.is_of_iptables for rule in rules)
 
 

@@ -182,7 +182,7 @@ def test_missing_route_is_reported_only_if_it_is_still_wanted(play, services, mo
     def device(*allowed_ips):
         return SimpleNamespace(interface="wm0", peers=[SimpleNamespace(public_key=NEW_KEY, allowed_ips=allowed_ips)])
 
-    async def without_any_route(_, routes):
+    async def without_any_route(_, routes, _routed):
         return [ROUTE_MISSING(f"no route to {network}", remedy="") for network in routes]
 
     async def scenario(*_):

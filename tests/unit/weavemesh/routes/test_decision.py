@@ -50,7 +50,7 @@ def test_a_host_without_overlap_has_one_kernel_route():
 def test_a_longer_local_prefix_keeps_only_its_own_addresses(local):
     decision = decided("172.20.0.0/16", local, own={"172.20.200.1": local.interface})
     assert tunnelled(decision, "172.20.0.9", "172.20.201.0", "172.20.200.9") == [True, True, False]
-    assert report.exceptions_of(decision.routed.exceptions) == f"except for 172.20.200.0/24 on {local.interface}"
+    assert report.exceptions_of(decision.routed.exceptions) == f"172.20.200.0/24 on {local.interface} stays local"
     assert not problems(decision)
 
 
@@ -71,7 +71,9 @@ def test_a_shorter_local_prefix_loses_but_its_containers_stay_reachable():
         "172.20.0.0/24", docker("172.20.0.0/16", "172.20.0.2", "172.20.1.2"), own={"172.20.0.1": "docker0"}
     )
     assert tunnelled(decision, "172.20.0.9", "172.20.0.2") == [True, False]
-    assert decision.routed.exceptions == (LocalPrefix(ip_network("172.20.0.2"), "docker0"),)
+    assert decision.routed.exceptions == tuple(
+        LocalPrefix(ip_network(text), "docker0") for text in ("172.20.0.2", "172.20.0.1")
+    )
     assert "default-address-pools" in problems(decision)["route-overlap"].remedy
 
 
@@ -89,6 +91,12 @@ def test_an_address_that_the_host_depends_on_is_left_out_and_the_rest_is_encrypt
     decision = decided("198.51.100.0/24", needed=["198.51.100.53"])
     assert tunnelled(decision, "198.51.100.53", "198.51.100.54") == [False, True]
     assert "198.51.100.53" in problems(decision, {"198.51.100.53": "a resolver of this host"})["route-unsafe"].sentence
+
+
+def test_a_route_that_has_only_such_an_address_is_skipped_and_reported():
+    decision = decided("198.51.100.53/32", needed=["198.51.100.53"])
+    assert decision.routed.role == "skipped"
+    assert problems(decision, {"198.51.100.53": "a resolver"})["route-unsafe"].remedy == "do without this route"
 
 
 def test_a_host_in_one_subnet_of_a_cloud_network_keeps_its_own_routes_if_it_depends_on_another():

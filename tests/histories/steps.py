@@ -62,14 +62,10 @@ def _all_have_room(model):
     return model.is_whole and all(map(_has_room, model.hosts.values()))
 
 
-def _can_apply(model):
-    return all(map(_has_room, model.hosts.values()))
-
-
 # What operators do
 
 
-@step(lambda model: product(_LABELS, ("in", "out", "both"), range(100)) if _can_apply(model) else (), weight=3)
+@step(lambda _: product(_LABELS, ("in", "out", "both"), range(100)), weight=3)
 def policy(history, label, direction, variant):
     """Add a policy. Variant 0 allows nothing, and the others allow what their number selects."""
     random = history.random_for(variant)
@@ -83,7 +79,7 @@ def policy(history, label, direction, variant):
     history.world.apply(replace(mesh_file, policies=(*mesh_file.policies, added)))
 
 
-@step(lambda model: range(len(model.mesh_file.policies)) if _can_apply(model) else (), weight=3)
+@step(lambda model: range(len(model.mesh_file.policies)), weight=3)
 def remove_policy(history, number):
     policies = list(history.model.mesh_file.policies)
     del policies[int(number)]
@@ -91,7 +87,7 @@ def remove_policy(history, number):
 
 
 @step(
-    lambda model: product(_NETWORKS, ("host2", "host3", "host2,host3", "host3,host2")) if _can_apply(model) else (),
+    lambda _: product(_NETWORKS, ("host2", "host3", "host2,host3", "host3,host2")),
     weight=4,
 )
 def route(history, networks, gateways):
@@ -99,7 +95,7 @@ def route(history, networks, gateways):
     history.world.apply(replace(history.model.mesh_file, routes=routes))
 
 
-@step(lambda model: [name for name in _NETWORKS if _NETWORKS[name][0] in model.mesh_file.routes and _can_apply(model)])
+@step(lambda model: [name for name in _NETWORKS if _NETWORKS[name][0] in model.mesh_file.routes])
 def remove_route(history, networks):
     history.world.apply(replace(history.model.mesh_file, routes=_routes_without(history.model, networks)))
 

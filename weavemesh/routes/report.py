@@ -57,7 +57,11 @@ def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool) -> str:
     if not is_any_up:
         return "check that a gateway runs, and see `weavemesh status` there"
     if status.sources == ("local",):
-        command = f"weavemesh route add {status.network} --via {','.join(name.split()[0] for name in status.gateways)}"
+        # A gateway that was named by its ID is shown with the name that it has chosen, which no command may contain.
+        names = (
+            peer if peer and peer in name else name for name, peer in zip(status.gateways, status.peers, strict=True)
+        )
+        command = f"weavemesh route add {status.network} --via {','.join(names)}"
         return (
             f"a gateway needs the route too, so run `{command}` there; if it has it, `weavemesh status` there says why"
         )

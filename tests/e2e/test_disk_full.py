@@ -75,10 +75,10 @@ def test_access_is_taken_away_at_once_and_stored_later(lab):
     for name in ("web", "db"):
         one.weavemesh("mirror", name, "--to", "tool")
     exposed = json.loads(one.weavemesh("expose", "--json").stdout)["addresses"][0]
+    one.weavemesh("device", "add", "phone")
     one.weavemesh("dns", "add", "printer", "192.168.1.9")
     one.weavemesh("connect", "192.0.2.9")
     one.weavemesh("route", "add", "192.0.2.2", "--via=one")
-    one.weavemesh("device", "add", "phone")
     invitation = invite(one)
     one.write_file("/run/closed.yaml", CLOSED)
     assert web.answers(closed) and web.answers(exposed) and resolve(web, "printer")

@@ -14,11 +14,11 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 def test_rules_without_a_problem_are_read_only_after_a_change(machine, monkeypatch):
     checks = []
 
-    def check(traffic):
+    def check(traffic, _chains):
         checks.append(traffic)
         return []
 
-    monkeypatch.setattr(checks, "_check", check)
+    monkeypatch.setattr("weavemesh.linux.firewalls.checks._check", check)
     monkeypatch.setattr(other_firewalls, "INTERVAL_S", 0.001)
     monkeypatch.setattr(other_firewalls, "PAUSE_S", 0)
     monkeypatch.setattr(iptables, "legacy_versions", list)

@@ -1,6 +1,7 @@
 """Pods of real agents: masquerading, exposed hosts, manual attachment, and clean-up."""
 
 import json
+import socket
 from contextlib import contextmanager
 
 import pytest
@@ -102,7 +103,18 @@ def test_an_exposed_host_forwards_between_pods_and_the_outside(pair, outside):
         one.weavemesh("stop")
         one.weavemesh("up")
         wait_until(lambda: seen_address(outside, str(far.ipv4)) == addresses[0], what="the exposed host again")
-    assert one.weavemesh("hide").stdout.startswith(f"this host no longer has {addresses[0]}")
+    near = one.add_pod("near")
+    with (
+        near.call(lambda: socket.create_server(("", 8000))) as server,
+        outside.call(lambda: socket.create_connection((str(near.ipv4), 8000), timeout=60)) as client,
+        server.accept()[0],
+    ):
+        assert one.weavemesh("hide").stdout.startswith(f"this host no longer has {addresses[0]}")
+        # The packet filter answers with an ICMP error, which TCP reports only when it gives up.
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000)
+        client.sendall(b"?")
+        with pytest.raises(OSError, match="No route to host"):
+            client.recv(1)
     assert not far.answers(addresses[0], seconds=1)
     assert one.weavemesh("hide").stdout == "this host was not exposed\n"
     named = one.weavemesh("expose", "10.32.0.77").stdout.split()

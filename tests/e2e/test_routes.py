@@ -135,8 +135,11 @@ def test_a_route_that_would_cut_the_host_off_is_refused_or_skipped(site):
     site.one.weavemesh("route", "remove", "192.0.0.0/16")
     site.one.ip("route", "add", NETWORK, "via", "192.0.2.2")
     wait_for_route(site.one, state="skipped")
+    # A next hop behind the tunnel is no router of this host's own.
+    site.one.ip("route", "add", "203.0.113.0/24", "via", "172.20.0.9", "dev", "wm0", "onlink")
     site.one.ip("route", "delete", NETWORK, "via", "192.0.2.2")
-    wait_for_route(site.one, state="active")
+    wait_for_route(site.one, state="active", exceptions=[])
+    site.one.ip("route", "delete", "203.0.113.0/24")
 
 
 def test_the_tunnel_to_a_gateway_is_relayed_and_does_not_move_into_the_route(site):

@@ -12,6 +12,9 @@ from msgspec import Struct
 
 from weavemesh.base.host_port import split_address
 
+SHORTEST_SPECIFIC = 2
+"""Routes with a shorter prefix count as default routes, because VPNs write one as two routes to /1."""
+
 HOST_IDENT = "weavemesh:host"
 """The ident of the host's own address. Idents of pods have no colon before their first slash."""
 DEVICE_IDENT = "_device:"

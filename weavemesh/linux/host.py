@@ -12,7 +12,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from weavemesh.base.types import IPAddress, IPNetwork, overlap
+from weavemesh.base.types import SHORTEST_SPECIFIC, IPAddress, IPNetwork, overlap
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import PROTOCOL, KernelRoute, Link, RawAddress, RouteSocket
 
@@ -29,8 +29,6 @@ LOCAL_BRIDGES: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|podm
 _ELSEWHERE: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """Addresses outside all local networks (RFC 5737, RFC 3849)."""
 
-SHORTEST_SPECIFIC: Final = 2
-"""Routes to /0 are default routes, and VPNs write a default route as two routes to /1. Neither conflicts with ours."""
 _GLOBAL_SCOPE: Final = 0
 _CONNECTED: Final = 2  # RTPROT_KERNEL: the kernel adds the route together with an address
 

@@ -7,17 +7,13 @@ All other packets go to a gateway or are dropped, so none of them follows the de
 
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_network
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import PeerName
-from weavemesh.base.types import IPAddress, IPNetwork, overlap, within, without
+from weavemesh.base.types import SHORTEST_SPECIFIC, IPAddress, IPNetwork, overlap, within, without
 from weavemesh.peers.routes import LocalPrefix, Role, RoutedNetwork
-
-SHORTEST_SPECIFIC: Final = 2
-"""VPNs write a default route as two routes to /1, so those count as default routes."""
 
 
 class HostRoute(Struct, frozen=True):

@@ -158,6 +158,7 @@ def _tunnelled(routes: Iterable[RoutedNetwork]) -> frozenset[IPNetwork]:
 
 def _has_moved(connection: conntrack.Connection, *, before: Iterable[IPNetwork], now: Iterable[IPNetwork]) -> bool:
     """TCP is left alone, because its server would refuse the new source address anyway."""
+    if connection.protocol == socket.IPPROTO_TCP:
+        return False
     server = ip_address(connection.server)
-    is_tunnelled = {any(server in prefix for prefix in prefixes) for prefixes in (before, now)}
-    return connection.protocol != socket.IPPROTO_TCP and len(is_tunnelled) > 1
+    return any(server in prefix for prefix in before) != any(server in prefix for prefix in now)

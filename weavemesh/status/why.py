@@ -127,7 +127,9 @@ def _obstacles(
     for peer in report.peers if port and not is_answered else ():
         if (peer is gateway or str(server) in peer.addresses) and not peer.ourselves:
             name = title(nickname=peer.nickname, name=peer.name)
-            sentences.append(f"this host does not know the firewall of {name}; run the same command there")
+            sentences.append(
+                f"this host does not know the firewall of {name}; run the same command there, or with `--on all`"
+            )
     sentences += (
         f"this host may drop the packets: {problem}" for problem in report.problems if problem.code in _DROPPING
     )

@@ -18,11 +18,11 @@ from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity import events, tunnel_prober
 from weavemesh.connectivity import relay as relaying
-from weavemesh.connectivity.events import DIRECT
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.timing import RENEW_AFTER_S
 from weavemesh.peers.peer import PathPeer, ProbeName
 
+DIRECT = "direct"
 PORT = 6783
 RELAY_PORTS = range(26783, 26911)
 MAPPING_LIFETIME_S = 30.0
@@ -263,11 +263,10 @@ class PathSimulator(Simulator[PathHost]):
         sleeps_until = inf if (when := paths.deadline()) is None else when
         assert all(path.deadline() >= sleeps_until for path in paths._paths.values()), "the deadline is too late"
         for other in self.hosts:
-            via = None if other is host else paths.via(other.name)
-            if via not in (None, DIRECT):
-                assert via not in (host.name, other.name)
-                back = paths.via(PeerName(via))
-                assert back in (None, DIRECT), f"{host.name} reaches {other.name} over {via}, and that over {back}"
+            if (path := paths.working(other.name)) is not None and path.relay is not None:
+                assert path.relay not in (host.name, other.name)
+                back = paths.working(path.relay)
+                assert back is None or back.relay is None, f"{host.name} reaches {other.name} by {path} and {back}"
 
     def perform(self, host: PathHost, output: object) -> None:
         match output:
@@ -421,7 +420,8 @@ class PathSimulator(Simulator[PathHost]):
 
     def via(self, one: PathHost, other: PathHost) -> str | None:
         """The path to `other` as `one` knows it."""
-        return one.core.paths.via(other.name) if one.is_up else None
+        path = one.core.paths.working(other.name) if one.is_up else None
+        return path and path.via
 
     def packets_pass(self, one: PathHost, other: PathHost) -> bool:
         """Whether a packet from `one` would reach `other` now, given the present devices, NATs and forwardings."""

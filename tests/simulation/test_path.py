@@ -7,10 +7,10 @@ from itertools import combinations, permutations
 import pytest
 
 from gossip import PeerName
-from tests.simulation.path_simulator import PathSimulator
+from tests.simulation.path_simulator import DIRECT, PathSimulator
 from tests.toolkit.nat import KINDS, is_direct_possible
 from tests.toolkit.simulator import each_seed
-from weavemesh.connectivity.events import DIRECT, AddressesChanged
+from weavemesh.connectivity.events import AddressesChanged
 from weavemesh.connectivity.timing import CHECKS_MAX, CHECKS_PER_SECOND
 
 QUIET_S = 75.0

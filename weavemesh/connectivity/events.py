@@ -11,10 +11,8 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.connectivity.path import Path
 from weavemesh.peers.peer import PathPeer
-
-DIRECT = "direct"
-"""Stands where a relay's name would be."""
 
 
 class SignalMessage(Struct, frozen=True):
@@ -151,9 +149,8 @@ PathOutput = ConnectivityCheck | SetEndpoint | SendSignal | PathsChanged | Obser
 class PathView(Struct, frozen=True):
     """The path to one peer, for `status`."""
 
-    via: str | None
-    """DIRECT, the name of a relay, or None without a path."""
-    endpoint: Endpoint | None
+    path: Path | None
+    """The path in use, even if it is in doubt. None before the first one is found."""
     since: float | None
     """When this path came into use, on the clock of `now`."""
     tried: tuple[Endpoint, ...] = ()

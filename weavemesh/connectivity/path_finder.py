@@ -34,11 +34,10 @@ from typing import assert_never
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity import events, relay_selection, timing
-from weavemesh.connectivity.events import DIRECT
 from weavemesh.connectivity.observed_endpoints import ObservedEndpoints
 from weavemesh.connectivity.outbox import Outbox
+from weavemesh.connectivity.path import Path, PathKind
 from weavemesh.connectivity.peer_path import CANDIDATES_MAX, PeerPath, RelayAllocation, Search, Trigger
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.timers import Timers
 from weavemesh.limits.fair_queue import FairQueue
 from weavemesh.limits.lineages import LineageOf, is_unproven, unrelated
@@ -115,10 +114,10 @@ class PathFinder:
         """The path to this peer; None for an unknown peer."""
         return self._paths[peer].view(self._own_addresses) if peer in self._paths else None
 
-    def via(self, peer: PeerName) -> str | None:
-        """DIRECT, or the name of the relay; None while no path is known to work."""
+    def working(self, peer: PeerName) -> Path | None:
+        """Return the path to this peer, or None while no path is known to work."""
         path = self._paths.get(peer)
-        return path.via if path is not None and path.works else None
+        return path.current if path is not None and path.works else None
 
     def indirect(self) -> list[PeerName]:
         """The peers to which no direct path is known to work."""
@@ -134,7 +133,7 @@ class PathFinder:
         for peer in [peer for peer in self._paths if peer not in peers]:
             self._touched.append(peer)
             self.observed.forget(peer)
-            if self._paths.pop(peer).via is not None:
+            if self._paths.pop(peer).current is not None:
                 self._suspect_paths_over(peer, now)
             self._outbox.emit(events.PathsChanged())
         for name, known in peers.items():
@@ -202,13 +201,13 @@ class PathFinder:
     def _suspect_paths_over(self, relay: PeerName, now: float) -> None:
         """Suspect all paths over this relay, because it is not reached directly any more."""
         for peer, path in self._paths.items():
-            if path.via == relay and path.is_relayed:
+            if path.relay == relay and path.is_relayed:
                 self._suspect(peer, now)
 
     def _retry_paths_over(self, relay: PeerName, now: float) -> None:
         """Search at once for the paths that have failed together with the one to this relay, which works again."""
         for peer, path in self._paths.items():
-            if path.via == relay and path.is_in_doubt:
+            if path.relay == relay and path.is_in_doubt:
                 path.relays.avoided_until.pop(relay, None)
                 path.search.backoff_s = 0.0
                 self._search(peer, now)
@@ -251,7 +250,7 @@ class PathFinder:
         is_proven = path.is_direct and now - path.proven_at < timing.REFRESH_INTERVAL_S * 2
         if is_proven and path.endpoint != endpoint and not path.is_worth_a_return(endpoint, rtt_s):
             return
-        self._use(event.peer, path, DIRECT, endpoint, now)
+        self._use(event.peer, path, Path(PathKind.DIRECT, endpoint), now)
         path.rtt_s = rtt_s
 
     def _device_endpoint_changed(self, peer: PeerName, endpoint: Endpoint, now: float) -> None:
@@ -265,13 +264,13 @@ class PathFinder:
                 if path.is_direct:
                     self._outbox.send_check(peer, path.endpoint, now)  # its answer sets the endpoint again
                     path.proven_at = -inf
-                elif not self._is_controlling(peer) and self.via(relay) == DIRECT:
-                    self._use(peer, path, relay, endpoint, now)
+                elif not self._is_controlling(peer) and relay in self._paths and self._paths[relay].is_direct:
+                    self._use(peer, path, Path(PathKind.RELAYED, endpoint, relay), now)
                 return
-        if endpoint.port in RELAY_PORTS:
+        if relay_selection.is_relay_endpoint(self._paths, endpoint):
             return  # a relay from before a restart, or chosen by the peer: continue the search
         if path.accepts(Trigger.DEVICE_FOUND) and now - path.proven_at < timing.REFRESH_INTERVAL_S:
-            path.use(Trigger.DEVICE_FOUND, DIRECT, endpoint, now)
+            path.use(Trigger.DEVICE_FOUND, Path(PathKind.DIRECT, endpoint), now)
             self._outbox.emit(events.PathsChanged())
         elif path.learn(endpoint) or not path.is_direct:
             self._outbox.send_check(peer, endpoint, now)
@@ -306,7 +305,7 @@ class PathFinder:
             self._choose_relay(peer, path, now)
         if path.refresh_at <= now:
             path.refresh_at = now + path.refresh_interval_s
-            if path.via == DIRECT:
+            if path.kind is PathKind.DIRECT:
                 self._outbox.send_check(peer, path.endpoint, now)
         self._check_former_path(peer, path, now)
         if path.reapply_at and path.reapply_at[0] <= now:
@@ -339,7 +338,7 @@ class PathFinder:
         """There was never a sign that it exists, and the mesh does not reach it."""
         return (
             not path.peer.reachable
-            and path.via is None
+            and path.current is None
             and not path.contact.learned
             and is_unproven(self._lineage_of(peer))
         )
@@ -368,13 +367,13 @@ class PathFinder:
             search.backoff_s = min(most, search.backoff_s * 2 or timing.SEARCH_INTERVAL_S)
             search.next_at = now + self._timeouts.extend(search.backoff_s)
 
-    def _use(self, peer: PeerName, path: PeerPath, via: str, endpoint: Endpoint, now: float) -> None:
+    def _use(self, peer: PeerName, path: PeerPath, new: Path, now: float) -> None:
         """Send over this path from now on. It was proven."""
-        is_other, is_first = (path.via, path.endpoint) != (via, endpoint), path.via is None
+        is_other, is_first = path.current != new, path.current is None
         was_in_doubt, must_reapply = path.is_in_doubt, path.proven_at == -inf
-        path.use(Trigger.DIRECT_PROVEN if via == DIRECT else Trigger.RELAY_PROVEN, via, endpoint, now)
+        path.use(Trigger.DIRECT_PROVEN if new.relay is None else Trigger.RELAY_PROVEN, new, now)
         path.proven_at = now
-        if via == DIRECT:
+        if new.kind is PathKind.DIRECT:
             if was_in_doubt:
                 self._retry_paths_over(peer, now)
             path.relays.allocations.clear()  # they expire at the relay; packets under way still arrive
@@ -384,10 +383,10 @@ class PathFinder:
             delays = timing.REAPPLY_FIRST_AFTER_S if is_first else timing.REAPPLY_AFTER_S
             path.reapply_at = tuple(now + after for after in delays)
         if is_other or was_in_doubt:
-            self._outbox.emit(events.SetEndpoint(peer, endpoint, send_keepalive=True))
+            self._outbox.emit(events.SetEndpoint(peer, new.endpoint, send_keepalive=True))
             self._outbox.emit(events.PathsChanged())
         elif must_reapply:
-            self._outbox.emit(events.SetEndpoint(peer, endpoint, send_keepalive=False))
+            self._outbox.emit(events.SetEndpoint(peer, new.endpoint, send_keepalive=False))
 
     # -- relays ---------------------------------------------------------------------------------------
 
@@ -396,7 +395,7 @@ class PathFinder:
             self._suspect(peer, now)
         if path.is_relayed:
             return
-        if path.via is None and path.relays.announced is None and is_unproven(self._lineage_of(peer)):
+        if path.current is None and path.relays.announced is None and is_unproven(self._lineage_of(peer)):
             # It may be invented. Its reply starts the choice again.
             self._outbox.send_signal(self._paths, peer, now, wants_reply=True)
             return
@@ -436,7 +435,7 @@ class PathFinder:
             return None
         path = self._paths[loser]
         self._abandon_relay(loser, path, relay, now)
-        if path.via == relay:
+        if path.relay == relay:
             path.lose_port()
         self._touched.append(loser)
         return relay_selection.free_relay_port(self._paths, relay, peer=peer)
@@ -444,7 +443,7 @@ class PathFinder:
     def _refresh_allocation(
         self, peer: PeerName, path: PeerPath, relay: PeerName, allocation: RelayAllocation, now: float
     ) -> None:
-        is_used = path.via == relay
+        is_used = path.relay == relay
         last = allocation.started_at if allocation.answered_at is None else allocation.answered_at
         # The prober reports only tunnels that have answered before.
         is_overdue = path.is_relayed and now - allocation.started_at > self._timeouts.extend(
@@ -467,9 +466,9 @@ class PathFinder:
     def _abandon_relay(self, peer: PeerName, path: PeerPath, relay: PeerName, now: float) -> None:
         allocation = path.relays.allocations.get(relay)
         answers = allocation is not None and allocation.answered_at is not None
-        is_peer_late = answers and path.via != relay
+        is_peer_late = answers and path.relay != relay
         path.relays.note_failure(relay, now, avoid_s=timing.AVOID_LATE_PEER_S if is_peer_late else timing.AVOID_S)
-        if path.via == relay:
+        if path.relay == relay:
             self._suspect(peer, now)
         if not path.works and not path.relays.allocations:
             path.search.relay_at = now
@@ -484,10 +483,10 @@ class PathFinder:
             self._abandon_relay(peer, path, relay, now)
             return
         allocation.both_allocated = event.both_allocated
-        if event.both_allocated or path.via != relay:  # one allocation without the other is no path
+        if event.both_allocated or path.relay != relay:  # one allocation without the other is no path
             allocation.answered_at = now
         is_path = event.both_allocated and self._paths[relay].is_direct
-        if not is_path or not path.accepts(Trigger.RELAY_PROVEN) or (path.via == relay and path.is_relayed):
+        if not is_path or not path.accepts(Trigger.RELAY_PROVEN) or (path.relay == relay and path.is_relayed):
             return
         if self._is_controlling(peer):
             if not path.is_relayed or self._is_better_relay(peer, relay, now):
@@ -498,7 +497,7 @@ class PathFinder:
     def _switch_to_relay(
         self, relay: PeerName, peer: PeerName, path: PeerPath, allocation: RelayAllocation, now: float
     ) -> None:
-        self._use(peer, path, relay, allocation.endpoint, now)
+        self._use(peer, path, Path(PathKind.RELAYED, allocation.endpoint, relay), now)
         path.relays.allocations = {relay: allocation}
         self._refresh_allocation(peer, path, relay, allocation, now)
 

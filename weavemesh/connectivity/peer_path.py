@@ -10,7 +10,8 @@ from msgspec import Struct, field
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity import timing
-from weavemesh.connectivity.events import DIRECT, PathView
+from weavemesh.connectivity.events import PathView
+from weavemesh.connectivity.path import Path, PathKind
 from weavemesh.peers.peer import PathPeer
 
 CANDIDATES_MAX = 10
@@ -171,13 +172,12 @@ class Contact(Struct):
 
 
 class PeerPath(Struct):
-    """The path to one peer, and the search for a better one. Only its methods change `phase`, `via` and `endpoint`."""
+    """The path to one peer, and the search for a better one. Only its methods change `phase` and `current`."""
 
     peer: PathPeer
     phase: Phase = Phase.SEARCHING
-    via: str | None = None
-    """DIRECT, or the name of the relay."""
-    endpoint: Endpoint | None = None
+    current: Path | None = None
+    """The path in use, even if it is in doubt."""
     device_endpoint: Endpoint | None = None
     """Where the device sent to when it was last read. It keeps that over a restart of the agent."""
     since: float | None = None
@@ -204,16 +204,17 @@ class PeerPath(Struct):
         """Whether this trigger counts in the present phase. The methods below require that."""
         return trigger in TRANSITIONS[self.phase]
 
-    def use(self, trigger: Trigger, via: str, endpoint: Endpoint, now: float) -> None:
+    def use(self, trigger: Trigger, new: Path, now: float) -> None:
         """Send over this path from now on. A direct one ends the search."""
         self.phase = TRANSITIONS[self.phase][trigger]
-        if (self.via, self.endpoint) != (via, endpoint):
-            if self.via == DIRECT and self.endpoint is not None and self.return_endpoint is None:
+        is_direct = new.kind is PathKind.DIRECT
+        if self.current != new:
+            if self.kind is PathKind.DIRECT and self.endpoint is not None and self.return_endpoint is None:
                 self.former = FormerPath(self.endpoint, check_at=now + timing.SEARCH_INTERVAL_S)
-            if via == DIRECT and self.former is not None and self.former.endpoint.address == endpoint.address:
+            if is_direct and self.former is not None and self.former.endpoint.address == new.endpoint.address:
                 self.former = None
-            self.via, self.endpoint, self.since, self.rtt_s = via, endpoint, now, None
-        if via == DIRECT:
+            self.current, self.since, self.rtt_s = new, now, None
+        if is_direct:
             self.search = Search()
             self.refresh_at = now + self.refresh_interval_s
 
@@ -233,7 +234,7 @@ class PeerPath(Struct):
     def lose_port(self) -> None:
         """The endpoint at the relay leads to another host from now on."""
         self.phase = TRANSITIONS[self.phase][Trigger.PORT_LOST]
-        self.via = self.endpoint = None
+        self.current = None
 
     @property
     def is_direct(self) -> bool:
@@ -252,9 +253,17 @@ class PeerPath(Struct):
         return self.phase in (Phase.SEARCHING_IN_DOUBT, Phase.DIRECT_IN_DOUBT, Phase.RELAYED_IN_DOUBT)
 
     @property
+    def kind(self) -> PathKind | None:
+        return None if self.current is None else self.current.kind
+
+    @property
+    def endpoint(self) -> Endpoint | None:
+        return None if self.current is None else self.current.endpoint
+
+    @property
     def relay(self) -> PeerName | None:
         """The relay in use, also if it is in doubt."""
-        return None if self.via is None or self.via == DIRECT else PeerName(self.via)
+        return None if self.current is None else self.current.relay
 
     @property
     def return_endpoint(self) -> Endpoint | None:
@@ -272,11 +281,11 @@ class PeerPath(Struct):
     @property
     def is_held(self) -> bool:
         """No signal is sent and no relay is chosen, because the first round to the peer's endpoints still waits."""
-        return self.search.is_waiting and self.via is None and self.search.round == 0
+        return self.search.is_waiting and self.current is None and self.search.round == 0
 
     def is_urgent(self, now: float) -> bool:
         """A path is in use, or failed a moment ago."""
-        return self.works or (self.via is not None and now - self.suspected_at < timing.URGENT_S)
+        return self.works or (self.current is not None and now - self.suspected_at < timing.URGENT_S)
 
     @property
     def refresh_interval_s(self) -> float:
@@ -309,7 +318,7 @@ class PeerPath(Struct):
 
     def candidates(self) -> list[Endpoint]:
         """Endpoints to check, the most likely first: the one in use, the learned ones, then the published ones."""
-        used = [self.endpoint] if self.via == DIRECT and self.endpoint else []
+        used = [self.endpoint] if self.kind is PathKind.DIRECT and self.endpoint else []
         published = self.peer.endpoints[:CANDIDATES_MAX]
         return list(dict.fromkeys((*used, *self.contact.learned, *published)))[:CANDIDATES_MAX]
 
@@ -326,14 +335,14 @@ class PeerPath(Struct):
     def allocated_relays(self) -> tuple[PeerName, ...]:
         """Relays at which we have an allocation for this peer: the one in use, then the newest."""
         newest_first = reversed(self.relays.allocations)
-        return tuple(sorted(newest_first, key=lambda relay: relay != self.via))
+        return tuple(sorted(newest_first, key=lambda relay: relay != self.relay))
 
     def view(self, own: Collection[IPAddress]) -> PathView:
         """What `status` shows of it. `own` are the addresses of this host; empty while they are unknown."""
         if self.is_direct:
-            return PathView(DIRECT, self.endpoint, self.since)
+            return PathView(self.current, self.since)
         tried = tuple(self.candidates())
-        return PathView(self.via, self.endpoint, self.since, tried, self._why_not_direct(tried, own))
+        return PathView(self.current, self.since, tried, self._why_not_direct(tried, own))
 
     def _why_not_direct(self, tried: tuple[Endpoint, ...], own: Collection[IPAddress]) -> str:
         if self.phase is Phase.DIRECT_IN_DOUBT:

@@ -5,7 +5,7 @@ from math import inf
 
 from gossip import FairShare, PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.connectivity.events import DIRECT
+from weavemesh.connectivity.path import PathKind
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.timing import FAILURE_KEPT_S, RELAYS_ANNOUNCED_MAX
@@ -38,7 +38,7 @@ def common_relays(
     ]
     related = {relay: sum(kinship(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
     least = min(related.values(), default=0)
-    kept = (relay for relay in rtts if related[relay] == least or (relay == path.via and path.is_relayed))
+    kept = (relay for relay in rtts if related[relay] == least or (relay == path.relay and path.is_relayed))
     return {relay: rtts[relay] for relay in sorted(kept, key=lambda relay: (rtts[relay], relay))}
 
 
@@ -47,7 +47,7 @@ def is_better_relay(
 ) -> bool:
     """Whether this relay is so much faster than the one in use that a change is worth it."""
     known = common_relays(paths, peer, now, lineage_of)
-    current = known.get(PeerName(paths[peer].via or ""), inf)
+    current = next((rtt for name, rtt in known.items() if name == paths[peer].relay), inf)
     return relay in known and known[relay] < min(current * BETTER_RELAY_FACTOR, current - BETTER_RELAY_BY_S)
 
 
@@ -78,8 +78,17 @@ def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
 
 def is_relay_direct(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> bool:
     """Whether the relay of this path is reached directly; True also for a path without a relay."""
-    relay = paths.get(PeerName(path.via or ""))
-    return path.via is None or path.via == DIRECT or (relay is not None and relay.via == DIRECT)
+    return path.relay is None or (path.relay in paths and paths[path.relay].kind is PathKind.DIRECT)
+
+
+def is_relay_endpoint(paths: Mapping[PeerName, PeerPath], endpoint: Endpoint) -> bool:
+    """Return whether a peer with this address offers this port of its relay."""
+    return any(
+        known.address == endpoint.address
+        for relay in paths.values()
+        if endpoint.port in relay.peer.relay_ports
+        for known in (*relay.contact.checked, *relay.peer.endpoints)
+    )
 
 
 def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer: PeerName) -> Endpoint | None:
@@ -111,9 +120,9 @@ def displaced_peer(
 def _port_holders(paths: Mapping[PeerName, PeerPath], relay: PeerName) -> dict[Endpoint, PeerName | None]:
     """The ports of a relay that is reached directly, each with the peer for which we use it."""
     to_relay = paths.get(relay)
-    if to_relay is None or to_relay.via != DIRECT or to_relay.endpoint is None:
+    if to_relay is None or to_relay.kind is not PathKind.DIRECT or to_relay.endpoint is None:
         return {}
-    taken = {path.endpoint: name for name, path in paths.items() if path.via == relay}
+    taken = {path.endpoint: name for name, path in paths.items() if path.relay == relay}
     taken |= {
         path.relays.allocations[relay].endpoint: name
         for name, path in paths.items()

@@ -30,7 +30,7 @@ from weavemesh.connectivity import relay as relaying
 from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
 from weavemesh.connectivity.endpoint_queue import EndpointQueue
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
-from weavemesh.connectivity.events import DIRECT, PathInput, PathOutput, PathView
+from weavemesh.connectivity.events import PathInput, PathOutput, PathView
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
@@ -241,7 +241,7 @@ class ConnectivityService(Service):
     def _send_late_keepalive(self, peer: PeerName, endpoint: Endpoint) -> None:
         """Send a keepalive to an endpoint that was chosen a moment ago, if it is still in use."""
         view = self.paths.view(peer)
-        if view is not None and view.endpoint == endpoint:
+        if view is not None and view.path is not None and view.path.endpoint == endpoint:
             self._endpoints.add(peer, endpoint, send_keepalive=True)
 
     def _perform_relay(self, output: relaying.RelayOutput) -> None:
@@ -318,7 +318,8 @@ class ConnectivityService(Service):
             self._runner.feed(events.CheckReceived(message.sender, source))
 
     def _keepalive_sent(self, peer: PeerName, endpoint: Endpoint) -> None:
-        log(INFO, Event.PATH_CHANGED, peer=peer, via=self.paths.via(peer), endpoint=endpoint.text())
+        path = self.paths.working(peer)
+        log(INFO, Event.PATH_CHANGED, peer=peer, via=path and path.via, endpoint=endpoint.text())
         self.probes.path_changed(ProbeName(peer))
 
     async def _read_device(self) -> None:
@@ -339,8 +340,8 @@ class ConnectivityService(Service):
                 events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})
             )
             for name, _ in peers:
-                if (view := self.paths.view(name)) is not None and view.endpoint is not None:
-                    self._peers.choose(name, view.endpoint)
+                if (view := self.paths.view(name)) is not None and view.path is not None:
+                    self._peers.choose(name, view.path.endpoint)
 
     async def _poll_device(self) -> None:
         await self._has_peers.wait()
@@ -438,11 +439,11 @@ class ConnectivityService(Service):
             if len(lasting) < len(since):
                 self._paths_changed.set()  # report the others later, if they last
             weights = shares(lasting, self._lineage_of)
-            lasting.sort(key=lambda name: (-weights[name], self.paths.via(name) is not None, name))
+            lasting.sort(key=lambda name: (-weights[name], self.paths.working(name) is not None, name))
             reports = []
             for name in sorted(lasting[:REPORTS_MAX]):
                 view = self.paths.view(name)
                 assert view is not None
-                relay = None if view.via in (None, DIRECT) else PeerName(str(view.via))
+                relay = None if view.path is None else view.path.relay
                 reports.append(PathReport(name, relay, view.reason[:REPORT_CHARACTERS_MAX]))
             self._mesh.feed(ReportPaths(tuple(sorted(reports, key=lambda report: report.relay is not None))))

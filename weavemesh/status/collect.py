@@ -124,7 +124,7 @@ def _peer_status(
         reachable=view.reachable,
         links=() if known.is_brief else view.links,
         link_count=len(view.links),
-        via=None if used is None else used.via,
+        via=None if used is None or used.path is None else used.path.via,
         path_since_s=None if used is None else _since(known.now, used.since),
         why_not_direct=None if path is None or not path.reason else path.reason,
         loss=health.loss if health else None,

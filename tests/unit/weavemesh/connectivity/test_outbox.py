@@ -7,6 +7,7 @@ from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.events import ConnectivityCheck, SendSignal, SignalMessage
 from weavemesh.connectivity.outbox import Outbox
+from weavemesh.connectivity.path import Path, PathKind
 from weavemesh.connectivity.peer_path import PeerPath, RelayAllocation, Trigger
 from weavemesh.connectivity.timing import ANSWER_TIMEOUT_S, SIGNAL_INTERVAL_S
 from weavemesh.peers.peer import PathPeer
@@ -55,7 +56,7 @@ def test_signals_are_limited_and_need_a_reachable_peer():
 def test_each_signal_names_our_relay_allocations():
     outbox = Outbox(lambda: (), AdaptiveTimeout(), nonce=0)
     path = PeerPath(PathPeer((), range(0), reachable=True))
-    path.use(Trigger.RELAY_PROVEN, B, AT, 0.0)
+    path.use(Trigger.RELAY_PROVEN, Path(PathKind.RELAYED, AT, B), 0.0)
     path.relays.allocations = {relay: RelayAllocation(AT, started_at=0.0, next_at=0.0) for relay in (C, B)}
     outbox.send_signal({A: path}, A, 0.0, wants_reply=True)
     assert outbox.outputs() == [SendSignal(A, SignalMessage((), (), (B, C), has_no_path=False, wants_reply=True))]

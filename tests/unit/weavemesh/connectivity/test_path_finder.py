@@ -6,7 +6,7 @@ from random import Random
 from gossip import UNPROVEN, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import events, timing
-from weavemesh.connectivity.events import DIRECT
+from weavemesh.connectivity.path import Path, PathKind
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.peers.peer import PathPeer
@@ -75,8 +75,8 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device():
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.03)
     assert paths.outputs() == []
     view = paths.view(PEER)
-    assert view is not None and (view.via, view.endpoint, view.reason) == (DIRECT, SECOND, "")
-    assert paths.via(PEER) == DIRECT
+    assert view is not None and (view.path, view.reason) == (Path(PathKind.DIRECT, SECOND), "")
+    assert paths.working(PEER).kind is PathKind.DIRECT
     assert paths.observed.endpoints() == (OURS,)
 
 
@@ -149,7 +149,7 @@ def test_an_unexpected_answer_is_ignored():
     run(paths, until=0.0)
     paths.receive(events.CheckAnswered(PEER, 999, OURS), 0.01)
     paths.receive(events.CheckAnswered(LATER, 101, OURS), 0.01)
-    assert paths.outputs() == [] and paths.via(PEER) is None
+    assert paths.outputs() == [] and paths.working(PEER) is None
 
 
 def test_an_endpoint_found_by_the_device_is_adopted():
@@ -157,8 +157,19 @@ def test_an_endpoint_found_by_the_device_is_adopted():
     paths.outputs()
     paths.receive(events.TunnelAnswered(PEER, 0.01), 0.1)
     paths.receive(events.DeviceEndpoints({PEER: ELSEWHERE}), 0.2)
-    assert paths.via(PEER) == DIRECT
+    assert paths.working(PEER).kind is PathKind.DIRECT
     assert not [output for output in paths.outputs() if isinstance(output, events.SetEndpoint)]
+
+
+def test_a_relay_is_recognised_by_its_address_and_not_only_by_its_port():
+    ports = range(26783, 26911)
+    for address, is_relay in ((SECOND.address, True), (ELSEWHERE.address, False)):
+        paths = PathFinder(name=US, nonce=100)
+        peers = {PEER: PathPeer((FIRST,), ports, reachable=True), LATER: PathPeer((SECOND,), ports, reachable=True)}
+        paths.receive(events.PathPeers(peers), 0.0)
+        paths.receive(events.TunnelAnswered(PEER, 0.01), 0.1)
+        paths.receive(events.DeviceEndpoints({PEER: Endpoint(address, ports[3])}), 0.2)
+        assert (paths.working(PEER) is None) == is_relay
 
 
 def test_a_new_endpoint_of_the_device_is_checked_before_use():
@@ -200,7 +211,7 @@ def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path():
         if is_answered:
             paths.receive(events.CheckAnswered(PEER, 102, OURS), 5.2)
         run(paths, until=5.0 + timing.RELAY_AFTER_S)
-        assert paths.via(PEER) == (DIRECT if is_answered else None)
+        assert paths.working(PEER) == (Path(PathKind.DIRECT, FIRST) if is_answered else None)
 
 
 def test_a_silent_direct_path_is_used_again_after_a_direct_answer():
@@ -209,16 +220,16 @@ def test_a_silent_direct_path_is_used_again_after_a_direct_answer():
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
     paths.receive(events.TunnelSilent(PEER), 5.0)
     paths.receive(events.TunnelAnswered(PEER, 0.01), 5.1)
-    assert paths.via(PEER) is None
+    assert paths.working(PEER) is None
     (check,) = (output for output in run(paths, until=5.0) if checks_at(output, FIRST))
     paths.receive(events.CheckAnswered(PEER, check.nonce, OURS), 5.2)
-    assert paths.via(PEER) == DIRECT
+    assert paths.working(PEER).kind is PathKind.DIRECT
 
 
 def test_a_removed_peer_is_forgotten():
     paths = path_finder(FIRST)
     paths.receive(events.PathPeers({}), 1.0)
-    assert paths.view(PEER) is None and paths.via(PEER) is None
+    assert paths.view(PEER) is None and paths.working(PEER) is None
     assert paths.deadline() is None
 
 

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import relay_selection
-from weavemesh.connectivity.events import DIRECT
+from weavemesh.connectivity.path import Path, PathKind
 from weavemesh.connectivity.peer_path import PeerPath, RelayAllocation, Trigger
 from weavemesh.peers.peer import PathPeer
 
@@ -19,7 +19,7 @@ def at(number, port=6783):
 
 def direct(number, rtt_s, *, ports=PORTS):
     path = PeerPath(PathPeer((at(number),), ports, reachable=True))
-    path.use(Trigger.DIRECT_PROVEN, DIRECT, at(number), 0.0)
+    path.use(Trigger.DIRECT_PROVEN, Path(PathKind.DIRECT, at(number)), 0.0)
     path.rtt_s = rtt_s
     return path
 
@@ -51,7 +51,7 @@ def test_unusable_relays_are_left_out():
 
 def test_a_relay_is_replaced_only_by_a_much_faster_one():
     known = paths()
-    known[A].via = T
+    known[A].current = Path(PathKind.RELAYED, at(1), T)
     assert relay_selection.is_better_relay(known, A, S, 0.0)
     known[S] = direct(2, 0.018)
     assert not relay_selection.is_better_relay(known, A, S, 0.0)
@@ -77,15 +77,15 @@ def test_each_allocation_has_its_own_port():
 def test_a_relay_behind_a_relay_is_not_direct():
     known = paths()
     assert relay_selection.is_relay_direct(known, known[A])
-    known[A].via = R
+    known[A].current = Path(PathKind.RELAYED, at(1), R)
     assert relay_selection.is_relay_direct(known, known[A])
-    known[R].via = S
+    known[R].current = Path(PathKind.RELAYED, at(1), S)
     assert not relay_selection.is_relay_direct(known, known[A])
 
 
 def test_the_port_of_a_silent_path_stays_reserved():
     known = paths()
-    known[A].use(Trigger.RELAY_PROVEN, R, at(1, PORTS[0]), 0.0)
+    known[A].use(Trigger.RELAY_PROVEN, Path(PathKind.RELAYED, at(1, PORTS[0]), R), 0.0)
     known[A].suspect(5.0)
     assert relay_selection.free_relay_port(known, R, peer=S) == at(1, PORTS[1])
     assert relay_selection.free_relay_port(known, R, peer=A) == at(1, PORTS[0])

@@ -11,6 +11,7 @@ from ipam_crdt import IpamStatus, Owner, OwnerStatus, WaitingStatus
 from tests.unit.weavemesh.sample_views import OURS, SECRET, THEIRS, summary, view
 from weavemesh.base.types import HOST_IDENT, Endpoint
 from weavemesh.connectivity.events import PathView
+from weavemesh.connectivity.path import Path, PathKind
 from weavemesh.connectivity.path_mtu import PathMtus
 from weavemesh.connectivity.tunnel_prober import SILENT_AFTER_S, TunnelHealth
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
@@ -202,7 +203,17 @@ def test_indirect_paths_of_the_whole_mesh():
 
 def test_relayed_path_has_a_reason():
     peer = view(summary().encode(), link_address="198.51.100.7:40112")
-    status = status_of_peer(known(peer, path=PathView("relay", None, NOW - 5, (), "no answer from 198.51.100.7:6783")))
+    status = status_of_peer(
+        known(
+            peer,
+            path=PathView(
+                Path(PathKind.RELAYED, Endpoint.parse("192.0.2.9:26783"), "relay"),
+                NOW - 5,
+                (),
+                "no answer from 198.51.100.7:6783",
+            ),
+        )
+    )
     assert (status.via, status.path_since_s, status.why_not_direct) == (
         "relay",
         5.0,

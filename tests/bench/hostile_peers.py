@@ -26,8 +26,8 @@ from gossip import wire
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import AgentHost, Scene, reaches
 from tests.toolkit.lab import PROJECT
-from weavemesh.control.transport.connection import StreamConnection
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.connection import TlsConnection
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.failure import LinkFailed
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
@@ -67,12 +67,12 @@ async def garbage(address: str, count: int) -> None:
             connection.sendall(head + rng.randbytes(rng.randrange(2000)))
 
 
-async def connect_as_member(address: str) -> StreamConnection:
+async def connect_as_member(address: str) -> TlsConnection:
     """A link to the agent, made with the cluster secret."""
     secret = ClusterSecret.load(DEFAULT_FILE)
     authority = MembershipAuthority.from_seed(secret.authority_seed())
     issuer = LeafIssuer(identity=Identity.generate(nickname="hostile"), authority=authority)
-    return await StreamTransport(issuer).dial(address, PORT)
+    return await TlsTransport(issuer).dial(address, PORT)
 
 
 async def oversized_frames(address: str, count: int) -> None:

@@ -33,7 +33,7 @@ from weavemesh.base.core_runner import CoreRunner
 from weavemesh.check.messages import PodRequest, encode
 from weavemesh.control.links import ControlLinks, LinkInput
 from weavemesh.control.mesh_service import NoState
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.framing import FRAME_BYTES_MAX
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
@@ -64,7 +64,7 @@ class HostileMember:
         )
         self._mesh.register("ipam", NoState())
         authority = MembershipAuthority.from_seed(self._secret.authority_seed())
-        self._transport = StreamTransport(LeafIssuer(identity=self._identity, authority=authority))
+        self._transport = TlsTransport(LeafIssuer(identity=self._identity, authority=authority))
         self._driver: CoreRunner[gossip.Input, gossip.Output] = CoreRunner(self._mesh, self._perform)
         self._links = ControlLinks(self._transport, self._hear)
         self._has_news = asyncio.Event()

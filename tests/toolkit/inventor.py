@@ -38,8 +38,8 @@ from ipam_crdt.block import Block
 from ipam_crdt.ring import Ownership, OwnershipMap
 from ipam_crdt.wire import Request, Statement, decode_statement, encode_message, encode_statement
 from tests.toolkit.lab import BIN, PROJECT, Machine, running
-from weavemesh.control.transport.connection import StreamConnection
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.connection import TlsConnection
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
 from weavemesh.credentials.identity import Identity
@@ -84,12 +84,12 @@ class Inventor:
         self._is_padded = False
         self._versions = count(1)
         self._agent: RecordBody | None = None
-        self._link: StreamConnection
+        self._link: TlsConnection
 
     async def run(self, address: str) -> None:
         """Connect to the agent at this address, and perform the commands until standard input ends."""
         authority = MembershipAuthority.from_seed(self._secret.authority_seed())
-        transport = StreamTransport(LeafIssuer(identity=self._me.identity, authority=authority))
+        transport = TlsTransport(LeafIssuer(identity=self._me.identity, authority=authority))
         dial = partial(transport.dial, address, PORT)
         self._link = await dial()
         self._me.links.append(self._link.peer)
@@ -323,7 +323,7 @@ class Inventor:
             case wire.DocumentRequest(origins):
                 self._asked |= dict.fromkeys(origins)
 
-    async def _stay_linked(self, dial: Callable[[], Awaitable[StreamConnection]]) -> None:
+    async def _stay_linked(self, dial: Callable[[], Awaitable[TlsConnection]]) -> None:
         """An agent closes a link that brings far too much, or no heartbeat because all else waits before it."""
         while True:
             self._send(wire.Hello(1, 1, 1, next(self._versions), wire.FEATURES))

@@ -28,7 +28,7 @@ from weavemesh.control.keys import KeyService
 from weavemesh.control.membership import NEWCOMER_CHANNEL, Membership, peer_title
 from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.targets import Targets
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.guests import Guests
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
@@ -93,7 +93,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     relay, relay_autosave = startup.open_relay(config, folder, lineage_of=peers.lineages.of)
     machine = Machine(folder, host_addresses, started_at)
     own = startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at)
-    transport = StreamTransport(secrets.issuer(identity), LinkBudget(peers.sends_too_much), routes=peers.routes)
+    transport = TlsTransport(secrets.issuer(identity), LinkBudget(peers.sends_too_much), routes=peers.routes)
     mesh = MeshService(
         core,
         transport,

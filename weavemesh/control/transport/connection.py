@@ -53,13 +53,13 @@ class _State(Enum):
 class Observer(Protocol):
     """Follows the states of a connection."""
 
-    def connected(self, connection: "StreamConnection") -> None:
+    def connected(self, connection: "TlsConnection") -> None:
         """TCP is connected."""
 
-    def handshake_ended(self, connection: "StreamConnection") -> None:
+    def handshake_ended(self, connection: "TlsConnection") -> None:
         """The link is open, or it has failed and `ending` is set."""
 
-    def closed(self, connection: "StreamConnection") -> None:
+    def closed(self, connection: "TlsConnection") -> None:
         """The socket is closed."""
 
 
@@ -67,7 +67,7 @@ _received: Final = memoryview(bytearray(RECEIVED_BYTES_MAX))
 """What has just arrived on a link. All links share this buffer, because it is read before another link is handled."""
 
 
-class StreamConnection(asyncio.BufferedProtocol):
+class TlsConnection(asyncio.BufferedProtocol):
     """One end of a link; see `weavemesh.control.transport.interface.Connection`.
 
     The event loop calls the methods of asyncio.BufferedProtocol. For asyncio.Protocol, it would allocate and free
@@ -102,7 +102,7 @@ class StreamConnection(asyncio.BufferedProtocol):
         self._closed = asyncio.Event()
 
     def __repr__(self) -> str:
-        return f"StreamConnection({self.remote_address}, {self._state.name})"
+        return f"TlsConnection({self.remote_address}, {self._state.name})"
 
     # See `interface.Connection`.
 

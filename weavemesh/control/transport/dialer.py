@@ -11,7 +11,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final, cast
 
-from weavemesh.control.transport.connection import StreamConnection
+from weavemesh.control.transport.connection import TlsConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.guests import Guests
 from weavemesh.control.transport.listener import ControlListener
@@ -28,7 +28,7 @@ Address = tuple[socket.AddressFamily, tuple[str, int]]
 """An IPv6 address has two more numbers after the port, which only the kernel reads."""
 
 
-class StreamTransport:
+class TlsTransport:
     """Opens and accepts the links of one peer; see `weavemesh.control.transport.interface.Transport`."""
 
     def __init__(
@@ -43,7 +43,7 @@ class StreamTransport:
         """Accept links; see `ControlListener.open`."""
         return await ControlListener.open(port, issuer=self._issuer, host=host, budget=self._budget, guests=self.guests)
 
-    async def dial(self, host: str, port: int, *, timeout_s: float = DIAL_S) -> StreamConnection:
+    async def dial(self, host: str, port: int, *, timeout_s: float = DIAL_S) -> TlsConnection:
         """Open a link to the first address of the host that accepts one. They are tried one after the other.
 
         LinkFailed with the most informative of the reasons. If it is cancelled, nothing stays open.
@@ -61,20 +61,20 @@ class StreamTransport:
         order = list(Failure)
         raise max(failures, key=lambda failure: order.index(failure.kind))
 
-    async def _dial_address(self, address: Address, *, timeout_s: float) -> StreamConnection:
+    async def _dial_address(self, address: Address, *, timeout_s: float) -> TlsConnection:
         family, sockaddr = address
         if route := self._routes.tunnelled(ip_address(sockaddr[0])):
             raise LinkFailed(f"control links do not use the route to {route.network}", Failure.UNREACHABLE)
         loop = asyncio.get_running_loop()
         result = _HandshakeResult()
         plain = socket.socket(family, socket.SOCK_STREAM)
-        connection: StreamConnection | None = None
+        connection: TlsConnection | None = None
         try:
             plain.setblocking(False)
             async with asyncio.timeout(timeout_s):
                 await loop.sock_connect(plain, sockaddr)
             _, connection = await loop.create_connection(
-                lambda: StreamConnection(
+                lambda: TlsConnection(
                     contexts=self._issuer.contexts(), outbound=True, observer=result, budget=self._budget
                 ),
                 sock=plain,
@@ -101,14 +101,14 @@ class _HandshakeResult:
         self.known = asyncio.Event()
         self.failure: LinkFailed | None = None
 
-    def connected(self, connection: StreamConnection) -> None:
+    def connected(self, connection: TlsConnection) -> None:
         pass
 
-    def handshake_ended(self, connection: StreamConnection) -> None:
+    def handshake_ended(self, connection: TlsConnection) -> None:
         self.failure = connection.ending
         self.known.set()
 
-    def closed(self, connection: StreamConnection) -> None:
+    def closed(self, connection: TlsConnection) -> None:
         pass
 
 

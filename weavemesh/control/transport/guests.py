@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from weavemesh.control.transport.connection import StreamConnection
+from weavemesh.control.transport.connection import TlsConnection
 from weavemesh.credentials.certificates import LeafIssuer
 
 WAITING_MAX: Final = 64
@@ -26,7 +26,7 @@ class Guests:
         self.issuers: Mapping[str, LeafIssuer] = {}
         """By the name of each invitation."""
         self._names = WeakKeyDictionary[ssl.SSLContext, str]()
-        self._waiting = asyncio.Queue[tuple[str, StreamConnection]](WAITING_MAX)
+        self._waiting = asyncio.Queue[tuple[str, TlsConnection]](WAITING_MAX)
 
     def select_context(self, tls: ssl.SSLObject, name: str | None, _members: ssl.SSLContext) -> None:
         """The SNI callback. With the name of an invitation, only the authority of that invitation is trusted."""
@@ -34,13 +34,13 @@ class Guests:
             tls.context = self.issuers[name].contexts().accept
             self._names[tls.context] = name
 
-    def add(self, connection: StreamConnection, context: ssl.SSLContext) -> None:
+    def add(self, connection: TlsConnection, context: ssl.SSLContext) -> None:
         """Take a connection that has ended its handshake in this context."""
         try:
             self._waiting.put_nowait((self._names[context], connection))
         except asyncio.QueueFull:
             connection.close("this agent is too busy")
 
-    async def accept(self) -> tuple[str, StreamConnection]:
+    async def accept(self) -> tuple[str, TlsConnection]:
         """The next guest, after the name of its invitation."""
         return await self._waiting.get()

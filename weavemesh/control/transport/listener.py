@@ -21,7 +21,7 @@ from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import CONTROL_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.control.codes import TCP_PORT_TAKEN
-from weavemesh.control.transport.connection import StreamConnection
+from weavemesh.control.transport.connection import TlsConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.guests import Guests
 from weavemesh.credentials.certificates import LeafIssuer
@@ -68,9 +68,9 @@ class ControlListener:
         self.port = port
         self._issuer, self._budget = issuer, budget
         self._server: asyncio.Server | None = None
-        self._half_open: dict[StreamConnection, str] = {}
+        self._half_open: dict[TlsConnection, str] = {}
         """In order of arrival, with the network to which each belongs."""
-        self._accepted: asyncio.Queue[StreamConnection] = asyncio.Queue(ACCEPTED_MAX)
+        self._accepted: asyncio.Queue[TlsConnection] = asyncio.Queue(ACCEPTED_MAX)
         self._refusals = RefusalLog()
         self._closed = False
 
@@ -108,7 +108,7 @@ class ControlListener:
         """The hosts that were refused, the latest last."""
         return self._refusals.all()
 
-    async def accept(self) -> StreamConnection:
+    async def accept(self) -> TlsConnection:
         return await self._accepted.get()
 
     def close(self) -> None:
@@ -122,7 +122,7 @@ class ControlListener:
 
     # Called by the connections, see `connection.Observer`.
 
-    def connected(self, connection: StreamConnection) -> None:
+    def connected(self, connection: TlsConnection) -> None:
         """Start a handshake. If there are too many, close a connection, usually one that has sent nothing yet.
 
         It is the oldest one of the network with the most connections. So a flood from one network does not keep out
@@ -138,7 +138,7 @@ class ControlListener:
             victim.abort()
             self._half_open.pop(victim, None)
 
-    def handshake_ended(self, connection: StreamConnection) -> None:
+    def handshake_ended(self, connection: TlsConnection) -> None:
         """Return an open link from `accept`, or log a refusal. A refused connection is half open until it is closed."""
         if connection.ending is not None:
             if not self._closed:
@@ -153,14 +153,14 @@ class ControlListener:
         except asyncio.QueueFull:
             connection.close("this agent is too busy for more links")
 
-    def closed(self, connection: StreamConnection) -> None:
+    def closed(self, connection: TlsConnection) -> None:
         self._half_open.pop(connection, None)
 
     def _begin(self) -> asyncio.BaseProtocol:
         try:
             contexts = self._issuer.contexts()
             contexts.accept.sni_callback = self._guests.select_context if self._guests.issuers else None
-            return StreamConnection(contexts=contexts, outbound=False, observer=self, budget=self._budget)
+            return TlsConnection(contexts=contexts, outbound=False, observer=self, budget=self._budget)
         except Exception as error:  # noqa: BLE001 - asyncio would not report it
             supervision.errors.add("a control link", error)
             return _Closing()
@@ -171,7 +171,7 @@ class _Closing(asyncio.Protocol):
         transport.close()
 
 
-def _host_of(connection: StreamConnection) -> str:
+def _host_of(connection: TlsConnection) -> str:
     """Its IP address; empty if the other end closed it before it was accepted."""
     return connection.remote_address.rpartition(":")[0].strip("[]")
 

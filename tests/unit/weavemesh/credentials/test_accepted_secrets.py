@@ -9,7 +9,7 @@ from tests.toolkit.waiting import until
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.types import PublicKey
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.listener import ControlListener
 from weavemesh.credentials.accepted_secrets import NEXT, AcceptedSecrets, begin_rotation, beside, end_rotation
@@ -73,7 +73,7 @@ async def links(dialler, acceptor):
     accepting = acceptor.issuer(Identity.generate(nickname="acceptor"))
     listener = await ControlListener.open(0, issuer=accepting, host="127.0.0.1")
     try:
-        transport = StreamTransport(dialler.issuer(Identity.generate(nickname="dialler")))
+        transport = TlsTransport(dialler.issuer(Identity.generate(nickname="dialler")))
         connection = await transport.dial("127.0.0.1", listener.port)
     except LinkFailed as failure:
         assert failure.kind is Failure.WRONG_SECRET
@@ -147,7 +147,7 @@ def test_links_close_only_when_a_secret_is_no_longer_accepted(path):
             AcceptedSecrets(OLD).issuer(Identity.generate(nickname="dialler")),
         )
         listener = await ControlListener.open(0, issuer=mine.issuer(Identity.generate(nickname="me")), host="127.0.0.1")
-        connection = await StreamTransport(theirs).dial("127.0.0.1", listener.port)
+        connection = await TlsTransport(theirs).dial("127.0.0.1", listener.port)
         accepted = await listener.accept()
         begin_rotation(path)
         assert await mine.reload()

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 from tests.toolkit.waiting import until
-from weavemesh.control.transport.connection import StreamConnection
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.connection import TlsConnection
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.interface import Connection
 from weavemesh.control.transport.listener import ControlListener
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
@@ -41,10 +41,10 @@ async def listening(
 @asynccontextmanager
 async def linked(
     dialer: LeafIssuer | None = None, acceptor: LeafIssuer | None = None
-) -> AsyncIterator[tuple[StreamConnection, StreamConnection]]:
+) -> AsyncIterator[tuple[TlsConnection, TlsConnection]]:
     """Both ends of an open link: the dialing one, the accepting one."""
     async with listening(acceptor) as listener:
-        near = await StreamTransport(dialer or issuer()).dial("127.0.0.1", listener.port)
+        near = await TlsTransport(dialer or issuer()).dial("127.0.0.1", listener.port)
         far = await listener.accept()
         try:
             yield near, far

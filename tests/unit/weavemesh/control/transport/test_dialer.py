@@ -11,18 +11,18 @@ import pytest
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import MONTH_S, OURS, THEIRS, issuer, listening
 from weavemesh.control.transport import connection as connection_module
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.failure import Failure, LinkFailed
 
 
 async def failure_of(port, *, host="127.0.0.1", timeout_s=5.0, peer=None):
     with pytest.raises(LinkFailed) as failure:
-        await (peer or StreamTransport(issuer())).dial(host, port, timeout_s=timeout_s)
+        await (peer or TlsTransport(issuer())).dial(host, port, timeout_s=timeout_s)
     return failure.value
 
 
 def test_stream_transport_implements_transport():
-    transport = StreamTransport(issuer())
+    transport = TlsTransport(issuer())
     assert transport is not None
 
 
@@ -41,7 +41,7 @@ def test_dialer_that_checks_nothing_still_learns_of_a_wrong_secret():
         peer = issuer(THEIRS)
         peer.contexts().dial.verify_mode = ssl.CERT_NONE
         async with listening() as listener:
-            failure = await failure_of(listener.port, peer=StreamTransport(peer))
+            failure = await failure_of(listener.port, peer=TlsTransport(peer))
             assert failure.kind is Failure.WRONG_SECRET
             await until(lambda: bool(listener.refusals()))
             assert listener.refusals()[0].code is Failure.WRONG_SECRET
@@ -152,7 +152,7 @@ def test_second_address_is_dialled_if_the_first_fails(monkeypatch):
                 return list(found)
 
             monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-            near = await StreamTransport(issuer()).dial("two.example", listener.port)
+            near = await TlsTransport(issuer()).dial("two.example", listener.port)
             far = await listener.accept()
             near.close("done")
             await near.wait_closed()
@@ -164,7 +164,7 @@ def test_second_address_is_dialled_if_the_first_fails(monkeypatch):
 def test_name_of_this_host_is_resolved():
     async def scenario():
         async with listening() as listener:
-            near = await StreamTransport(issuer()).dial("localhost", listener.port)
+            near = await TlsTransport(issuer()).dial("localhost", listener.port)
             far = await listener.accept()
             near.close("done")
             await near.wait_closed()
@@ -179,7 +179,7 @@ def test_cancelled_dial_leaves_nothing_open():
             before = len(os.listdir("/proc/self/fd"))
             for turns in range(12):
                 async with asyncio.TaskGroup() as group:
-                    dial = group.create_task(StreamTransport(issuer()).dial("127.0.0.1", listener.port))
+                    dial = group.create_task(TlsTransport(issuer()).dial("127.0.0.1", listener.port))
                     for _ in range(turns):
                         await asyncio.sleep(0)
                     if not dial.done():

@@ -13,7 +13,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event
 from weavemesh.control.transport import connection as connection_module
 from weavemesh.control.transport import listener as limits
-from weavemesh.control.transport.dialer import StreamTransport
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.listener import ControlListener, RefusalLog
 
@@ -38,7 +38,7 @@ def test_garbage_is_refused_at_once_and_logged_once(garbage, caplog):
             [refusal] = listener.refusals()
             assert (refusal.host, refusal.code, refusal.times) == ("127.0.0.1", Failure.NOT_WEAVEMESH, 5)
             # A member can still connect.
-            near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+            near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
             far = await listener.accept()
             near.close("done")
             await far.wait_closed()
@@ -56,7 +56,7 @@ def test_error_before_the_handshake_is_reported(internal_errors):
         async with listening(broken) as listener:
             del broken.identity
             with pytest.raises(LinkFailed):
-                await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+                await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
 
     asyncio.run(scenario())
     [problem] = internal_errors.problems()
@@ -95,7 +95,7 @@ def test_listener_records_a_wrong_secret():
         async with listening() as listener:
             for _ in range(3):
                 with pytest.raises(LinkFailed, match="another cluster secret"):
-                    await StreamTransport(issuer(THEIRS)).dial("127.0.0.1", listener.port)
+                    await TlsTransport(issuer(THEIRS)).dial("127.0.0.1", listener.port)
             await until(lambda: bool(listener.refusals()) and listener.refusals()[0].times == 3)
             assert listener.refusals()[0].code is Failure.WRONG_SECRET
             assert "another cluster secret" in listener.refusals()[0].reason
@@ -110,7 +110,7 @@ def test_flood_of_silent_connections_does_not_keep_members_out():
             for _ in range(limits.HALF_OPEN_MAX * 3):
                 silent.append(await asyncio.open_connection("127.0.0.1", listener.port))
                 assert listener.half_open <= limits.HALF_OPEN_MAX
-            near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+            near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
             far = await listener.accept()
             assert listener.half_open <= limits.HALF_OPEN_MAX
             assert listener.refusals()[0].code is Failure.BUSY
@@ -176,7 +176,7 @@ def test_ipv4_and_ipv6_use_one_port():
     async def scenario():
         async with listening(host=None) as listener:
             for host in ("127.0.0.1", "::1"):
-                near = await StreamTransport(issuer()).dial(host, listener.port)
+                near = await TlsTransport(issuer()).dial(host, listener.port)
                 far = await listener.accept()
                 assert far.remote_address.startswith("127.0.0.1:" if host == "127.0.0.1" else "[::1]:")
                 near.close("done")
@@ -202,7 +202,7 @@ def test_second_listener_on_the_port_is_refused():
         async with listening(host=None) as listener:
             with pytest.raises(UserError, match="is taken"):
                 await ControlListener.open(listener.port, issuer=issuer())
-            near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+            near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
             far = await listener.accept()
             near.close("done")
             await far.wait_closed()
@@ -222,7 +222,7 @@ def test_address_of_another_host_is_refused():
 def test_closed_listener_closes_links_that_were_not_accepted():
     async def scenario():
         listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1")
-        near = await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+        near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
         await until(lambda: listener.half_open == 0)
         async with raw(listener.port) as (_, _):
             await until(lambda: listener.half_open == 1)
@@ -233,7 +233,7 @@ def test_closed_listener_closes_links_that_were_not_accepted():
             await until(lambda: listener.half_open == 0)
         assert listener.refusals() == ()
         with pytest.raises(LinkFailed) as failure:
-            await StreamTransport(issuer()).dial("127.0.0.1", listener.port)
+            await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
         assert failure.value.kind is Failure.REFUSED
 
     asyncio.run(scenario())

@@ -173,6 +173,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.compose
 	@$(BIN)/python -m tests.bench.turnover
 	@$(BIN)/python -m tests.bench.routes failover
+	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.mesh_file
 	@$(BIN)/python -m tests.bench.devices idle
 	@$(BIN)/python -m tests.bench.other_hosts

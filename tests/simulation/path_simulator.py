@@ -3,6 +3,8 @@
 The NATs behave like the real ones of `tests.toolkit.nat`. The model of a WireGuard device follows the source of the
 last packet, and needs a handshake before it carries packets. It starts at most one handshake in 5 s, unless it is told
 to renew the session. The real `Prober` probes the tunnels.
+
+Cuts and losses affect only UDP. A stream can be dialled to a host without a NAT or firewall, and loses nothing.
 """
 
 import random
@@ -19,8 +21,9 @@ from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity import events, tunnel_prober
 from weavemesh.connectivity import relay as relaying
 from weavemesh.connectivity.path_finder import PathFinder
+from weavemesh.connectivity.stream import DEVICE_PORT, OWN_ADDRESS
 from weavemesh.connectivity.timing import RENEW_AFTER_S
-from weavemesh.peers.peer import PathPeer, ProbeName
+from weavemesh.peers.peer import PathPeer, ProbeName, is_stream_address
 
 DIRECT = "direct"
 PORT = 6783
@@ -104,6 +107,10 @@ class PathHost(Host[PathsAndProbes]):
     name: PeerName
     nat: Nat
     forwards: bool
+    accepts_streams: bool = False
+    is_behind_firewall: bool = False
+    """No UDP passes, and TCP only outwards."""
+    has_open_relay_ports: bool = True
     is_powered: bool = True
     """The device works, with or without an agent."""
     is_polling: bool = False
@@ -114,6 +121,15 @@ class PathHost(Host[PathsAndProbes]):
     device: dict[PeerName, Tunnel] = field(default_factory=dict)
     checks: list[float] = field(default_factory=list)
     changes: dict[PeerName, list[float]] = field(default_factory=dict)
+
+    @property
+    def stream_address(self) -> IPv4Address:
+        """The address that stands for this host at the other end of a stream."""
+        return IPv4Address(f"127.87.1.{self.index + 1}")
+
+    @property
+    def can_be_dialled(self) -> bool:
+        return self.nat.kind == "none" and not self.is_behind_firewall
 
     @property
     def overlay_address(self) -> IPv4Address:
@@ -141,21 +157,28 @@ class PathSimulator(Simulator[PathHost]):
         delay_s: tuple[float, float] = (0.002, 0.02),
         loss: float = 0.0,
         forwards: Sequence[bool] | None = None,
+        streams: bool = False,
     ) -> None:
         super().__init__(seed=seed, hosts=[], delay_s=delay_s, loss=loss)
         self.missing_links: set[frozenset[int]] = set()
         """Pairs of hosts without a control link."""
         self.invented: dict[PeerName, tuple[PathPeer, IPv4Address]] = {}
         """Peers that all hosts hear of, with their addresses in the mesh."""
+        self.streams: set[frozenset[int]] = set()
+        """Pairs of hosts with an open stream."""
+        self.dials = 0
         self.distance: dict[tuple[int, int], float] = {}
         for index, kind in enumerate(kinds):
             outside = IPv4Address(f"198.51.100.{index + 1}")
             inside = outside if kind == "none" else IPv4Address(f"10.0.{index}.2")
             nat = Nat(kind, outside, inside, self.rng)
             willing = True if forwards is None else forwards[index]
-            self.hosts.append(PathHost(index=index, name=PeerName(f"p{index:02}"), nat=nat, forwards=willing))
+            self.hosts.append(
+                PathHost(index=index, name=PeerName(f"p{index:02}"), nat=nat, forwards=willing, accepts_streams=streams)
+            )
         self.by_name = {host.name: host for host in self.hosts}
         self.by_address: dict[IPAddress, PathHost] = {host.nat.outside: host for host in self.hosts}
+        self.by_address |= {host.stream_address: host for host in self.hosts}
         for one in range(len(kinds)):
             for other in range(one):
                 self.distance[one, other] = self.distance[other, one] = self.rng.uniform(*delay_s)
@@ -183,6 +206,9 @@ class PathSimulator(Simulator[PathHost]):
         if host.is_up:
             host.last_nonces = host.core.relay.last_nonces()
         super().crash(host)
+        host.forwardings = tuple(pair for pair in host.forwardings if pair.is_for_kernel)
+        for other in self.hosts:
+            self.close_stream(host, other)
         for other in self.hosts:
             self.at(self.now + 1.0, partial(self.update_peers, other))
 
@@ -223,7 +249,13 @@ class PathSimulator(Simulator[PathHost]):
             seen = other.core.paths.observed.endpoints() if other.is_up else ()
             endpoints = tuple(dict.fromkeys((*seen, Endpoint(other.nat.inside, PORT))))
             ports = RELAY_PORTS if other.forwards else range(0)
-            peers[other.name] = PathPeer(endpoints, ports, self._has_control_path(host, other))
+            peers[other.name] = PathPeer(
+                endpoints,
+                ports,
+                self._has_control_path(host, other),
+                accepts_streams=host.accepts_streams and other.accepts_streams,
+                is_dialled=host.accepts_streams and self._has_dialled(host, other),
+            )
             host.device.setdefault(other.name, Tunnel())
         self.feed(host, events.PathPeers(peers))
         if not host.is_polling:
@@ -234,6 +266,24 @@ class PathSimulator(Simulator[PathHost]):
         host.core.prober.receive(tunnel_prober.ProbeTargets(invented | addresses), self.now)
         host.core.prober.receive(tunnel_prober.TunnelsInUse(frozenset(addresses)), self.now)
         self.advance(host)
+
+    def _has_dialled(self, host: PathHost, other: PathHost) -> bool:
+        """Whether `host` has opened a control link to `other`."""
+        is_linked = other.is_up and frozenset((host.index, other.index)) not in self.missing_links
+        return is_linked and other.can_be_dialled and (host.name < other.name or not host.can_be_dialled)
+
+    def _open_stream(self, host: PathHost, other: PathHost) -> None:
+        pair = frozenset((host.index, other.index))
+        if other.is_up and other.is_polling and other.can_be_dialled and pair not in self.streams:
+            self.streams.add(pair)
+            for end, far in ((host, other), (other, host)):
+                self.feed(end, events.StreamChanged(far.name, Endpoint(far.stream_address, DEVICE_PORT)))
+
+    def close_stream(self, host: PathHost, other: PathHost) -> None:
+        if (pair := frozenset((host.index, other.index))) in self.streams:
+            self.streams.remove(pair)
+            for end, far in ((host, other), (other, host)):
+                self.at(self.now, partial(self.feed, end, events.StreamChanged(far.name, None)), host=end)
 
     def _poll_device(self, host: PathHost) -> None:
         endpoints = {name: tunnel.endpoint for name, tunnel in host.device.items() if tunnel.endpoint}
@@ -265,6 +315,8 @@ class PathSimulator(Simulator[PathHost]):
         for other in self.hosts:
             if (path := paths.working(other.name)) is not None and path.relay is not None:
                 assert path.relay not in (host.name, other.name)
+                if is_stream_address(path.endpoint.address):
+                    continue
                 back = paths.working(path.relay)
                 assert back is None or back.relay is None, f"{host.name} reaches {other.name} by {path} and {back}"
 
@@ -288,6 +340,12 @@ class PathSimulator(Simulator[PathHost]):
                 if self._has_control_path(host, self.by_name[peer]):
                     when = self.now + self.rng.uniform(*self.delay_s) * 2
                     self.at(when, partial(self.feed, self.by_name[peer], events.SignalReceived(host.name, signal)))
+            case events.OpenStream(peer=peer):
+                self.dials += 1
+                three_round_trips_s = 6 * self.distance[host.index, self.by_name[peer].index]
+                self.at(self.now + three_round_trips_s, partial(self._open_stream, host, self.by_name[peer]), host=host)
+            case events.CloseStream(peer=peer):
+                self.close_stream(host, self.by_name[peer])
             case events.ObservedEndpointsChanged():
                 for other in self.hosts:
                     self.at(self.now + self.rng.uniform(0.02, 0.2), partial(self.update_peers, other), host=other)
@@ -311,6 +369,7 @@ class PathSimulator(Simulator[PathHost]):
                     output.both_allocated,
                     output.other_uses_relay,
                     output.refused,
+                    output.other_uses_stream,
                 )
                 packet = Packet("answer", host.name, output.peer, content)
                 self._send(host, output.end.source, packet, port=output.end.local.port)
@@ -337,21 +396,38 @@ class PathSimulator(Simulator[PathHost]):
         self._send(host, tunnel.endpoint, Packet(kind, host.name, peer, (nonce,)))
 
     def _send(self, host: PathHost, to: Endpoint, packet: Packet, *, port: int = PORT) -> None:
+        self._travel(host, self._source(host, to, port), to, packet)
+
+    def _source(self, host: PathHost, to: Endpoint, port: int) -> Endpoint:
+        """The source of a packet from this port of the device or of the relay, as its receiver sees it."""
+        if is_stream_address(to.address):
+            return Endpoint(host.stream_address, DEVICE_PORT if port == PORT else port)
         source = host.nat.translate_source(to, self.now)
-        if port != PORT:
-            source = Endpoint(host.nat.outside, port)  # from a port of a relay
-        self._travel(host, source, to, packet)
+        return source if port == PORT else Endpoint(host.nat.outside, port)
+
+    def _is_open(self, origin: PathHost, target: PathHost, to: Endpoint) -> bool:
+        """Whether the stream exists, or else whether no cut and no firewall drops the datagram."""
+        if is_stream_address(to.address):
+            return frozenset((origin.index, target.index)) in self.streams
+        if origin.is_behind_firewall or target.is_behind_firewall or (origin.index, target.index) in self.cuts:
+            return False
+        return target.has_open_relay_ports or to.port not in RELAY_PORTS
+
+    def _accepts(self, host: PathHost, source: Endpoint, to: Endpoint) -> bool:
+        return host.is_powered and (is_stream_address(to.address) or host.nat.accepts(source, to.port, self.now))
 
     def _travel(self, origin: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
         target = self.by_address.get(to.address)
-        if target is None or (origin.index, target.index) in self.cuts or self.rng.random() < self.loss:
+        if target is None or not self._is_open(origin, target, to):
+            return
+        if not is_stream_address(to.address) and self.rng.random() < self.loss:
             return
         delay = 0.0001 if target is origin else self.distance[origin.index, target.index]
         when = self.now + delay * self.rng.uniform(1.0, 1.1)
         self.at(when, partial(self._arrive, target, source, to, packet))
 
     def _arrive(self, host: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
-        if not host.is_powered or not host.nat.accepts(source, to.port, self.now):
+        if not self._accepts(host, source, to):
             return
         if to.port in RELAY_PORTS and packet.kind not in ("check", "answer"):
             self._forward(host, source, to, packet)
@@ -366,7 +442,7 @@ class PathSimulator(Simulator[PathHost]):
         for pair in host.forwardings:
             for end, other in ((pair.first, pair.second), (pair.second, pair.first)):
                 if end.source == source and end.local.port == to.port:
-                    leaves_from = Endpoint(host.nat.outside, other.local.port)
+                    leaves_from = _relay_source(host, other)
                     self._travel(host, leaves_from, other.source, packet)
                     return
 
@@ -383,7 +459,10 @@ class PathSimulator(Simulator[PathHost]):
             self._send(host, source, Packet("answer", host.name, packet.sender, (nonce, source)))
             self.feed(host, events.CheckReceived(packet.sender, source))
             return
-        end = relaying.End(source, Endpoint(host.nat.outside, to.port))
+        is_in_stream = is_stream_address(source.address)
+        end = relaying.End(source, Endpoint(OWN_ADDRESS if is_in_stream else host.nat.outside, to.port))
+        if is_in_stream:
+            self.feed(host, events.StreamUsed(packet.sender))
         checked = host.core.paths.checked(packet.sender)
         self.feed(
             host,
@@ -428,19 +507,21 @@ class PathSimulator(Simulator[PathHost]):
         tunnel, back = one.device.get(other.name), other.device.get(one.name)
         if tunnel is None or back is None or tunnel.endpoint is None or not (tunnel.has_session or back.has_session):
             return False
-        source = one.nat.translate_source(tunnel.endpoint, self.now)
-        return self._reaches(one, source, tunnel.endpoint, other)
+        return self._reaches(one, self._source(one, tunnel.endpoint, PORT), tunnel.endpoint, other)
 
     def _reaches(self, origin: PathHost, source: Endpoint, to: Endpoint, other: PathHost) -> bool:
         target = self.by_address.get(to.address)
-        if target is None or not target.is_powered or (origin.index, target.index) in self.cuts:
-            return False
-        if not target.nat.accepts(source, to.port, self.now):
+        if target is None or not self._is_open(origin, target, to) or not self._accepts(target, source, to):
             return False
         if target is other:
             return to.port not in RELAY_PORTS
         for pair in target.forwardings:
             for end, far in ((pair.first, pair.second), (pair.second, pair.first)):
                 if end.source == source and end.local.port == to.port:
-                    return self._reaches(target, Endpoint(target.nat.outside, far.local.port), far.source, other)
+                    return self._reaches(target, _relay_source(target, far), far.source, other)
         return False
+
+
+def _relay_source(relay: PathHost, to: relaying.End) -> Endpoint:
+    """The source of the packets that a relay forwards to this end."""
+    return Endpoint(relay.stream_address if is_stream_address(to.source.address) else relay.nat.outside, to.local.port)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Literal, get_args
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of
-from tests.toolkit.lab import Lab, Machine
+from tests.toolkit.lab import Lab, Machine, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 NatKind = Literal["none", "full-cone", "address-restricted", "port-restricted", "symmetric"]
@@ -278,3 +278,44 @@ class NatLab:
     def overlay_address(self, machine: Machine) -> str:
         """The address of the machine itself in the mesh."""
         return addresses_of(machine)[0]
+
+
+def block_udp(router: Machine, *, tcp_only_to: str | None = None) -> None:
+    """Make a router drop all forwarded UDP, as a company's firewall does, and TCP except to `tcp_only_to`."""
+    tcp = "" if tcp_only_to is None else f"ct state new ip daddr != {tcp_only_to} drop;"
+    chain = f"chain forward {{ type filter hook forward priority -10; meta l4proto udp drop; {tcp} }}"
+    router.run("nft", "-f", "-", stdin=f"table ip wm_company {{\n{chain}\n}}\n")
+
+
+def allow_udp(router: Machine) -> None:
+    """Undo `block_udp`."""
+    router.nft("delete table ip wm_company")
+
+
+class Company(NatLab):
+    """A public hub, a host at home behind a NAT, and a host in an office whose firewall lets only TCP out."""
+
+    def __init__(self, lab, *, is_blocked=True):
+        super().__init__(lab)
+        self.home = self.equip(self.internet.behind("home", "port-restricted"))
+        site = self.internet.site("firewall", "port-restricted")
+        self.firewall, self.office = site.router, self.equip(self.internet.host("office", site))
+        if is_blocked:
+            block_udp(self.firewall)
+        self.up(self.hub, "--metrics-addr=127.0.0.1:6782")
+        self.up(self.home)
+        self.up(self.office)
+
+
+def transport_of(machine, other):
+    """The transport of the path between two machines, "udp" or "tcp". None unless the tunnel is live."""
+    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
+    return peer["transport"] if peer["tunnel"] == "live" else None
+
+
+def wait_for_transport(transport, machine, *others):
+    for other in others:
+        wait_until(
+            lambda other=other: transport_of(machine, other) == transport_of(other, machine) == transport,
+            what=f"{transport} between {machine.name} and {other.name}",
+        )

@@ -18,6 +18,7 @@ from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.server import ApiServer
 from weavemesh.base import logs, supervision
 from weavemesh.base.logs import Event, log
+from weavemesh.base.open_files import allow_open_files
 from weavemesh.base.service import Service
 from weavemesh.check.service import CheckService
 from weavemesh.cni.service import CniService
@@ -50,6 +51,9 @@ from weavemesh.status.kernel import KernelStatus
 from weavemesh.status.obstacles import ObstacleService
 from weavemesh.status.service import StatusService
 
+OPEN_FILES = 4096
+"""At their limits, streams and the relay together need about 1,300 sockets."""
+
 
 async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
     """Run an agent until SIGTERM, SIGINT or a stop request. Tunnels and pods stay connected.
@@ -57,6 +61,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
     UserError if it cannot start, or if all peers that it should join have another cluster secret.
     """
     logs.configure(level=config.log_level)
+    allow_open_files(OPEN_FILES)
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(supervision.errors.add_of_callback)
     sys.unraisablehook = drop_invalid_server_name

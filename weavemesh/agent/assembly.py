@@ -1,6 +1,7 @@
 """Builds the mesh from the stored state: control links, address pool, tunnels and directory."""
 
 import asyncio
+import os
 import random
 import time
 from contextlib import AsyncExitStack
@@ -30,6 +31,7 @@ from weavemesh.control.mesh_service import MeshService
 from weavemesh.control.targets import Targets
 from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.control.transport.guests import Guests
+from weavemesh.control.transport.proxy import ProxyClient
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
@@ -70,6 +72,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     secrets = AcceptedSecrets.load(
         config.secret_file or DEFAULT_FILE, force=config.force_weak_secret, state_dir=config.state_dir
     )
+    proxy = ProxyClient.of(config.proxy, os.environ)
     kernel = await _open_kernel(config, stack)
     await asyncio.to_thread(kernel_features.missing)  # all later calls return at once
     host_addresses = await kernel.host_addresses()
@@ -93,7 +96,9 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     relay, relay_autosave = startup.open_relay(config, folder, lineage_of=peers.lineages.of)
     machine = Machine(folder, host_addresses, started_at)
     own = startup.own_summary(config, identity, kernel, host_addresses, mtus.device_mtu, relay, started_at)
-    transport = TlsTransport(secrets.issuer(identity), LinkBudget(peers.sends_too_much), routes=peers.routes)
+    transport = TlsTransport(
+        secrets.issuer(identity), LinkBudget(peers.sends_too_much), routes=peers.routes, proxy=proxy
+    )
     mesh = MeshService(
         core,
         transport,
@@ -122,15 +127,15 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     answered = AnsweredPeers(probes, peers, folder)
     stopped = StoppedAgents(core, peers, probes, interface=config.interface)
     paths = ConnectivityService(
+        config,
         mesh,
         peers,
         probes,
-        port=config.port,
+        transport=transport,
         epoch=epoch,
         relay=relay,
         relay_autosave=relay_autosave,
         tunnel=DeviceEndpointUpdater(kernel.device, kernel.host_addresses),
-        interface=config.interface,
     )
     tunnels = TunnelService(config, identity, peers, pool, paths=paths, kernel=kernel)
     rotation = KeyRotation(identity, folder.path, settle=tunnels.settle, announce=mesh.publish_key)

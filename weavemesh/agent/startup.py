@@ -270,4 +270,6 @@ def own_summary(
         node=config.node,
         cluster=config.cluster_name if config.node else None,
         place=config.place,
+        tcp_paths=(),
+        expects_tcp=config.expect_tcp,
     )

@@ -68,6 +68,8 @@ class Event(StrEnum):
     KERNEL_FAILED = "kernel-failed"
     DATAPATH_CHOSEN = "datapath-chosen"
     PATH_CHANGED = "path-changed"
+    STREAM_OPENED = "stream-opened"
+    STREAM_CLOSED = "stream-closed"
     API_FAILED = "api-failed"
     NODE_PUBLISHED = "node-published"
     NODE_GONE = "node-gone"

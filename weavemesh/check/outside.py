@@ -45,7 +45,7 @@ async def _try(version: int, candidates: list[tuple[IPAddress, int]], netns_fd: 
 def _hosts(report: StatusReport) -> Iterator[tuple[IPAddress, int]]:
     """The addresses of other hosts. The TCP port of control links is the UDP port of the tunnel."""
     for peer in report.peers:
-        if peer.via == "direct" and peer.endpoint is not None:
+        if peer.via == "direct" and peer.transport != "tcp" and peer.endpoint is not None:
             endpoint = Endpoint.parse(peer.endpoint)
             yield endpoint.address, endpoint.port
 

@@ -151,7 +151,7 @@ def up(
 ) -> Result | None:
     """Start the agent and join the mesh, or connect a running agent to more hosts.
 
-    Hosts, address ranges, port, interface, state directory and secret file are kept from the last start, and so
+    Hosts, address ranges, port, proxy, interface, state directory and secret file are kept from the last start, and so
     are the admin key and the options that were given with an invitation. All other options apply only if they are
     given again. Where the systemd service is enabled, it starts the service, whose
     options are in /etc/weavemesh/options. A first start without hosts creates a new mesh. Hosts that name each other
@@ -178,6 +178,8 @@ def up(
     if written.secret_file:
         # The agent changes to the root folder, and a later start may come from any folder.
         written = replace(written, secret_file=os.path.abspath(written.secret_file))
+    if written.proxy_password_file:
+        written = replace(written, proxy_password_file=os.path.abspath(written.proxy_password_file))
     if is_service:
         _be_service(start, written)
         return None
@@ -242,9 +244,11 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
 
 
 def _prepare(start: _Start, written: Options, environment: Mapping[str, str]) -> AgentConfig:
-    """The same after a check of the secret, and a warning if the tunnels will be interrupted."""
+    """Also check the secret and the proxy's password, and warn if the tunnels will be interrupted."""
     config = _configure(start, written, environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
+    if config.proxy is not None:
+        config.proxy.password(dict(environment))
     if config.datapath != "auto" and (sentence := _data_path_change(config)):
         print_note(sentence)
     return config

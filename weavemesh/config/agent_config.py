@@ -21,6 +21,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT, split_address
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
 from weavemesh.config.options import Options, merge, variable
+from weavemesh.config.proxy import Proxy, parse_proxy
 from weavemesh.config.routes import parse_routes
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
@@ -119,6 +120,10 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     log_level: LogLevel
     dns_domain: str | None
     """The domain of the names in the mesh. None: this host does not answer DNS queries."""
+    proxy: Proxy | None = None
+    """The HTTP proxy through which this host connects to others."""
+    expect_tcp: bool = False
+    """Whether the operator has accepted that tunnels of this host use TCP."""
     policy: PolicyMode = "enforce"
     """Whether packets that network policies deny are dropped, or only logged."""
     policy_from: tuple[str, ...] = ()
@@ -199,6 +204,8 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         metrics_addr=_metrics_addr(options.metrics_addr),
         log_level=_log_level(options.log_level or "info"),
         dns_domain=None if options.no_dns else _dns_domain(options.dns_domain or DEFAULT_DNS_DOMAIN),
+        proxy=_proxy(options),
+        expect_tcp=bool(options.expect_tcp),
         policy=_one_of("policy", options.policy or "enforce", get_args(PolicyMode)),
         policy_from=_policy_from(options.policy_from or ()),
         routes=_routes(options.route or (), ipalloc_range),
@@ -214,6 +221,8 @@ def without_effect(config: AgentConfig) -> list[str]:
     sentences = []
     if config.options.dns_domain and config.dns_domain is None:
         sentences.append("--dns-domain has no effect together with --no-dns")
+    if config.written.proxy_password_file and not (config.proxy and config.proxy.user):
+        sentences.append("--proxy-password-file has no effect unless --proxy names a user: http://USER@HOST:PORT")
     if config.cluster_name and config.node is None:
         sentences.append("--cluster-name has no effect outside Kubernetes")
     if unused := config.advertise[ADVERTISED_USED_MAX:]:
@@ -435,6 +444,15 @@ def _routes(texts: tuple[str, ...], mesh: IPNetwork) -> Mapping[IPNetwork, tuple
         return parse_routes(texts, mesh=[mesh])
     except UserError as error:
         raise _refused("route", error.sentence, error.remedy) from error
+
+
+def _proxy(options: Options) -> Proxy | None:
+    if options.proxy is None or options.proxy == "none":
+        return None
+    try:
+        return parse_proxy(options.proxy, password_file=options.proxy_password_file)
+    except UserError as error:
+        raise _refused("proxy", error.sentence, error.remedy) from None
 
 
 def _admin(text: str) -> TrustAnchor:

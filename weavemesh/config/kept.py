@@ -16,7 +16,10 @@ from weavemesh.config.options import Options, last_start, merge
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 
 KEPT: Final = frozenset(
-    ("targets", "ipalloc_range", "ipalloc_default_subnet", "ipalloc_range6", "port", "interface", "secret_file")
+    (
+        *("targets", "ipalloc_range", "ipalloc_default_subnet", "ipalloc_range6", "port", "interface", "secret_file"),
+        *("proxy", "proxy_password_file"),
+    )
 )
 """Without these options, a host would not find its mesh again after `weavemesh stop` and `weavemesh up`."""
 INVITED_FILE: Final = "invited-options"

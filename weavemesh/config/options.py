@@ -74,6 +74,22 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         tuple[str, ...] | None,
         Flag(_NETWORK, "address at which others reach this host, for example behind a NAT", "ADDRESS[:PORT]"),
     ] = None
+    proxy: Annotated[
+        str | None,
+        Flag(
+            _NETWORK,
+            "connect to other hosts through this HTTP proxy: http://[USER@]HOST:PORT, or none",
+            "URL",
+            is_common=True,
+        ),
+    ] = None
+    proxy_password_file: Annotated[
+        str | None,
+        Flag(_NETWORK, "file with the password of that user (default: /etc/weavemesh/proxy-password)", "FILE"),
+    ] = None
+    expect_tcp: Annotated[
+        bool | None, Flag(_NETWORK, "UDP is blocked here: do not report tunnels over TCP as a problem", is_common=True)
+    ] = None
     no_relay: Annotated[bool | None, Flag(_NETWORK, "do not relay packets between other hosts", is_common=True)] = None
     no_discovery: Annotated[bool | None, Flag(_NETWORK, "connect only to the given hosts")] = None
     dns_domain: Annotated[

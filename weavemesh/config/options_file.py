@@ -45,7 +45,7 @@ def read(path: Path) -> dict[str, str]:
 
 def _unquoted(text: str, *, name: str) -> str:
     # systemd takes a comment at the end of a line for a part of the value. Only in these can it be one.
-    if name not in ("WEAVEMESH_SECRET", "WEAVEMESH_NICKNAME"):
+    if name not in ("WEAVEMESH_SECRET", "WEAVEMESH_PROXY_PASSWORD", "WEAVEMESH_NICKNAME"):
         text = re.split(r"(?:^|\s)#", text)[0]
     return re.sub(r"\\\n|\\(.)", r"\1", text.rstrip())
 

@@ -25,6 +25,7 @@ NOT_OPTIONS: Final = (
     "node_name",
     "pod_namespace",
     "proc_sys",
+    "proxy_password",
     "report_fd",
     "run_dir",
     "secret",

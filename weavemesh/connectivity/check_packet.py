@@ -24,7 +24,7 @@ _BODY = struct.Struct(">4sBB16s16s16sQ16sH")
 """Magic, type, flags, sender, receiver, peer of the allocation, nonce, observed address, observed port."""
 _MAC_BYTES = 16
 _CHECK, _ANSWER = 0, 1
-_USES_RELAY, _BOTH_ALLOCATED, _OTHER_USES_RELAY, _REFUSED = 1, 2, 4, 8
+_USES_RELAY, _BOTH_ALLOCATED, _OTHER_USES_RELAY, _REFUSED, _OTHER_USES_STREAM = 1, 2, 4, 8, 16
 _NO_PEER = bytes(NAME_BYTES)
 _NO_ADDRESS = bytes(16)
 
@@ -56,6 +56,7 @@ class CheckMessage(Struct, frozen=True, kw_only=True):
     both_allocated: bool = False
     other_uses_relay: bool = False
     refused: bool = False
+    other_uses_stream: bool = False
 
     def encode(self, key: CheckKey) -> bytes:
         """CHECK_BYTES bytes."""
@@ -64,6 +65,7 @@ class CheckMessage(Struct, frozen=True, kw_only=True):
             + self.both_allocated * _BOTH_ALLOCATED
             + self.other_uses_relay * _OTHER_USES_RELAY
             + self.refused * _REFUSED
+            + self.other_uses_stream * _OTHER_USES_STREAM
         )
         body = _BODY.pack(
             MAGIC,
@@ -107,6 +109,7 @@ def decode(content: bytes, key: CheckKey) -> CheckMessage | None:
         both_allocated=bool(flags & _BOTH_ALLOCATED),
         other_uses_relay=bool(flags & _OTHER_USES_RELAY),
         refused=bool(flags & _REFUSED),
+        other_uses_stream=bool(flags & _OTHER_USES_STREAM),
     )
 
 

@@ -21,7 +21,7 @@ class SignalMessage(Struct, frozen=True):
     endpoints: tuple[Endpoint, ...]
     """Where others see the sender's packets come from."""
     relays: tuple[tuple[PeerName, float], ...]
-    """Relays that the sender reaches directly, with round-trip times in seconds."""
+    """Relays that the sender reaches directly, with round-trip times in seconds. See `timing.STREAM_COST_S`."""
     allocations: tuple[PeerName, ...]
     """Relays at which the sender has an allocation, the one in use first. The receiver allocates there too if the
     sender is the controlling end.
@@ -61,6 +61,8 @@ class CheckAnswered(Struct, frozen=True):
     """From a relay: the other end sends over it."""
     refused: bool = False
     """From a relay: it does not forward for us."""
+    other_uses_stream: bool = False
+    """From a relay: the other end reaches it over a stream."""
 
 
 class SignalReceived(Struct, frozen=True):
@@ -83,6 +85,20 @@ class TunnelSilent(Struct, frozen=True):
     peer: PeerName
 
 
+class StreamChanged(Struct, frozen=True):
+    """A stream to this peer was opened by either end, or has ended."""
+
+    peer: PeerName
+    endpoint: Endpoint | None
+    """The loopback endpoint that stands for the peer's WireGuard port. None if the stream has ended."""
+
+
+class StreamUsed(Struct, frozen=True):
+    """This peer has requested an allocation at our relay over its stream."""
+
+    peer: PeerName
+
+
 class DeviceEndpoints(Struct, frozen=True):
     """The endpoints that the device uses now. WireGuard changes them to the source of the last packet."""
 
@@ -96,7 +112,7 @@ class AddressesChanged(Struct, frozen=True):
     """All present addresses."""
 
 
-PeerEvent = CheckReceived | CheckAnswered | SignalReceived | TunnelAnswered | TunnelSilent
+PeerEvent = CheckReceived | CheckAnswered | SignalReceived | TunnelAnswered | TunnelSilent | StreamChanged | StreamUsed
 
 PathInput = PathPeers | PeerEvent | DeviceEndpoints | AddressesChanged
 
@@ -133,6 +149,18 @@ class SendSignal(Struct, frozen=True):
     signal: SignalMessage
 
 
+class OpenStream(Struct, frozen=True):
+    """Dial a stream to this peer. `StreamChanged` follows only if that succeeds."""
+
+    peer: PeerName
+
+
+class CloseStream(Struct, frozen=True):
+    """Close the stream to this peer."""
+
+    peer: PeerName
+
+
 class PathsChanged(Struct, frozen=True):
     """A path has changed, and with it perhaps the report to the mesh."""
 
@@ -141,7 +169,9 @@ class ObservedEndpointsChanged(Struct, frozen=True):
     """`PathFinder.observed` has changed."""
 
 
-PathOutput = ConnectivityCheck | SetEndpoint | SendSignal | PathsChanged | ObservedEndpointsChanged
+PathOutput = (
+    ConnectivityCheck | SetEndpoint | SendSignal | OpenStream | CloseStream | PathsChanged | ObservedEndpointsChanged
+)
 
 # -- views --------------------------------------------------------------------------------------------
 

@@ -22,6 +22,10 @@ uses a relay. A relay is then chosen, unless the direct path answers a check. A 
 while if there is another one, and until the peer or the relay is back. If another direct path has replaced the failed
 one, such as a VPN beside a LAN, the failed one is still checked, and is used again when it answers.
 
+*Streams.* If neither brings a path, `stream_demand` opens TCP connections that carry the datagrams. A stream to the
+peer becomes the path when it answers a check, and a stream to a relay carries allocations like UDP does. Searches go
+on meanwhile, and `PathKind` says which path replaces which.
+
 *Limits.* Checks of searches, signals and new allocations each have a rate that all peers share fairly. A peer that has
 never answered gets a relay only after it has signalled, and is not searched for while the mesh does not reach it.
 """
@@ -37,12 +41,21 @@ from weavemesh.connectivity import events, relay_selection, timing
 from weavemesh.connectivity.observed_endpoints import ObservedEndpoints
 from weavemesh.connectivity.outbox import Outbox
 from weavemesh.connectivity.path import Path, PathKind
-from weavemesh.connectivity.peer_path import CANDIDATES_MAX, PeerPath, RelayAllocation, Search, Trigger
+from weavemesh.connectivity.peer_path import (
+    CANDIDATES_MAX,
+    PROOFS,
+    OpenedStream,
+    PeerPath,
+    RelayAllocation,
+    Search,
+    Trigger,
+)
+from weavemesh.connectivity.stream_demand import StreamDemand
 from weavemesh.connectivity.timers import Timers
 from weavemesh.limits.fair_queue import FairQueue
 from weavemesh.limits.lineages import LineageOf, is_unproven, unrelated
 from weavemesh.limits.timeouts import SharedTimeouts
-from weavemesh.peers.peer import PathPeer
+from weavemesh.peers.peer import PathPeer, is_stream_address
 
 
 class PathFinder:
@@ -65,6 +78,8 @@ class PathFinder:
         self.observed = ObservedEndpoints(lineage_of)
         """Where others see our packets come from. Read-only."""
         self._outbox = Outbox(self.observed.endpoints, self._timeouts, nonce=nonce, lineage_of=lineage_of, rng=rng)
+        self._streams = StreamDemand(self._paths, self._outbox, self._timeouts, lineage_of)
+        self._all_verified_at = -inf
 
     def receive(self, event: events.PathInput, now: float) -> None:
         match event:
@@ -123,6 +138,10 @@ class PathFinder:
         """The peers to which no direct path is known to work."""
         return [peer for peer, path in self._paths.items() if not path.is_direct]
 
+    def needs_stream(self, peer: PeerName, now: float) -> bool:
+        """Return whether packets depend on the stream to this peer, because UDP has failed."""
+        return peer in self._paths and self._streams.is_needed(self._paths[peer], now)
+
     def checked(self, peer: PeerName) -> tuple[Endpoint, ...]:
         """The last endpoints at which this peer has shown that it receives packets."""
         return self._paths[peer].contact.checked if peer in self._paths else ()
@@ -133,8 +152,12 @@ class PathFinder:
         for peer in [peer for peer in self._paths if peer not in peers]:
             self._touched.append(peer)
             self.observed.forget(peer)
-            if self._paths.pop(peer).current is not None:
+            removed = self._paths.pop(peer)
+            if removed.current is not None:
                 self._suspect_paths_over(peer, now)
+            if removed.stream is not None:
+                self._suspect_paths_in(removed.stream, now)
+                self._outbox.emit(events.CloseStream(peer))
             self._outbox.emit(events.PathsChanged())
         for name, known in peers.items():
             path = self._paths.get(name)
@@ -145,6 +168,7 @@ class PathFinder:
                 before, path.peer = path.peer, known
                 if not path.is_direct and _is_worth_a_search(before, known):
                     path.relays.avoided_until.clear()
+                    path.stream_dial_at, path.stream_backoff_s = now, 0.0
                     self._search(name, now)
                 elif path.search.is_waiting and self._is_given_up(name, path):
                     self._touched.append(name)
@@ -153,13 +177,7 @@ class PathFinder:
     def _receive_from_peer(self, event: events.PeerEvent, path: PeerPath, now: float) -> None:
         match event:
             case events.CheckReceived(peer=peer, source=source):
-                is_new = path.learn(source)
-                path.postpone_refresh(source, now)  # the service has answered the check
-                if (is_new and source != path.endpoint) or (
-                    not path.is_direct and path.contact.triggered_check_at <= now
-                ):
-                    path.contact.triggered_check_at = now + self._timeouts.extend(timing.TRIGGERED_CHECK_INTERVAL_S)
-                    self._outbox.send_check(peer, source, now)
+                self._check_received(peer, path, source, now)
             case events.CheckAnswered():
                 self._check_answered(event, path, now)
             case events.SignalReceived(peer=peer, signal=signal):
@@ -169,8 +187,21 @@ class PathFinder:
             case events.TunnelSilent(peer=peer):
                 if not path.is_in_doubt:
                     self._suspect(peer, now)
+            case events.StreamChanged(peer=peer, endpoint=endpoint):
+                self._stream_changed(peer, path, endpoint, now)
+            case events.StreamUsed():
+                if path.stream is not None:
+                    path.stream.note_use(now)
             case _:
                 assert_never(event)
+
+    def _check_received(self, peer: PeerName, path: PeerPath, source: Endpoint, now: float) -> None:
+        is_new = path.learn(source)
+        path.postpone_refresh(source, now)  # the service has answered the check
+        would_improve = path.prefers_stream if is_stream_address(source.address) else not path.is_direct
+        if (is_new and source != path.endpoint) or (would_improve and path.contact.triggered_check_at <= now):
+            path.contact.triggered_check_at = now + self._timeouts.extend(timing.TRIGGERED_CHECK_INTERVAL_S)
+            self._outbox.send_check(peer, source, now)
 
     def _tunnel_answered(self, peer: PeerName, path: PeerPath, rtt_s: float, now: float) -> None:
         path.has_answered = True
@@ -198,28 +229,34 @@ class PathFinder:
             path.search.is_waiting, path.search.next_at = False, now
         self._search(peer, now)
 
+    def _verify(self, peer: PeerName, path: PeerPath, now: float) -> None:
+        """Suspect this direct path unless it answers a check in time.
+
+        An answer through the tunnel would prove nothing, because it may come over a relay.
+        """
+        self._touched.append(peer)
+        self._outbox.send_check(peer, path.endpoint, now)
+        path.search.relay_at = min(path.search.relay_at, now + self._relay_after_s())
+
     def _suspect_paths_over(self, relay: PeerName, now: float) -> None:
         """Suspect all paths over this relay, because it is not reached directly any more."""
         for peer, path in self._paths.items():
-            if path.relay == relay and path.is_relayed:
+            if path.relay == relay and path.is_relayed and not path.enters_stream:
                 self._suspect(peer, now)
 
     def _retry_paths_over(self, relay: PeerName, now: float) -> None:
-        """Search at once for the paths that have failed together with the one to this relay, which works again."""
+        """Search at once for the paths through this relay that have failed or use TCP, because it answers again."""
         for peer, path in self._paths.items():
-            if path.relay == relay and path.is_in_doubt:
+            if path.relay == relay and (path.is_in_doubt or path.kind is PathKind.RELAYED_STREAM):
                 path.relays.avoided_until.pop(relay, None)
                 path.search.backoff_s = 0.0
                 self._search(peer, now)
 
     def _signal_received(self, peer: PeerName, path: PeerPath, signal: events.SignalMessage, now: float) -> None:
         is_news = [path.learn(endpoint) for endpoint in reversed(signal.endpoints)]
-        path.relays.announced = dict(signal.relays)
+        has_new_stream = path.relays.announce(signal.relays)
         if path.is_direct and (signal.has_no_path or signal.allocations):
-            # If this check is answered, the direct path works. An answer through the tunnel does not prove that: it may
-            # come over a relay.
-            self._outbox.send_check(peer, path.endpoint, now)
-            path.search.relay_at = min(path.search.relay_at, now + self._relay_after_s())
+            self._verify(peer, path, now)
         elif signal.has_no_path and path.is_relayed and now - path.proven_at > 1.0:
             self._suspect(peer, now)
         elif not path.is_direct and (any(is_news) or signal.has_no_path or path.search.round is None):
@@ -227,7 +264,7 @@ class PathFinder:
         if signal.wants_reply:
             self._outbox.send_signal(self._paths, peer, now, wants_reply=False)
         is_late = now - path.search.since >= self._relay_after_s()
-        if is_late and not (path.works or path.relays.allocations):
+        if is_late and not path.works and (has_new_stream or not path.relays.allocations):
             path.search.relay_at = now
         for relay in signal.allocations[: timing.RELAYS_AT_ONCE]:
             if not self._is_controlling(peer) and relay not in path.relays.allocations:
@@ -238,12 +275,15 @@ class PathFinder:
         if sent is None:
             return  # late, duplicated or forged
         endpoint, allocated_for, rtt_s = sent
+        if is_stream_address(endpoint.address):
+            self._stream_answered(event, path, endpoint, allocated_for, now)
+            return
         self._timeouts.answered_by(self._lineage_of(event.peer), rtt_s)
         if self.observed.observe(event.peer, event.observed_endpoint, at_relay=allocated_for is not None, now=now):
             self._outbox.emit(events.ObservedEndpointsChanged())
         if allocated_for is not None:
-            if allocated_for in self._paths:
-                self._allocation_answered(event.peer, allocated_for, event, now)
+            path.is_relay_silent = False
+            self._allocation_answered(event, allocated_for, endpoint, now)
             return
         has_nat = endpoint not in path.peer.own or event.observed_endpoint.address not in self._own_addresses
         path.note_answer(endpoint, has_nat=has_nat)
@@ -264,9 +304,14 @@ class PathFinder:
                 if path.is_direct:
                     self._outbox.send_check(peer, path.endpoint, now)  # its answer sets the endpoint again
                     path.proven_at = -inf
-                elif not self._is_controlling(peer) and relay in self._paths and self._paths[relay].is_direct:
-                    self._use(peer, path, Path(PathKind.RELAYED, endpoint, relay), now)
+                elif not (self._is_controlling(peer) or path.is_stream) and relay_selection.is_reached(
+                    self._paths, relay, endpoint
+                ):
+                    self._use(peer, path, allocation.path(relay), now)
                 return
+        if is_stream_address(endpoint.address):
+            self._device_entered_stream(peer, path, now)
+            return
         if relay_selection.is_relay_endpoint(self._paths, endpoint):
             return  # a relay from before a restart, or chosen by the peer: continue the search
         if path.accepts(Trigger.DEVICE_FOUND) and now - path.proven_at < timing.REFRESH_INTERVAL_S:
@@ -285,6 +330,7 @@ class PathFinder:
         if not path.is_relayed:
             path.search.relay_at = min(path.search.relay_at, now + self._relay_after_s())
         path.search.signal_at = now + (self._timeouts.extend(signal_after_s) if signal_after_s else 0.0)
+        self._streams.schedule(path, now)
 
     def _relay_after_s(self) -> float:
         return self._timeouts.extend(timing.RELAY_AFTER_S)
@@ -308,6 +354,7 @@ class PathFinder:
             if path.kind is PathKind.DIRECT:
                 self._outbox.send_check(peer, path.endpoint, now)
         self._check_former_path(peer, path, now)
+        self._tick_stream(peer, path, now)
         if path.reapply_at and path.reapply_at[0] <= now:
             path.reapply_at = path.reapply_at[1:]
             if path.endpoint is not None and path.works:
@@ -349,12 +396,15 @@ class PathFinder:
         if path.is_held:
             path.search.signal_at = max(path.search.signal_at, now + self._timeouts.extend(timing.SIGNAL_AFTER_S))
             path.search.relay_at = max(path.search.relay_at, now + self._relay_after_s())
+            path.search.stream_at = inf
+            self._streams.schedule(path, now)
         path.search.is_waiting = False
         self._send_round(peer, path, now)
 
     def _send_round(self, peer: PeerName, path: PeerPath, now: float) -> None:
         for endpoint in path.candidates():
             self._outbox.send_check(peer, endpoint, now)
+        self._check_stream(peer, path, now)
         search = path.search
         if search.round is not None and search.round < len(timing.ROUND_INTERVALS_S):
             search.next_at = now + self._timeouts.extend(timing.ROUND_INTERVALS_S[search.round])
@@ -371,10 +421,11 @@ class PathFinder:
         """Send over this path from now on. It was proven."""
         is_other, is_first = path.current != new, path.current is None
         was_in_doubt, must_reapply = path.is_in_doubt, path.proven_at == -inf
-        path.use(Trigger.DIRECT_PROVEN if new.relay is None else Trigger.RELAY_PROVEN, new, now)
+        is_back = was_in_doubt or path.enters_stream
+        path.use(PROOFS[new.kind], new, now)
         path.proven_at = now
         if new.kind is PathKind.DIRECT:
-            if was_in_doubt:
+            if is_back:
                 self._retry_paths_over(peer, now)
             path.relays.allocations.clear()  # they expire at the relay; packets under way still arrive
         else:
@@ -387,6 +438,94 @@ class PathFinder:
             self._outbox.emit(events.PathsChanged())
         elif must_reapply:
             self._outbox.emit(events.SetEndpoint(peer, new.endpoint, send_keepalive=False))
+
+    # -- streams --------------------------------------------------------------------------------------
+
+    def _stream_changed(self, peer: PeerName, path: PeerPath, endpoint: Endpoint | None, now: float) -> None:
+        before = path.stream
+        path.stream = None if endpoint is None else OpenedStream(endpoint, review_at=now, used_at=now)
+        if path.stream is None:
+            if before is not None:
+                self._suspect_paths_in(before, now)
+            return
+        self._check_stream(peer, path, now)
+        for name, other in self._paths.items() if path.peer.relay_ports else ():
+            if name != peer and not other.works and other.peer.reachable:
+                self._touched.append(name)
+                other.relays.forgive(peer)
+                other.search.signal_at = now
+                other.search.relay_at = min(other.search.relay_at, now + self._relay_after_s())
+
+    def _suspect_paths_in(self, stream: OpenedStream, now: float) -> None:
+        """Suspect all paths that begin with this stream, which has ended."""
+        for peer, path in self._paths.items():
+            if path.works and path.endpoint is not None and path.endpoint.address == stream.endpoint.address:
+                self._suspect(peer, now)
+
+    def _check_stream(self, peer: PeerName, path: PeerPath, now: float) -> None:
+        if path.stream is not None and path.prefers_stream:
+            self._outbox.send_check(peer, path.stream.endpoint, now)
+
+    def _stream_answered(
+        self,
+        event: events.CheckAnswered,
+        path: PeerPath,
+        endpoint: Endpoint,
+        allocated_for: PeerName | None,
+        now: float,
+    ) -> None:
+        if allocated_for is not None:
+            self._allocation_answered(event, allocated_for, endpoint, now)
+        elif path.stream is not None and path.stream.endpoint == endpoint and path.prefers_stream:
+            self._use(event.peer, path, Path(PathKind.STREAM, endpoint), now)
+            path.stream.note_use(now)
+            # Earlier checks may have come before the peer knew this host, so UDP gets another chance at once.
+            path.search.backoff_s = 0.0
+            self._search(event.peer, now)
+
+    def _device_entered_stream(self, peer: PeerName, path: PeerPath, now: float) -> None:
+        """The device sends into a stream, because the peer does so, or since before a restart of the agent."""
+        if path.is_direct:
+            self._outbox.send_check(peer, path.endpoint, now)  # its answer sets the endpoint again
+            path.proven_at = -inf
+        elif path.current is None and not path.search.is_waiting:
+            self._streams.schedule(path, now)
+
+    def _tick_stream(self, peer: PeerName, path: PeerPath, now: float) -> None:
+        if path.search.stream_at <= now and not path.is_held:
+            self._streams.consider(peer, now)
+        if path.stream is not None and path.stream.review_at <= now:
+            self._streams.review(peer, now)
+
+    def _relay_was_silent(self, relay: PeerName, path: PeerPath, now: float) -> None:
+        """A relay has answered no request over UDP. If the path has only just failed, too, all of UDP may be blocked.
+
+        Idle tunnels would show that only minutes later, and their peers would be tried as relays one after the other.
+        """
+        self._paths[relay].is_relay_silent = True
+        if path.works or now - path.suspected_at > timing.URGENT_S or now - self._all_verified_at < timing.URGENT_S:
+            return
+        self._all_verified_at = now
+        for name, other in self._paths.items():
+            if other.is_direct:
+                self._verify(name, other, now)
+                other.search.stream_at = now + 2 * self._relay_after_s()
+
+    def _follow_relay(self, relay: PeerName, allocation: RelayAllocation, now: float) -> None:
+        """Move an allocation between UDP and the stream to its relay, whichever reaches the relay ports now."""
+        to_relay = self._paths.get(relay)
+        if to_relay is None or (address := to_relay.relay_address) is None:
+            return
+        if is_stream_address(address) != is_stream_address(allocation.endpoint.address):
+            allocation.endpoint, allocation.started_at = Endpoint(address, allocation.endpoint.port), now
+        if to_relay.stream is None or not is_stream_address(address):
+            return
+        to_relay.stream.note_use(now)
+        to_relay.is_relay_silent = True
+        if to_relay.is_direct and to_relay.endpoint is not None:
+            # A relay refuses an allocation for the sender itself. Its answer shows that the relay ports are open.
+            over_udp = Endpoint(to_relay.endpoint.address, allocation.endpoint.port)
+            self._outbox.send_check(relay, over_udp, now, allocate_for=self._name)
 
     # -- relays ---------------------------------------------------------------------------------------
 
@@ -401,12 +540,16 @@ class PathFinder:
             return
         # The controlling end chooses. The other end chooses too, in case the signal is lost: it often finds the same
         # relays.
-        for relay in self._common_relays(peer, now)[: timing.RELAYS_AT_ONCE]:
+        if path.is_stream:
+            relays = relay_selection.udp_relays(self._paths, peer, now, self._lineage_of)
+        else:
+            relays = self._common_relays(peer, now)
+        for relay in relays[: timing.RELAYS_AT_ONCE]:
             if relay not in path.relays.allocations:
                 self._allocate(peer, path, relay, now)
         if path.relays.allocations and self._is_controlling(peer):
             self._outbox.send_signal(self._paths, peer, now, wants_reply=path.relays.announced is None, at_once=True)
-        else:
+        elif not path.is_stream:
             # Perhaps the relays have no direct path to both ends yet: ask the peer again.
             self._outbox.send_signal(self._paths, peer, now, wants_reply=True)
             is_over = path.relays.allocations or path.search.round is None
@@ -453,14 +596,22 @@ class PathFinder:
             self._abandon_relay(peer, path, relay, now)
             return
         if not is_used and now - allocation.started_at > self._timeouts.extend(timing.ALLOCATION_TIMEOUT_S):
+            if (
+                allocation.answered_at is None
+                and relay in self._paths
+                and not is_stream_address(allocation.endpoint.address)
+            ):
+                self._relay_was_silent(relay, path, now)
             if not allocation.both_allocated and self._is_controlling(peer):
                 self._abandon_relay(peer, path, relay, now)
             else:
                 del path.relays.allocations[relay]
             return
-        is_settled = is_used and path.since is not None and now - path.since > timing.SETTLE_S
-        short_interval_s = self._timeouts.extend(timing.ALLOCATION_INTERVAL_S)
-        allocation.next_at = now + (timing.ALLOCATION_REFRESH_INTERVAL_S if is_settled else short_interval_s)
+        self._follow_relay(relay, allocation, now)
+        interval_s = self._timeouts.extend(timing.ALLOCATION_INTERVAL_S)
+        if allocation.endpoint == path.endpoint and path.since is not None and now - path.since > timing.SETTLE_S:
+            interval_s = timing.ALLOCATION_REFRESH_INTERVAL_S if path.works else timing.ALLOCATION_RETRY_INTERVAL_S
+        allocation.next_at = now + interval_s
         self._outbox.send_check(relay, allocation.endpoint, now, allocate_for=peer, uses_relay=is_used)
 
     def _abandon_relay(self, peer: PeerName, path: PeerPath, relay: PeerName, now: float) -> None:
@@ -473,22 +624,27 @@ class PathFinder:
         if not path.works and not path.relays.allocations:
             path.search.relay_at = now
 
-    def _allocation_answered(self, relay: PeerName, peer: PeerName, event: events.CheckAnswered, now: float) -> None:
-        self._touched.append(peer)
-        path = self._paths[peer]
-        allocation = path.relays.allocations.get(relay)
-        if allocation is None:
+    def _allocation_answered(self, event: events.CheckAnswered, peer: PeerName, endpoint: Endpoint, now: float) -> None:
+        """The relay at this endpoint has answered a request to forward packets for this peer."""
+        relay, path = event.peer, self._paths.get(peer)
+        allocation = None if path is None else path.relays.allocations.get(relay)
+        if path is None or allocation is None or allocation.endpoint != endpoint:
             return
+        self._touched.append(peer)
         if event.refused:
             self._abandon_relay(peer, path, relay, now)
             return
-        allocation.both_allocated = event.both_allocated
+        allocation.both_allocated, allocation.other_uses_stream = event.both_allocated, event.other_uses_stream
         if event.both_allocated or path.relay != relay:  # one allocation without the other is no path
             allocation.answered_at = now
-        is_path = event.both_allocated and self._paths[relay].is_direct
-        if not is_path or not path.accepts(Trigger.RELAY_PROVEN) or (path.relay == relay and path.is_relayed):
+        is_path = event.both_allocated and relay_selection.is_reached(self._paths, relay, endpoint)
+        new = allocation.path(relay)
+        if not is_path or not path.accepts(Trigger.RELAY_PROVEN) or (path.is_stream and new.uses_tcp):
             return
-        if self._is_controlling(peer):
+        if path.relay == relay and path.is_relayed:
+            if new != path.current:  # one of the ends has moved between UDP and a stream
+                self._use(peer, path, new, now)
+        elif self._is_controlling(peer):
             if not path.is_relayed or self._is_better_relay(peer, relay, now):
                 self._switch_to_relay(relay, peer, path, allocation, now)
         elif event.other_uses_relay:
@@ -497,7 +653,7 @@ class PathFinder:
     def _switch_to_relay(
         self, relay: PeerName, peer: PeerName, path: PeerPath, allocation: RelayAllocation, now: float
     ) -> None:
-        self._use(peer, path, Path(PathKind.RELAYED, allocation.endpoint, relay), now)
+        self._use(peer, path, allocation.path(relay), now)
         path.relays.allocations = {relay: allocation}
         self._refresh_allocation(peer, path, relay, allocation, now)
 

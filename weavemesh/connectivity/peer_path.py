@@ -1,6 +1,6 @@
 """State of the path to one peer, as `path_finder` keeps it. `TRANSITIONS` has its phases and how they change."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, auto
 from math import inf
 from typing import Final
@@ -12,7 +12,7 @@ from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity import timing
 from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path import Path, PathKind
-from weavemesh.peers.peer import PathPeer
+from weavemesh.peers.peer import PathPeer, is_stream_address
 
 CANDIDATES_MAX = 10
 """Endpoints that are checked in one round."""
@@ -27,10 +27,13 @@ class Phase(Enum):
     SEARCHING = auto()
     DIRECT = auto()
     RELAYED = auto()
+    """The path leads through a relay, over UDP or over streams."""
+    STREAM = auto()
     SEARCHING_IN_DOUBT = auto()
     """No path is in use, and whatever the device uses by itself may have failed."""
     DIRECT_IN_DOUBT = auto()
     RELAYED_IN_DOUBT = auto()
+    STREAM_IN_DOUBT = auto()
 
 
 class Trigger(Enum):
@@ -40,6 +43,8 @@ class Trigger(Enum):
     """The peer has answered a connectivity check."""
     RELAY_PROVEN = auto()
     """Both ends have an allocation at a relay, and it was chosen."""
+    STREAM_PROVEN = auto()
+    """The peer has answered a connectivity check over its stream, and no better path works."""
     DEVICE_FOUND = auto()
     """The tunnel works with an endpoint that the device has found, or that it has from before a restart."""
     TUNNEL_ANSWERED = auto()
@@ -53,6 +58,7 @@ TRANSITIONS: Final[Mapping[Phase, Mapping[Trigger, Phase]]] = {
     Phase.SEARCHING: {
         Trigger.DIRECT_PROVEN: Phase.DIRECT,
         Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.STREAM_PROVEN: Phase.STREAM,
         Trigger.DEVICE_FOUND: Phase.DIRECT,
         Trigger.TUNNEL_ANSWERED: Phase.SEARCHING,
         Trigger.SUSPECTED: Phase.SEARCHING_IN_DOUBT,
@@ -65,12 +71,20 @@ TRANSITIONS: Final[Mapping[Phase, Mapping[Trigger, Phase]]] = {
     Phase.RELAYED: {
         Trigger.DIRECT_PROVEN: Phase.DIRECT,
         Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.STREAM_PROVEN: Phase.STREAM,
         Trigger.TUNNEL_ANSWERED: Phase.RELAYED,
         Trigger.SUSPECTED: Phase.RELAYED_IN_DOUBT,
+    },
+    Phase.STREAM: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.TUNNEL_ANSWERED: Phase.STREAM,
+        Trigger.SUSPECTED: Phase.STREAM_IN_DOUBT,
     },
     Phase.SEARCHING_IN_DOUBT: {
         Trigger.DIRECT_PROVEN: Phase.DIRECT,
         Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.STREAM_PROVEN: Phase.STREAM,
         Trigger.DEVICE_FOUND: Phase.DIRECT_IN_DOUBT,
         Trigger.TUNNEL_ANSWERED: Phase.SEARCHING,
     },
@@ -78,15 +92,30 @@ TRANSITIONS: Final[Mapping[Phase, Mapping[Trigger, Phase]]] = {
     Phase.DIRECT_IN_DOUBT: {
         Trigger.DIRECT_PROVEN: Phase.DIRECT,
         Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.STREAM_PROVEN: Phase.STREAM,
     },
     Phase.RELAYED_IN_DOUBT: {
         Trigger.DIRECT_PROVEN: Phase.DIRECT,
         Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.STREAM_PROVEN: Phase.STREAM,
         Trigger.TUNNEL_ANSWERED: Phase.RELAYED,
         Trigger.PORT_LOST: Phase.SEARCHING_IN_DOUBT,
     },
+    Phase.STREAM_IN_DOUBT: {
+        Trigger.DIRECT_PROVEN: Phase.DIRECT,
+        Trigger.RELAY_PROVEN: Phase.RELAYED,
+        Trigger.STREAM_PROVEN: Phase.STREAM,
+    },
 }
 """For each phase, the triggers that count in it, and the next phase."""
+
+PROOFS: Final = {
+    PathKind.DIRECT: Trigger.DIRECT_PROVEN,
+    PathKind.RELAYED: Trigger.RELAY_PROVEN,
+    PathKind.STREAM: Trigger.STREAM_PROVEN,
+    PathKind.RELAYED_STREAM: Trigger.RELAY_PROVEN,
+}
+"""The trigger that proves each kind of path."""
 
 
 class Search(Struct):
@@ -104,6 +133,8 @@ class Search(Struct):
     """When to signal the peer."""
     relay_at: float = inf
     """When to choose a relay."""
+    stream_at: float = inf
+    """When to consider opening a stream."""
 
     def start_rounds(self, now: float) -> None:
         """Begin with the first round, unless that has just happened."""
@@ -127,6 +158,12 @@ class RelayAllocation(Struct):
     next_at: float
     answered_at: float | None = None
     both_allocated: bool = False
+    other_uses_stream: bool = False
+
+    def path(self, relay: PeerName) -> Path:
+        """Return the path that this allocation provides."""
+        uses_tcp = self.other_uses_stream or is_stream_address(self.endpoint.address)
+        return Path(PathKind.RELAYED_STREAM if uses_tcp else PathKind.RELAYED, self.endpoint, relay)
 
 
 class Relays(Struct):
@@ -150,10 +187,24 @@ class Relays(Struct):
         if len(self.failed_at) > FAILED_RELAYS_MAX:
             del self.failed_at[next(iter(self.failed_at))]
 
-    def note_recovery(self, relay: PeerName, endpoint: Endpoint, now: float) -> None:
-        """This relay forwards after all. Keep the allocation at this endpoint."""
+    def announce(self, relays: Iterable[tuple[PeerName, float]]) -> bool:
+        """Store the relays of the peer's signal. Return whether it has a new stream to one of them."""
+        before, self.announced = self.announced or {}, dict(relays)
+        streamed = [
+            name for name, rtt_s in self.announced.items() if before.get(name, 0.0) < timing.STREAM_COST_S <= rtt_s
+        ]
+        for name in streamed:
+            self.forgive(name)
+        return bool(streamed)
+
+    def forgive(self, relay: PeerName) -> None:
+        """Forget the failures of this relay, because their cause has probably gone."""
         self.avoided_until.pop(relay, None)
         self.failed_at.pop(relay, None)
+
+    def note_recovery(self, relay: PeerName, endpoint: Endpoint, now: float) -> None:
+        """This relay forwards after all. Keep the allocation at this endpoint."""
+        self.forgive(relay)
         self.allocations.setdefault(relay, RelayAllocation(endpoint, started_at=now, next_at=now))
 
 
@@ -171,6 +222,22 @@ class Contact(Struct):
     signalled_at: float = -inf
 
 
+class OpenedStream(Struct):
+    """The stream to a peer, and when it was used: for the path to that peer, or for a relay at either end."""
+
+    endpoint: Endpoint
+    review_at: float
+    used_at: float
+    """The last sign of use, or else when the stream was opened."""
+    used_since: float = inf
+    """The start of its uninterrupted use."""
+
+    def note_use(self, now: float) -> None:
+        if now - self.used_at > timing.STREAM_USE_GAP_S or self.used_since == inf:
+            self.used_since = now
+        self.used_at = now
+
+
 class PeerPath(Struct):
     """The path to one peer, and the search for a better one. Only its methods change `phase` and `current`."""
 
@@ -186,7 +253,7 @@ class PeerPath(Struct):
     proven_at: float = -inf
     """When the path in use last carried packets in both directions."""
     rtt_s: float | None = None
-    """Of the direct path, if that is in use and was measured."""
+    """The round-trip time of the path in use. None if that is relayed, or was not measured."""
     has_answered: bool = False
     """The tunnel has answered a probe."""
     refresh_at: float = inf
@@ -197,6 +264,12 @@ class PeerPath(Struct):
     contact: Contact = field(default_factory=Contact)
     search: Search = field(default_factory=Search)
     relays: Relays = field(default_factory=Relays)
+    stream: OpenedStream | None = None
+    stream_dial_at: float = -inf
+    """The earliest time for the next dial of a stream."""
+    stream_backoff_s: float = 0.0
+    is_relay_silent: bool = False
+    """The relay ports of this peer may be blocked. Any answer from them over UDP clears the flag."""
 
     # -- phases ---------------------------------------------------------------------------------------
 
@@ -227,7 +300,7 @@ class PeerPath(Struct):
         if self.is_in_doubt and self.relay is not None and self.endpoint is not None:
             self.relays.note_recovery(self.relay, self.endpoint, now)
         self.phase, self.proven_at = TRANSITIONS[self.phase][Trigger.TUNNEL_ANSWERED], now
-        if self.is_direct:
+        if self.is_direct or self.is_stream:
             self.rtt_s = rtt_s
             self.postpone_refresh(self.endpoint, now)
 
@@ -245,12 +318,37 @@ class PeerPath(Struct):
         return self.phase is Phase.RELAYED
 
     @property
+    def is_stream(self) -> bool:
+        return self.phase is Phase.STREAM
+
+    @property
     def works(self) -> bool:
-        return self.phase in (Phase.DIRECT, Phase.RELAYED)
+        return self.phase in (Phase.DIRECT, Phase.RELAYED, Phase.STREAM)
 
     @property
     def is_in_doubt(self) -> bool:
-        return self.phase in (Phase.SEARCHING_IN_DOUBT, Phase.DIRECT_IN_DOUBT, Phase.RELAYED_IN_DOUBT)
+        return not self.works and self.phase is not Phase.SEARCHING
+
+    @property
+    def prefers_stream(self) -> bool:
+        """Whether a stream to the peer would be better than the path in use."""
+        return not self.works or self.kind is PathKind.RELAYED_STREAM
+
+    @property
+    def enters_stream(self) -> bool:
+        """Whether the path in use begins with a stream, to the peer or to its relay.
+
+        After a restart of the agent, only the device remembers that path.
+        """
+        endpoint = self.endpoint or self.device_endpoint
+        return endpoint is not None and is_stream_address(endpoint.address)
+
+    @property
+    def relay_address(self) -> IPAddress | None:
+        """The address at which this host uses the peer's relay ports. None if only another relay leads to the peer."""
+        if self.stream is not None and (self.is_relay_silent or not self.is_direct):
+            return self.stream.endpoint.address
+        return self.current.endpoint.address if self.current and self.kind is PathKind.DIRECT else None
 
     @property
     def kind(self) -> PathKind | None:
@@ -284,8 +382,12 @@ class PeerPath(Struct):
         return self.search.is_waiting and self.current is None and self.search.round == 0
 
     def is_urgent(self, now: float) -> bool:
-        """A path is in use, or failed a moment ago."""
-        return self.works or (self.current is not None and now - self.suspected_at < timing.URGENT_S)
+        """Return whether a path is in use, has failed a moment ago, or is needed alongside a control link."""
+        return (
+            self.works
+            or self.peer.is_dialled
+            or (self.current is not None and now - self.suspected_at < timing.URGENT_S)
+        )
 
     @property
     def refresh_interval_s(self) -> float:
@@ -305,7 +407,9 @@ class PeerPath(Struct):
         search = self.search
         soonest = min(self.refresh_at, inf if search.is_waiting else search.next_at)
         if not self.is_held:
-            soonest = min(soonest, search.relay_at, search.signal_at)
+            soonest = min(soonest, search.relay_at, search.signal_at, search.stream_at)
+        if self.stream is not None:
+            soonest = min(soonest, self.stream.review_at)
         if self.former is not None and self.is_direct:
             soonest = min(soonest, self.former.check_at)
         if self.reapply_at:
@@ -324,6 +428,8 @@ class PeerPath(Struct):
 
     def learn(self, endpoint: Endpoint) -> bool:
         """Remember an endpoint at which the peer may be reached; True if it was unknown."""
+        if is_stream_address(endpoint.address):
+            return False
         is_new = endpoint not in self.contact.learned and endpoint not in self.peer.endpoints
         self.contact.learned = _with_newest(endpoint, self.contact.learned)
         return is_new

@@ -5,8 +5,8 @@ to one of our relay ports, and names the other peer. If both have an allocation,
 the two endpoints from which these checks came. Allocations are soft state: one that is not refreshed for
 `ALLOCATION_LIFETIME_S` expires, and a restarted relay learns all of them again from the next requests.
 
-`relay_nftables` has the kernel forward the packets. `relay_userspace` does it if one end has IPv4 and the other IPv6.
-`path_finder` runs at the two ends.
+`relay_nftables` has the kernel forward the packets. `relay_userspace` does it if one end has IPv4 and the other IPv6,
+or if an end uses a stream. `path_finder` runs at the two ends.
 
 An attacker may record requests and replay them from elsewhere. So only a request with a greater nonce than all earlier
 ones of this peer counts. The greatest nonces are kept over a restart (`last_nonces`).
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from gossip import NO_ADDRESSES, FairShare, Lineage, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.limits.lineages import LineageOf, unrelated
+from weavemesh.peers.peer import is_stream_address
 
 RELAY_PORTS = range(26783, 26911)
 """UDP. Below the range from which Linux takes ports for outgoing connections."""
@@ -64,11 +65,10 @@ class Forwarding(Struct, frozen=True):
         return any((own.source, own.local) == (end.source, end.local) for own in (self.first, self.second))
 
     @property
-    def is_one_family(self) -> bool:
-        """Both ends use the same version of IP. Only then the kernel can forward: it rewrites headers, but does not
-        replace them.
-        """
-        return self.first.source.address.version == self.second.source.address.version
+    def is_for_kernel(self) -> bool:
+        """Whether the kernel can forward the packets. It can neither change their address family nor feed a stream."""
+        first, second = self.first.source.address, self.second.source.address
+        return first.version == second.version and not is_stream_address(first) and not is_stream_address(second)
 
 
 class AllocationRequested(Struct, frozen=True):
@@ -102,6 +102,7 @@ class AllocationAnswer(Struct, frozen=True):
     both_allocated: bool
     other_uses_relay: bool
     refused: bool
+    other_uses_stream: bool = False
 
 
 class ForwardingsChanged(Struct, frozen=True):
@@ -155,14 +156,15 @@ class Relay:
         if refused:
             self._remember(event.peer, event.nonce)
         opposite = self._allocations.get((event.far_peer, event.peer))
-        both = uses_relay = False
+        both = uses_relay = uses_stream = False
         if opposite is not None and not refused:
             is_fresh = opposite.expires_at > now + ALLOCATION_LIFETIME_S - USE_VALID_S
             # An old allocation that was never used starts no path: its peer may have given the port to another one.
             both = is_fresh or opposite.uses_relay or event.uses_relay
             uses_relay = is_fresh and opposite.uses_relay
+            uses_stream = is_stream_address(opposite.end.source.address)
         self._outputs.append(
-            AllocationAnswer(event.peer, event.far_peer, event.end, event.nonce, both, uses_relay, refused)
+            AllocationAnswer(event.peer, event.far_peer, event.end, event.nonce, both, uses_relay, refused, uses_stream)
         )
 
     def tick(self, now: float) -> None:

@@ -8,8 +8,14 @@ from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.path import PathKind
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.relay import RELAY_PORTS
-from weavemesh.connectivity.timing import FAILURE_KEPT_S, RELAYS_ANNOUNCED_MAX
+from weavemesh.connectivity.timing import (
+    FAILURE_KEPT_S,
+    RELAYS_ANNOUNCED_MAX,
+    STREAM_COST_S,
+    STREAM_RELAYS_ANNOUNCED_MAX,
+)
 from weavemesh.limits.lineages import LineageOf, kinship, shares, unrelated
+from weavemesh.peers.peer import is_stream_address
 
 BETTER_RELAY_FACTOR = 0.7
 """A relay replaces another one if its round-trip time is less than this share of the other's, and …"""
@@ -28,6 +34,9 @@ def common_relays(
     path = paths[peer]
     announced = path.relays.announced or {}
     reached = _reached({relay: paths[relay] for relay in announced if relay in paths} if announced else paths)
+    if not reached and len(announced) >= RELAYS_ANNOUNCED_MAX:
+        # The peer has named only some of its relays, so it may well reach ours.
+        reached = _reached(paths)
     rtts = {
         relay: rtt + announced.get(relay, rtt)
         for relay, rtt in reached.items()
@@ -40,6 +49,15 @@ def common_relays(
     least = min(related.values(), default=0)
     kept = (relay for relay in rtts if related[relay] == least or (relay == path.relay and path.is_relayed))
     return {relay: rtts[relay] for relay in sorted(kept, key=lambda relay: (rtts[relay], relay))}
+
+
+def udp_relays(
+    paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float, lineage_of: LineageOf = unrelated
+) -> list[PeerName]:
+    """Return the common relays that both ends are known to reach over UDP, the fastest first."""
+    announced = paths[peer].relays.announced or {}
+    rtts = common_relays(paths, peer, now, lineage_of)
+    return [relay for relay, rtt in rtts.items() if relay in announced and rtt < STREAM_COST_S]
 
 
 def is_better_relay(
@@ -57,6 +75,7 @@ def direct_relays(
     """Relays that this host reaches directly, with their round-trip times in seconds; the fastest first.
 
     Half of them are the fastest of all. The others have the largest shares, so invented relays do not displace them.
+    A few relays are added that this host or the `exclude`d peer reaches over a stream.
     """
     reached = _reached(paths)
     reached.pop(exclude, None)
@@ -64,21 +83,38 @@ def direct_relays(
     if len(relays) > RELAYS_ANNOUNCED_MAX:
         half, weights = RELAYS_ANNOUNCED_MAX // 2, shares(relays, lineage_of)
         kept = {*relays[:half], *sorted(relays[half:], key=lambda relay: -weights[relay])[:half]}
-        relays = [relay for relay in relays if relay in kept]
+        theirs = (paths[exclude].relays.announced if exclude in paths else None) or {}
+        streamed = [relay for relay in relays if max(reached[relay], theirs.get(relay, 0.0)) >= STREAM_COST_S]
+        relays = [relay for relay in relays if relay in kept or relay in streamed[:STREAM_RELAYS_ANNOUNCED_MAX]]
     return tuple((relay, reached[relay]) for relay in relays)
 
 
 def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
-    return {
-        relay: path.rtt_s
-        for relay, path in paths.items()
-        if path.rtt_s is not None and path.peer.relay_ports and path.is_direct
-    }
+    """Return the usable relays with their round-trip times, which include the cost of a stream."""
+    reached = {}
+    for relay, path in paths.items():
+        if not path.peer.relay_ports:
+            continue
+        if path.stream is not None and path.relay_address == path.stream.endpoint.address:
+            reached[relay] = STREAM_COST_S + (path.rtt_s or 0.0)
+        elif path.is_direct and path.rtt_s is not None:
+            reached[relay] = path.rtt_s
+    return reached
+
+
+def is_reached(paths: Mapping[PeerName, PeerPath], relay: PeerName, endpoint: Endpoint) -> bool:
+    """Return whether the way to this endpoint of a relay works now, be it a stream or the direct path."""
+    if relay not in paths:
+        return False
+    return paths[relay].stream is not None if is_stream_address(endpoint.address) else paths[relay].is_direct
 
 
 def is_relay_direct(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> bool:
     """Whether the relay of this path is reached directly; True also for a path without a relay."""
-    return path.relay is None or (path.relay in paths and paths[path.relay].kind is PathKind.DIRECT)
+    if path.relay is None:
+        return True
+    relay = paths.get(path.relay)
+    return relay is not None and (relay.stream is not None if path.enters_stream else relay.kind is PathKind.DIRECT)
 
 
 def is_relay_endpoint(paths: Mapping[PeerName, PeerPath], endpoint: Endpoint) -> bool:
@@ -120,13 +156,13 @@ def displaced_peer(
 def _port_holders(paths: Mapping[PeerName, PeerPath], relay: PeerName) -> dict[Endpoint, PeerName | None]:
     """The ports of a relay that is reached directly, each with the peer for which we use it."""
     to_relay = paths.get(relay)
-    if to_relay is None or to_relay.kind is not PathKind.DIRECT or to_relay.endpoint is None:
+    if to_relay is None or (address := to_relay.relay_address) is None:
         return {}
-    taken = {path.endpoint: name for name, path in paths.items() if path.relay == relay}
+    # An allocation keeps its port when it moves between UDP and a stream.
+    taken = {path.endpoint.port: name for name, path in paths.items() if path.relay == relay and path.endpoint}
     taken |= {
-        path.relays.allocations[relay].endpoint: name
+        path.relays.allocations[relay].endpoint.port: name
         for name, path in paths.items()
         if relay in path.relays.allocations
     }
-    ports = (Endpoint(to_relay.endpoint.address, port) for port in to_relay.peer.relay_ports[: len(RELAY_PORTS)])
-    return {endpoint: taken.get(endpoint) for endpoint in ports}
+    return {Endpoint(address, port): taken.get(port) for port in to_relay.peer.relay_ports[: len(RELAY_PORTS)]}

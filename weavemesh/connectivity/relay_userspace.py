@@ -1,4 +1,4 @@
-"""Forwards encrypted packets between two peers of which one has IPv4 and the other IPv6.
+"""Forwards encrypted packets between two peers of which one has IPv4 and the other IPv6, or one uses a stream.
 
 The kernel cannot do this: it rewrites IP headers, but does not replace them (see `relay_nftables`). So this process
 copies the packets, which it cannot decrypt. All pairs share a fixed rate. Forwarding ends with the allocations
@@ -15,7 +15,7 @@ from functools import partial
 from msgspec import Struct
 
 from gossip import FairBucket, FairShare, Lineage, PeerName
-from weavemesh.base.types import Endpoint
+from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.connectivity.check_packet import MAGIC
 from weavemesh.connectivity.relay import End, Forwarding
 from weavemesh.connectivity.udp_socket import DATAGRAM_BYTES_MAX, set_dont_fragment
@@ -24,8 +24,8 @@ from weavemesh.limits.lineages import LineageOf, shares, unrelated
 PACKETS_PER_SECOND = 8000.0
 """For all pairs together: about 90 Mbit/s of full packets, for a quarter of a processor."""
 PACKETS_BURST = 1000.0
-PAIRS_MAX = 64
-"""Each pair needs two file descriptors. By default, a process may open 1,024."""
+PAIRS_MAX = 256
+"""Each pair needs two file descriptors. A host behind a stream has one pair for each other host."""
 PACKETS_PER_READ = 32
 """From one end, before other tasks run."""
 PAUSE_S = 0.01
@@ -54,6 +54,7 @@ class UserspaceRelay:
         self._loop = asyncio.get_running_loop()
         self._bucket = FairBucket(burst=PACKETS_BURST, per_second=PACKETS_PER_SECOND)
         self._forwarded_pairs: dict[Pair, _ForwardedPair] = {}
+        self._ends: set[tuple[IPAddress, int]] = set()
 
     def forward(self, pairs: Iterable[Forwarding]) -> frozenset[Pair]:
         """Forward between exactly these pairs from now on; return those for which it works.
@@ -67,7 +68,7 @@ class UserspaceRelay:
             for lost in places.put(names, lineages[names]):
                 del wanted[lost]
         if len(wanted) < len(lineages):
-            self._excess(places.largest(), "paths between IPv4 and IPv6")
+            self._excess(places.largest(), "paths that the agent relays itself")
         for names in [names for names, entry in self._forwarded_pairs.items() if wanted.get(names) != entry.forwarding]:
             self._close_pair(self._forwarded_pairs.pop(names))
         for names, pair in wanted.items():
@@ -76,7 +77,15 @@ class UserspaceRelay:
                     self._forwarded_pairs[names] = self._open(pair)
         for names, entry in self._forwarded_pairs.items():
             entry.lineage = lineages[names]
+        ends = (
+            end for entry in self._forwarded_pairs.values() for end in (entry.forwarding.first, entry.forwarding.second)
+        )
+        self._ends = {(end.source.address, end.local.port) for end in ends}
         return frozenset(self._forwarded_pairs)
+
+    def forwards_from(self, address: IPAddress, port: int) -> bool:
+        """Return whether packets from this address to this relay port are forwarded."""
+        return (address, port) in self._ends
 
     def _lineages(self, pairs: Mapping[Pair, Forwarding]) -> dict[Pair, Lineage]:
         """A pair counts for the end that has more pairs for its share."""

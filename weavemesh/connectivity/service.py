@@ -1,19 +1,17 @@
 """Runs the path finder and the relay, and performs their outputs.
 
-It sends connectivity checks through raw sockets and signals over the mesh, and sets endpoints on the tunnel device.
-`path_finder` decides which path is used, and `relay` between which peers this host forwards. When this service ends,
-the kernel keeps forwarding and the device keeps its endpoints.
+It sends connectivity checks through raw sockets or streams, sends signals over the mesh, and sets endpoints on the
+tunnel device. `path_finder` decides which path is used, and `relay` between which peers this host forwards. When this
+service ends, its streams close, but the kernel keeps forwarding and the device keeps its endpoints.
 """
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
-from logging import INFO, WARNING
+from logging import INFO
 from pathlib import Path
 from random import SystemRandom
-
-from msgspec.structs import replace
 
 from gossip import Delivered, FairBucket, PathReport, PeerName, ReportPaths
 from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX
@@ -25,32 +23,33 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
+from weavemesh.config.agent_config import AgentConfig
 from weavemesh.connectivity import events
 from weavemesh.connectivity import relay as relaying
 from weavemesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
 from weavemesh.connectivity.endpoint_queue import EndpointQueue
 from weavemesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.connectivity.events import PathInput, PathOutput, PathView
+from weavemesh.connectivity.path import PathKind
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
 from weavemesh.connectivity.relay import RELAY_PORTS, Relay
-from weavemesh.connectivity.relay_nftables import TABLE, KernelRelay
-from weavemesh.connectivity.relay_userspace import UserspaceRelay
+from weavemesh.connectivity.relay_forwarder import RelayForwarder
 from weavemesh.connectivity.requests import WATCH_TUNNELS, WatchRequest
 from weavemesh.connectivity.signaling import decode_signal, encode_signal
+from weavemesh.connectivity.streams import Streams
 from weavemesh.connectivity.timing import KEEPALIVE_DELAY_S
 from weavemesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
 from weavemesh.connectivity.tunnel_usage import TunnelUsage
 from weavemesh.control.mesh_service import MeshService
+from weavemesh.control.transport.dialer import TlsTransport
 from weavemesh.limits.lineages import shares
-from weavemesh.limits.pace import Pace
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import ruleset
-from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.wireguard.device import DeviceError
-from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
-from weavemesh.peers.summary import endpoint_texts
+from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName, is_stream_address
+from weavemesh.peers.summary import TCP_PATHS_MAX, endpoint_texts
 from weavemesh.peers.table import PeerTable
 
 PATH_CHANNEL = "path"
@@ -76,9 +75,6 @@ CHECKS_PER_SECOND = 400.0
 SIGNALS_BURST = 512
 SIGNALS_PER_SECOND = 20.0
 """Signals from all peers. One beyond that is ignored, and its sender repeats it."""
-FORWARD_RETRY_S = 2.0
-FORWARDING_ITEMS = 4
-"""In a pass over all of them, a relayed pair takes as long as so many peers."""
 ADDRESSES_SETTLE_S = 0.2
 """When an address changes, the old one is removed before the new one is added."""
 
@@ -93,26 +89,24 @@ class ConnectivityService(Service):
 
     def __init__(
         self,
+        config: AgentConfig,
         mesh: MeshService,
         peers: PeerTable,
         probes: TunnelProbes,
         *,
-        port: int,
+        transport: TlsTransport,
         epoch: int,
         relay: Relay,
         relay_autosave: Autosave,
         tunnel: DeviceEndpointUpdater,
-        interface: str,
     ) -> None:
-        """`epoch` grows with each start of the agent. `interface` is the tunnel device. `relay_autosave` saves the
-        state of the relay.
-        """
+        """`epoch` grows with each start of the agent. `relay_autosave` saves the state of the relay."""
         self._mesh, self._peers, self.probes = mesh, peers, probes
-        self._name, self._port = peers.own_name, port
+        self._name, self._port = peers.own_name, config.port
         self._lineage_of = peers.lineages.of
-        self._tunnel, self._interface = tunnel, interface
+        self._tunnel, self._interface = tunnel, config.interface
         self._counter_files = [
-            Path("/sys/class/net", interface, "statistics", name) for name in ("rx_bytes", "tx_bytes")
+            Path("/sys/class/net", config.interface, "statistics", name) for name in ("rx_bytes", "tx_bytes")
         ]
         self._relay_autosave = relay_autosave
         self._planned: dict[PeerName, PlannedPeer] = {}
@@ -122,9 +116,10 @@ class ConnectivityService(Service):
         nonce = epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9)
         self.paths = PathFinder(name=self._name, nonce=nonce, lineage_of=self._lineage_of, rng=SystemRandom())
         self.relay = relay
-        self._forwardings_pace = Pace()
-        self.kernel_relay = KernelRelay()
-        self.userspace_relay = UserspaceRelay(self._lineage_of, peers.excess.note)
+        self.forwarder = RelayForwarder(relay, peers)
+        self.streams = Streams(config, transport, mesh, peers, self.forwarder.userspace)
+        self.streams.changed.watch(lambda peer, endpoint: self._runner.feed(events.StreamChanged(peer, endpoint)))
+        self.streams.checks.watch(self._receive_check)
         self._runner: CoreRunner[PathInput, PathOutput] = CoreRunner(self.paths, self._perform)
         self._relay_runner: CoreRunner[relaying.AllocationRequested, relaying.RelayOutput] = CoreRunner(
             self.relay, self._perform_relay
@@ -135,11 +130,7 @@ class ConnectivityService(Service):
         self._raw: RawPort | None = None
         self._endpoints = EndpointQueue(tunnel, own_name=self._name, lineage_of=self._lineage_of)
         self._endpoints.keepalive_sent.watch(self._keepalive_sent)
-        self._forwardings_changed = asyncio.Event()
         self._paths_changed = asyncio.Event()
-        self._forwarded: dict[tuple[PeerName, PeerName], relaying.Forwarding] = {}
-        self._problem: Problem | None = None
-        """Why the kernel does not forward for other peers."""
         mesh.listen(PATH_CHANNEL, self._receive_signal)
         probes.news.watch(self._receive_tunnel_news)
         probes.flooded.watch(lambda peer: peers.excess.note(self._lineage_of(peer), "probes"))
@@ -160,7 +151,8 @@ class ConnectivityService(Service):
         """Find paths to exactly these peers."""
         self._planned = {peer.name: peer for peer in planned if peer.preshared_key and peer.name != self._name}
         self._endpoints.peers = self._planned
-        self._runner.feed(events.PathPeers({name: peer for name, peer in peers.items() if name in self._planned}))
+        self.streams.allowed = wanted = {name: peer for name, peer in peers.items() if name in self._planned}
+        self._runner.feed(events.PathPeers(wanted))
         if self._planned:
             self._has_peers.set()
 
@@ -184,7 +176,7 @@ class ConnectivityService(Service):
         return self.paths.view(PeerName(peer))
 
     async def problems(self) -> Iterable[Problem]:
-        return () if self._problem is None else (self._problem,)
+        return filter(None, [self.forwarder.problem])
 
     def answers(self) -> Answers:
         return {WATCH_TUNNELS: self._watch_tunnels}
@@ -206,14 +198,14 @@ class ConnectivityService(Service):
                 self._endpoints.run,
                 self._poll_device,
                 self._watch_addresses,
-                self._forward,
+                self.forwarder.run,
+                self.streams.run,
                 self._report_paths,
                 self._relay_autosave.run,
             )
         finally:
             self._raw.close()
             self._raw = None
-            self.userspace_relay.close()
             await self._relay_autosave.save_now()
 
     def _perform(self, output: PathOutput) -> None:
@@ -233,6 +225,10 @@ class ConnectivityService(Service):
                 self._peers.choose(peer, endpoint)
             case events.SendSignal(peer=peer, signal=signal):
                 self._mesh.send(PATH_CHANNEL, peer, encode_signal(signal))
+            case events.OpenStream(peer=peer):
+                self.streams.dial(peer)
+            case events.CloseStream(peer=peer):
+                self.streams.close(peer, "no path uses it")
             case events.PathsChanged():
                 self._paths_changed.set()
             case events.ObservedEndpointsChanged():
@@ -247,16 +243,13 @@ class ConnectivityService(Service):
     def _perform_relay(self, output: relaying.RelayOutput) -> None:
         match output:
             case relaying.ForwardingsChanged():
-                self._forwardings_changed.set()
+                self.forwarder.wake()
                 self._relay_autosave.changed()
             case relaying.RelayFull(largest=largest):
                 self._peers.excess.note(largest, "requests to relay packets")
             case relaying.AllocationAnswer(peer=peer, far_peer=far_peer, end=end, nonce=nonce):
                 # Report the pair only after the kernel forwards from this end: earlier packets would be lost.
-                pair = self._forwarded.get((min(peer, far_peer), max(peer, far_peer)))
-                both = output.both_allocated and pair is not None and pair.has(end)
-                if output.both_allocated and not both:
-                    self._forwardings_pace.note(self._lineage_of(peer))
+                both = output.both_allocated and self.forwarder.forwards(peer, far_peer, end)
                 answer = CheckMessage(
                     sender=self._name,
                     receiver=peer,
@@ -264,14 +257,21 @@ class ConnectivityService(Service):
                     observed_endpoint=end.source,
                     both_allocated=both,
                     other_uses_relay=both and output.other_uses_relay,
-                    refused=output.refused or self._problem is not None,
+                    refused=output.refused or self.forwarder.problem is not None,
+                    other_uses_stream=output.other_uses_stream,
                 )
                 self._send(answer, end.source, local=end.local)
 
     def _send(self, message: CheckMessage, to: Endpoint, *, local: Endpoint | None = None) -> None:
         key = self._check_key(message.receiver)
-        if self._raw is not None and key is not None:
+        if self._raw is None or key is None:
+            return
+        if not is_stream_address(to.address):
             self._raw.send(message.encode(key), to, local=local)
+        elif (stream := self.streams.at(to.address)) is not None:
+            if message.allocate_for is not None:
+                self.streams.open_relay_port(stream, to.port)
+            stream.send_check(message.encode(key), source_port=local.port if local else self._port, port=to.port)
 
     def _check_key(self, name: PeerName | None) -> CheckKey | None:
         peer = None if name is None else self._planned.get(name)
@@ -281,13 +281,17 @@ class ConnectivityService(Service):
         # An answer can start the choice of a relay port, which must be the one that the device has from before.
         await self._device_was_read.wait()
         async for content, source, local in raw:
-            with supervision.contained("a connectivity check"):
-                self._receive_check(content, source, local)
+            # Where `route_localnet` is on, a neighbour could forge the address of a stream.
+            if not is_stream_address(source.address):
+                with supervision.contained("a connectivity check"):
+                    self._receive_check(content, source, local)
 
     def _receive_check(self, content: bytes, source: Endpoint, local: Endpoint) -> None:
         key = self._check_key(sender_of(content))
         message = None if key is None else decode(content, key)
         if message is None or message.receiver != self._name:
+            return
+        if (stream := self.streams.at(source.address)) is not None and stream.connection.peer != message.sender:
             return
         if not self._checks.take(self._lineage_of(message.sender), asyncio.get_running_loop().time()):
             self._peers.excess.note(self._checks.largest(), "connectivity checks")
@@ -301,6 +305,7 @@ class ConnectivityService(Service):
                     message.both_allocated,
                     message.other_uses_relay,
                     message.refused,
+                    message.other_uses_stream,
                 )
             )
         elif local.port != self._port:
@@ -310,6 +315,8 @@ class ConnectivityService(Service):
                     message.sender, message.allocate_for, end, message.nonce, message.uses_relay, checked
                 )
                 self._relay_runner.feed(request)
+                if stream is not None:
+                    self._runner.feed(events.StreamUsed(message.sender))
         elif message.allocate_for is None:
             answer = CheckMessage(
                 sender=self._name, receiver=message.sender, nonce=message.nonce, observed_endpoint=source
@@ -319,7 +326,14 @@ class ConnectivityService(Service):
 
     def _keepalive_sent(self, peer: PeerName, endpoint: Endpoint) -> None:
         path = self.paths.working(peer)
-        log(INFO, Event.PATH_CHANGED, peer=peer, via=path and path.via, endpoint=endpoint.text())
+        log(
+            INFO,
+            Event.PATH_CHANGED,
+            peer=peer,
+            via=path and path.via,
+            transport=path and path.transport,
+            endpoint=endpoint.text(),
+        )
         self.probes.path_changed(ProbeName(peer))
 
     async def _read_device(self) -> None:
@@ -392,40 +406,6 @@ class ConnectivityService(Service):
         finally:
             watch.close()
 
-    async def _forward(self) -> None:
-        await self.kernel_relay.adopt(self.relay.forwardings)
-        self._forwardings_changed.set()  # stop forwarding for pairs that have not refreshed their allocations
-        with ExitStack() as stack:
-            if self.relay.enabled:
-                stack.enter_context(ruleset.watch(TABLE, self._restore_forwardings))
-            while True:
-                await self._forwardings_changed.wait()
-                await self._forwardings_pace.wait(FORWARDING_ITEMS * len(self._forwarded))
-                self._forwardings_changed.clear()
-                await self._apply_forwardings()
-
-    def _restore_forwardings(self) -> None:
-        self.kernel_relay.invalidate()
-        self._forwardings_pace.hurry()
-        self._forwardings_changed.set()
-
-    async def _apply_forwardings(self) -> None:
-        pairs = self.relay.forwardings()
-        forwarded = self.userspace_relay.forward(pair for pair in pairs if not pair.is_one_family)
-        try:
-            await self.kernel_relay.forward([pair for pair in pairs if pair.is_one_family])
-        except NftablesError as error:
-            if self._problem is None:
-                log(WARNING, Event.KERNEL_FAILED, reason=str(error))
-            sentence = f"this host cannot forward packets for other hosts: {error.sentence}"
-            self._problem = replace(error.problem, sentence=sentence, subject=TABLE)
-            await asyncio.sleep(FORWARD_RETRY_S)
-            self._forwardings_changed.set()
-            return
-        self._problem = None
-        named = {(pair.first_name, pair.second_name): pair for pair in pairs}
-        self._forwarded = {names: pair for names, pair in named.items() if pair.is_one_family or names in forwarded}
-
     async def _report_paths(self) -> None:
         """Tell the mesh which paths are not direct, and why."""
         since: dict[PeerName, float] = {}
@@ -440,10 +420,19 @@ class ConnectivityService(Service):
                 self._paths_changed.set()  # report the others later, if they last
             weights = shares(lasting, self._lineage_of)
             lasting.sort(key=lambda name: (-weights[name], self.paths.working(name) is not None, name))
-            reports = []
-            for name in sorted(lasting[:REPORTS_MAX]):
-                view = self.paths.view(name)
-                assert view is not None
-                relay = None if view.path is None else view.path.relay
-                reports.append(PathReport(name, relay, view.reason[:REPORT_CHARACTERS_MAX]))
-            self._mesh.feed(ReportPaths(tuple(sorted(reports, key=lambda report: report.relay is not None))))
+            self._publish_paths(lasting)
+
+    def _publish_paths(self, indirect: list[PeerName]) -> None:
+        """Publish the paths to these peers, or to the first of them if there are too many."""
+        over_tcp = {name: path.kind for name in indirect if (path := self.paths.working(name)) and path.uses_tcp}
+        tcp_paths = tuple(sorted(sorted(over_tcp, key=over_tcp.__getitem__)[:TCP_PATHS_MAX]))
+        if tcp_paths != self._mesh.own.tcp_paths:
+            self._mesh.publish(tcp_paths=tcp_paths)
+        reports = []
+        # A report without a relay means that packets are lost, so a stream to the peer itself gets none.
+        for name in sorted([name for name in indirect if over_tcp.get(name) is not PathKind.STREAM][:REPORTS_MAX]):
+            view = self.paths.view(name)
+            assert view is not None
+            relay = None if view.path is None else view.path.relay
+            reports.append(PathReport(name, relay, view.reason[:REPORT_CHARACTERS_MAX]))
+        self._mesh.feed(ReportPaths(tuple(sorted(reports, key=lambda report: report.relay is not None))))

@@ -68,6 +68,8 @@ that the relay is in use, and some may be lost.
 """
 ALLOCATION_TIMEOUT_S = 1.5
 ALLOCATION_REFRESH_INTERVAL_S = 5.0
+ALLOCATION_RETRY_INTERVAL_S = 0.7
+"""Interval between requests to the relay of a path that has failed, which may be restarting."""
 RELAY_TIMEOUT_S = 13.0
 """A relay in use that does not answer requests for so long is replaced, though it may still forward."""
 FIRST_ANSWER_TIMEOUT_S = 9.0
@@ -80,3 +82,28 @@ AVOID_LATE_PEER_S = 3.0
 """The same if only the other end did not request an allocation: it may have been late."""
 RELAYS_AT_ONCE = 2
 RELAYS_ANNOUNCED_MAX = 8
+STREAM_RELAYS_ANNOUNCED_MAX = 4
+"""Further relays in a signal, which one of the two ends reaches over a stream. They may be the only common ones."""
+STREAM_COST_S = 10.0
+"""Added to the round-trip time of a relay that is reached over a stream, also in signals. So all releases prefer the
+relays that both ends reach over UDP.
+"""
+STREAM_AFTER_S = 1.5
+"""Time without any path after which streams are opened alongside the control links that this host has dialled."""
+OTHER_STREAMS_AFTER_S = 3.0
+"""Time without any path after which streams are opened to other peers. Often the first streams have brought a relay."""
+STREAM_POLL_INTERVAL_S = 0.5
+"""Interval at which a search considers streams again."""
+STREAM_DIALS_MAX = 8.0
+STREAM_DIALS_PER_SECOND = 1.0
+"""Rate of dials to peers without such a control link. Each dial costs both ends a TLS handshake."""
+STREAM_BACKOFF_S = 0.25
+STREAM_BACKOFF_MAX_S = 30.0
+"""Pause between two dials of one peer. It doubles until a stream to the peer is used."""
+STREAM_REVIEW_INTERVAL_S = 1.0
+STREAM_USE_GAP_S = 7.0
+"""A stream counts as used for this long after a sign of use. Allocations give such a sign every 5 s."""
+STREAM_IDLE_S = 12.0
+"""An unused stream is closed after this time. Until then it carries the packets of an end that switches later."""
+STREAM_NEEDED_AFTER_S = 3.0
+"""A stream is reported once it has been used for this long. By then, a whole search for a UDP path has failed."""

@@ -11,7 +11,7 @@ from itertools import count
 from logging import INFO
 
 import gossip
-from gossip import FairBucket, LinkId, Target
+from gossip import FairBucket, LinkId, PeerName, Target
 from gossip.link import network_of
 from gossip.targets import TARGETS_MAX
 from weavemesh.base import supervision
@@ -50,6 +50,7 @@ class ControlLinks:
         self._feed = feed
         self._numbers = count(1)
         self._open: dict[LinkId, Connection] = {}
+        self._dialled: dict[LinkId, Target] = {}
         self._group: asyncio.TaskGroup | None = None
         self._queued_dials: list[Target] = []
         """Targets to dial when `run` begins."""
@@ -80,6 +81,10 @@ class ControlLinks:
     def connections(self) -> tuple[Connection, ...]:
         """The open links."""
         return tuple(self._open.values())
+
+    def dialled(self, peer: PeerName) -> list[Target]:
+        """Return the targets at which this host has opened its present links to the peer."""
+        return [target for link, target in self._dialled.items() if self._open[link].peer == peer]
 
     def close_all(self, reason: str) -> None:
         """Close all links and open no new ones."""
@@ -155,6 +160,8 @@ class ControlLinks:
         """Pass the frames of a link to the core until the link ends."""
         link = LinkId(next(self._numbers))
         self._open[link] = connection
+        if target is not None:
+            self._dialled[link] = target
         address = connection.remote_address
         peer = connection.peer
         if is_logged := self._may_log("links", network_of(address)):
@@ -171,5 +178,6 @@ class ControlLinks:
             connection.close(str(reason))
         finally:
             del self._open[link]
+            self._dialled.pop(link, None)
             self.terminations += 1
             connection.close("the agent stops")

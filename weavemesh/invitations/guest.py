@@ -1,5 +1,6 @@
 """Redeems an invitation, on the new host and before its agent starts. Blocking."""
 
+import asyncio
 import secrets
 import socket
 import time
@@ -16,10 +17,12 @@ from weavemesh.base.private_file import make_folder, read_private, write_private
 from weavemesh.base.types import KEY_BYTES
 from weavemesh.control.transport import framing
 from weavemesh.control.transport.failure import Failure, LinkFailed
+from weavemesh.control.transport.proxy import ProxyClient
 from weavemesh.control.transport.tls import TlsChannel
 from weavemesh.credentials.identity import Identity
 from weavemesh.invitations.codes import INVITATION_REFUSED
 from weavemesh.invitations.token import SEALED_FEATURE, Grant, Invitation, Refusal, decode_answer
+from weavemesh.peers.routes import RouteTable
 
 KEY_FILE: Final = "guest-key"
 """In the run directory. With the same key, an interrupted command can be repeated without another use."""
@@ -36,13 +39,14 @@ _REFUSALS: Final[Mapping[Refusal, tuple[str, str]]] = {
 }
 
 
-def redeem(invitation: Invitation, *, run_dir: Path) -> tuple[str, Grant]:
+def redeem(invitation: Invitation, *, run_dir: Path, proxy: ProxyClient | None = None) -> tuple[str, Grant]:
     """The target that has answered, and what it grants. Raises UserError."""
     context = invitation.issuer(_identity(run_dir)).contexts().dial
     failures: dict[str, Exception] = {}
     for target in invitation.targets:
         try:
-            answer = _ask(target, TlsChannel(context, outbound=True, server_name=invitation.name), invitation)
+            channel = TlsChannel(context, outbound=True, server_name=invitation.name)
+            answer = _ask(target, channel, invitation, proxy)
         except (OSError, ValueError, LinkFailed) as error:
             failures[printable(target)] = error
             continue
@@ -53,12 +57,23 @@ def redeem(invitation: Invitation, *, run_dir: Path) -> tuple[str, Grant]:
     for target, failure in failures.items():
         if isinstance(failure, LinkFailed) and failure.kind is Failure.WRONG_SECRET:
             sentence = f"{target} does not know the invitation, which was made for another mesh or has ended long ago"
+            sentence += "" if proxy is None else ", or the proxy intercepts TLS"
             raise UserError(sentence, remedy=_INVITE_AGAIN, code=INVITATION_REFUSED)
-    reasons = ", ".join(f"{target}: {getattr(error, 'strerror', None) or error}" for target, error in failures.items())
+    reasons = ", ".join(f"{target}: {_sentence(error)}" for target, error in failures.items())
+    of_proxy = (
+        error.reason.remedy
+        for error in failures.values()
+        if isinstance(error, LinkFailed) and error.kind in (Failure.PROXY, Failure.INTERCEPTED)
+    )
     raise UserError(
         f"the inviting host cannot be reached ({reasons})",
-        remedy="check its agent, its firewall and both clocks, or name its address with `weavemesh invite --endpoint`",
+        remedy=next(of_proxy, None)
+        or "check its agent, its firewall and both clocks, or name its address with `weavemesh invite --endpoint`",
     )
+
+
+def _sentence(error: Exception) -> str:
+    return error.reason.sentence if isinstance(error, LinkFailed) else getattr(error, "strerror", None) or str(error)
 
 
 def _identity(run_dir: Path) -> Identity:
@@ -69,10 +84,20 @@ def _identity(run_dir: Path) -> Identity:
     return Identity(identity_key=Ed25519PrivateKey.from_private_bytes(seed), wireguard_seed=seed, nickname="guest")
 
 
-def _ask(target: str, channel: TlsChannel, invitation: Invitation) -> Grant | Refusal:
+def _ask(target: str, channel: TlsChannel, invitation: Invitation, proxy: ProxyClient | None) -> Grant | Refusal:
     host, port = split_address(target)
+    if proxy is None:
+        return _converse(socket.create_connection((host, port or 0), timeout=CONNECT_S), channel, invitation)
+    connection, is_proxied = asyncio.run(proxy.connect(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
+    try:
+        return _converse(connection, channel, invitation)
+    except LinkFailed as failure:
+        raise (proxy.explain(failure) if is_proxied else failure) from None
+
+
+def _converse(connection: socket.socket, channel: TlsChannel, invitation: Invitation) -> Grant | Refusal:
     decoder, deadline = framing.FrameDecoder(), time.monotonic() + ANSWER_S
-    with socket.create_connection((host, port or 0), timeout=CONNECT_S) as connection:
+    with connection:
         connection.settimeout(ANSWER_S)
         channel.start()
         connection.sendall(channel.outgoing())

@@ -164,6 +164,12 @@ def _of_mesh(report: StatusReport, others: Sequence[PeerStatus]) -> Iterator[Fam
         ((path, paths[path]) for path in ("direct", "relayed", "none")),
     )
     yield _gauge(
+        "weavemesh_paths_over_tcp",
+        "Other hosts to which the path uses TCP, because UDP is blocked.",
+        sum(peer.transport == "tcp" for peer in others),
+    )
+    yield _gauge("weavemesh_streams", "TCP connections of this host that carry packets.", len(report.router.streams))
+    yield _gauge(
         "weavemesh_peers_unreachable",
         "Other hosts that control messages do not reach.",
         sum(not peer.reachable for peer in others),
@@ -235,6 +241,11 @@ def _of_peers(others: Sequence[PeerStatus]) -> Iterator[Family]:
         "weavemesh_peer_relayed",
         "Whether the path to it uses a relay: 1 or 0. Missing if there is no path.",
         lambda peer: None if peer.via is None else peer.via != "direct",
+    )
+    yield per_peer(
+        "weavemesh_peer_over_tcp",
+        "Whether the path to it uses TCP: 1 or 0. Missing if there is no path.",
+        lambda peer: None if peer.transport is None else peer.transport == "tcp",
     )
     yield per_peer(
         "weavemesh_peer_rtt_seconds",

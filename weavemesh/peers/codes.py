@@ -26,6 +26,22 @@ NOT_WEAVEMESH = Code(
     cause="`ss -tlnp` on that host shows which process has the port.",
     remedy="Run `weavemesh forget ADDRESS`, and `weavemesh connect` with the right address and port.",
 )
+PROXY_FAILED = Code(
+    name="proxy-failed",
+    meaning="The HTTP proxy of `--proxy` cannot be reached, rejects the user and password, or refuses to connect to "
+    "another host.",
+    cause="The message has the proxy's response. Most proxies allow the method CONNECT only to port 443.",
+    remedy="Correct `--proxy` or the password, and restart the agent. If only port 443 is allowed, start the other "
+    "host with `--port 443`.",
+)
+PROXY_INTERCEPTS = Code(
+    name="proxy-intercepts",
+    meaning="The HTTP proxy answers the TLS handshake itself, or another program listens at the other host's port.",
+    cause="`openssl s_client -proxy PROXY:PORT -connect HOST:PORT` shows who has issued the certificate. That of an "
+    "agent is from `weavemesh membership`.",
+    remedy="Have the host exempted from the proxy's TLS inspection. Trusting the proxy's certificate cannot help, "
+    "because both agents must see each other's certificates.",
+)
 WRONG_VERSION = Code(
     name="wrong-version",
     meaning="The agent on another host speaks no version of the protocol that this one knows.",

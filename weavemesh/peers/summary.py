@@ -27,6 +27,9 @@ PLACE_CHARACTERS_MAX: Final = 127
 
 RING_ID_BYTES: Final = 16
 
+TCP_PATHS_MAX: Final = 32
+"""If more paths of a peer use TCP, the peers at their other ends still report them."""
+
 Nickname = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 ShortText = Annotated[str, msgspec.Meta(max_length=64)]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
@@ -95,6 +98,12 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     cluster: ShortText | None = None
     """The name of its Kubernetes cluster. None if that has no name, and for releases before 0.4."""
+
+    tcp_paths: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=TCP_PATHS_MAX)] | None = None
+    """The peers to which its path uses TCP. None for releases before 0.4, which accept no streams."""
+
+    expects_tcp: bool = False
+    """Its operator has accepted with `--expect-tcp` that its paths may use TCP."""
 
     @classmethod
     def decode(cls, content: bytes) -> Self:

@@ -22,7 +22,7 @@ from weavemesh.limits.excess import Excess
 from weavemesh.limits.lineages import Lineages
 from weavemesh.limits.pass_budget import PassBudget
 from weavemesh.peers.clones import Clones
-from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName
+from weavemesh.peers.peer import PathPeer, PlannedPeer, ProbeName, is_stream_address
 from weavemesh.peers.routes import RouteTable
 from weavemesh.peers.summary import Summary, forget_summary, summary_in, summary_of
 
@@ -291,7 +291,14 @@ def planned_peer(
 def path_peer(view: PeerView, summary: Summary) -> PathPeer:
     """The peer as the search for paths needs it."""
     endpoints, own = _endpoints(view, summary), summary.own_endpoints()[:ENDPOINTS_USED_MAX]
-    return PathPeer(endpoints, summary.relaying(), reachable=view.reachable, own=own)
+    return PathPeer(
+        endpoints,
+        summary.relaying(),
+        reachable=view.reachable,
+        own=own,
+        accepts_streams=summary.tcp_paths is not None,
+        is_dialled=view.linked is not None and view.linked.outbound,
+    )
 
 
 def dial_addresses(_: PeerName, encoded: bytes, *, own: Collection[Endpoint] = ()) -> tuple[Target, ...]:
@@ -316,7 +323,8 @@ def _endpoints(view: PeerView, summary: Summary) -> tuple[Endpoint, ...]:
     """
     linked = (Endpoint(link_host(view), summary.port),) if view.linked is not None else ()
     said = (*summary.advertised_endpoints(), *summary.seen_endpoints())[: ENDPOINTS_USED_MAX - 2]
-    return tuple(dict.fromkeys((*said, *linked, *summary.own_endpoints())))[:ENDPOINTS_USED_MAX]
+    endpoints = dict.fromkeys((*said, *linked, *summary.own_endpoints()))
+    return tuple(endpoint for endpoint in endpoints if not is_stream_address(endpoint.address))[:ENDPOINTS_USED_MAX]
 
 
 def link_host(view: PeerView) -> IPv4Address | IPv6Address:

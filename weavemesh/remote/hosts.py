@@ -1,6 +1,5 @@
 """The hosts that a command is for, and how they are asked at the same time."""
 
-import resource
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -13,6 +12,7 @@ from typing import Final, TypeVar
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.open_files import allow_open_files
 from weavemesh.base.problem import Problem
 from weavemesh.base.terminal import length
 from weavemesh.directory.requests import ask_names, names_called
@@ -72,10 +72,7 @@ class Hosts:
         """The user has asked for all hosts, however many there are."""
         self.are_nodes = are_nodes
         """The agents are pods of Kubernetes, and the hosts have the names of their nodes."""
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if 0 <= soft < _FILES_MAX:
-            with suppress(ValueError, OSError):
-                resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, _FILES_MAX) if hard > 0 else _FILES_MAX, hard))
+        allow_open_files(_FILES_MAX)
 
     def __len__(self) -> int:
         return len(self.listed)

@@ -160,7 +160,9 @@ def _addresses(peer: PeerStatus) -> list[str]:
     """Where its tunnel answers: outside the mesh, and inside, which also leads through NATs."""
     if peer.tunnel != "live":
         return []
-    outside = [peer.endpoint.rpartition(":")[0].strip("[]")] if peer.endpoint and peer.via == "direct" else []
+    # The other end of a stream may be a proxy.
+    is_direct = peer.via == "direct" and peer.transport != "tcp"
+    outside = [peer.endpoint.rpartition(":")[0].strip("[]")] if peer.endpoint and is_direct else []
     addresses = []
     for text in (*outside, *peer.addresses[:1]):
         with suppress(ValueError):

@@ -36,8 +36,10 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         for peer in (device.peers if device else ())
         if peer.endpoint and time.time() - (peer.last_handshake or 0) < HANDSHAKE_LIVE_S
     )
+    proxy = await resolve_all([host.config.proxy.address] if host.config.proxy else [])
     return {
         **dict.fromkeys(hosts, "at which this host reaches another one"),
+        **{address: "the proxy of this host" for addresses in proxy.values() for address in addresses},
         **dict.fromkeys(host_resolvers(), "a resolver of this host"),
         **dict.fromkeys(await _api_servers() if host.config.node else (), "the API server"),
         **dict.fromkeys(await logins(ssh_connection), "from which you are logged in"),

@@ -62,8 +62,17 @@ NO_TUNNEL = Code(
     meaning="The agent of another host answers, but its tunnel does not. Packets between the pods of both hosts are "
     "lost.",
     cause="`weavemesh why NAME` says which paths were tried. `weavemesh netcheck` shows whether UDP passes at all.",
-    remedy="Wait if one of the hosts has just started or is overloaded. Otherwise open UDP port 6783 between them. If "
-    "both are behind NATs, add a host that both reach: it becomes their relay.",
+    remedy="Wait if one of the hosts has just started or is overloaded. Otherwise open port 6783 between them, for UDP "
+    "or at least for TCP. If both are behind NATs, add a host that both reach: it becomes their relay.",
+)
+UDP_BLOCKED = Code(
+    name="udp-blocked",
+    meaning="UDP does not pass between this host and another one, so their agents carry the packets over TCP. They "
+    "stay encrypted, but are slower, and stop while either agent restarts.",
+    cause="Usually a firewall. `weavemesh netcheck` shows whether UDP passes to any host, and `weavemesh why NAME` "
+    "which addresses were tried.",
+    remedy="Open the UDP ports that the message names; the tunnels then return to UDP within 30 s. If you cannot, "
+    "start one of the two hosts with `--expect-tcp`.",
 )
 TARGET_UNREACHABLE = Code(
     name="target-unreachable",

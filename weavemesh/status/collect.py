@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from msgspec import Struct
 
-from gossip import LinkView, PeerView, Reason, TargetPhase, TargetView
+from gossip import LinkView, PeerName, PeerView, Reason, TargetPhase, TargetView
 from ipam_crdt import IpamStatus as RingStatus
 from ipam_crdt import Owner
 from weavemesh.base.formatting import printable
@@ -16,6 +16,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import PublicKey
 from weavemesh.connectivity.events import PathView
 from weavemesh.connectivity.path_mtu import PathMtus
+from weavemesh.connectivity.streams import Streams
 from weavemesh.connectivity.tunnel_prober import TunnelHealth
 from weavemesh.control.address_pool import problem_of
 from weavemesh.control.codes import OTHER_RANGE
@@ -24,7 +25,7 @@ from weavemesh.credentials.identity import wireguard_key_of
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.peers.clones import Clones
 from weavemesh.peers.ipv6 import embedded_address, embedded_network
-from weavemesh.peers.peer import ProbeName
+from weavemesh.peers.peer import ProbeName, is_stream_address
 from weavemesh.peers.summary import Summary
 from weavemesh.peers.table import link_host
 from weavemesh.pods.model import PodLink
@@ -77,6 +78,7 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     secrets: AcceptedSecrets
     stopped: Container[str] = ()
     """The peers whose tunnels work without their agents."""
+    streams: Streams | None = None
     is_brief: bool = False
     """See `weavemesh.status.report`."""
 
@@ -131,7 +133,7 @@ def _peer_status(
         mtu=known.mtus.mtu(ProbeName(view.name), owned) if has_path else None,
         mtu_proven=has_path and known.mtus.proven(ProbeName(view.name)) is not None,
         datapath=summary.datapath if summary else None,
-        endpoint=tunnel.endpoint.text() if tunnel and tunnel.endpoint else None,
+        endpoint=_endpoint(known, tunnel),
         endpoint_source=_endpoint_source(tunnel, view, summary) if has_details else None,
         tunnel=state,
         last_seen_s=None if ourselves or last_seen is None else max(0.0, known.now - last_seen),
@@ -157,7 +159,47 @@ def _peer_status(
         rank=known.ranking.of(view.name),
         foremost=view.name in known.ranking.foremost,
         config=summary.config if summary else None,
+        transport=None if used is None or used.path is None else used.path.transport,
+        tcp_paths=tuple(name for name in (summary and summary.tcp_paths) or () if name in known.summaries),
+        why_no_stream=_why_no_stream(known, view, summary) if path and state != "live" and view.reachable else None,
     )
+
+
+def _endpoint(known: StatusInputs, tunnel: ObservedPeer | None) -> str | None:
+    """Return where the tunnel's packets go. Commands connect there, so it is never the loopback address of a stream."""
+    if tunnel is None or tunnel.endpoint is None:
+        return None
+    if not is_stream_address(tunnel.endpoint.address):
+        return tunnel.endpoint.text()
+    stream = known.streams and known.streams.at(tunnel.endpoint.address)
+    return stream.connection.remote_address if stream else None
+
+
+def _why_no_stream(known: StatusInputs, view: PeerView, summary: Summary | None) -> str | None:
+    if known.streams is None or summary is None:
+        return None
+    if summary.tcp_paths is None:
+        return "its release cannot use TCP"
+    failure = known.streams.failures.get(view.name)
+    return None if failure is None else failure.reason.sentence
+
+
+def stream_statuses(
+    known: StatusInputs, needs_stream: Callable[[PeerName, float], bool]
+) -> Iterator[status_report.StreamStatus]:
+    """The streams of this host."""
+    for peer, stream in sorted(known.streams.by_peer.items()) if known.streams else ():
+        own, theirs = known.summaries.get(known.peers[0].name), known.summaries.get(peer)
+        if own is not None and theirs is not None:
+            yield status_report.StreamStatus(
+                peer=peer,
+                address=stream.connection.remote_address,
+                outbound=stream.connection.outbound,
+                since_s=max(0.0, known.now - stream.opened_at),
+                is_needed=needs_stream(peer, known.now),
+                is_expected=own.expects_tcp or theirs.expects_tcp,
+                port=theirs.port if stream.connection.outbound else own.port,
+            )
 
 
 def _shared_secrets(known: StatusInputs, view: PeerView) -> tuple[str, ...]:
@@ -195,6 +237,8 @@ def _tunnel_state(
 def _endpoint_source(tunnel: ObservedPeer | None, view: PeerView, summary: Summary | None) -> str | None:
     if tunnel is None or tunnel.endpoint is None or summary is None:
         return None
+    if is_stream_address(tunnel.endpoint.address):
+        return "its stream"
     text = tunnel.endpoint.text()
     if text in summary.advertised:
         return "advertised"

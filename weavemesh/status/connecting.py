@@ -40,6 +40,8 @@ def is_connecting(report: StatusReport) -> bool:
 
     A crowd of peers that have never answered may be invented. Only a host that has just started itself waits for it.
     """
+    if report.agent.ready and _tries_udp(report):
+        return True
     if report.ok or not report.agent.ready:
         return False
     removed = removed_peers(report.peers, report.ipam)
@@ -47,6 +49,16 @@ def is_connecting(report: StatusReport) -> bool:
     if report.agent.uptime_s >= TUNNEL_S and not all(peer.foremost for peer in others):
         return False
     return any(_is_connecting(report, peer) for peer in others)
+
+
+def _tries_udp(report: StatusReport) -> bool:
+    """Return whether a path uses a new stream, so that the verdict depends on a search for UDP that is under way."""
+    new = {
+        stream.peer
+        for stream in report.router.streams
+        if stream.since_s < TUNNEL_S and not stream.is_needed and not stream.is_expected
+    }
+    return bool(new) and any(peer.name in new and peer.transport == "tcp" for peer in report.peers)
 
 
 def _is_connecting(report: StatusReport, peer: PeerStatus) -> bool:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from weavemesh.base.formatting import duration, title
 from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
@@ -77,7 +78,7 @@ def diagnose(
     if not problems and agent.uptime_s > TARGET_GRACE_S:
         problems = tuple(_unknown_owners(ipam, known={*removed, *(peer.name for peer in peers)}))
     if refusal is None and not ipam.has_left:
-        problems += tuple(versions)
+        problems += (*_stream_problems(router, members), *versions)
     return StatusReport(
         generated_at=generated_at,
         ok=not problems,
@@ -230,6 +231,28 @@ def _peer_problems(
         )
 
 
+def _stream_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterator[Problem]:
+    """Report the streams that packets depend on, unless an operator expects them: one problem for each remedy."""
+    by_name = {peer.name: peer for peer in peers}
+    by_ports: dict[str, list[PeerStatus]] = {}
+    for stream in router.streams:
+        peer = by_name.get(stream.peer)
+        if peer is None or stream.is_expected or not stream.is_needed:
+            continue
+        # Beside a direct UDP path, a stream serves only a relay.
+        is_for_relay = (peer.via, peer.transport) == ("direct", "udp")
+        ports = f"ports {RELAY_PORTS[0]} to {RELAY_PORTS[-1]} of the relay" if is_for_relay else f"port {stream.port}"
+        by_ports.setdefault(ports, []).append(peer)
+    for ports, group in list(by_ports.items())[:PROBLEMS_MAX]:
+        yield codes.UDP_BLOCKED(
+            f"UDP is blocked between this host and {join_titles(group)}, so packets use TCP, which is slower and stops "
+            "while either agent restarts",
+            remedy=f"open UDP {ports}, or accept this by starting either agent with --expect-tcp",
+            subject=ports,
+            peers=_names(group),
+        )
+
+
 def _single_problem(peer: PeerStatus) -> Problem | None:
     """A problem that the peer does not share with others."""
     if peer.problem is not None:
@@ -244,6 +267,8 @@ def _single_problem(peer: PeerStatus) -> Problem | None:
 
 def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
     reason = f": {_tunnel_failure(peers[0])}" if len(peers) == 1 else ""
+    if reason and peers[0].why_no_stream:
+        reason += f", and TCP is no alternative ({peers[0].why_no_stream})"
     return f"no live tunnel to {join_titles(peers)}{reason}"
 
 
@@ -263,7 +288,9 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
         return "run `weavemesh status` on that host"
     if peer.tunnel == "none":
         return "wait some seconds, then see the agent's log"
-    if peer.endpoint is None:
+    if peer.transport == "tcp" and peer.tunnel == "connecting":
+        return "wait some seconds, then check that the firewalls of both hosts accept UDP on the loopback interface"
+    if peer.endpoint is None and peer.last_handshake_s is None:
         return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
     return f"check that UDP port {port} is open between the hosts"
 
@@ -318,7 +345,7 @@ def _tunnel_failure(peer: PeerStatus) -> str:
     if peer.tunnel == "none":
         return "this host has not set it up yet"
     if peer.endpoint is None:
-        return "its address is not known"
+        return "its address is not known" if peer.last_handshake_s is None else "its stream over TCP has ended"
     if peer.last_handshake_s is None:
         return f"no answer yet from {peer.endpoint}"
     return f"no answer from {peer.endpoint}, last handshake {duration(peer.last_handshake_s)} ago"

@@ -6,6 +6,7 @@ The status has all details of this host's own paths. Of paths between other peer
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address, ip_address, ip_network
+from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable, round_trip, title
@@ -13,6 +14,8 @@ from weavemesh.base.host_port import split_address
 from weavemesh.directory.names import host_names, relative
 from weavemesh.status.diagnose import removed_peers
 from weavemesh.status.report import PeerStatus, StatusReport
+
+_OVER_TCP: Final = "the path uses TCP because UDP is blocked; packets stay encrypted, but the agents must carry them"
 
 
 def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[str, str] = {}) -> list[str]:
@@ -40,21 +43,33 @@ def netcheck(report: StatusReport) -> list[str]:
     removed = removed_peers(report.peers, report.ipam)
     others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
     reached = {peer.name: peer.via for peer in others if peer.via is not None and peer.tunnel == "live"}
-    seen = [sighting for sighting in report.router.seen_as if sighting.peer in reached]
+    over_udp = {peer.name for peer in others if peer.name in reached and peer.transport != "tcp"}
+    seen = [sighting for sighting in report.router.seen_as if sighting.peer in over_udp]
     own = report.router.own_endpoints
     sentences = [f"this host's own addresses: {', '.join(own) or 'none that others can reach'}"]
     sentences += [
         f"{names.get(sighting.peer, sighting.peer)} sees this host at {sighting.endpoint}" for sighting in seen
     ]
-    sentences.append(
-        _conclusion(own, [sighting.endpoint for sighting in seen], peers=len(others), reached=len(reached))
-    )
+    over_tcp = len(reached) - len(over_udp)
+    if over_tcp and not over_udp:
+        sentences.append("no host answers this host's UDP packets, so a firewall probably blocks UDP")
+    else:
+        sentences.append(
+            _conclusion(own, [sighting.endpoint for sighting in seen], peers=len(others), reached=len(reached))
+        )
     direct = sum(via == "direct" for via in reached.values())
     if others:
         rest = f", {len(others) - len(reached)} not at all" if len(reached) < len(others) else ""
         sentences.append(
             f"{direct} of {len(others)} hosts are reached directly, {len(reached) - direct} through a relay{rest}"
         )
+    if over_tcp:
+        sentences.append(f"{over_tcp} of these paths {'uses' if over_tcp == 1 else 'use'} TCP instead of UDP")
+    for stream in report.router.streams:
+        if stream.is_needed:
+            sentences.append(
+                f"a TCP connection with {names.get(stream.peer, stream.peer)} at {stream.address} carries packets"
+            )
     for pair in report.router.relayed:
         sentences.append(
             f"this host is a relay for {names.get(pair.one, pair.one)} and {names.get(pair.other, pair.other)}: "
@@ -106,8 +121,12 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
         sentences = [
             f"packets to {name} go through the relay {relay} at {peer.endpoint}, which cannot decrypt them{details}"
         ]
+    if peer.transport == "tcp":
+        sentences.append(_OVER_TCP)
     if peer.why_not_direct:
-        sentences.append(f"there is no direct path: {peer.why_not_direct}")
+        sentences.append(f"there is no direct path{' over UDP' * (peer.transport == 'tcp')}: {peer.why_not_direct}")
+    if peer.why_no_stream:
+        sentences.append(f"TCP is no alternative: {peer.why_no_stream}")
     if peer.agent_is_stopped:
         return [f"the tunnel to {name} works, but its agent does not answer, so it learns of no change in the mesh"]
     if peer.tunnel != "live":
@@ -126,6 +145,9 @@ def _reported_path(report: StatusReport, start: PeerStatus, end: PeerStatus) -> 
             "if it is down or cut off, packets do not arrive"
             for peer in lost
         ]
+    over_tcp = [_OVER_TCP] if start.name in end.tcp_paths or end.name in start.tcp_paths else []
+    if not paths and over_tcp:
+        return [f"packets go directly between {_title(start)} and {_title(end)}", *over_tcp]
     if not paths:
         return [f"packets go directly, because neither {_title(start)} nor {_title(end)} reports another path"]
     return [
@@ -137,7 +159,7 @@ def _reported_path(report: StatusReport, start: PeerStatus, end: PeerStatus) -> 
         )
         + f"; there is no direct path: {path.reason}"
         for path in paths
-    ]
+    ] + over_tcp
 
 
 def find_peer(report: StatusReport, text: str) -> PeerStatus:

@@ -64,4 +64,6 @@ def _path(peer: PeerStatus, *, relay: str | None) -> Cell:
         return Styled("agent stopped", "warning")
     if peer.tunnel != "live":
         return Styled("no tunnel" if peer.reachable else "unreachable", "bad")
-    return "direct" if peer.via in ("direct", None) else f"relayed by {relay}"
+    path = "direct" if peer.via in ("direct", None) else f"relayed by {relay}"
+    # The transport comes first, because a narrow window cuts the end of the cell.
+    return Styled(f"TCP, {path}", "warning") if peer.transport == "tcp" else path

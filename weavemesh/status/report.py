@@ -16,6 +16,7 @@ from typing import Final, Literal
 import msgspec
 
 from weavemesh.base.problem import Problem
+from weavemesh.connectivity.path import Transport
 from weavemesh.directory.names import in_cluster
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.invitations.requests import InvitationStatus
@@ -161,6 +162,24 @@ class RelayedStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the packets, in bytes."""
 
 
+class StreamStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A TCP connection that carries the packets of tunnels between this host and a peer."""
+
+    peer: str
+    address: str
+    """The "address:port" of the other end, or of a proxy in between."""
+    outbound: bool
+    """Whether this host has opened it."""
+    since_s: float
+    """How long it has been open."""
+    is_needed: bool
+    """Whether packets have used it for some seconds, because UDP has failed. Otherwise it is new, or will close."""
+    is_expected: bool
+    """Whether one of the two hosts runs with `--expect-tcp`."""
+    port: int
+    """The UDP port of WireGuard on the host that has accepted the stream."""
+
+
 class RouterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The mesh as this host sees it."""
 
@@ -182,6 +201,8 @@ class RouterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Errors of other peers since the start, by kind. They do no harm, but a growing number needs attention."""
     terminations: int = 0
     """The number of control links that have ended since the start."""
+    streams: tuple[StreamStatus, ...] = ()
+    """The connections that carry packets where UDP does not pass."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -206,7 +227,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     datapath: str | None
     """Where its WireGuard runs, as it reports."""
     endpoint: str | None
-    """The "address:port" to which WireGuard sends packets."""
+    """The "address:port" to which WireGuard sends packets, or the other end of the stream that carries them."""
     endpoint_source: str | None
     """Where the endpoint comes from: "advertised", "seen by other peers", …"""
     tunnel: TunnelState
@@ -270,6 +291,12 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Its admin key and its revision of the mesh file, as it reports them. None for releases before 0.4."""
     cluster: str | None = None
     """If the mesh has several Kubernetes clusters: the name of its cluster, or else the start of that cluster's ID."""
+    transport: Transport | None = None
+    """"tcp" if the path uses a stream, also if only the peer does so to reach the relay. None without a path."""
+    tcp_paths: tuple[str, ...] = ()
+    """The peers to which its own paths use TCP, as it reports them: at most 32."""
+    why_no_stream: str | None = None
+    """While there is no path: why this host could not open a stream to the peer."""
 
     @property
     def host(self) -> str:

@@ -250,6 +250,7 @@ class StatusService(Service):
             indirect=await _in_steps(collect.indirect_paths(known), PATHS_PER_STEP),
             counters=asdict(self._mesh.core.counters()),
             terminations=self._mesh.links.terminations,
+            streams=tuple(collect.stream_statuses(known, self._paths.paths.needs_stream)),
         )
 
     async def _known(self, device: ObservedState | None, *, is_brief: bool) -> collect.StatusInputs:
@@ -278,18 +279,19 @@ class StatusService(Service):
             clones=self._peers.clones,
             secrets=self._mesh.secrets,
             stopped=self._stopped,
+            streams=self._paths.streams,
             is_brief=is_brief,
         )
 
     async def _relayed(self, findings: list[Problem]) -> tuple[RelayedStatus, ...]:
         try:
-            traffic = await self._paths.kernel_relay.traffic()
+            traffic = await self._paths.forwarder.kernel.traffic()
         except NftablesError as error:
             sentence = f"the traffic of the relay cannot be read: {error.sentence}"
             findings.append(NFTABLES_FAILED(sentence, remedy=error.remedy, subject="relay"))
             return ()
         counted = {pair: (counter.packets, counter.byte_count) for pair, counter in traffic.items()}
-        counted.update(self._paths.userspace_relay.traffic())
+        counted.update(self._paths.forwarder.userspace.traffic())
         return tuple(
             RelayedStatus(one=first, other=second, packets=packets, octets=octets)
             for (first, second), (packets, octets) in sorted(counted.items())

@@ -339,6 +339,7 @@ def _tunnel(peer: PeerStatus, names: _Names) -> Styled:
     if not peer.reachable:
         return Styled("live, no control link", "warning") if is_live else Styled("unreachable!", "bad")
     via = "" if peer.via is None or peer.via == "direct" else f" via {names.alone(peer.via)}"
+    via += " over TCP" if peer.transport == "tcp" else ""
     return Styled(peer.tunnel + via, "good" if is_live else "bad")
 
 
@@ -416,6 +417,8 @@ def _mtu(peer: PeerStatus) -> str:
 def _via(peer: PeerStatus, names: _Names) -> Styled:
     if peer.via is None:
         return Styled("none", "bad")
+    if peer.transport == "tcp":
+        return Styled("TCP, direct" if peer.via == "direct" else f"TCP, relay {names.alone(peer.via)}", "warning")
     return Styled("direct", "good") if peer.via == "direct" else Styled(f"relay {names.alone(peer.via)}", "warning")
 
 

@@ -73,6 +73,8 @@ class View(Struct, frozen=True, kw_only=True):
     is_kubernetes: bool
     hosts: Sequence[Host]
     indirect: Sequence[Indirect]
+    over_tcp: Sequence[tuple[int, int]]
+    """The pairs of hosts whose path uses TCP, as indexes of `hosts`."""
     routes: Sequence[Route]
     problems: Sequence[MeshProblem]
     ends: Sequence[End]
@@ -113,6 +115,7 @@ def view(answers: Answers) -> View:
         is_kubernetes=answers.are_nodes or any(peer.node for peer in peers if peer.ourselves),
         hosts=hosts,
         indirect=_indirect(report, titles),
+        over_tcp=_over_tcp(report, titles),
         routes=joined_routes(asked, titles),
         problems=problems,
         ends=connections.ends,
@@ -166,6 +169,16 @@ def _reported(asked: Mapping[str, HostAnswer], silent: set[str]) -> Iterator[tup
         failure = [host.error] if host.error is not None and peer not in silent else []
         for problem in (*failure, *host.problems[:PROBLEMS_MAX]):
             yield peer, problem
+
+
+def _over_tcp(report: StatusReport, titles: Mapping[str, str]) -> list[tuple[int, int]]:
+    numbers = {peer: number for number, peer in enumerate(titles)}
+    pairs = [(report.agent.name, peer.name) for peer in report.peers if peer.transport == "tcp"]
+    pairs += [
+        (peer.name, other) for peer in report.peers if peer.reachable and not peer.ourselves for other in peer.tcp_paths
+    ]
+    ends = (sorted(numbers[name] for name in pair) for pair in pairs if all(name in numbers for name in pair))
+    return sorted({(first, second) for first, second in ends if first != second})
 
 
 def _indirect(report: StatusReport, titles: Mapping[str, str]) -> list[Indirect]:

@@ -20,6 +20,7 @@ from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.kept import KEPT, invited_options, save_invited
 from weavemesh.config.options import Options, merge, variable
+from weavemesh.control.transport.proxy import ProxyClient
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
@@ -58,7 +59,7 @@ class Join(NamedTuple):
             trust = TrustFiles.of(config).read()
             self._keep(None if config.admin is None or trust.anchor or trust.retired else config.admin)
             return written
-        target, grant = redeem(invitation, run_dir=config.run_dir)
+        target, grant = redeem(invitation, run_dir=config.run_dir, proxy=ProxyClient.of(config.proxy, dict(os.environ)))
         secret = existing or ClusterSecret.parse(grant.secret, force=config.force_weak_secret)
         # The secret comes last, so that an interruption cannot leave a member without its protection.
         self._keep(self._anchor(grant))

@@ -54,6 +54,9 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
     config = check(options, state_dir=state_dir, run_dir=run_dir, environment=os.environ)
     if steps.enable:
         boot.check(config)
+    if config.proxy is not None and (steps.enable or service is not None):
+        # The service does not inherit the variables of this command.
+        config.proxy.password(dict(service.environment if service else options_file.variables()))
     if steps.unset:
         _unset(steps.unset, state_dir=state_dir, has_service=steps.enable or service is not None)
     if steps.invitation is not None:

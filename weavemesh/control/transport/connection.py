@@ -8,13 +8,17 @@ An end that closes the link sends `Goodbye` with a reason and closes its writing
 until the other end closes too or LINGER_S are over. If it closed the socket with unread bytes, the kernel would send a
 reset, and the reason could get lost.
 
+A connection whose dialling end asks for it in its Hello is a *stream*, not a link. Its frames bypass the inbox and the
+budget of links, and go straight to a `StreamReceiver`.
+
         HANDSHAKE ──Hello arrived──▶ OPEN ──closed, lost, broken──▶ ENDED
             └───failed, timed out─────────────────────────────────▶ ENDED
 """
 
 import asyncio
+import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from functools import partial
 from typing import Final, Protocol, cast
@@ -41,7 +45,8 @@ CONGESTED_BYTES: Final = 256 * 1024
 RECEIVED_BYTES_MAX: Final = 64 * 1024
 """Read from the socket at once: four TLS records of full length."""
 
-_FEATURES: Final[tuple[str, ...]] = ()
+STREAM_UNSENT_BYTES_MAX: Final = 32 * 1024
+"""Unsent data that the kernel may hold for a stream. By default it queues megabytes, which delay packets by seconds."""
 
 
 class _State(Enum):
@@ -63,6 +68,16 @@ class Observer(Protocol):
         """The socket is closed."""
 
 
+class StreamReceiver(Protocol):
+    """Takes what arrives on a stream."""
+
+    def receive(self, frame: bytes) -> None:
+        """Handle one frame without waiting."""
+
+    def charge(self, *, size: int, frames: int) -> float:
+        """Count what has arrived, and return for how many seconds the stream must not be read."""
+
+
 _received: Final = memoryview(bytearray(RECEIVED_BYTES_MAX))
 """What has just arrived on a link. All links share this buffer, because it is read before another link is handled."""
 
@@ -74,8 +89,20 @@ class TlsConnection(asyncio.BufferedProtocol):
     256 KiB for each heartbeat.
     """
 
-    def __init__(self, *, contexts: TlsContexts, outbound: bool, observer: Observer, budget: LinkBudget) -> None:
-        """`budget` limits all links of this peer together, see `weavemesh.limits.link_budget`."""
+    def __init__(
+        self,
+        *,
+        contexts: TlsContexts,
+        outbound: bool,
+        observer: Observer,
+        budget: LinkBudget,
+        stream_to: PeerName | None = None,
+    ) -> None:
+        """`budget` limits all links of this peer together. With `stream_to`, this end dials a stream to that peer."""
+        self.is_stream = False
+        self.stream_receiver: StreamReceiver | None = None
+        """The frames of a stream are dropped until this is set."""
+        self._stream_to = stream_to
         self.remote_address = ""
         self.local_address = ""
         self.features: frozenset[str] = frozenset()
@@ -84,7 +111,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         """Set if the other end has proven an invitation, and not the cluster secret."""
         self._contexts = contexts
         contexts.links.add(self)
-        self._outbound = outbound
+        self.outbound = outbound
         self._observer = observer
         self._state = _State.HANDSHAKE
         self._transport: asyncio.Transport | None = None
@@ -126,6 +153,11 @@ class TlsConnection(asyncio.BufferedProtocol):
         self._write(framing.encode_frame(frame))
         self._count_buffers()
 
+    def send_all(self, frames: Iterable[bytes]) -> None:
+        """Send several frames of a stream in one write. The caller limits `queued_bytes`."""
+        if self._state is _State.OPEN:
+            self._write(b"".join(map(framing.encode_frame, frames)))
+
     def close(self, reason: str) -> None:
         self._end(LinkFailed(reason, Failure.CLOSED))
 
@@ -161,10 +193,10 @@ class TlsConnection(asyncio.BufferedProtocol):
         self.remote_address = _address_of(transport, "peername")
         self.local_address = _address_of(transport, "sockname")
         self._rate_limit = RateLimit(self._budget, network_of(self.remote_address))
-        timeout_s = DIALLED_HANDSHAKE_S if self._outbound else HANDSHAKE_S
+        timeout_s = DIALLED_HANDSHAKE_S if self.outbound else HANDSHAKE_S
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._handshake_expired, timeout_s)
         self._observer.connected(self)
-        if self._outbound and self._state is _State.HANDSHAKE:
+        if self.outbound and self._state is _State.HANDSHAKE:
             self._channel = TlsChannel(self._contexts.dial, outbound=True)
             self._channel.start()
             self._flush()
@@ -186,10 +218,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         try:
             plaintext = self._channel.receive(_received[:nbytes])
             if self._peer is None and self._channel.peer is not None:
-                self._peer = self._channel.peer
-                if self._channel.context not in (self._contexts.accept, self._contexts.dial):
-                    self.guest_context = self._channel.context
-                self._channel.write(framing.encode_message(framing.Hello(_FEATURES)))
+                self._send_hello(self._channel, self._channel.peer)
             self._flush()
             self._take(plaintext)
             self._limit_rate(nbytes)
@@ -221,6 +250,21 @@ class TlsConnection(asyncio.BufferedProtocol):
         self._closed.set()
         self._observer.closed(self)
 
+    def _send_hello(self, channel: TlsChannel, peer: PeerName) -> None:
+        self._peer = peer
+        if channel.context not in (self._contexts.accept, self._contexts.dial):
+            self.guest_context = channel.context
+        if self._stream_to not in (None, peer):
+            raise LinkFailed(f"another host, {peer}, has that address", Failure.CLOSED)
+        channel.write(framing.encode_message(framing.Hello((framing.STREAM_FEATURE,) if self._stream_to else ())))
+
+    def _become_stream(self) -> None:
+        assert self._transport is not None
+        self.is_stream, self._decoder.frame_bytes_max = True, framing.STREAM_FRAME_BYTES_MAX
+        plain = self._transport.get_extra_info("socket")
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, STREAM_UNSENT_BYTES_MAX)
+
     def _take(self, plaintext: bytes) -> None:
         if not plaintext:
             return
@@ -235,7 +279,10 @@ class TlsConnection(asyncio.BufferedProtocol):
         loop = asyncio.get_running_loop()
         now = loop.time()
         frames, self._frames_taken = self._frames_taken, 0
-        pause_s = self._rate_limit.take(size=size, frames=frames, now=now)
+        if self.stream_receiver is not None:
+            pause_s = self.stream_receiver.charge(size=size, frames=frames)
+        else:
+            pause_s = self._rate_limit.take(size=size, frames=frames, now=now)
         if self._rate_limit.is_excessive and self._peer is not None and self.guest_context is None:
             self._budget.on_excess(self._peer, network_of(self.remote_address))
         if pause_s > PAUSE_S_MAX:
@@ -253,7 +300,7 @@ class TlsConnection(asyncio.BufferedProtocol):
     def _count_buffers(self) -> None:
         """If all links together hold too much, end the fullest one of the network that holds the most."""
         held = self.queued_bytes + self._decoder.buffered_bytes + self._inbox.size_bytes
-        if held <= RECEIVED_BYTES_MAX or self._state is _State.ENDED:
+        if held <= RECEIVED_BYTES_MAX or self.is_stream or self._state is _State.ENDED:
             self._budget.buffers.remove(self._overflow)
             return
         for overflow in self._budget.buffers.put(self._overflow, (network_of(self.remote_address),), held):
@@ -276,6 +323,9 @@ class TlsConnection(asyncio.BufferedProtocol):
             return
         if frame.is_message:
             self._take_message(frame.content)
+        elif self.is_stream:
+            if self.stream_receiver is not None:
+                self.stream_receiver.receive(frame.content)
         elif self._state is _State.OPEN:
             self._inbox.put(frame.content)
         else:
@@ -286,6 +336,9 @@ class TlsConnection(asyncio.BufferedProtocol):
             case framing.Hello(features=features) if self._state is _State.HANDSHAKE:
                 self.features = frozenset(features)
                 self._state = _State.OPEN
+                is_asked_for = framing.STREAM_FEATURE in features and not self.outbound and self.guest_context is None
+                if is_asked_for or self._stream_to is not None:
+                    self._become_stream()
                 if self._timer is not None:
                     self._timer.cancel()
                 self._observer.handshake_ended(self)

@@ -15,6 +15,10 @@ FRAME_BYTES_MAX: Final = 1024 * 1024 + 4096
 """1 MiB of content, which is the limit of `gossip`, and some room for its headers."""
 MESSAGE_BYTES_MAX: Final = 4096
 """For a message of the link itself. All are much smaller."""
+STREAM_FRAME_BYTES_MAX: Final = 64 * 1024
+"""A frame of a stream holds one datagram and its two ports."""
+STREAM_FEATURE: Final = "stream"
+"""In the Hello of the dialling end: this connection is no control link, but carries the packets of tunnels."""
 FEATURES_MAX: Final = 64
 REASON_CHARACTERS_MAX: Final = 300
 
@@ -85,6 +89,7 @@ class FrameDecoder:
 
     def __init__(self) -> None:
         self._buffer = bytearray()
+        self.frame_bytes_max = FRAME_BYTES_MAX
 
     @property
     def buffered_bytes(self) -> int:
@@ -103,7 +108,7 @@ class FrameDecoder:
             while len(buffer) - at >= _HEAD_BYTES:
                 head = int.from_bytes(buffer[at : at + _HEAD_BYTES], "big")
                 is_message, length = bool(head & _MESSAGE_BIT), head & ~_MESSAGE_BIT
-                if length > (MESSAGE_BYTES_MAX if is_message else FRAME_BYTES_MAX):
+                if length > (MESSAGE_BYTES_MAX if is_message else self.frame_bytes_max):
                     raise FrameViolation(f"a frame of {length} bytes")
                 start, end = at + _HEAD_BYTES, at + _HEAD_BYTES + length
                 if len(buffer) < end:

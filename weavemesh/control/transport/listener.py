@@ -63,8 +63,16 @@ class Refusal(Struct, frozen=True):
 class ControlListener:
     """Accepts links on one TCP port; see `weavemesh.control.transport.interface.Listener`."""
 
-    def __init__(self, *, issuer: LeafIssuer, port: int, budget: LinkBudget, guests: Guests) -> None:
-        self._guests = guests
+    def __init__(
+        self,
+        *,
+        issuer: LeafIssuer,
+        port: int,
+        budget: LinkBudget,
+        guests: Guests,
+        streams: asyncio.Queue[TlsConnection] | None = None,
+    ) -> None:
+        self._guests, self._streams = guests, streams
         self.port = port
         self._issuer, self._budget = issuer, budget
         self._server: asyncio.Server | None = None
@@ -83,15 +91,20 @@ class ControlListener:
         host: str | None = None,
         budget: LinkBudget | None = None,
         guests: Guests | None = None,
+        streams: asyncio.Queue[TlsConnection] | None = None,
     ) -> Self:
         """Listen on a TCP port (0: any free one), on all IPv4 and IPv6 addresses or on one.
 
-        `budget` is shared with the links that are dialled. UserError if the port is taken or not allowed, or if the
-        address does not belong to this host.
+        `budget` is shared with the links that are dialled. `streams` receives the streams that members open.
+        Raises UserError if the port is taken or not allowed, or if the address does not belong to this host.
         """
         listening = _listening_socket(host, port)
         listener = cls(
-            issuer=issuer, port=listening.getsockname()[1], budget=budget or LinkBudget(), guests=guests or Guests()
+            issuer=issuer,
+            port=listening.getsockname()[1],
+            budget=budget or LinkBudget(),
+            guests=guests or Guests(),
+            streams=streams,
         )
         listener._server = await asyncio.get_running_loop().create_server(
             listener._begin, sock=listening, backlog=ACCEPT_AT_ONCE
@@ -148,8 +161,12 @@ class ControlListener:
             self._guests.add(connection, connection.guest_context)
             return
         self._half_open.pop(connection, None)
+        queue = self._streams if connection.is_stream else self._accepted
+        if queue is None:
+            connection.close("this agent accepts no streams")
+            return
         try:
-            self._accepted.put_nowait(connection)
+            queue.put_nowait(connection)
         except asyncio.QueueFull:
             connection.close("this agent is too busy for more links")
 

@@ -28,6 +28,13 @@ export function meshOf(view) {
     hosts[first].paths.push({ to: hosts[second], relay });
     hosts[second].paths.push({ to: hosts[first], relay });
   }
+  for (const [first, second] of view.over_tcp) {
+    for (const [from, to] of [[first, second], [second, first]]) {
+      const path = hosts[from].paths.find((known) => known.to === hosts[to]);
+      if (path) path.isTcp = true;
+      else hosts[from].paths.push({ to: hosts[to], isTcp: true });
+    }
+  }
   const hostById = new Map(hosts.map((host) => [host.id, host]));
   const ends = view.ends.map(([kind, address, name, namespace, application, host, route]) => {
     return { kind, address, name, namespace, application, host: hostById.get(host), route };

@@ -103,7 +103,7 @@ export function panelOf(scope, links, sentences) {
       (part) => groupRow(scope, part),
     ),
     level === "host" && [
-      list("Tunnels that are not direct", host.paths, (path) => pathRow(scope, path)),
+      list("Tunnels without a direct UDP path", host.paths, (path) => pathRow(scope, path)),
       told(scope, "How it is reached", sentences),
     ],
     [left, ...mesh.notes].filter(Boolean).map((note) => h("p.note", { key: note }, sentence(note))),
@@ -254,12 +254,12 @@ const groupRow = (scope, group) =>
     dotted(detailOf(scope, group)),
   );
 
-const pathRow = (scope, { to, relay }) =>
+const pathRow = (scope, { to, relay, isTcp }) =>
   row(
     { key: to.id, href: scope.toHost(to), class: [relay === null && "denied"] },
     name(to.name),
     null,
-    relay === null ? "no path" : ["through ", name(relay)],
+    relay === null ? "no path" : [relay ? ["through ", name(relay)] : "direct", isTcp && ", over TCP"],
   );
 
 // Lists the hosts on which the selected device was added.

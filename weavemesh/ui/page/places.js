@@ -63,9 +63,11 @@ export function placesOf(scope, pointed) {
 }
 
 function tile(scope, host, classes) {
-  const relayed = host.paths.filter(({ relay }) => relay !== null).length;
+  const relayed = host.paths.filter(({ relay }) => relay).length;
+  const overTcp = host.paths.filter(({ isTcp }) => isTcp).length;
   const own = host.id === scope.mesh.seen_from ? "this host" : host.rtt_ms !== null && roundTrip(host.rtt_ms);
-  const state = STATES[host.state] || [own, relayed > 0 && `${relayed} relayed`].filter(Boolean).join(" · ");
+  const paths = [relayed > 0 && `${relayed} relayed`, overTcp > 0 && `${overTcp} over TCP`];
+  const state = STATES[host.state] || [own, ...paths].filter(Boolean).join(" · ");
   const role = host.routes.length > 0 && "gateway";
   const text = [host.name, ...podCounts(host.pods), role, state].filter(Boolean).join(", ");
   const attributes = {
@@ -111,7 +113,7 @@ function tile(scope, host, classes) {
 }
 
 // The line beside the heading.
-export function tunnelsOf({ hosts, indirect }) {
+export function tunnelsOf({ hosts, indirect, over_tcp }) {
   const lost = indirect.filter(([, , relay]) => relay === null).length;
   const relayed = indirect.length - lost;
   const silent = hosts.filter((host) => host.state === "silent").length;
@@ -119,6 +121,7 @@ export function tunnelsOf({ hosts, indirect }) {
   const parts = [
     silent > 0 && `${count(silent, "host does", "hosts do")} not answer`,
     relayed > 0 && `${count(relayed, "tunnel passes", "tunnels pass")} a relay`,
+    over_tcp.length > 0 && `${count(over_tcp.length, "tunnel uses", "tunnels use")} TCP`,
     !silent && lost > 0 && `${count(lost, "pair has", "pairs have")} no path`,
   ];
   return `All tunnels are encrypted. ${parts

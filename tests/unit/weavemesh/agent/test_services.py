@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
@@ -88,15 +88,15 @@ def play(tmp_path, monkeypatch, troubled, waits_for, services):
     async def serve(host, scenario):
         mesh, peers, pool, membership = host.mesh, host.peers, host.pool, host.membership
         paths = ConnectivityService(
+            replace(host.config, interface="wmnone"),
             mesh,
             peers,
             TunnelProbes(Prober(rng=Random(1)), PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1))),
-            port=6783,
+            transport=Mock(),
             epoch=1,
             relay=Relay(enabled=True, last_nonces={}),
             relay_autosave=Autosave(bytes, lambda _: None),
             tunnel=DeviceEndpointUpdater(Userspace("wmnone"), AsyncMock(return_value=())),
-            interface="wmnone",
         )
         save_options(tmp_path, Options())
         pods = pod_service(pool)

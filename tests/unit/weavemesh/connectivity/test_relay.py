@@ -170,7 +170,7 @@ def test_pairs_of_ipv4_and_ipv6_are_recognised():
     allocate(relay, B, A, six, nonce=1)
     allocate(relay, A, C, end(2), nonce=2)
     allocate(relay, C, A, end(3), nonce=1)
-    assert [(pair.second_name, pair.is_one_family) for pair in relay.forwardings()] == [(B, False), (C, True)]
+    assert [(pair.second_name, pair.is_for_kernel) for pair in relay.forwardings()] == [(B, False), (C, True)]
 
 
 def test_an_allocation_for_oneself_is_refused():

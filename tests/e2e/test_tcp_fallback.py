@@ -1,0 +1,132 @@
+"""Where UDP is blocked, tunnels use TCP: with nothing to configure, visibly, and only as long as they must."""
+
+import json
+
+import pytest
+
+from tests.toolkit.agent import (
+    SECRET_FILE,
+    kill_agent,
+    log_lines,
+    path_of,
+    wait_for_code,
+    wait_until_connected,
+    wait_until_well,
+    without_ids,
+)
+from tests.toolkit.lab import running, wait_until
+from tests.toolkit.nat import Company, NatLab, allow_udp, block_udp, transport_of, wait_for_transport
+from tests.toolkit.pings import Pings
+from weavemesh.credentials.cluster_secret import ClusterSecret
+
+pytestmark = pytest.mark.timeout(600)
+
+
+def streams_of(machine):
+    return machine.status()["router"]["streams"]
+
+
+@pytest.mark.kernel_smoke
+def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(lab):
+    mesh = Company(lab)
+    hub, home, office = mesh.hub, mesh.home, mesh.office
+    pods = [machine.add_pod("pod") for machine in (hub, home, office)]
+    wait_until_connected(*pods)
+    wait_for_transport("tcp", office, hub, home)
+    assert (path_of(office, hub), path_of(office, home)) == (("direct", "live"), ("hub", "live"))
+    wait_until(
+        lambda: pods[2].run("ping", "-c1", "-W1", "-Mdo", "-s1392", str(pods[1].ipv4), check=False).returncode == 0,
+        what="a full packet",
+    )
+
+    problem = wait_for_code(office, "udp-blocked")
+    assert without_ids(problem["sentence"]).startswith("UDP is blocked between this host and hub, so packets use TCP")
+    assert problem["remedy"] == "open UDP port 6783, or accept this by starting either agent with --expect-tcp"
+    wait_for_code(hub, "udp-blocked")
+    wait_until_well(home)
+    shown = office.weavemesh("status", check=False)
+    assert shown.returncode == 1 and "TCP, direct" in shown.stdout and "TCP, relayed by hub" in shown.stdout
+    assert "127.87." not in json.dumps([machine.status() for machine in (hub, home, office)])
+    assert "the path uses TCP" in office.weavemesh("why", "home").stdout
+    wait_until(lambda: "the path uses TCP" in home.weavemesh("why", "hub", "office").stdout, what="the report")
+    assert "TCP" not in office.weavemesh("why", "hub", "home").stdout
+    assert "a firewall probably blocks UDP" in office.weavemesh("netcheck").stdout
+    metrics = hub.run("curl", "-s", "http://127.0.0.1:6782/metrics").stdout
+    assert "weavemesh_paths_over_tcp 1.0" in metrics and "weavemesh_streams 1.0" in metrics
+
+    office.weavemesh("stop")
+    office.weavemesh("up", "--expect-tcp")
+    wait_until_connected(*pods)
+    wait_until(
+        lambda: all(stream["is_needed"] for stream in streams_of(hub) or [{"is_needed": False}]), what="the stream"
+    )
+    wait_until_well(hub, home, office)
+
+    kill_agent(hub)
+    hub.weavemesh("up")
+    wait_until_connected(*pods)
+
+
+def test_tunnels_move_to_tcp_and_back_and_the_stream_closes(lab):
+    mesh = Company(lab, is_blocked=False)
+    wait_for_transport("udp", mesh.office, mesh.hub, mesh.home)
+    with Pings(mesh.office, mesh.overlay_address(mesh.hub)) as pings:
+        pings.wait_for_more()
+        block_udp(mesh.firewall)
+        wait_for_transport("tcp", mesh.office, mesh.hub, mesh.home)
+        pings.wait_for_more()
+        pings.mark()
+        allow_udp(mesh.firewall)
+        wait_for_transport("udp", mesh.office, mesh.hub, mesh.home)
+        wait_until(lambda: not streams_of(mesh.hub) and not streams_of(mesh.office), what="the end of the stream")
+        pings.wait_for_more()
+    assert pings.lost_since_mark() <= 10
+    wait_until_well(mesh.hub, mesh.home, mesh.office)
+
+
+def test_a_flood_closes_no_link_and_a_new_secret_ends_the_stream(lab):
+    mesh = Company(lab)
+    hub, office = mesh.hub, mesh.office
+    wait_for_transport("tcp", office, hub)
+    mesh.firewall.run(
+        "tc", "qdisc", "add", "dev", "wan", "root", "tbf", "rate", "10mbit", "burst", "32kb", "latency", "50ms"
+    )
+    address = mesh.overlay_address(hub)
+    (stream,), before = streams_of(office), office.status()
+    with running(hub.start("iperf3", "-s", "-1")):
+        wait_until(lambda: hub.run("ss", "-Hltn", "sport = :5201").stdout, what="iperf3")
+        flood = json.loads(
+            office.run("iperf3", "-c", address, "-u", "-b100M", "-l1300", "-n100M", "-J", timeout_s=300).stdout
+        )
+    after = office.status()
+    assert flood["end"]["sum_received"]["bytes"] > 0
+    assert after["agent"]["memory_bytes"] - before["agent"]["memory_bytes"] < 16 * 2**20, "the agent queues packets"
+    assert not [line for line in log_lines(office) if "event=stream-closed" in line]
+    assert [
+        link["since_s"] >= after["generated_at"] - before["generated_at"] for link in after["router"]["connections"]
+    ] == [True]
+    assert streams_of(office)[0]["address"] == stream["address"]
+
+    secret = ClusterSecret.generate().text()
+    for machine in (mesh.home, hub):
+        machine.write_file(SECRET_FILE, secret)
+    wait_until(lambda: not streams_of(hub) and not streams_of(office), what="the end of the stream")
+    assert not office.answers(address, seconds=2)
+
+
+def test_hosts_behind_nats_use_the_relay_over_tcp_if_its_ports_are_closed(lab):
+    nats = NatLab(lab)
+    nats.hub.run(
+        "nft",
+        "add table ip wm_cloud; add chain ip wm_cloud in { type filter hook prerouting priority -400; }; "
+        "add rule ip wm_cloud in iif wan udp dport != 6783 drop",
+    )
+    one, other = (nats.equip(nats.internet.behind(name, "symmetric")) for name in ("one", "other"))
+    for machine in (nats.hub, one, other):
+        nats.up(machine)
+    wait_for_transport("tcp", one, other)
+    assert transport_of(one, nats.hub) == "udp"
+    assert "open UDP ports 26783 to 26910 of the relay" in wait_for_code(one, "udp-blocked")["remedy"]
+    nats.hub.nft("delete table ip wm_cloud")
+    wait_for_transport("udp", one, other)
+    wait_until_well(nats.hub, one, other)

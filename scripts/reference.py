@@ -46,7 +46,7 @@ lacks. Only these are kept until you give another value:
 
 - the hosts to connect to, with the changes by `weavemesh connect` and `weavemesh forget`
 - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
-- `--port`, `--interface` and `--secret-file`
+- `--port`, `--interface`, `--secret-file`, `--proxy` and `--proxy-password-file`
 - `--state-dir`. A `--run-dir` says which agent you mean, so each command needs it. With your own run directory, the
   state directory is kept as long as that directory exists.
 - `--admin`, until [`weavemesh admin`](mesh-file.md#which-revision-a-host-accepts) changes it

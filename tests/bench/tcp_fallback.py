@@ -133,10 +133,8 @@ def bottleneck(mesh):
     for leg in legs:
         core.run("tc", "qdisc", "add", "dev", leg, "root", "tbf", "rate", "10mbit", "burst", "16kb", "latency", "40ms")
     with delay(core, legs):
-        rates = both_ways(mesh, lambda: median(transfer(mesh, mesh.hub) for _ in range(RUNS)))
-        print(
-            f"10 Mbit/s, 40 ms: UDP {rates['udp']:.2f} Mbit/s, TCP {rates['tcp']:.2f}, ratio {rates['tcp'] / rates['udp']:.2f}"
-        )
+        udp, tcp = both_ways(mesh, lambda: median(transfer(mesh, mesh.hub) for _ in range(RUNS))).values()
+        print(f"10 Mbit/s, 40 ms: UDP {udp:.2f} Mbit/s, TCP {tcp:.2f}, ratio {tcp / udp:.2f}")
         print(f"the same with a flood of 30 Mbit/s: {beside_a_flood(mesh, '30M')}")
 
 

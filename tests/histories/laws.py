@@ -18,6 +18,7 @@ import dns.message
 
 from tests.histories.model import OFFICE_NAME, PORT, SIGNED_NAME, UNSPECIFIED
 from weavemesh.base.errors import UserError
+from weavemesh.status.explain import why
 from weavemesh.status.requests import STATUS, StatusQuery
 from weavemesh.status.why import explain
 
@@ -133,11 +134,25 @@ class Laws:
                 yield f"law 3: all is well, but {name} reports: {problems[name][0]}"
             if self._model.hosts[name].is_disk_full and "disk-full" not in [problem.code for problem in problems[name]]:
                 yield f"law 3: {name} does not report its full disk"
+        yield from self._transports(running, problems)
         for obstacle in {obstacle for obstacle in self._obstacles.values() if obstacle and obstacle.codes}:
             hosts = [name for name in obstacle.hosts if name in running]
             self.counts["reports"] += bool(hosts)
             if hosts and not any(problem.code in obstacle.codes for name in hosts for problem in problems[name]):
                 yield f"law 3: {obstacle.cause}, but {' and '.join(hosts)} do not report that"
+
+    def _transports(self, running, problems):
+        if not self._model.is_whole:
+            return
+        for name in running:
+            for other in set(running) - {name}:
+                answer = " | ".join(why(self._world.agent(name).ask(STATUS, StatusQuery()), name, other))
+                if ("uses TCP" in answer) != self._model.uses_tcp(name, other):
+                    yield f"law 2: `why` on {name} names the wrong transport: {answer}"
+            if self._model.hosts[name].is_udp_blocked and "udp-blocked" not in [
+                problem.code for problem in problems[name]
+            ]:
+                yield f"law 3: {name} does not report that its tunnels use TCP"
 
     def _choose_questions(self, before):
         """Choose one probe for each new obstacle or newly open path, as far as there is room, and some at random."""

@@ -70,6 +70,7 @@ class Host:
     """The last revision that the host has received."""
     is_running: bool = True
     is_cut_off: bool = False
+    is_udp_blocked: bool = False
     is_disk_full: bool = False
     has_lan: bool = False
     """Whether it has a working link into the office."""
@@ -132,6 +133,7 @@ class Model:
         """Whether nothing is wrong that `status` could report."""
         return self.is_whole and not any(
             host.is_disk_full
+            or host.is_udp_blocked
             or False in host.firewalls.values()
             or host.overlap in ("equal", "shorter")
             or (name in GATEWAYS and not host.has_lan)
@@ -249,6 +251,15 @@ class Model:
     def _tunnel(self, one, other):
         if one != other and (self.hosts[one].is_cut_off or self.hosts[other].is_cut_off):
             yield Obstacle(f"{one} and {other} are partitioned", _UNREACHABLE, (one, other))
+        elif (
+            one != other
+            and self.uses_tcp(one, other)
+            and not (self.hosts[one].is_running and self.hosts[other].is_running)
+        ):
+            yield Obstacle(f"the stream between {one} and {other} needs both agents", _UNREACHABLE, (one, other))
+
+    def uses_tcp(self, one, other):
+        return self.hosts[one].is_udp_blocked or self.hosts[other].is_udp_blocked
 
     def _working(self, client, network):
         """Return the gateways through which the client can reach the network."""

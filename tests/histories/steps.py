@@ -32,6 +32,10 @@ _PARTITION = """table inet wm_partition {
     chain in { type filter hook prerouting priority -500; th sport 6783 drop; th dport 6783 drop; }
     chain out { type filter hook postrouting priority 500; th sport 6783 drop; th dport 6783 drop; }
 }"""
+_NO_UDP = """table inet wm_no_udp {
+    chain in { type filter hook prerouting priority -500; iifname eth0 udp dport { 6783, 26783-26910 } drop; }
+    chain out { type filter hook postrouting priority 500; oifname eth0 udp sport { 6783, 26783-26910 } drop; }
+}"""
 
 
 def step(choices, *, weight=1):
@@ -273,6 +277,18 @@ def heal(history, host):
     history.model.hosts[host].is_cut_off = False
 
 
+@step(hosts(lambda host: not host.is_udp_blocked, whole=True), weight=2)
+def block_udp(history, host):
+    history.world.machines[host].nft(_NO_UDP)
+    history.model.hosts[host].is_udp_blocked = True
+
+
+@step(hosts(lambda host: host.is_udp_blocked), weight=3)
+def allow_udp(history, host):
+    history.world.machines[host].nft("delete table inet wm_no_udp")
+    history.model.hosts[host].is_udp_blocked = False
+
+
 @step(lambda model: product(hosts(lambda host: host.has_lan)(model), ("unplugged", "disabled")), weight=2)
 def link_down(history, host, how):
     world = history.world
@@ -315,6 +331,7 @@ def flush(history, host):
     """Flush the ruleset. On host1 that would also remove Docker's rules, which only a restart of Docker restores."""
     history.world.machines[host].nft("flush ruleset")
     history.model.hosts[host].firewalls.clear()
+    history.model.hosts[host].is_udp_blocked = False
 
 
 @step(hosts(_has_room))

@@ -19,6 +19,8 @@ HISTORIES = {
         link-down host2 disabled
         link-up host2; firewall host3 forward; remedy host3 forward; firewall host2 input; remedy host2 input
         flush host2; policy role=guest out 0; remove-policy 0; fill-disk host2; remove-device phone""",
+    "blocked UDP": """route office host2,host3; device laptop host1; policy app=db both 7; block-udp host1
+        rotate-key host1; stop host2; up host2; allow-udp host1""",
 }
 
 

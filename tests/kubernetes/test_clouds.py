@@ -14,7 +14,7 @@ from tests.kubernetes.image import project_image
 from tests.kubernetes.pod import RunningPod, cluster_ip, service, start_pods, unanswered, wait_until_service, web
 from tests.kubernetes.product import READY_S, Mesh
 from tests.kubernetes.waiting import wait_until
-from tests.toolkit.nat import PORT
+from tests.toolkit.nat import PORT, allow_udp, block_udp
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -160,6 +160,30 @@ def test_kubectl_reaches_nodes_on_the_same_network_while_the_mesh_is_down(clouds
     for pod in clouds.pods:
         logs = partial(clouds.cluster.kubectl, "logs", pod.name, check=False)
         wait_until(lambda logs=logs: "serving at port" in logs(), what=f"the kubelet of {pod.node}")
+
+
+def test_a_cloud_whose_udp_is_blocked_uses_tcp_and_says_so(clouds):
+    """The kubelets and the Services stay reachable, and the remedy is that for a node."""
+    cluster, router = clouds.cluster, clouds.cluster.site_of("n3").router
+
+    def problems():
+        return {problem["code"]: problem["remedy"] for problem in clouds.mesh.status("n3")["problems"]}
+
+    def transports():
+        peers = clouds.mesh.status("n3")["peers"]
+        return {(peer["transport"], peer["tunnel"]) for peer in peers if not peer["ourselves"]}
+
+    block_udp(router)
+    try:
+        wait_until(lambda: transports() == {("tcp", "live")} and "udp-blocked" in problems(), what="paths over TCP")
+        assert "WEAVEMESH_EXPECT_TCP of the DaemonSet" in problems()["udp-blocked"]
+        assert not unanswered(clouds.pods, [pod.address for pod in clouds.pods])
+        (pod,) = [pod for pod in clouds.pods if pod.node == "n3"]
+        wait_until_service(pod, cluster_ip(cluster, "far"), {one.name for one in clouds.pods})
+        wait_until(lambda: "serving at port" in cluster.kubectl("logs", pod.name, check=False), what="the kubelet")
+    finally:
+        allow_udp(router)
+    wait_until(lambda: transports() == {("udp", "live")} and not problems(), what="the return to UDP")
 
 
 def tcp_ports(seen):

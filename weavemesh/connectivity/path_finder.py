@@ -586,6 +586,7 @@ class PathFinder:
     def _refresh_allocation(
         self, peer: PeerName, path: PeerPath, relay: PeerName, allocation: RelayAllocation, now: float
     ) -> None:
+        self._follow_relay(relay, allocation, now)
         is_used = path.relay == relay
         last = allocation.started_at if allocation.answered_at is None else allocation.answered_at
         # The prober reports only tunnels that have answered before.
@@ -607,7 +608,6 @@ class PathFinder:
             else:
                 del path.relays.allocations[relay]
             return
-        self._follow_relay(relay, allocation, now)
         interval_s = self._timeouts.extend(timing.ALLOCATION_INTERVAL_S)
         if allocation.endpoint == path.endpoint and path.since is not None and now - path.since > timing.SETTLE_S:
             interval_s = timing.ALLOCATION_REFRESH_INTERVAL_S if path.works else timing.ALLOCATION_RETRY_INTERVAL_S

@@ -180,6 +180,8 @@ def _why_no_stream(known: StatusInputs, view: PeerView, summary: Summary | None)
         return None
     if summary.tcp_paths is None:
         return "its release cannot use TCP"
+    if view.name in known.streams.by_peer:
+        return "a stream is open, but a firewall of either host may drop UDP on the loopback interface"
     failure = known.streams.failures.get(view.name)
     return None if failure is None else failure.reason.sentence
 

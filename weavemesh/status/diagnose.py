@@ -237,7 +237,7 @@ def _stream_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Itera
     by_ports: dict[str, list[PeerStatus]] = {}
     for stream in router.streams:
         peer = by_name.get(stream.peer)
-        if peer is None or stream.is_expected or not stream.is_needed:
+        if peer is None or peer.tunnel != "live" or stream.is_expected or not stream.is_needed:
             continue
         # Beside a direct UDP path, a stream serves only a relay.
         is_for_relay = (peer.via, peer.transport) == ("direct", "udp")
@@ -268,7 +268,7 @@ def _single_problem(peer: PeerStatus) -> Problem | None:
 def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
     reason = f": {_tunnel_failure(peers[0])}" if len(peers) == 1 else ""
     if reason and peers[0].why_no_stream:
-        reason += f", and TCP is no alternative ({peers[0].why_no_stream})"
+        reason += f", and none over TCP ({peers[0].why_no_stream})"
     return f"no live tunnel to {join_titles(peers)}{reason}"
 
 
@@ -288,8 +288,6 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
         return "run `weavemesh status` on that host"
     if peer.tunnel == "none":
         return "wait some seconds, then see the agent's log"
-    if peer.transport == "tcp" and peer.tunnel == "connecting":
-        return "wait some seconds, then check that the firewalls of both hosts accept UDP on the loopback interface"
     if peer.endpoint is None and peer.last_handshake_s is None:
         return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
     return f"check that UDP port {port} is open between the hosts"

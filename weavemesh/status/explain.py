@@ -126,7 +126,7 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
     if peer.why_not_direct:
         sentences.append(f"there is no direct path{' over UDP' * (peer.transport == 'tcp')}: {peer.why_not_direct}")
     if peer.why_no_stream:
-        sentences.append(f"TCP is no alternative: {peer.why_no_stream}")
+        sentences.append(f"there is no tunnel over TCP either: {peer.why_no_stream}")
     if peer.agent_is_stopped:
         return [f"the tunnel to {name} works, but its agent does not answer, so it learns of no change in the mesh"]
     if peer.tunnel != "live":

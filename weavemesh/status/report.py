@@ -296,7 +296,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     tcp_paths: tuple[str, ...] = ()
     """The peers to which its own paths use TCP, as it reports them: at most 32."""
     why_no_stream: str | None = None
-    """While there is no path: why this host could not open a stream to the peer."""
+    """While the tunnel is not live: why no stream to the peer carries it."""
 
     @property
     def host(self) -> str:

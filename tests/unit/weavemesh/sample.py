@@ -86,6 +86,7 @@ _SECOND = msgspec.structs.replace(
     ourselves=False,
     links=(A, C),
     via="direct",
+    transport="udp",
     endpoint="192.0.2.2:6783",
     endpoint_source="its own address",
     tunnel="live",

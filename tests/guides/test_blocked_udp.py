@@ -1,0 +1,43 @@
+"""The guide for networks that block UDP."""
+
+import pytest
+
+from tests.guides.guide import follows
+from tests.toolkit.agent import wait_until_well
+from tests.toolkit.lab import wait_until
+from tests.toolkit.login import install
+from tests.toolkit.mesh_file import found_mesh, invite
+from tests.toolkit.nat import Internet, block_udp, transport_of
+from tests.toolkit.proxy import start_proxy
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+@follows("docs/guides/blocked-udp.md", "Where UDP is blocked")
+@pytest.mark.parametrize("service_host", ["host3"], indirect=True)
+def test_accepting_tcp(guide, lab, service_host):
+    internet = Internet(lab)
+    host1, host2 = internet.public("host1"), internet.behind("host2", "symmetric")
+    site = internet.site("firewall", "symmetric")
+    install({host1: internet.address(host1), service_host: internet.plug_in(site, service_host)})
+    block_udp(site.router)
+    found_mesh(host1)
+    host2.weavemesh(*invite(host1))
+    service_host.weavemesh(*invite(host1), "--enable")
+    guide.repeat("status", status=1)
+    guide.run()
+    wait_until_well(service_host, host1, host2)
+
+
+@follows("docs/guides/blocked-udp.md", "Only port 443 is open", "Only an HTTP proxy leads out")
+def test_joining_through_a_proxy(guide, lab):
+    internet = Internet(lab)
+    host1, proxy = internet.public("host1"), internet.public("proxy.example.com")
+    site = internet.site("firewall", "symmetric")
+    host4 = internet.host("host4", site)
+    install({host4: site.inside_address(host4), **{host: internet.address(host) for host in (host1, proxy)}})
+    block_udp(site.router, tcp_only_to=internet.address(proxy))
+    start_proxy(proxy, login=("anne", "PASSWORD"))
+    guide.run()
+    wait_until(lambda: transport_of(host4, host1) == "tcp", what="a tunnel through the proxy")
+    wait_until_well(host4, host1)

@@ -24,7 +24,7 @@ def test_accepting_tcp(guide, lab, service_host):
     found_mesh(host1)
     host2.weavemesh(*invite(host1))
     service_host.weavemesh(*invite(host1), "--enable")
-    guide.repeat("status", status=1)
+    guide.repeat("status", status=1, varying=[r"(?m)\d+\.\d+\.\d+\S*$"])
     guide.run()
     wait_until_well(service_host, host1, host2)
 

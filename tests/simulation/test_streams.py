@@ -34,6 +34,11 @@ def kind_of(one, other):
     return here and here.kind
 
 
+def kind_now(one, other):
+    path = one.core.paths.working(other.name)
+    return path and path.kind
+
+
 def all_pass(sim):
     return all(sim.packets_pass(one, other) for one, other in permutations(sim.hosts, 2))
 
@@ -110,6 +115,8 @@ def test_when_udp_is_cut_packets_flow_within_6_s_and_the_return_loses_none(index
     sim.hosts[index].is_behind_firewall = False
     for _ in range(int(50 / 0.05)):
         sim.run(0.05)
+        if kind_now(sim.hosts[index], sim.hosts[0]) is PathKind.DIRECT:
+            assert (index, 0) not in needed(sim), "the stream would be reported, with the remedy for closed relay ports"
         assert sim.packets_pass(sim.hosts[0], sim.hosts[index]) and sim.packets_pass(sim.hosts[index], sim.hosts[0])
     assert {kind_of(*pair) for pair in combinations(sim.hosts, 2)} == {PathKind.DIRECT} and not sim.streams
 

@@ -427,6 +427,8 @@ class PathFinder:
         if new.kind is PathKind.DIRECT:
             if is_back:
                 self._retry_paths_over(peer, now)
+                if path.stream is not None:
+                    path.stream.used_since = inf
             path.relays.allocations.clear()  # they expire at the relay; packets under way still arrive
         else:
             self._suspect_paths_over(peer, now)
@@ -617,8 +619,12 @@ class PathFinder:
     def _abandon_relay(self, peer: PeerName, path: PeerPath, relay: PeerName, now: float) -> None:
         allocation = path.relays.allocations.get(relay)
         answers = allocation is not None and allocation.answered_at is not None
-        is_peer_late = answers and path.relay != relay
-        path.relays.note_failure(relay, now, avoid_s=timing.AVOID_LATE_PEER_S if is_peer_late else timing.AVOID_S)
+        avoid_s = timing.AVOID_S
+        if answers and path.relay != relay:
+            # The peer was late. If it has opened a stream to this relay meanwhile, its request is about to arrive.
+            has_stream = (path.relays.announced or {}).get(relay, 0.0) >= timing.STREAM_COST_S
+            avoid_s = 0.0 if has_stream else timing.AVOID_LATE_PEER_S
+        path.relays.note_failure(relay, now, avoid_s=avoid_s)
         if path.relay == relay:
             self._suspect(peer, now)
         if not path.works and not path.relays.allocations:

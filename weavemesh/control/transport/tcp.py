@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import ipaddress
+import os
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
@@ -97,4 +98,4 @@ def connect_failure(error: OSError) -> LinkFailed:
         case errno.ECONNRESET | errno.EPIPE:
             return LinkFailed("it closed the connection at once", Failure.LOST)
         case _:
-            return LinkFailed(f"cannot be reached: {error.strerror or error}", Failure.UNREACHABLE)
+            return LinkFailed(f"cannot be reached: {os.strerror(error.errno) if error.errno else error}", Failure.UNREACHABLE)

@@ -13,6 +13,9 @@ pytestmark = pytest.mark.timeout(600)
 
 PASSWORD = "correct-horse-battery"
 PASSWORD_FILE = "/etc/weavemesh/proxy-password"
+REJECT_CLIENTS = f"""table inet wmdead {{
+    chain input {{ type filter hook input priority 0; tcp dport {PORT} reject with tcp reset; }}
+}}"""
 
 
 class ProxiedOffice:
@@ -59,6 +62,10 @@ def test_a_host_joins_through_the_proxy_and_keeps_it(company):
     wait_until_well(office, company.hub)
     assert PASSWORD not in office.weavemesh("report").stdout + "".join(log_lines(office))
     assert office.run("grep", "-rl", PASSWORD, "/var/lib/weavemesh", "/run/weavemesh", check=False).stdout == ""
+
+    company.proxy.run("nft", "-f", "-", stdin=REJECT_CLIENTS)
+    wait_until(lambda: "check --proxy" in office.weavemesh("status", check=False).stdout, what="the proxy's failure")
+    company.proxy.run("nft", "delete", "table", "inet", "wmdead")
 
     office.weavemesh("stop")
     office.write_file(PASSWORD_FILE, "outdated")

@@ -4,16 +4,8 @@ import json
 
 import pytest
 
-from tests.toolkit.agent import (
-    SECRET_FILE,
-    kill_agent,
-    log_lines,
-    path_of,
-    wait_for_code,
-    wait_until_connected,
-    wait_until_well,
-    without_ids,
-)
+from tests.toolkit import agent
+from tests.toolkit.agent import kill_agent, log_lines, path_of, wait_for_code, wait_until_connected, wait_until_well
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import Company, NatLab, allow_udp, block_udp, transport_of, wait_for_transport
 from tests.toolkit.pings import Pings
@@ -33,6 +25,7 @@ def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(la
     pods = [machine.add_pod("pod") for machine in (hub, home, office)]
     wait_until_connected(*pods)
     wait_for_transport("tcp", office, hub, home)
+    mesh.internet.set_mtu(mesh.firewall, 1280)
     assert (path_of(office, hub), path_of(office, home)) == (("direct", "live"), ("hub", "live"))
     wait_until(
         lambda: pods[2].run("ping", "-c1", "-W1", "-Mdo", "-s1392", str(pods[1].ipv4), check=False).returncode == 0,
@@ -40,7 +33,9 @@ def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(la
     )
 
     problem = wait_for_code(office, "udp-blocked")
-    assert without_ids(problem["sentence"]).startswith("UDP is blocked between this host and hub, so packets use TCP")
+    assert agent.without_ids(problem["sentence"]).startswith(
+        "UDP is blocked between this host and hub, so packets use TCP"
+    )
     assert problem["remedy"] == "open UDP port 6783, or accept this by starting either agent with --expect-tcp"
     wait_for_code(hub, "udp-blocked")
     wait_until_well(home)
@@ -109,7 +104,7 @@ def test_a_flood_closes_no_link_and_a_new_secret_ends_the_stream(lab):
 
     secret = ClusterSecret.generate().text()
     for machine in (mesh.home, hub):
-        machine.write_file(SECRET_FILE, secret)
+        machine.write_file(agent.SECRET_FILE, secret)
     wait_until(lambda: not streams_of(hub) and not streams_of(office), what="the end of the stream")
     assert not office.answers(address, seconds=2)
 

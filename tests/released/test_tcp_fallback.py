@@ -25,5 +25,7 @@ def test_an_old_host_is_reached_through_a_new_relay_and_gets_no_stream(lab, old_
     assert "packets go directly" in old.weavemesh("why", "hub", "office").stdout
 
     nats.hub.weavemesh("stop")
-    wait_until(lambda: "its release cannot use TCP" in office.weavemesh("status", check=False).stdout, what="the cause")
+    wait_until(
+        lambda: "0.4.0 and later can use TCP" in office.weavemesh("status", check=False).stdout, what="the cause"
+    )
     assert not [line for line in log_lines(old) if "event=link-refused" in line or "violated" in line]

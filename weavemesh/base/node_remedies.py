@@ -62,7 +62,7 @@ OTHER_AGENT: Final = (
 _VARIABLES: Final = (
     *("port", "mtu", "datapath", "ipalloc-range", "ipalloc-range6", "no-dns", "no-kubelet-forwarding"),
     *("route", "policy-from", "rotate-key-every", "log-file", "force-weak-secret", "observer", "cluster-name"),
-    *("proxy", "expect-tcp"),
+    *("proxy", "expect-tcp", "no-relay"),
 )
 """The options that remedies name, and that are variables of the DaemonSet."""
 _OPTIONS: Final = {

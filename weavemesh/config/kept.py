@@ -39,6 +39,8 @@ def kept_options(written: Options, *, state_dir: Path, environment: Mapping[str,
     if ENVIRONMENT in environment:
         names -= {"secret_file"}
     earlier = earlier or Options()
+    if earlier.proxy == "none":
+        names -= {"proxy"}
     port = earlier.port or str(DEFAULT_PORT)
     if earlier.targets and written.port not in (None, port):
         # A host without a port has ours, but does not change its port with us.

@@ -5,15 +5,10 @@ from math import inf
 
 from gossip import FairShare, PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.connectivity import timing
 from weavemesh.connectivity.path import PathKind
 from weavemesh.connectivity.peer_path import PeerPath
 from weavemesh.connectivity.relay import RELAY_PORTS
-from weavemesh.connectivity.timing import (
-    FAILURE_KEPT_S,
-    RELAYS_ANNOUNCED_MAX,
-    STREAM_COST_S,
-    STREAM_RELAYS_ANNOUNCED_MAX,
-)
 from weavemesh.limits.lineages import LineageOf, kinship, shares, unrelated
 from weavemesh.peers.peer import is_stream_address
 
@@ -34,7 +29,7 @@ def common_relays(
     path = paths[peer]
     announced = path.relays.announced or {}
     reached = _reached({relay: paths[relay] for relay in announced if relay in paths} if announced else paths)
-    if not reached and len(announced) >= RELAYS_ANNOUNCED_MAX:
+    if not reached and len(announced) >= timing.RELAYS_ANNOUNCED_MAX:
         # The peer has named only some of its relays, so it may well reach ours.
         reached = _reached(paths)
     rtts = {
@@ -43,7 +38,9 @@ def common_relays(
         if relay != peer and path.relays.avoided_until.get(relay, -inf) <= now
     }
     failed = [
-        lineage_of(relay) for relay, failed_at in path.relays.failed_at.items() if now < failed_at + FAILURE_KEPT_S
+        lineage_of(relay)
+        for relay, failed_at in path.relays.failed_at.items()
+        if now < failed_at + timing.FAILURE_KEPT_S
     ]
     related = {relay: sum(kinship(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
     least = min(related.values(), default=0)
@@ -57,7 +54,7 @@ def udp_relays(
     """Return the common relays that both ends are known to reach over UDP, the fastest first."""
     announced = paths[peer].relays.announced or {}
     rtts = common_relays(paths, peer, now, lineage_of)
-    return [relay for relay, rtt in rtts.items() if relay in announced and rtt < STREAM_COST_S]
+    return [relay for relay, rtt in rtts.items() if relay in announced and rtt < timing.STREAM_COST_S]
 
 
 def is_better_relay(
@@ -80,12 +77,12 @@ def direct_relays(
     reached = _reached(paths)
     reached.pop(exclude, None)
     relays = sorted(reached, key=lambda relay: (reached[relay], relay))
-    if len(relays) > RELAYS_ANNOUNCED_MAX:
-        half, weights = RELAYS_ANNOUNCED_MAX // 2, shares(relays, lineage_of)
+    if len(relays) > timing.RELAYS_ANNOUNCED_MAX:
+        half, weights = timing.RELAYS_ANNOUNCED_MAX // 2, shares(relays, lineage_of)
         kept = {*relays[:half], *sorted(relays[half:], key=lambda relay: -weights[relay])[:half]}
         theirs = (paths[exclude].relays.announced if exclude in paths else None) or {}
-        streamed = [relay for relay in relays if max(reached[relay], theirs.get(relay, 0.0)) >= STREAM_COST_S]
-        relays = [relay for relay in relays if relay in kept or relay in streamed[:STREAM_RELAYS_ANNOUNCED_MAX]]
+        streamed = [relay for relay in relays if max(reached[relay], theirs.get(relay, 0.0)) >= timing.STREAM_COST_S]
+        relays = [relay for relay in relays if relay in kept or relay in streamed[: timing.STREAM_RELAYS_ANNOUNCED_MAX]]
     return tuple((relay, reached[relay]) for relay in relays)
 
 
@@ -96,7 +93,7 @@ def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
         if not path.peer.relay_ports:
             continue
         if path.stream is not None and path.relay_address == path.stream.endpoint.address:
-            reached[relay] = STREAM_COST_S + (path.rtt_s or 0.0)
+            reached[relay] = timing.STREAM_COST_S + (path.rtt_s or 0.0)
         elif path.is_direct and path.rtt_s is not None:
             reached[relay] = path.rtt_s
     return reached

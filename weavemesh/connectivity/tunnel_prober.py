@@ -174,6 +174,8 @@ class _Target(Struct):
     unanswered: list[float] = field(default_factory=list)
     """When the probes since the last answer were sent."""
     lost: list[bool] = field(default_factory=list)
+    counted_since: float = -inf
+    """Probes that were sent earlier had no working path, so they say nothing about the present one."""
 
     def note(self, *, lost: bool) -> None:
         self.lost.append(lost)
@@ -250,7 +252,7 @@ class Prober:
             if now < probe.expires_at:
                 break
             del self._in_flight[nonce]
-            if probe.peer in self._targets:
+            if probe.peer in self._targets and probe.sent_at >= self._targets[probe.peer].counted_since:
                 self._targets[probe.peer].note(lost=True)
         for name in self._timers.take_due(now):
             queue = self._later_probes if name in self._answering else self._first_probes
@@ -322,7 +324,7 @@ class Prober:
         del target.unanswered[:-SILENT_AFTER_PROBES]
         self._outputs.append(SendProbe(name, target.address, nonce, is_short))
         if target.last_answer is None or target.silent:
-            pause_s = self._next_interval_s(name, target, now) * self._rng.uniform(0.9, 1.1)
+            pause_s = self._timeouts.extend(self._next_interval_s(name, target, now)) * self._rng.uniform(0.9, 1.1)
         elif len(target.unanswered) == 1 or len(target.unanswered) >= SILENT_AFTER_PROBES:
             pause_s = overdue_after_s
         elif name in self._used:
@@ -347,10 +349,17 @@ class Prober:
         self._timeouts.answered_by(self._lineage_of(name), sample)
         self._answering.add(name)
         is_first = target.last_answer is None or target.silent
-        target.rtt_s = sample if target.rtt_s is None else target.rtt_s + RTT_SMOOTHING * (sample - target.rtt_s)
+        if target.last_answer is None or (target.silent and not target.is_reported):
+            target.counted_since, target.rtt_s = now, sample
+            target.lost.clear()
+        elif target.rtt_s is None or (not target.lost and sample < target.rtt_s):
+            target.rtt_s = sample  # The first probes on a path may have waited for a handshake.
+        else:
+            target.rtt_s += RTT_SMOOTHING * (sample - target.rtt_s)
         target.last_answer, target.silent, target.is_reported = now, False, False
         target.unanswered.clear()
-        target.note(lost=False)
+        if sent >= target.counted_since:
+            target.note(lost=False)
         # When a mesh forms, all peers are new at the same time. After the first answer, spread the probes over the
         # interval.
         share = (0.0, 1.0) if is_first and name not in self._used else (0.9, 1.1)

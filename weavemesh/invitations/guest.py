@@ -15,7 +15,7 @@ from weavemesh.base.formatting import printable
 from weavemesh.base.host_port import split_address
 from weavemesh.base.private_file import make_folder, read_private, write_private
 from weavemesh.base.types import KEY_BYTES
-from weavemesh.control.transport import framing
+from weavemesh.control.transport import framing, tcp
 from weavemesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.control.transport.proxy import ProxyClient
 from weavemesh.control.transport.tls import TlsChannel
@@ -63,12 +63,13 @@ def redeem(invitation: Invitation, *, run_dir: Path, proxy: ProxyClient | None =
     of_proxy = (
         error.reason.remedy
         for error in failures.values()
-        if isinstance(error, LinkFailed) and error.kind in (Failure.PROXY, Failure.INTERCEPTED)
+        if isinstance(error, LinkFailed) and error.kind in (Failure.PROXY, Failure.INTERCEPTED, Failure.LOST)
     )
+    usual = "check its agent, its firewall and both clocks, or name its address with `weavemesh invite --endpoint`"
+    usual += "; if only an HTTP proxy leads out, add --proxy" if proxy is None else ""
     raise UserError(
         f"the inviting host cannot be reached ({reasons})",
-        remedy=next(of_proxy, None)
-        or "check its agent, its firewall and both clocks, or name its address with `weavemesh invite --endpoint`",
+        remedy=next(filter(None, of_proxy), usual),
     )
 
 
@@ -87,7 +88,8 @@ def _identity(run_dir: Path) -> Identity:
 def _ask(target: str, channel: TlsChannel, invitation: Invitation, proxy: ProxyClient | None) -> Grant | Refusal:
     host, port = split_address(target)
     if proxy is None:
-        return _converse(socket.create_connection((host, port or 0), timeout=CONNECT_S), channel, invitation)
+        connection = asyncio.run(tcp.connect_to_host(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
+        return _converse(connection, channel, invitation)
     connection, is_proxied = asyncio.run(proxy.connect(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
     try:
         return _converse(connection, channel, invitation)

@@ -38,7 +38,7 @@ PROXY_INTERCEPTS = Code(
     name="proxy-intercepts",
     meaning="The HTTP proxy answers the TLS handshake itself, or another program listens at the other host's port.",
     cause="`openssl s_client -proxy PROXY:PORT -connect HOST:PORT` shows who has issued the certificate. That of an "
-    "agent is from `weavemesh membership`.",
+    "agent names weavemesh as its issuer.",
     remedy="Have the host exempted from the proxy's TLS inspection. Trusting the proxy's certificate cannot help, "
     "because both agents must see each other's certificates.",
 )

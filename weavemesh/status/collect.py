@@ -117,6 +117,9 @@ def _peer_status(
     # Our own record names the ring a moment after we have it.
     ring_id = known.ring.ring_id if ourselves else summary.ring.ring_id if summary and summary.ring else None
     last_seen = max((time for time in answers if time is not None), default=None)
+    # Discovery never dials the address of a target, so only the target knows why that fails now.
+    of_targets = (target.reason for target in known.targets if target.peer == view.name and target.reason)
+    dial_failure = view.dial_failure if view.reachable else next(of_targets, view.dial_failure)
     return status_report.PeerStatus(
         name=view.name,
         nickname=summary.nickname if summary else "",
@@ -147,8 +150,8 @@ def _peer_status(
         problem=known.clones.problem(view.name, known.now)
         or (_ipv6_problem(summary, known.summaries.get(known.peers[0].name)) if view.reachable else None),
         secrets=_shared_secrets(known, view),
-        dial_failure=str(view.dial_failure) if view.dial_failure else None,
-        dial_problem=_link_problem(view.dial_failure),
+        dial_failure=str(dial_failure) if dial_failure else None,
+        dial_problem=_link_problem(dial_failure),
         ring_id=ring_id.hex() if ring_id else None,
         agent_is_stopped=not view.reachable and view.name in known.stopped,
         found_instead=view.found_instead,
@@ -162,6 +165,7 @@ def _peer_status(
         transport=None if used is None or used.path is None else used.path.transport,
         tcp_paths=tuple(name for name in (summary and summary.tcp_paths) or () if name in known.summaries),
         why_no_stream=_why_no_stream(known, view, summary) if path and state != "live" and view.reachable else None,
+        port=summary.port if summary else None,
     )
 
 
@@ -179,7 +183,7 @@ def _why_no_stream(known: StatusInputs, view: PeerView, summary: Summary | None)
     if known.streams is None or summary is None:
         return None
     if summary.tcp_paths is None:
-        return "its release cannot use TCP"
+        return "only release 0.4.0 and later can use TCP"
     if view.name in known.streams.by_peer:
         return "a stream is open, but a firewall of either host may drop UDP on the loopback interface"
     failure = known.streams.failures.get(view.name)

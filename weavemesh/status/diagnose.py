@@ -206,11 +206,11 @@ def _peer_problems(
         elif peer.ourselves:
             continue
         elif not peer.reachable:
-            unreachable.setdefault((_unreachable_remedy(peer, port=port), is_apart), []).append(peer)
+            unreachable.setdefault((_unreachable_remedy(peer, port=peer.port or port), is_apart), []).append(peer)
         elif peer.ring_id not in (None, ring_id):
             continue  # ipam.findings or `_other_rings` has this problem
         elif peer.tunnel != "live" and has_tunnels:
-            without_tunnel.setdefault((_tunnel_remedy(peer, port=port), is_apart), []).append(peer)
+            without_tunnel.setdefault((_tunnel_remedy(peer, port=peer.port or port), is_apart), []).append(peer)
     by_name = {peer.name: peer for peer in peers}
     problems += (
         codes.PEER_UNREACHABLE(_unreachable_sentence(group, by_name), remedy=remedy, peers=_names(group))
@@ -267,8 +267,8 @@ def _single_problem(peer: PeerStatus) -> Problem | None:
 
 def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
     reason = f": {_tunnel_failure(peers[0])}" if len(peers) == 1 else ""
-    if reason and peers[0].why_no_stream:
-        reason += f", and none over TCP ({peers[0].why_no_stream})"
+    if why_no_stream := next((peer.why_no_stream for peer in peers if peer.why_no_stream), None):
+        reason += f", and none over TCP ({'' if len(peers) == 1 else 'for example, '}{why_no_stream})"
     return f"no live tunnel to {join_titles(peers)}{reason}"
 
 
@@ -290,7 +290,8 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
         return "wait some seconds, then see the agent's log"
     if peer.endpoint is None and peer.last_handshake_s is None:
         return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
-    return f"check that UDP port {port} is open between the hosts"
+    relay = ", or add a relay: a host that both reach, without --no-relay" if peer.why_no_stream else ""
+    return f"check that UDP port {port} is open between the hosts{relay}"
 
 
 def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, PeerStatus]) -> str:

@@ -52,7 +52,7 @@ def netcheck(report: StatusReport) -> list[str]:
     ]
     over_tcp = len(reached) - len(over_udp)
     if over_tcp and not over_udp:
-        sentences.append("no host answers this host's UDP packets, so a firewall probably blocks UDP")
+        sentences.append("no host answers this host's UDP packets, so a firewall probably blocks UDP, here or there")
     else:
         sentences.append(
             _conclusion(own, [sighting.endpoint for sighting in seen], peers=len(others), reached=len(reached))
@@ -66,7 +66,7 @@ def netcheck(report: StatusReport) -> list[str]:
     if over_tcp:
         sentences.append(f"{over_tcp} of these paths {'uses' if over_tcp == 1 else 'use'} TCP instead of UDP")
     for stream in report.router.streams:
-        if stream.is_needed:
+        if stream.is_needed and stream.peer in reached:
             sentences.append(
                 f"a TCP connection with {names.get(stream.peer, stream.peer)} at {stream.address} carries packets"
             )

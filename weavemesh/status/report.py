@@ -16,7 +16,6 @@ from typing import Final, Literal
 import msgspec
 
 from weavemesh.base.problem import Problem
-from weavemesh.connectivity.path import Transport
 from weavemesh.directory.names import in_cluster
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.invitations.requests import InvitationStatus
@@ -291,12 +290,14 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Its admin key and its revision of the mesh file, as it reports them. None for releases before 0.4."""
     cluster: str | None = None
     """If the mesh has several Kubernetes clusters: the name of its cluster, or else the start of that cluster's ID."""
-    transport: Transport | None = None
+    transport: Literal["udp", "tcp"] | None = None
     """"tcp" if the path uses a stream, also if only the peer does so to reach the relay. None without a path."""
     tcp_paths: tuple[str, ...] = ()
     """The peers to which its own paths use TCP, as it reports them: at most 32."""
     why_no_stream: str | None = None
     """While the tunnel is not live: why no stream to the peer carries it."""
+    port: int | None = None
+    """Its TCP and UDP port, as it reports it."""
 
     @property
     def host(self) -> str:

@@ -9,6 +9,7 @@ from scripts.reference import FOLDER, MANUAL, manual_page, pages
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.cli.shared.admin import KEY_VARIABLE
 from weavemesh.config.options import Options, variable
+from weavemesh.config.proxy import PASSWORD_VARIABLE
 from weavemesh.config.weavenet import translate
 from weavemesh.invitations import token
 from weavemesh.metrics.families import families
@@ -63,7 +64,7 @@ def test_the_metrics_and_variables_in_guides_exist(name):
     named = set(re.findall(r"\bweave(?:mesh)?_[a-z_]*[a-z]\b", PAGES[name].read_text()))
     assert named - metrics <= {"weave_dns_entries", "weave_flows"}  # these exist only in Weave Net
     without_option = {"WEAVEMESH_PROC_SYS", "WEAVEMESH_SERVICE", ssh.VARIABLE, token.VARIABLE, KEY_VARIABLE}
-    variables = {variable(option) for option in Options.__struct_fields__} | without_option
+    variables = {variable(option) for option in Options.__struct_fields__} | without_option | {PASSWORD_VARIABLE}
     assert set(re.findall(r"\bWEAVEMESH_[A-Z_]*[A-Z]\b", PAGES[name].read_text())) <= variables
 
 

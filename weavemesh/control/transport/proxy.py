@@ -48,7 +48,7 @@ class ProxyClient:
         if not tcp.is_ip_address(host) or not any(ip_address(host) in network for network in PRIVATE_NETWORKS):
             return await self._tunnel(join_address(host, port), routes, timeout_s), True
         try:
-            return await _connect(host, port, routes, timeout_s / 2), False
+            return await tcp.connect_to_host(host, port, routes=routes, timeout_s=timeout_s / 2), False
         except LinkFailed as direct:
             try:
                 return await self._tunnel(join_address(host, port), routes, timeout_s / 2), True
@@ -62,12 +62,14 @@ class ProxyClient:
             sentence = f"{self._title} intercepts TLS, or another program listens there ({sentence})"
             return LinkFailed(sentence, Failure.INTERCEPTED)
         if failure.kind in (Failure.WRONG_SECRET, Failure.LOST):
-            return LinkFailed(f"{sentence}, or {self._title} intercepts TLS", failure.kind)
+            usual = failure.reason.remedy or "check that weavemesh runs there"
+            remedy = f"{usual}, and have that host exempted if the proxy inspects TLS"
+            return LinkFailed(f"{sentence}, or {self._title} intercepts TLS", failure.kind, remedy=remedy)
         return failure
 
     async def _tunnel(self, target: str, routes: RouteTable, timeout_s: float) -> socket.socket:
         try:
-            plain = await _connect(self._proxy.host, self._proxy.port, routes, timeout_s)
+            plain = await tcp.connect_to_host(self._proxy.host, self._proxy.port, routes=routes, timeout_s=timeout_s)
         except LinkFailed as failure:
             reason = "connection refused" if failure.kind is Failure.REFUSED else failure.reason.sentence
             raise LinkFailed(f"no connection to {self._title}: {reason}", Failure.PROXY) from None
@@ -120,9 +122,3 @@ class ProxyClient:
                 f"give --proxy http://USER@{self._proxy.address}, and write the password to {self._proxy.password_file}"
             )
         return LinkFailed(f"{self._title} {sentence} ({status})", Failure.PROXY, remedy=remedy)
-
-
-async def _connect(host: str, port: int, routes: RouteTable, timeout_s: float) -> socket.socket:
-    return await tcp.first_that_works(
-        host, port, lambda address, share_s: tcp.connect(address, routes=routes, timeout_s=share_s), timeout_s=timeout_s
-    )

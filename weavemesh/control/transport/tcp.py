@@ -14,6 +14,8 @@ from weavemesh.peers.routes import RouteTable
 
 DIAL_ADDRESSES_MAX: Final = 8
 """Addresses of one name that are tried."""
+SEGMENT_BYTES_MAX: Final = 1220
+"""Segments of this size, in both directions, fit a path MTU of 1280. TCP would hang where routers drop ICMP."""
 
 T = TypeVar("T")
 
@@ -30,6 +32,7 @@ async def connect(address: Address, *, routes: RouteTable, timeout_s: float) -> 
         with ExitStack() as stack:
             plain = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
             plain.setblocking(False)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT_BYTES_MAX)
             async with asyncio.timeout(timeout_s):
                 await asyncio.get_running_loop().sock_connect(plain, sockaddr)
             stack.pop_all()
@@ -38,6 +41,13 @@ async def connect(address: Address, *, routes: RouteTable, timeout_s: float) -> 
     except OSError as error:
         raise connect_failure(error) from error
     return plain
+
+
+async def connect_to_host(host: str, port: int, *, routes: RouteTable, timeout_s: float) -> socket.socket:
+    """Return a socket that is connected to one of the host's addresses. Raises LinkFailed."""
+    return await first_that_works(
+        host, port, lambda address, share_s: connect(address, routes=routes, timeout_s=share_s), timeout_s=timeout_s
+    )
 
 
 async def first_that_works(
@@ -98,4 +108,6 @@ def connect_failure(error: OSError) -> LinkFailed:
         case errno.ECONNRESET | errno.EPIPE:
             return LinkFailed("it closed the connection at once", Failure.LOST)
         case _:
-            return LinkFailed(f"cannot be reached: {os.strerror(error.errno) if error.errno else error}", Failure.UNREACHABLE)
+            return LinkFailed(
+                f"cannot be reached: {os.strerror(error.errno) if error.errno else error}", Failure.UNREACHABLE
+            )

@@ -146,6 +146,19 @@ def test_after_a_late_timer_answers_may_come_later():
     assert isinstance(alive, probing.TunnelAlive)
 
 
+def test_probes_from_before_the_first_answer_distort_neither_loss_nor_round_trip_time():
+    machine = prober(a="10.32.0.1")
+    for _ in range(12):
+        probe, now = next_probe(machine)
+    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.4)
+    for _ in range(4):
+        machine.outputs()
+        probe, now = next_probe(machine)
+        machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.003)
+    health = machine.health(A)
+    assert health.loss == 0 and abs(health.rtt_s - 0.003) < 1e-9
+
+
 def test_loss_is_computed_over_a_limited_window():
     machine = prober(a="10.32.0.1")
     for _ in range(3 * probing.LOSS_WINDOW):

@@ -33,7 +33,12 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
             "run `weavemesh status` on that host",
         ),
         (
-            [replace(SILENT, endpoint=None)],
+            [replace(SILENT, endpoint=None, port=443)],
+            f"no live tunnel to {N3}: its stream over TCP has ended",
+            "check that UDP port 443 is open between the hosts",
+        ),
+        (
+            [replace(SILENT, endpoint=None, last_handshake_s=None)],
             f"no live tunnel to {N3}: its address is not known",
             "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach",
         ),

@@ -113,7 +113,7 @@ class DocumentSync:
         self._has_compared = False
         """Whether a neighbour has told all its ranks in this run, or that they are the same as ours."""
         self._news_at = -inf
-        self._digest_at = -inf
+        self._digest_at = self._quiet_until = -inf
         self._write_at = self._announce_at = inf
 
     # -- this peer -----------------------------------------------------------------------------------------------------
@@ -286,15 +286,18 @@ class DocumentSync:
         soonest = min(self._write_at, self._wanted.deadline(), self._announce_at)
         return None if soonest == inf else soonest
 
-    def settle(self, now: float) -> None:
-        """Write our document, request others, and announce new ones, if it is time."""
+    def settle(self, now: float, *, slowdown_s: float = 0.0) -> None:
+        """Write our document, request others, and announce new ones, if it is time.
+
+        A busy host pauses for `slowdown_s` after each batch, so that it sends fewer and larger frames.
+        """
         if now >= self._write_at:
             self._write_at = inf
             self._write(now)
-        for ident, origins in self._wanted.take_requests(now).items():
+        for ident, origins in self._wanted.take_requests(now, slowdown_s=slowdown_s).items():
             self._outbox.send(ident, wire.DocumentRequest(tuple(origins)))
         if now >= self._announce_at:
-            self._announce_at = inf
+            self._announce_at, self._quiet_until = inf, now + slowdown_s
             self._send_announcements()
 
     def unblock(self) -> None:
@@ -357,7 +360,7 @@ class DocumentSync:
             has_it = link.peer == origin or known_on.get(link.ident, RANK_NONE) >= rank
             if wire.DOCUMENTS_FEATURE in link.features and not has_it:
                 self._unannounced.setdefault(link.peer, {})[origin] = None
-        self._announce_at = min(self._announce_at, when)
+        self._announce_at = min(self._announce_at, max(when, self._quiet_until))
 
     def _store(self, document: Document, weight: int) -> None:
         """Store a document if there is room for it. Ours always has room."""

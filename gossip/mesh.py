@@ -26,6 +26,7 @@ decides who may join, by authenticating links and checking membership proofs.
 from __future__ import annotations
 
 import random
+from math import inf
 from typing import Annotated, assert_never
 
 import msgspec
@@ -363,7 +364,8 @@ class Mesh:
                 if self._own_record.set_summary(summary, proofs):
                     self._frame_handler.recheck_members()
             case events.PublishAddresses(addresses):
-                self._own_record.set_addresses(addresses)
+                can_wait = self._me not in self._shares.owners and (self._shares.owners or self._slowdown_s())
+                self._own_record.set_addresses(addresses, waits_from=self._now if can_wait else -inf)
             case events.ReportPaths(reports):
                 self._own_record.set_reports(reports)
             case _:
@@ -422,8 +424,9 @@ class Mesh:
             self._dialer.targets.lost(lost, now, mesh_size=len(self._store))
         self._link_manager.failure_detector.send_indirect_pings()
         self._dialer.dial_targets(self._router.is_reachable, now)
-        self._record_sync.flush(now, slowdown_s=self._slowdown_s())
-        self._document_sync.settle(now)
+        self._own_record.slowdown_s = slowdown_s = self._slowdown_s()
+        self._record_sync.flush(now, slowdown_s=slowdown_s)
+        self._document_sync.settle(now, slowdown_s=slowdown_s)
         due = (
             self._own_record.deadline(),
             self._router.deadline(),

@@ -31,6 +31,9 @@ SUMMARY_INTERVAL_S = 0.3
 ADDRESSES_INTERVAL_S = 0.1
 """The same for changed addresses. A new peer waits for them, and many change at once."""
 
+NON_OWNER_WAIT_S = 1.0
+"""Changed addresses of a peer that owns none wait for this time. It is joining, and will have more to say soon."""
+
 NEW_LINK_INTERVAL_S = 1.0
 """The same for a new link that makes a peer reachable. A hub gets many of them when a mesh starts."""
 
@@ -42,6 +45,11 @@ MINOR_INTERVAL_S = 3.0
 
 MINOR_WAIT_S = 3.0
 """The first of these waits for this time, because links come and go in groups."""
+
+SLOWDOWN_FACTOR = 10.0
+"""On a busy host, changes that can wait do so longer, by this multiple of its slowdown (`adaptive_timeout.py`). Most of
+them then go out with another change. While a large mesh forms, they would be half of all records.
+"""
 
 REPORT_INTERVAL_S = 1.0
 """The same for paths that are not direct."""
@@ -67,6 +75,8 @@ class OwnRecord:
         self._written_at = -inf
         self._not_before = -inf
         self._overtaken_at = -inf
+        self.slowdown_s = 0.0
+        """How busy this host is; the caller keeps it up to date."""
         self._bucket = TokenBucket(capacity=WRITE_BURST, per_second=WRITES_PER_SECOND)
 
     def set_summary(self, summary: bytes, proofs: Proofs) -> bool:
@@ -80,12 +90,13 @@ class OwnRecord:
             self._change(SUMMARY_INTERVAL_S if self._body.summary else 0.0, summary=summary)
         return False
 
-    def set_addresses(self, addresses: bytes) -> None:
-        """Set what the record says about addresses."""
+    def set_addresses(self, addresses: bytes, *, waits_from: float = -inf) -> None:
+        """Set what the record says about addresses. A peer that owns none gives the present time as `waits_from`."""
         if len(addresses) > record.ADDRESSES_BYTES_MAX:
             raise LocalMisuse(f"{len(addresses)} bytes about addresses exceed {record.ADDRESSES_BYTES_MAX}")
         if addresses != self._body.addresses:
-            self._change(ADDRESSES_INTERVAL_S if self._body.addresses else 0.0, addresses=addresses)
+            not_before = waits_from + NON_OWNER_WAIT_S + SLOWDOWN_FACTOR * self.slowdown_s
+            self._change(ADDRESSES_INTERVAL_S if self._body.addresses else 0.0, not_before, addresses=addresses)
 
     def set_neighbours(self, neighbours: tuple[PeerName, ...], *, matters: bool, now: float) -> None:
         """Set the neighbours, sorted.
@@ -95,12 +106,12 @@ class OwnRecord:
         if neighbours == self._body.links:
             return
         if not matters:
-            self._change(MINOR_INTERVAL_S, now + MINOR_WAIT_S, links=neighbours)
+            self._change(MINOR_INTERVAL_S, now + MINOR_WAIT_S + SLOWDOWN_FACTOR * self.slowdown_s, links=neighbours)
         elif len(neighbours) < len(self._body.links):
             self._change(LOST_LINK_INTERVAL_S, links=neighbours)
         else:
             # Without a neighbour, no record was sent. So the first link is published at once.
-            interval_s = NEW_LINK_INTERVAL_S if self._body.links else 0.0
+            interval_s = NEW_LINK_INTERVAL_S + self.slowdown_s if self._body.links else 0.0
             self._change(interval_s, now + NEW_LINK_WAIT_S, links=neighbours)
 
     def set_reports(self, reports: tuple[PathReport, ...]) -> None:

@@ -27,6 +27,9 @@ REVIEW_S_PER_DOCUMENT = 0.001
 REQUEST_TIMEOUT_S = 1.0
 """Then the document is requested from another neighbour."""
 
+TIMEOUT_FACTORS = (1, 1, 2, 4, 8, 16)
+"""The timeout grows with each further request. Busy neighbours answer late, and repeated requests make that worse."""
+
 REQUESTS_MAX = 64
 """Documents that one neighbour is asked for at the same time, so that heartbeats can be sent between them. Those of
 unproven peers are counted separately.
@@ -54,6 +57,7 @@ class Wanted(Struct):
     ranks: dict[LinkId, Rank] = field(default_factory=dict)
     """What was announced on each link. Of equally reliable ones, the last is asked first."""
     requested_from: LinkId | None = None
+    request_count: int = 0
 
 
 class WantedDocuments:
@@ -65,7 +69,7 @@ class WantedDocuments:
         self._wanted: dict[PeerName, Wanted] = {}
         self._new: dict[PeerName, None] = {}
         self._requested: dict[PeerName, float] = {}
-        """When each unanswered request was sent, the oldest first."""
+        """When each unanswered request times out."""
         self._review_at = inf
         self._is_cut = False
         """Whether documents wait only because their neighbours were asked for too many."""
@@ -103,6 +107,7 @@ class WantedDocuments:
         """A requested document has arrived."""
         self._requested.pop(origin, None)
         wanted = self._wanted[origin]
+        wanted.request_count = 0
         wanted.ranks = {ident: newer for ident, newer in wanted.ranks.items() if newer > rank}
         if wanted.ranks:
             self._new[origin] = None
@@ -114,29 +119,29 @@ class WantedDocuments:
     def postpone(self, origin: PeerName, *, work_us: float) -> None:
         """A requested document has arrived, but costs more than its origin may take now."""
         self._requested.pop(origin, None)
-        self._wanted[origin].work_us = work_us
+        self._wanted[origin].work_us, self._wanted[origin].request_count = work_us, 0
 
     def deadline(self) -> float:
         """Return when `take_requests` is due; infinity if nothing is wanted."""
         return max(self._no_batch_before, -inf if self._new else self._review_at)
 
-    def take_requests(self, now: float) -> dict[LinkId, list[PeerName]]:
-        """Return which documents to request from which neighbour now."""
+    def take_requests(self, now: float, *, slowdown_s: float = 0.0) -> dict[LinkId, list[PeerName]]:
+        """Return which documents to request from which neighbour now. A busy host waits longer by `slowdown_s`."""
         if now < self.deadline():
             return {}
-        self._no_batch_before = now + REQUEST_INTERVAL_S
+        self._no_batch_before = now + REQUEST_INTERVAL_S + slowdown_s
         new, self._new = self._new, {}
         is_review = now >= self._review_at
         if is_review:
             self._review_at, self._is_cut = inf, False
             self._expire(now)
-        requests = self._request([*self._wanted] if is_review else new, now)
+        requests = self._request([*self._wanted] if is_review else new, now, slowdown_s)
         if self._wanted:
             self._review_at = min(self._review_at, now + len(self._wanted) * REVIEW_S_PER_DOCUMENT)
         return requests
 
     def _expire(self, now: float) -> None:
-        for origin in [origin for origin, at in self._requested.items() if now >= at + REQUEST_TIMEOUT_S]:
+        for origin in [origin for origin, at in self._requested.items() if now >= at]:
             del self._requested[origin]
             # An honest neighbour may have had no room for the document of an unproven peer after all.
             ident = None if self._shares.is_unproven(origin) else self._wanted[origin].requested_from
@@ -148,7 +153,7 @@ class WantedDocuments:
             if origin in self._requested or (now < wanted.heard_at + WANTED_S and origin in self._shares.owners)
         }
 
-    def _request(self, origins: Iterable[PeerName], now: float) -> dict[LinkId, list[PeerName]]:
+    def _request(self, origins: Iterable[PeerName], now: float, slowdown_s: float) -> dict[LinkId, list[PeerName]]:
         """Request no more from one neighbour than there is time for when they arrive."""
         counts, work_us = Counter[tuple[LinkId | None, bool]](), Counter[tuple[LinkId | None, bool]]()
         for origin in self._requested:
@@ -172,7 +177,9 @@ class WantedDocuments:
             elif self._shares.has_time_for_document(lineage, now, work_us=needed_us, count=count):
                 counts[queue] += 1
                 work_us[queue] += int(wanted.work_us)
-                self._requested[origin], wanted.requested_from = now, source
+                factor = TIMEOUT_FACTORS[min(wanted.request_count, len(TIMEOUT_FACTORS) - 1)]
+                self._requested[origin] = now + factor * (REQUEST_TIMEOUT_S + 2 * slowdown_s)
+                wanted.requested_from, wanted.request_count = source, wanted.request_count + 1
                 wanted.ranks = {source: wanted.ranks[source], **wanted.ranks}  # the others come first next time
                 requests.setdefault(source, []).append(origin)
         return requests

@@ -1,6 +1,6 @@
 """Compares the cost of an agent with an earlier commit: python -m tests.bench.against_release [AGENTS [COMMIT]].
 
-The default is 50 agents and release 0.2.0. Each version forms a mesh as in `many_agents`, one after the other. Both are
+The default is 50 agents and release 0.3.0. Each version forms a mesh as in `many_agents`, one after the other. Both are
 compiled to bytecode first, as an installed package is. It needs root, and the commit in the history of this clone.
 """
 
@@ -42,8 +42,8 @@ def measure(source, count):
         scene = Scene(lab, count)
         for site in scene.sites:
             site.machine.environment = {"PYTHONPATH": str(source), "PYTHONSAFEPATH": "1"}
-        form(scene)
-        figures = {"CPU time until all are ready, s": mean(site.cpu_s() for site in scene.sites)}
+        figures = {"time until all pairs have exchanged a ping, s": form(scene)}
+        figures["CPU time until then, s"] = mean(site.cpu_s() for site in scene.sites)
         time.sleep(SETTLE_S)
         before = mean(site.cpu_s() for site in scene.sites)
         time.sleep(IDLE_S)
@@ -63,7 +63,7 @@ def measure(source, count):
 
 def main():
     count = int(sys.argv[1]) if sys.argv[1:] else 50
-    commit = sys.argv[2] if sys.argv[2:] else (PROJECT / "tests/released/0.2.0/commit").read_text().strip()
+    commit = sys.argv[2] if sys.argv[2:] else (PROJECT / "tests/released/0.3.0/commit").read_text().strip()
     with tempfile.TemporaryDirectory(prefix="wm-before-") as directory:
         archive = subprocess.check_output(["git", "-C", PROJECT, "archive", commit, *PACKAGES])
         subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)

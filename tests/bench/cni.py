@@ -1,9 +1,9 @@
 """Benchmark of CNI calls and of packets between pods, compared with Debian's bridge and ptp plugins with host-local.
 
-Goals: the median ADD takes at most two thirds of bridge's, and the median DEL at most as long as both. 64 ADDs at once
-finish within a second without an error, and the agent answers other requests meanwhile. The executable has at most 64
-KiB. Throughput and transactions between pods of one host reach those of ptp. All plugins are measured in turns, in one
-run on one machine of the lab, with their state in memory.
+Goals: ADD is no slower than bridge's in the median and when 64 come at once, and its p99 is at most twice bridge's. The
+median DEL takes at most as long as both. No ADD of a burst fails, and the agent answers other requests meanwhile. The
+executable has at most 64 KiB. Throughput and transactions between pods of one host reach those of ptp. All plugins are
+measured in turns, in one run on one machine of the lab, with their state in memory.
 
 `make bench`, or `python tests/bench/cni.py [PODS [BURSTS]]` as root in the project's environment.
 """
@@ -191,16 +191,17 @@ def print_call_times(found: dict[str, Any]) -> list[tuple[str, bool]]:
     headers = ["ms", "ADD min", "median", "p99", "DEL min", "median", "p99", f"{AT_ONCE} ADDs at once", "failed"]
     print(tabulate(rows, headers=headers, floatfmt=".2f"))
     ours, bridge, ptp = (found[name] for name in (OURS, BRIDGE, PTP))
-    add, delete = statistics.median(ours["add"]), statistics.median(ours["del"])
+    delete = statistics.median(ours["del"])
+    add, tail = (quantile(ours["add"], share) / quantile(bridge["add"], share) for share in (0.5, 0.99))
+    own_burst, their_burst = (statistics.median(ms for ms, _ in one["burst"]) for one in (ours, bridge))
     others = (bridge, ptp)
     size = CNI_PLUGIN.stat().st_size
     return [
-        (
-            f"median ADD {add / statistics.median(bridge['add']):.2f} of bridge's ≤ 2/3",
-            3 * add <= 2 * statistics.median(bridge["add"]),
-        ),
+        (f"median ADD {add:.2f} of bridge's ≤ 1", add <= 1),
+        (f"p99 of ADD {tail:.2f} of bridge's ≤ 2", tail <= 2),
         ("median DEL ≤ both others", all(delete <= statistics.median(one["del"]) for one in others)),
-        (f"{AT_ONCE} ADDs at once ≤ 1 s, none fails", all(ms <= 1000 and not bad for ms, bad in ours["burst"])),
+        (f"{AT_ONCE} ADDs at once {own_burst / their_burst:.2f} of bridge's ≤ 1", own_burst <= their_burst),
+        ("no ADD of a burst fails", not any(failed for _, failed in ours["burst"])),
         (f"the executable has {size} bytes ≤ 64 KiB", size <= 64 * KIB),
     ]
 

@@ -1,5 +1,7 @@
 """Simulates large meshes to measure gossip: python tests/bench/gossip_scale.py [PEERS …], by default 100 and 1000.
 
+With `--growth`, it measures only what `growing_mesh` measures with real agents, as far as that is a matter of gossip.
+
 The peers run the real core (`gossip.Mesh`) in the simulator of tests/simulation, with 50 ms from each to each. All are
 told to join the same three. It measures how fast a change reaches all peers, the number of links, traffic and processor
 time of an idle peer, failures without notice, and two halves that reconnect after ten minutes. Then each peer publishes
@@ -36,6 +38,7 @@ SETTLE_S = 90.0
 STEADY_S = 60.0
 CHANGES = 20
 DEATHS = 5
+JOINS = 3
 PARTED_S = 600.0
 DOCUMENT_BYTES = 700
 """Ten pods with usual labels, compressed."""
@@ -90,16 +93,16 @@ class Stopwatch:
         print(f"    ({self._what}: {self.virtual_s:.0f} s in {self.cpu_s:.1f} s of one core)", flush=True)
 
 
-def form_mesh(count: int) -> Watched:
-    """A mesh of `count` peers that has become stable."""
-    sim = Watched(seed=1, host_count=count, delay_s=(DELAY_S, DELAY_S), verify=lambda *_: True)
+def form_mesh(count: int, *, spare: int = 0) -> Watched:
+    """A mesh of `count` peers that has become stable, and `spare` peers that have not started."""
+    sim = Watched(seed=1, host_count=count + spare, delay_s=(DELAY_S, DELAY_S), verify=lambda *_: True)
     rng = random.Random(2)
     seeds = [host.target for host in sim.hosts[:3]]
-    for host in sim.hosts:
+    for host in sim.hosts[:count]:
         sim.at(rng.uniform(0, START_S), partial(sim.start, host, *seeds))
     with Stopwatch(sim, "forming"):
         sim.run(START_S)
-        took = sim.run_until(sim.all_reach_all, at_most_s=120, step_s=0.25)
+        took = sim.run_until(partial(know_each_other, sim), at_most_s=120, step_s=0.25)
         print(f"  all know each other after the last start    {took:.2f} s")
         show_received(sim, "until then")
         sim.run(SETTLE_S)
@@ -108,13 +111,28 @@ def form_mesh(count: int) -> Watched:
     return sim
 
 
+def know_each_other(sim: Watched) -> bool:
+    alive = sim.alive()
+    return all(len(host.core.reachable()) == len(alive) - 1 for host in alive)
+
+
 def show_received(sim: Watched, when: str) -> None:
     """Print how much each peer has received so far."""
-    count = len(sim.hosts)
+    count = len(sim.alive())
     frames = sum(host.frames_sent for host in sim.hosts) / count
     kib = sum(host.bytes_sent for host in sim.hosts) / count / 1024
-    said = mean(host.core.peers()[0].version for host in sim.hosts)
+    said = mean(host.core.peers()[0].version for host in sim.alive())
     print(f"    {when}: {frames:.0f} frames, {kib:.0f} KiB per peer; each published {said:.1f} records")
+
+
+def measure_joins(sim: Watched) -> None:
+    """Start the spare peers one after the other."""
+    took = []
+    for host in [host for host in sim.hosts if not host.is_up]:
+        sim.start(host, sim.hosts[0].target)
+        took.append(sim.run_until(partial(know_each_other, sim), at_most_s=60, step_s=0.1))
+        sim.run(10.0)
+    print(f"  one more peer and all know each other after {median(took):.2f} s median, {max(took):.2f} s at worst")
 
 
 def measure_links(sim: Watched) -> None:
@@ -279,10 +297,15 @@ def main() -> None:
     vars(record_store)["open_body"] = functools.lru_cache(maxsize=100_000)(
         open_body
     )  # a thousand peers read the same bytes here
-    for count in [int(text) for text in sys.argv[1:]] or [100, 1000]:
+    for count in [int(text) for text in sys.argv[1:] if text != "--growth"] or [100, 1000]:
         print(f"{count} peers, {DELAY_S * 1000:.0f} ms one way")
-        sim = form_mesh(count)
+        sim = form_mesh(count, spare=JOINS)
+        measure_joins(sim)
         measure_links(sim)
+        if "--growth" in sys.argv:
+            measure_failures(sim)
+            measure_core(sim)
+            continue
         measure_steady(sim)
         measure_changes(sim)
         measure_failures(sim)

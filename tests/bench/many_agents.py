@@ -3,9 +3,10 @@
 
 Each agent has its own machine (namespaces, see tests/toolkit/lab.py), connected to a router and not to a bridge,
 because all namespaces of a kernel share the neighbour table. All agents start at once and join the first one. It
-measures the time until all know each other, until a new name resolves on all hosts, and until all notice a failed host.
-It also measures memory, processor time, and false alarms while all processors are busy. At last it checks whether all
-agents agree again after FAULTS_S seconds of random kills, cuts and restarts.
+measures the time until all know each other, until all pairs have exchanged a ping, until a new name resolves on all
+hosts, and until all notice a failed host. It also measures memory, processor time, and false alarms while all
+processors are busy. At last it checks whether all agents agree again after FAULTS_S seconds of random kills, cuts and
+restarts. With IDLE_S 0, it only forms the mesh, and counts the problems that remain a minute later.
 
 The times of events come from the logs of the agents. Frequent requests would cost them more than the measured work.
 """
@@ -20,7 +21,9 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from statistics import mean, median
@@ -30,12 +33,13 @@ from dns.message import from_wire, make_query
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.bench.agent_logs import foreground_log, lab_keeping_logs
+from tests.bench.pair_pings import PairPings
 from tests.toolkit.lab import PROJECT, Lab, Machine
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.status.report import StatusReport
-from weavemesh.status.requests import STATUS
+from weavemesh.status.requests import BRIEF, STATUS
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -155,7 +159,7 @@ class Scene:
     def cut(self, site: AgentHost, *, is_cut: bool) -> None:
         self.router.ip("link", "set", f"wmg{site.number}", "down" if is_cut else "up")
 
-    def wait_until(self, holds: Callable[[], bool], *, at_most_s: float, what: str) -> None:
+    def wait_until(self, holds: Callable[[], bool], *, at_most_s: float, what: str, pause_s: float = 0.2) -> None:
         """Read the logs until the condition holds."""
         end = time.monotonic() + at_most_s
         while True:
@@ -168,7 +172,7 @@ class Scene:
             if time.monotonic() > end:
                 behind = {f"host{site.number}": len(site.reachable) for site in self.sites}
                 raise SystemExit(f"FAILED: after {at_most_s:.0f} s this does not hold: {what}; peers reached: {behind}")
-            time.sleep(0.2)
+            time.sleep(pause_s)
 
     def all_reachable(self) -> bool:
         """Whether each agent reaches all others."""
@@ -191,11 +195,16 @@ def reaches(count: int) -> Callable[[StatusReport], bool]:
     return lambda report: sum(peer.reachable for peer in report.peers) == count
 
 
-def form(scene: Scene) -> None:
-    first = scene.sites[0]
-    begin = time.time()
-    for site in scene.sites:
-        site.start(*([] if site is first else [first.address]))
+def form(scene: Scene) -> float:
+    """Start all agents at once. Return the seconds until all pairs have exchanged a ping."""
+    first, machines = scene.sites[0], [site.machine for site in scene.sites]
+    with closing(PairPings(machines)) as pings:
+        pings.expect_all(machines)
+        begin = time.time()
+        for site in scene.sites:
+            site.start(*([] if site is first else [first.address]))
+        scene.wait_until(pings.send_round, at_most_s=READY_S_MAX, what="all pairs have exchanged a ping", pause_s=0)
+        pinged_s = time.time() - begin
     scene.wait_until(scene.all_reachable, at_most_s=CONNECT_S_MAX, what="all know each other")
     listening = max(site.started_at for site in scene.sites)
     known = max(max(site.reachable.values()) for site in scene.sites)
@@ -203,12 +212,21 @@ def form(scene: Scene) -> None:
     print(f"  all know each other after the first command       {known - begin:.1f} s", flush=True)
     print(f"  all know each other after the last one listens    {known - listening:.1f} s", flush=True)
     scene.wait_until(lambda: all(site.is_ready for site in scene.sites), at_most_s=READY_S_MAX, what="all are ready")
-    print(f"  all have an address and are ready within          {time.time() - begin:.1f} s", flush=True)
+    print(f"  all pairs have exchanged a ping after             {pinged_s:.1f} s", flush=True)
     for site in scene.sites:
         site.find_pid()
     print(
         f"  processor time per agent until then               {mean(s.cpu_s() for s in scene.sites):.2f} s", flush=True
     )
+    return pinged_s
+
+
+def count_problems(sites: list[AgentHost]) -> None:
+    """Print the problems and the streams of all hosts."""
+    reports = [site.client.ask(STATUS, BRIEF) for site in sites]
+    codes = Counter(problem.code for report in reports for problem in report.problems)
+    print(f"  problems in `status`                              {json.dumps(codes) if codes else 'none'}")
+    print(f"  streams                                           {sum(len(one.router.streams) for one in reports)}")
 
 
 def measure_names(scene: Scene, numbers: range, when: str) -> None:
@@ -258,7 +276,8 @@ def measure_steady(scene: Scene, steady_s: float) -> None:
     print(f"  control links per agent                           {min(links)} to {max(links)}", flush=True)
 
 
-def measure_failure(scene: Scene) -> None:
+def measure_failure(scene: Scene) -> float:
+    """Return the median of the seconds until all notice a failed host."""
     took = []
     for victim in random.Random(1).sample(scene.sites[1:], 3):
         others = [site for site in scene.sites if site is not victim]
@@ -279,6 +298,7 @@ def measure_failure(scene: Scene) -> None:
         f"  a failed host is noticed by all after             {median(took):.1f} s median, {max(took):.1f} s at worst",
         flush=True,
     )
+    return median(took)
 
 
 def measure_false_alarms(scene: Scene, busy_s: float) -> None:
@@ -353,6 +373,10 @@ def main() -> None:
         scene = Scene(lab, count)
         print(f"{count} agents", flush=True)
         form(scene)
+        if not steady_s:
+            time.sleep(60)
+            count_problems(scene.sites)
+            return
         # Tunnels are still being set up then.
         measure_names(scene, range(5), "at the start")
         measure_steady(scene, steady_s)

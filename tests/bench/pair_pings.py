@@ -5,7 +5,7 @@ import socket
 import struct
 import time
 from contextlib import suppress
-from itertools import combinations
+from itertools import combinations, product
 
 _SIOCGIFADDR = 0x8915
 _ECHO_REQUEST = bytes([8, 0, 0xF7, 0xFF, 0, 0, 0, 0])
@@ -27,11 +27,9 @@ class PairPings:
         for opened in self._sockets.values():
             opened.close()
 
-    def expect_all(self, machines):
-        self.missing = set(combinations(machines, 2))
-
-    def expect_from(self, machine, others):
-        self.missing = {(machine, other) for other in others}
+    def expect_all(self, machines, *, and_with=()):
+        """Wait for all pairs of these machines, and for each of them with each machine of `and_with`."""
+        self.missing = {*combinations(machines, 2), *product(machines, and_with)}
 
     def send_round(self):
         """Ping the missing pairs whose hosts have addresses, wait for the answers, and return whether none is left."""

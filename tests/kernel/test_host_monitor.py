@@ -41,3 +41,15 @@ def test_a_change_by_another_program_is_reported(machine, kind, before, change):
         watch.close()
 
     machine.call_async(scenario)
+
+
+def test_the_link_local_address_of_a_new_interface_is_no_change(machine):
+    async def scenario():
+        watch = HostWatch.open("wm0", "addresses")
+        await asyncio.to_thread(machine.ip, "address", "add", "fe80::7/64", "dev", "lo")
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.3):
+                await watch.changed(settle_s=0)
+        watch.close()
+
+    machine.call_async(scenario)

@@ -102,7 +102,11 @@ class Lifecycle(Service):
             await asyncio.to_thread(startup.settle_ipv6_range, self._config, self._folder, self._mesh.core.peers())
             self._peers.own_address = address
             await self._tunnels.settle()
-            self._mesh.publish(overlay_ipv4=str(address), ipv6_range=startup.chosen_ipv6_range(self._config))
+            self._mesh.publish(
+                overlay_ipv4=str(address),
+                ipv6_range=startup.chosen_ipv6_range(self._config),
+                ring=self._merge.membership,  # It would need a record of its own a moment later.
+            )
             async with asyncio.TaskGroup() as group:
                 probing = group.create_task(self._probe(address))
                 await self._become_ready(address)

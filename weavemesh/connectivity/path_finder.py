@@ -37,19 +37,11 @@ from typing import assert_never
 
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.connectivity import events, relay_selection, timing
+from weavemesh.connectivity import events, peer_path, relay_selection, timing
 from weavemesh.connectivity.observed_endpoints import ObservedEndpoints
 from weavemesh.connectivity.outbox import Outbox
 from weavemesh.connectivity.path import Path, PathKind
-from weavemesh.connectivity.peer_path import (
-    CANDIDATES_MAX,
-    PROOFS,
-    OpenedStream,
-    PeerPath,
-    RelayAllocation,
-    Search,
-    Trigger,
-)
+from weavemesh.connectivity.peer_path import OpenedStream, PeerPath, RelayAllocation, Search, Trigger
 from weavemesh.connectivity.stream_demand import StreamDemand
 from weavemesh.connectivity.timers import Timers
 from weavemesh.limits.fair_queue import FairQueue
@@ -159,11 +151,13 @@ class PathFinder:
                 self._suspect_paths_in(removed.stream, now)
                 self._outbox.emit(events.CloseStream(peer))
             self._outbox.emit(events.PathsChanged())
+        patience_s = min(len(peers) * timing.FIRST_SEARCH_S_PER_PEER, timing.FIRST_SEARCH_S_MAX)
         for name, known in peers.items():
             path = self._paths.get(name)
             if path is None:
                 self._paths[name] = PeerPath(known)
-                self._search(name, now, signal_after_s=timing.SIGNAL_AFTER_S)
+                self._search(name, now, signal_after_s=timing.SIGNAL_AFTER_S + patience_s)
+                self._paths[name].search.relay_at += patience_s
             elif path.peer is not known:
                 before, path.peer = path.peer, known
                 if not path.is_direct and _is_worth_a_search(before, known):
@@ -422,7 +416,7 @@ class PathFinder:
         is_other, is_first = path.current != new, path.current is None
         was_in_doubt, must_reapply = path.is_in_doubt, path.proven_at == -inf
         is_back = was_in_doubt or path.enters_stream
-        path.use(PROOFS[new.kind], new, now)
+        path.use(peer_path.PROOFS[new.kind], new, now)
         path.proven_at = now
         if new.kind is PathKind.DIRECT:
             if is_back:
@@ -675,5 +669,5 @@ class PathFinder:
 
 def _is_worth_a_search(before: PathPeer, after: PathPeer) -> bool:
     """The mesh reaches the peer again, or it has a new endpoint."""
-    old, new = before.endpoints[:CANDIDATES_MAX], after.endpoints[:CANDIDATES_MAX]
+    old, new = before.endpoints[: peer_path.CANDIDATES_MAX], after.endpoints[: peer_path.CANDIDATES_MAX]
     return (after.reachable and not before.reachable) or (new != old and not set(new) <= set(old))

@@ -232,7 +232,13 @@ class ConnectivityService(Service):
             case events.PathsChanged():
                 self._paths_changed.set()
             case events.ObservedEndpointsChanged():
-                self._mesh.publish(seen_as=endpoint_texts(self.paths.observed.endpoints()))
+                self._publish_observed(endpoint_texts(self.paths.observed.endpoints()))
+
+    def _publish_observed(self, seen_as: tuple[str, ...]) -> None:
+        """A host without a NAT is seen at its first own endpoint, which all peers know without another record."""
+        own = self._mesh.own
+        if own.seen_as or own.advertised or seen_as != own.endpoints[:1]:
+            self._mesh.publish(seen_as=seen_as)
 
     def _send_late_keepalive(self, peer: PeerName, endpoint: Endpoint) -> None:
         """Send a keepalive to an endpoint that was chosen a moment ago, if it is still in use."""

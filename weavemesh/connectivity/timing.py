@@ -5,6 +5,10 @@ ROUND_INTERVALS_S = (0.1, 0.2, 0.4, 0.8)
 SIGNAL_AFTER_S = 0.1
 """A peer without a NAT has answered by then, and needs no signal over the mesh."""
 RELAY_AFTER_S = 0.3
+FIRST_SEARCH_S_PER_PEER, FIRST_SEARCH_S_MAX = 0.03, 2.0
+"""The first search for a peer waits this much longer before it signals or takes a relay. A joining host has to
+answer all peers at once, and their signals would only delay it further.
+"""
 CHECKS_MAX = 64.0
 """Checks of searches in one burst: enough for a small mesh. In a large mesh, peers are searched one after the other."""
 CHECKS_PER_SECOND = 10.0

@@ -20,7 +20,7 @@ from weavemesh.linux.wireguard.device import port_is_taken
 DATAGRAM_BYTES_MAX: Final = 65507
 """The largest datagram over IPv4: 65,535 bytes less the IP and UDP headers."""
 
-
+_RECEIVED_AT_ONCE_MAX: Final = 64
 _PMTUDISC_PROBE = 3
 _IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER = 10, 23  # linux/in.h, linux/in6.h
 
@@ -37,9 +37,16 @@ class DatagramSocket:
     """An open UDP socket. Iterate to receive; only one reader, which must read fast because the queue has no limit."""
 
     def __init__(
-        self, stream: asyncio_dgram.aio.DatagramServer, guard: FloodGuard, *, port: int, interface: str | None
+        self,
+        plain: socket.socket,
+        stream: asyncio_dgram.aio.DatagramServer,
+        guard: FloodGuard,
+        *,
+        port: int,
+        interface: str | None,
     ) -> None:
-        self._guard = guard
+        """`stream` wraps the socket `plain`."""
+        self._plain, self._guard = plain, guard
         self._stream = stream
         self._port = port
         self._interface = interface
@@ -86,7 +93,7 @@ class DatagramSocket:
         port = plain.getsockname()[1]
         stream = await asyncio_dgram.from_socket(plain)
         assert isinstance(stream, asyncio_dgram.aio.DatagramServer)
-        return cls(stream, FloodGuard(plain, blocked=blocked), port=port, interface=interface)
+        return cls(plain, stream, FloodGuard(plain, blocked=blocked), port=port, interface=interface)
 
     @property
     def port(self) -> int:
@@ -109,15 +116,20 @@ class DatagramSocket:
         """Each datagram with its source address and port. Ends when the socket is closed."""
         while True:
             try:
-                content, source = await self._stream.recv()
+                arrived = [await self._stream.recv()]
             except asyncio_dgram.TransportClosed:
                 return
             except OSError:
                 self._note_loss()
                 continue
-            host, port, *_ = cast("tuple[str, int]", source)
-            if self._guard.admits(socket.inet_pton(self._stream.socket.family, host.partition("%")[0])):
-                yield content, (plain_host(host), port)
+            # asyncio reads one datagram in each turn of the loop. On a busy host, answers would come too late to count.
+            with suppress(OSError):
+                while len(arrived) < _RECEIVED_AT_ONCE_MAX:
+                    arrived.append(self._plain.recvfrom(DATAGRAM_BYTES_MAX))
+            for content, source in arrived:
+                host, port, *_ = cast("tuple[str, int]", source)
+                if self._guard.admits(socket.inet_pton(self._plain.family, host.partition("%")[0])):
+                    yield content, (plain_host(host), port)
 
     def close(self) -> None:
         """Close the socket. A second call does nothing."""

@@ -114,7 +114,9 @@ class OwnMembers:
         if any(groups for index, groups in self._joined.items() if index not in pods):
             self._publisher.wake()
         self._joined = {index: self._joined.get(index, {}) for index in pods}
-        self._guard.declare(reports.table() if pods and features.has(features.LOG, features.LIMIT) else None)
+        # The table outlasts the last pod, so that the next one does not have to wait for it.
+        is_wanted = (pods or self._is_listening) and features.has(features.LOG, features.LIMIT)
+        self._guard.declare(reports.table() if is_wanted else None)
 
     def _on_reports_lost(self) -> None:
         """A missing answer says nothing now, and any pod may have joined a group."""

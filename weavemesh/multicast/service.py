@@ -1,6 +1,6 @@
 """Carries packets to multicast groups, and answers the requests about them.
 
-A host with pods listens for joins. The forwarder starts with the first member in the mesh.
+A host listens for joins from its first pod on. The forwarder starts with the first member in the mesh.
 """
 
 from collections.abc import Iterable, Mapping
@@ -51,7 +51,7 @@ class MulticastService(Service):
             host, members=self._all, pods=self._pods, enforcer=enforcer, other_filters=pods.other_filters
         )
         self._losses = Losses(host.directory, self._forwarder)
-        self._had_pods = False
+        self._has_had_pods = False
         host.directory.host_changed.watch(self._look_for_members)
         host.directory.own_changed.watch(self._on_own_entries_changed)
         self._pods.changed.watch(self._on_pods_changed)
@@ -64,24 +64,22 @@ class MulticastService(Service):
         await supervision.supervise(self._pods.run, self._own.run, self._forwarder.run)
 
     def _look_for_members(self, peer: PeerName) -> None:
-        if (
-            not self._forwarder.is_started
-            and self._pods.by_index
-            and self._directory.attachment(peer, model.ATTACHMENT)
-        ):
+        is_ready = self._has_had_pods and not self._forwarder.is_started
+        if is_ready and self._directory.attachment(peer, model.ATTACHMENT):
             self._pods.wake()
             self._forwarder.start()
 
     def _on_own_entries_changed(self) -> None:
-        if self._forwarder.is_started or not self._had_pods:
+        if self._forwarder.is_started or not self._has_had_pods:
             self._pods.wake()
         else:
             self._pods.wake_later()
 
     def _on_pods_changed(self) -> None:
-        had_pods, self._had_pods = self._had_pods, bool(self._pods.by_index)
-        for peer in () if had_pods else self._directory.hosts():
-            self._look_for_members(peer)
+        if self._pods.by_index and not self._has_had_pods:
+            self._has_had_pods = True
+            for peer in self._directory.hosts():
+                self._look_for_members(peer)
 
     def _on_own_members_changed(self) -> None:
         self._all.changed(self._name)
@@ -91,7 +89,7 @@ class MulticastService(Service):
         """Prepare a pod whose interface exists: its process may join a group, or send to one, as soon as it starts."""
         if wired is not None:
             await self._pods.route_new(spec, wired)
-        if not self._forwarder.is_started and self._had_pods:
+        if not self._forwarder.is_started and self._has_had_pods:
             self._pods.wake_later()
             return
         await self._pods.refresh()

@@ -70,6 +70,8 @@ class PeerTable:
         self._entries: dict[PeerName, _Entry] = {}
         self._stale: set[PeerName] = {view.name for view in mesh.peers()}
         self._linked: set[PeerName] = set()
+        self._watched: dict[PeerName, object] = {}
+        """What the watchers of the whole table last saw of each peer."""
         self._depends_on: object = None
         self._planned: tuple[PlannedPeer, ...] | None = None
         self._peer_changes = Notifier[PeerName]("a change of a host")
@@ -81,10 +83,17 @@ class PeerTable:
     # For the parts that learn something
 
     def changed(self, peer: PeerName) -> None:
-        """The gossip core has new information about `peer`."""
+        """The gossip core has new information about `peer`.
+
+        Most records change only the links between other peers. These cause no pass over the whole table.
+        """
         self._stale.add(peer)
         self._peer_changes.notify(peer)
-        self.notify(self.lineages.of(peer))
+        before, view = self._watched.pop(peer, None), self._mesh.peer(peer)
+        if view is not None and view.hops != 0:
+            self._watched[peer] = view.epoch, view.reachable, view.is_member, view.summary, view.proofs, view.addresses
+        if before is None or before != self._watched.get(peer):
+            self.notify(self.lineages.of(peer))
 
     def notify(self, cause: Lineage | None = ()) -> None:
         """Something has changed. `cause` is the peer that has changed it: empty for this host, None if unknown."""

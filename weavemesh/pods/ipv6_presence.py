@@ -77,7 +77,8 @@ class Ipv6Presence:
                 continue
             schedule = before.get(ident)
             if schedule is None or schedule.entry != entry:
-                schedule = _Schedule(entry, since=now, due=now)
+                # A pod is published before it has an interface, and an early check would only delay its wiring.
+                schedule = _Schedule(entry, since=now, due=now + INTERVAL_S_MIN)
             self._schedules[ident] = schedule
             if schedule.due <= now:
                 schedule.due = now + min(now - schedule.since, INTERVAL_S_MAX - now % INTERVAL_S_MAX)

@@ -181,12 +181,11 @@ class PodService(Service):
         self._reconciler.wake()
 
     async def _repair_pods(self) -> None:
-        """Restore pods' interfaces and routes if other programs change them. It watches only while there are pods."""
-        while True:
-            await self.addresses.wait_for_pods()
-            with closing(HostWatch.open(self._interface, "pods")) as watch:
-                while self.addresses.has_pods():
-                    await self._repair_and_wait(watch)
+        """Restore pods' interfaces and routes if other programs change them. It watches from the first pod on."""
+        await self.addresses.wait_for_pods()
+        with closing(HostWatch.open(self._interface, "pods")) as watch:
+            while True:
+                await self._repair_and_wait(watch)
 
     async def _repair_and_wait(self, watch: HostWatch) -> None:
         with suppress(WiringFailed):  # it is tried again

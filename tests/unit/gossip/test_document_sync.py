@@ -3,7 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
-from gossip import DOCUMENT_BYTES_MAX, Counters, LinkBlocked, LinkFree, LinkId, LocalMisuse, NameOwners, PublishDocument
+from gossip import (
+    DOCUMENT_BYTES_MAX,
+    Counters,
+    LinkBlocked,
+    LinkFree,
+    LinkId,
+    LocalMisuse,
+    NameOwners,
+    PublishDocument,
+    wire,
+)
 from gossip.document import Document, write_document
 from gossip.document_sync import WRITE_BYTES_BURST, WRITE_INTERVAL_S
 from gossip.link import DOCUMENT_BYTES_BURST
@@ -99,6 +109,17 @@ def test_document_is_requested_from_another_neighbour_after_a_timeout():
     conversation.forget()
     conversation.pass_time(REQUEST_TIMEOUT_S)
     assert "<< 2: request documents eve" in conversation.page()
+
+
+def test_a_neighbour_that_answers_late_is_asked_less_and_less_often():
+    conversation = conversation_with("ann")
+    conversation.say(1, announced(document("eve", 1)))
+    while conversation.now < 125:
+        conversation.say(1, wire.Pong(1))
+        conversation.tick()
+    assert conversation.page().count("request documents eve") == 6
+    conversation.say(1, Documents((document("eve", 1),)))
+    assert conversation.mesh.document(NAMES["eve"]) == b"pods"
 
 
 def test_late_document_is_accepted_after_all_its_links_have_ended():

@@ -681,3 +681,18 @@ def test_counters_are_a_copy():
     counters.forged = 9
     assert conversation.mesh.counters() == msgspec.structs.replace(counters, forged=0)
     assert Target("h:1") not in [view.target for view in conversation.mesh.targets()]
+
+
+def test_a_peer_without_addresses_holds_its_statement_for_its_next_record():
+    conversation = Conversation()
+    conversation.feed(gossip.NameOwners(frozenset([NAMES["ann"]])))
+    conversation.meet(1, "ann", record("ann", 1, 1, ["me"]))
+    while conversation.now < 101:
+        conversation.tick()
+    version = conversation.mesh.peers()[0].version
+    for statement in (b"no block yet", b"a block"):
+        conversation.feed(gossip.PublishAddresses(statement))
+    assert conversation.mesh.peers()[0].version == version
+    conversation.feed(gossip.PublishSummary(b"it has a tunnel"))
+    own = conversation.mesh.peers()[0]
+    assert (own.version, own.addresses) == (version + 1, b"a block")

@@ -21,8 +21,8 @@ from weavemesh.linux.netlink.sockets import RawMessage, is_ours, raw_attribute, 
 
 Kind = Literal["tunnel", "pods", "addresses", "routes"]
 """`tunnel`: the tunnel device, its addresses and routes, and forwarding. `pods`: interfaces of pods, with their routes
-and neighbour entries. `addresses`: the addresses of all other interfaces, and default routes. `routes`: the routes of
-other programs, and the state of all interfaces."""
+and neighbour entries. `addresses`: the addresses of all other interfaces, except link-local IPv6 ones, and default
+routes. `routes`: the routes of other programs, and the state of all interfaces."""
 
 SETTLE_S: Final = 0.05
 """Changes come in bursts: each burst is reported once."""
@@ -39,9 +39,10 @@ _GROUPS: Final[Mapping[Kind, tuple[int, ...]]] = {
 _RECEIVE_BYTES: Final = 1 << 16
 _UP: Final = 0x1  # IFF_UP
 _REPLACE: Final = 0x100  # NLM_F_REPLACE
+_SCOPE_LINK: Final = 253  # RT_SCOPE_LINK
 _RTA_OIF, _NETCONFA_IFINDEX, _ALL_INTERFACES = 4, 1, -1  # linux/rtnetlink.h, linux/netconf.h
-_LINK, _ADDRESS, _ROUTE, _NEIGHBOUR = (struct.Struct(form) for form in ("=4xiI", "=4xI", "=xB3xB6x", "=4xi"))
-"""ifinfomsg: index, flags; ifaddrmsg: index; rtmsg: prefix length of the destination, protocol; ndmsg: index."""
+_LINK, _ADDRESS, _ROUTE, _NEIGHBOUR = (struct.Struct(form) for form in ("=4xiI", "=B2xBI", "=xB3xB6x", "=4xi"))
+"""ifinfomsg: index, flags; ifaddrmsg: family, scope, index; rtmsg: prefix length, protocol; ndmsg: index."""
 
 
 class HostWatch:
@@ -115,8 +116,11 @@ class HostWatch:
                 elif not flags & _UP:
                     yield from self._of_pod(index)
             case kind if kind in (rtnl.RTM_NEWADDR, rtnl.RTM_DELADDR):
-                (index,) = _ADDRESS.unpack_from(message.content)
-                yield "tunnel" if index in (self._index, index_before) else "addresses"
+                family, scope, index = _ADDRESS.unpack_from(message.content)
+                if index in (self._index, index_before):
+                    yield "tunnel"
+                elif (family, scope) != (socket.AF_INET6, _SCOPE_LINK):  # each veth of any program gets such an address
+                    yield "addresses"
             case kind if kind in (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE):
                 yield from self._of_route(message)
             case kind if kind == rtnl.RTM_DELNEIGH:

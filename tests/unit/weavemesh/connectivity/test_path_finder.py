@@ -41,7 +41,7 @@ def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled():
         events.ConnectivityCheck(PEER, SECOND, 102),
     ]
     assert events.SendSignal(PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True)) in run(
-        paths, until=timing.SIGNAL_AFTER_S
+        paths, until=timing.SIGNAL_AFTER_S + timing.FIRST_SEARCH_S_PER_PEER
     )
 
 

@@ -117,3 +117,27 @@ def test_watchers_are_called_once_for_a_burst_and_at_once_for_each_peer():
         assert bursts.empty()
 
     asyncio.run(scenario())
+
+
+def test_a_record_that_changes_only_links_causes_no_pass():
+    async def scenario():
+        network = MemoryNetwork()
+        ours, theirs, third = (LinkedPeer(network, f"192.0.2.{number}") for number in (1, 2, 3))
+        name, passes = theirs.identity.name, []
+        table = PeerTable(ours.mesh, ours.identity, SECRETS)
+        table.notify = passes.append
+        async with running(ours, theirs, third):
+            theirs.driver.feed(said(theirs, address=None))
+            ours.connect("192.0.2.2")
+            await ours.until(lambda: (view := ours.mesh.peer(name)) is not None and view.reachable and view.summary)
+            table.changed(name)
+            third.connect("192.0.2.2")
+            await ours.until(lambda: len(ours.mesh.peer(name).links) == 2)
+            table.changed(name)
+            assert len(passes) == 1
+            theirs.driver.feed(published := said(theirs, address="10.40.0.1"))
+            await ours.until(lambda: ours.mesh.peer(name).summary == published.summary)
+            table.changed(name)
+            assert len(passes) == 2
+
+    asyncio.run(scenario())

@@ -1,0 +1,103 @@
+"""Grows one mesh of real agents in waves: python -m tests.bench.growing_mesh [HOSTS …], by default 25, 75 and 150.
+
+At each size it measures an idle agent, the time until all notice a failed host, and what happens when one more host
+joins: the time from its `up` until it has exchanged a ping with all others, and the CPU time that this costs each of
+them. The hosts are those of `many_agents`. `gossip_scale --growth` simulates the gossip of larger meshes.
+"""
+
+import sys
+import time
+from contextlib import closing
+from statistics import mean, median
+
+from tabulate import tabulate
+
+from tests.bench.agent_logs import lab_keeping_logs
+from tests.bench.many_agents import READY_S_MAX, Scene, count_problems, measure_failure
+from tests.bench.pair_pings import PairPings
+
+WAVE = 15
+"""Hosts that start together. Two cores start so many within the timeouts of the running agents."""
+SETTLE_S, IDLE_S = 20, 20
+JOINS = 3
+JOIN_TAIL_S = 6
+"""After the last ping, a newcomer still measures MTUs and publishes its links. That counts as its cost."""
+
+
+class GrowingMesh:
+    """The sites of the scene are those that run. The others wait for their turn."""
+
+    def __init__(self, scene, pings):
+        self.scene, self._pings = scene, pings
+        self._waiting, scene.sites = scene.sites, []
+
+    def add(self, count):
+        """Start so many agents. Return the seconds until they have exchanged a ping with all hosts."""
+        wave, self._waiting = self._waiting[:count], self._waiting[count:]
+        sites = self.scene.sites
+        self._pings.expect_all([site.machine for site in wave], and_with=[site.machine for site in sites])
+        sites += wave
+        begin = time.monotonic()
+        for site in wave:
+            site.start(*([] if site is sites[0] else [sites[0].address]))
+        self.scene.wait_until(self._pings.send_round, at_most_s=READY_S_MAX, what="all pings are answered", pause_s=0)
+        took_s = time.monotonic() - begin
+        for site in wave:
+            site.find_pid()
+        return took_s
+
+    def grow_to(self, size):
+        while (missing := size - len(self.scene.sites)) > 0:
+            took_s = self.add(min(WAVE, missing))
+            print(f"  {len(self.scene.sites)} hosts after a wave of {took_s:.1f} s", flush=True)
+
+    def measure(self):
+        sites = self.scene.sites
+        time.sleep(SETTLE_S)
+        before = mean_cpu_s(sites)
+        time.sleep(IDLE_S)
+        idle = (mean_cpu_s(sites) - before) / IDLE_S
+        memory = mean(site.memory_mib() for site in sites)
+        times, costs = zip(*(self._measure_join(idle) for _ in range(JOINS)), strict=True)
+        count_problems(sites)
+        return {
+            "one more host reaches all, median, s": median(times),
+            "the same at worst, s": max(times),
+            "CPU time that this costs each other agent, ms": 1000 * median(costs),
+            "CPU time of an idle agent, % of a core": 100 * idle,
+            "memory of an idle agent, MiB": memory,
+            "all notice a failed host, s": measure_failure(self.scene),
+        }
+
+    def _measure_join(self, idle):
+        others = list(self.scene.sites)
+        begin, before = time.monotonic(), mean_cpu_s(others)
+        took_s = self.add(1)
+        time.sleep(JOIN_TAIL_S)
+        cost_s = mean_cpu_s(others) - before - idle * (time.monotonic() - begin)
+        print(
+            f"  one more host reaches {len(others)} after {took_s:.1f} s, for {1000 * cost_s:.0f} ms each", flush=True
+        )
+        return took_s, cost_s
+
+
+def mean_cpu_s(sites):
+    return mean(site.cpu_s() for site in sites)
+
+
+def main():
+    sizes = sorted(map(int, sys.argv[1:])) or [25, 75, 150]
+    results = []
+    with lab_keeping_logs() as lab:
+        scene = Scene(lab, sizes[-1] + JOINS)
+        with closing(PairPings([site.machine for site in scene.sites])) as pings:
+            mesh = GrowingMesh(scene, pings)
+            for size in sizes:
+                mesh.grow_to(size)
+                results.append(mesh.measure())
+    rows = [(name, *(result[name] for result in results)) for name in results[0]]
+    print(tabulate(rows, headers=("hosts", *map(str, sizes)), floatfmt=".2f"))
+
+
+if __name__ == "__main__":
+    main()

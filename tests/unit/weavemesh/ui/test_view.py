@@ -34,6 +34,12 @@ def test_one_host_shows_its_tunnels():
     assert seen_from_ours(OURS).seen_from == OURS.name
 
 
+def test_paths_over_tcp_are_shown_once_also_between_other_hosts():
+    second = replace(SECOND, transport="tcp", tcp_paths=(OURS.name, THIRD.name))
+    assert seen_from_ours(OURS, second, THIRD).over_tcp == [(0, 1), (1, 2)]
+    assert seen_from_ours(OURS, SECOND, THIRD).over_tcp == []
+
+
 def test_hosts_with_the_same_nickname_are_told_apart():
     names = [host.name for host in seen_from_ours(OURS, SECOND, replace(THIRD, nickname="n2")).hosts]
     assert names == ["n1", f"n2 ({SECOND.name})", f"n2 ({THIRD.name})"]

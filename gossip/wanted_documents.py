@@ -27,8 +27,10 @@ REVIEW_S_PER_DOCUMENT = 0.001
 REQUEST_TIMEOUT_S = 1.0
 """Then the document is requested from another neighbour."""
 
-TIMEOUT_FACTORS = (1, 1, 2, 4, 8, 16)
-"""The timeout grows with each further request. Busy neighbours answer late, and repeated requests make that worse."""
+TIMEOUT_FACTOR_MAX = 16
+"""The timeout doubles each time the same neighbour is asked again. Busy neighbours answer late, and repeated requests
+make that worse.
+"""
 
 REQUESTS_MAX = 64
 """Documents that one neighbour is asked for at the same time, so that heartbeats can be sent between them. Those of
@@ -57,7 +59,15 @@ class Wanted(Struct):
     ranks: dict[LinkId, Rank] = field(default_factory=dict)
     """What was announced on each link. Of equally reliable ones, the last is asked first."""
     requested_from: LinkId | None = None
-    request_count: int = 0
+    timeout_factors: dict[LinkId, int] = field(default_factory=dict)
+    """For the next request on each link that was asked before."""
+
+    def ask(self, source: LinkId) -> int:
+        """Note a request on this link, and return the factor for its timeout."""
+        factor = self.timeout_factors.get(source, 1)
+        self.timeout_factors = {link: known for link, known in self.timeout_factors.items() if link in self.ranks}
+        self.requested_from, self.timeout_factors[source] = source, min(2 * factor, TIMEOUT_FACTOR_MAX)
+        return factor
 
 
 class WantedDocuments:
@@ -107,7 +117,7 @@ class WantedDocuments:
         """A requested document has arrived."""
         self._requested.pop(origin, None)
         wanted = self._wanted[origin]
-        wanted.request_count = 0
+        wanted.timeout_factors.clear()
         wanted.ranks = {ident: newer for ident, newer in wanted.ranks.items() if newer > rank}
         if wanted.ranks:
             self._new[origin] = None
@@ -119,7 +129,8 @@ class WantedDocuments:
     def postpone(self, origin: PeerName, *, work_us: float) -> None:
         """A requested document has arrived, but costs more than its origin may take now."""
         self._requested.pop(origin, None)
-        self._wanted[origin].work_us, self._wanted[origin].request_count = work_us, 0
+        self._wanted[origin].work_us = work_us
+        self._wanted[origin].timeout_factors.clear()
 
     def deadline(self) -> float:
         """Return when `take_requests` is due; infinity if nothing is wanted."""
@@ -177,9 +188,7 @@ class WantedDocuments:
             elif self._shares.has_time_for_document(lineage, now, work_us=needed_us, count=count):
                 counts[queue] += 1
                 work_us[queue] += int(wanted.work_us)
-                factor = TIMEOUT_FACTORS[min(wanted.request_count, len(TIMEOUT_FACTORS) - 1)]
-                self._requested[origin] = now + factor * (REQUEST_TIMEOUT_S + 2 * slowdown_s)
-                wanted.requested_from, wanted.request_count = source, wanted.request_count + 1
+                self._requested[origin] = now + wanted.ask(source) * (REQUEST_TIMEOUT_S + 2 * slowdown_s)
                 wanted.ranks = {source: wanted.ranks[source], **wanted.ranks}  # the others come first next time
                 requests.setdefault(source, []).append(origin)
         return requests

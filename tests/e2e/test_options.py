@@ -30,6 +30,7 @@ OTHERS = Options(
     advertise=("192.0.2.77",),
     no_relay=True,
     no_discovery=True,
+    expect_tcp=True,
     dns_domain="other.internal",
     no_dns=True,
     no_masquerade=True,
@@ -91,8 +92,9 @@ def kernel(machine):
 
 
 def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
-    # A trusted key outlasts its option on purpose.
-    assert {*merge(KEPT, OTHERS).given(), "admin"} == set(Options.__struct_fields__), "add the new option to this test"
+    # A trusted key outlasts its option on purpose. The options for a proxy need one, as in test_proxy.py.
+    covered = {*merge(KEPT, OTHERS).given(), "admin", "proxy", "proxy_password_file"}
+    assert covered == set(Options.__struct_fields__), "add the new option to this test"
     machine, restart = host
     machine.write_file("/etc/other-secret", ClusterSecret.generate().text())
     restart(KEPT)

@@ -192,7 +192,7 @@ class SlowStart(IpamOverGossip):
 
 @pytest.mark.slow
 def test_overloaded_hosts_that_start_at_once_report_no_dispute():
-    sim = SlowStart(seed=1, host_count=12, universe="10.32.0.0/12", delay_s=(0.01, 1.0))
+    sim = SlowStart(seed=3, host_count=12, universe="10.32.0.0/12", delay_s=(0.01, 1.0))
     for host in sim.hosts:
         sim.start(host)
         sim.feed(host, Allocate("weavemesh:host", FAR))

@@ -117,7 +117,7 @@ def test_a_neighbour_that_answers_late_is_asked_less_and_less_often():
     while conversation.now < 125:
         conversation.say(1, wire.Pong(1))
         conversation.tick()
-    assert conversation.page().count("request documents eve") == 6
+    assert conversation.page().count("request documents eve") == 5
     conversation.say(1, Documents((document("eve", 1),)))
     assert conversation.mesh.document(NAMES["eve"]) == b"pods"
 

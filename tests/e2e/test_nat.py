@@ -12,7 +12,7 @@ from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import KINDS, NatKind, NatLab, is_direct_possible
 from tests.toolkit.pings import Pings, every_ping_answered
 from tests.toolkit.small_kernel import leave_out
-from weavemesh.connectivity.relay import RELAY_PORTS
+from weavemesh.base.host_port import RELAY_PORTS
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.toolkit.agent import kill_agent
 from tests.toolkit.docker import dockerd, missing_programs
-from weavemesh.connectivity.relay import RELAY_PORTS
+from weavemesh.base.host_port import RELAY_PORTS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

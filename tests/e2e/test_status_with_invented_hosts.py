@@ -17,13 +17,6 @@ CLAIMED = "198.51.100.1"
 METRICS = "import urllib.request; print(urllib.request.urlopen('http://127.0.0.1:6782/metrics').read().decode())"
 
 
-def same_verdict(machine):
-    """Return the text and the JSON of `status`, or None if a problem has begun or ended between the two."""
-    shown = machine.weavemesh("status", "--details", check=False).stdout
-    report = json.loads(machine.weavemesh("status", "--json", check=False).stdout)
-    return (shown, report) if f"Verdict: {report['verdict']}" in shown else None
-
-
 def test_invented_hosts_hide_nothing(lab):
     one, two, three = lab.lan("one", "two", "three")
     share_secret(one, two, three)
@@ -38,10 +31,12 @@ def test_invented_hosts_hide_nothing(lab):
         wait_until(
             lambda: "two is unreachable" in without_ids(one.weavemesh("status", check=False).stdout), what="the problem"
         )
-        shown, report = wait_until(lambda: same_verdict(one), what="the same verdict in both forms")
+        shown = one.weavemesh("status", "--details", check=False).stdout
+        report = json.loads(one.weavemesh("status", "--json", check=False).stdout)
         metrics = one.run(str(BIN / "python"), "-c", METRICS).stdout
 
     assert "two is unreachable" in without_ids(report["problems"][0]["sentence"])
+    assert f"Verdict: {report['verdict']}" in shown
     assert f"with {sum(len(peer['links']) for peer in report['peers'] if peer['reachable'])} established" in shown
     assert all(peer["owned"] and peer["place"] and peer["public_key"] for peer in report["peers"])
     assert [target["state"] in ("retrying", "connecting") for target in report["router"]["targets"]] == [True]

@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from gossip import PeerName
 from tests.toolkit.nat import Internet
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
+from weavemesh.connectivity.relay import End, Forwarding
 from weavemesh.connectivity.relay_nftables import TABLE, KernelRelay, Traffic
 from weavemesh.linux.nftables import ruleset
 

@@ -18,8 +18,9 @@ from itertools import cycle, product
 
 from gossip import PeerName
 from tests.toolkit.inventor import PORT, Host, Inventor
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.connectivity.check_packet import CheckKey, CheckMessage, decode, sender_of
-from weavemesh.connectivity.relay import PAIRS_MAX, RELAY_PORTS
+from weavemesh.connectivity.relay import PAIRS_MAX
 from weavemesh.credentials.identity import wireguard_key_of
 from weavemesh.peers.summary import summary_in
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from weavemesh.agent import leftovers
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.connectivity.relay import RELAY_PORTS
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.linux import original_settings
 from weavemesh.linux.failures import describe_failure
 from weavemesh.linux.firewalls import other_firewalls

@@ -8,6 +8,8 @@ CONTROL_PORT: Final = 6783
 """The same as in Weave Net."""
 PROBE_PORT: Final = 6784
 """UDP, for the probes inside the tunnels. WireGuard listens on all addresses, so it cannot use this port."""
+RELAY_PORTS: Final = range(26783, 26911)
+"""UDP, for relayed packets. They are below the range from which Linux takes ports for outgoing connections."""
 
 
 def join_address(host: str, port: int) -> str:

@@ -25,9 +25,6 @@ from weavemesh.base.types import Endpoint
 from weavemesh.limits.lineages import LineageOf, unrelated
 from weavemesh.peers.peer import is_stream_address
 
-RELAY_PORTS = range(26783, 26911)
-"""UDP. Below the range from which Linux takes ports for outgoing connections."""
-
 ALLOCATION_LIFETIME_S = 30.0
 USE_VALID_S = 2.0
 """For so long after its last request, an end counts as sending over this relay. It may switch to another without

@@ -20,8 +20,9 @@ from typing import Final
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.relay import RELAY_PORTS, End, Forwarding
+from weavemesh.connectivity.relay import End, Forwarding
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.ruleset import NftablesError

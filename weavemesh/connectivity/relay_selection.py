@@ -4,11 +4,11 @@ from collections.abc import Mapping
 from math import inf
 
 from gossip import FairShare, PeerName
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity import timing
 from weavemesh.connectivity.path import PathKind
 from weavemesh.connectivity.peer_path import PeerPath
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.limits.lineages import LineageOf, kinship, shares, unrelated
 from weavemesh.peers.peer import is_stream_address
 

@@ -18,6 +18,7 @@ from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
@@ -34,7 +35,7 @@ from weavemesh.connectivity.path import PathKind
 from weavemesh.connectivity.path_finder import PathFinder
 from weavemesh.connectivity.probe_service import TunnelNews, TunnelProbes
 from weavemesh.connectivity.raw_socket import RawPort
-from weavemesh.connectivity.relay import RELAY_PORTS, Relay
+from weavemesh.connectivity.relay import Relay
 from weavemesh.connectivity.relay_forwarder import RelayForwarder
 from weavemesh.connectivity.requests import WATCH_TUNNELS, WatchRequest
 from weavemesh.connectivity.signaling import decode_signal, encode_signal

@@ -21,11 +21,10 @@ from typing import Final
 from msgspec import Struct
 
 from gossip import FairBucket
-from weavemesh.base.host_port import PROBE_PORT
+from weavemesh.base.host_port import PROBE_PORT, RELAY_PORTS
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import Endpoint
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.udp_socket import DATAGRAM_BYTES_MAX
 from weavemesh.control.transport.connection import TlsConnection
 from weavemesh.control.transport.failure import Failure, LinkFailed

@@ -13,12 +13,11 @@ from typing import Final
 
 from gossip import FairBucket, FairShare, PeerName, Target
 from weavemesh.base import supervision
-from weavemesh.base.host_port import CONTROL_PORT, split_address
+from weavemesh.base.host_port import CONTROL_PORT, RELAY_PORTS, split_address
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.relay_userspace import UserspaceRelay
 from weavemesh.connectivity.stream import DEVICE_PORT, OWN_ADDRESS, Stream, StreamContext
 from weavemesh.control.links import DIAL_TIMEOUT_S, LOG_LINES_BURST, LOG_LINES_PER_S

@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from weavemesh.base.formatting import duration, title
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.dns.requests import DnsStatus
 from weavemesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
@@ -217,7 +217,7 @@ def _peer_problems(
         for (remedy, _), group in unreachable.items()
     )
     problems += (
-        codes.NO_TUNNEL(_tunnel_sentence(group), remedy=remedy, peers=_names(group))
+        codes.NO_TUNNEL(_tunnel_sentence(group), remedy=remedy + _relay_advice(group), peers=_names(group))
         for (remedy, _), group in without_tunnel.items()
     )
     if is_crowded or len(problems) > PROBLEMS_MAX:
@@ -290,8 +290,13 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
         return "wait some seconds, then see the agent's log"
     if peer.endpoint is None and peer.last_handshake_s is None:
         return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
-    relay = ", or add a relay: a host that both reach, without --no-relay" if peer.why_no_stream else ""
-    return f"check that UDP port {port} is open between the hosts{relay}"
+    return f"check that UDP port {port} is open between the hosts"
+
+
+def _relay_advice(peers: Sequence[PeerStatus]) -> str:
+    """Return the end of the remedy for peers that TCP does not reach either."""
+    is_needed = any(peer.why_no_stream and peer.endpoint for peer in peers)
+    return ", or add a relay: a host that both reach, without --no-relay" if is_needed else ""
 
 
 def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, PeerStatus]) -> str:

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Final
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.cli.shared.targets import unreachable
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, check
 from weavemesh.config.kept import KEPT, last_options
 from weavemesh.config.options import Options, environment_options, merge
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.devices.requests import PORT as DEVICES_PORT
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.mirror.devices import VXLAN_PORT

@@ -11,9 +11,9 @@ import pytest
 
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.control.transport.members import THEIRS, issuer
+from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.connectivity import stream, streams
 from weavemesh.connectivity.check_packet import MAGIC
-from weavemesh.connectivity.relay import RELAY_PORTS
 from weavemesh.connectivity.stream import DEVICE_PORT, QUEUED_BYTES_MAX
 from weavemesh.connectivity.streams import Streams
 from weavemesh.control.transport.dialer import TlsTransport

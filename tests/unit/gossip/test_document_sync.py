@@ -3,17 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from gossip import (
-    DOCUMENT_BYTES_MAX,
-    Counters,
-    LinkBlocked,
-    LinkFree,
-    LinkId,
-    LocalMisuse,
-    NameOwners,
-    PublishDocument,
-    wire,
-)
+import gossip
+from gossip import DOCUMENT_BYTES_MAX, Counters, LinkBlocked, LinkFree, LinkId, LocalMisuse, NameOwners, PublishDocument
 from gossip.document import Document, write_document
 from gossip.document_sync import WRITE_BYTES_BURST, WRITE_INTERVAL_S
 from gossip.link import DOCUMENT_BYTES_BURST
@@ -115,7 +106,7 @@ def test_a_neighbour_that_answers_late_is_asked_less_and_less_often():
     conversation = conversation_with("ann")
     conversation.say(1, announced(document("eve", 1)))
     while conversation.now < 125:
-        conversation.say(1, wire.Pong(1))
+        conversation.say(1, gossip.wire.Pong(1))
         conversation.tick()
     assert conversation.page().count("request documents eve") == 5
     conversation.say(1, Documents((document("eve", 1),)))

@@ -52,18 +52,23 @@ class FrameHandler:
         self._outbox = context.outbox
         self._counters = context.counters
 
-    def frame_received(self, ident: LinkId, encoded: bytes, now: float) -> None:
-        """Decode and handle a frame, closing the link on a protocol violation. Frames on a closed link are ignored."""
+    def frame_received(self, ident: LinkId, encoded: bytes, now: float) -> bool:
+        """Decode and handle a frame, closing the link on a protocol violation. Frames on a closed link are ignored.
+
+        Return False if the frame only showed that a healthy link is still alive, so that no further work follows.
+        """
         link = self._links.get(ident)
         if link is None:
             self._self_link_received(ident, encoded, now)
-            return
+            return True
+        was_healthy = link.is_confirmed and not link.suspicion
         self._failure_detector.heard(link, now)
         if link.is_confirmed and not self._has_budget(link, encoded, now):
             self._counters.hurried += 1
-            return
+            return True
         try:
             frame = wire.decode(encoded)
+            is_routine = was_healthy and self._has_nothing_new(frame)
             if isinstance(frame, wire.Hello):
                 self._link_manager.hello_received(link, frame, now)
             elif isinstance(frame, wire.Bye):
@@ -77,6 +82,8 @@ class FrameHandler:
         except RemoteViolation as violation:
             self._counters.violations += 1
             self._link_manager.close(link, str(violation), now)
+            return True
+        return not is_routine
 
     def recheck_members(self) -> None:
         """Recheck the membership proofs of all peers, and update the routes for those whose membership has changed."""
@@ -103,6 +110,12 @@ class FrameHandler:
             self._dialer.discovery.renewed(origin, now)
             if not self._shares.is_unproven(origin):
                 self._outbox.persist()
+
+    def _has_nothing_new(self, frame: wire.Frame) -> bool:
+        """Return whether `frame` is a heartbeat, or carries only records that we already have."""
+        if isinstance(frame, wire.Records):
+            return all(record.rank == self._store.rank(record.origin) for record in frame.records)
+        return isinstance(frame, wire.Ping | wire.Pong)
 
     def _has_budget(self, link: Link, encoded: bytes, now: float) -> bool:
         return wire.is_link_control(encoded) or self._shares.take(self._shares.of_link(link), now, work_us=FRAME_US)

@@ -206,15 +206,21 @@ class LinkManager:
             link.pings.clear()
 
     def deadline(self) -> float | None:
-        """Return when `tick` is next due, or None if there are no links."""
+        """Return when `tick` must next close a surplus link or a link to ourselves, or None if there is none."""
         due = [opened_at + SILENCE_MAX_S for _, opened_at in self._self_links.values()]
-        for link in self._links:
-            suspect_at = inf if link.suspicion or not link.is_established else self.failure_detector.suspect_at(link)
-            pinged_at = link.ping_due_at() if link.is_established else inf
-            due.append(min(self.failure_detector.times_out_at(link), suspect_at, pinged_at))
         if (trim_at := self._link_trimmer.deadline()) is not None:
             due.append(trim_at)
         return min(due, default=None)
+
+    def heartbeat_deadline(self) -> float:
+        """Return when `tick` must next send a ping or act on a silent link, or infinity if there are no links."""
+        detector, due = self.failure_detector, [inf]
+        for link in self._links:
+            if link.is_established:
+                due += link.ping_due_at(), detector.times_out_at(link) if link.suspicion else detector.suspect_at(link)
+            else:
+                due.append(detector.times_out_at(link))
+        return min(due)
 
     def self_link_received(self, ident: LinkId, hello: Hello | None, now: float) -> None:
         """Close a link whose remote end has our own key. If its Hello carries an epoch other than ours, report that

@@ -136,6 +136,8 @@ class Mesh:
         self._now = now
         self._repair_at = now
         self._deadline: float | None = None
+        self._work_due_at = inf
+        """When the next timer is due, apart from the heartbeats and timeouts of links."""
         self._record_sync = records = RecordSync(context)
         self._document_sync = documents = DocumentSync(context)
         self._router = router = Router(context, record_sync=records, now=now)
@@ -165,7 +167,10 @@ class Mesh:
         now = self._advance_clock(now)
         match event:
             case events.FrameReceived(ident, frame):
-                self._frame_handler.frame_received(ident, frame, now)
+                # Most frames are heartbeats or duplicate records, for which `_settle` would double the CPU time.
+                if not self._frame_handler.frame_received(ident, frame, now):
+                    self._set_deadline(now)
+                    return
             case (
                 events.LinkOpened()
                 | events.LinkClosed()
@@ -431,7 +436,7 @@ class Mesh:
             self._record_sync.state_hash(self._context.rng.choice(neighbours), self._document_sync.fingerprint())
 
     def _settle(self, now: float) -> None:
-        """Do the work that follows every event and timer tick: publish our record, update the routes, dial targets,
+        """Do the work that follows every change and timer tick: publish our record, update the routes, dial targets,
         send pending records and compute the next deadline.
         """
         record = self._own_record.write(now)
@@ -460,10 +465,14 @@ class Mesh:
             self._document_sync.deadline(),
             self._repair_at if self._links.currents() or self._document_sync.is_memory_scarce else None,
         )
-        soonest = min([when for when in due if when is not None], default=None)
+        self._work_due_at = min([when for when in due if when is not None], default=inf)
+        self._set_deadline(now)
+
+    def _set_deadline(self, now: float) -> None:
+        soonest = min(self._work_due_at, self._link_manager.heartbeat_deadline())
         # A deadline can lie in the past if its work had to wait for an event. Clamp it to `now`, or the next tick would
         # appear to be late and be mistaken for a stall of this process.
-        self._deadline = None if soonest is None else max(now, soonest)
+        self._deadline = None if soonest == inf else max(now, soonest)
 
     def _restore(self, encoded: bytes, now: float) -> None:
         snapshot = decode_snapshot(encoded)

@@ -12,6 +12,7 @@ from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX
 from gossip.link_trimmer import EXTRA_LINKS_MAX
 from gossip.record import Record, signed_bytes
 from gossip.record_sync import FORWARD_DELAY_S
+from gossip.router import Router
 from gossip.unicast import write_unicast
 from gossip.wire import RECORDS_MAX
 from tests.unit.gossip.fake_signer import FakeSigner
@@ -697,3 +698,15 @@ def test_a_peer_without_addresses_holds_its_statement_for_its_next_record():
     conversation.feed(gossip.PublishSummary(b"it has a tunnel"))
     own = conversation.mesh.peers()[0]
     assert (own.version, own.addresses) == (version + 1, b"a block")
+
+
+def test_heartbeats_and_duplicate_records_only_keep_the_link_alive(monkeypatch):
+    conversation, known, searches = Conversation(), record("bob", 1, 1, ["me"]), []
+    conversation.meet(1, "bob", known)
+    conversation.pass_time(0.1)
+    monkeypatch.setattr(Router, "search", lambda _, now: searches.append(now))
+    for frame in (wire.Ping(2), wire.Pong(2), wire.Records((known,))):
+        conversation.say(1, frame)
+    assert not searches and conversation.mesh.links()[0].last_heard == conversation.now
+    conversation.say(1, wire.Records((known, record("cat", 1, 1, ["bob"]))))
+    assert searches

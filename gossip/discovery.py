@@ -77,6 +77,13 @@ SAMPLE_MAX = 32
 the mesh.
 """
 
+EXPLORE_SAMPLE_MAX = 8
+"""Number of peers that are sampled when looking for an unreachable peer to dial.
+
+It is also the average number of peers that dial any one unreachable peer per interval, whatever the size of the mesh.
+That peer may just be overloaded, and each dial costs it a TLS handshake.
+"""
+
 CANDIDATES_PER_DIAL = 4
 """Number of peers that are compared when choosing one to dial. The peer with the fewest links is chosen."""
 
@@ -217,9 +224,10 @@ class Discovery:
         if is_exploring:
             self._explore_at = now + (OVERLOADED_EXPLORE_INTERVAL_S if is_overloaded else EXPLORE_INTERVAL_S)
         underway = dict.fromkeys(self._dialling.values())
+        size = EXPLORE_SAMPLE_MAX if is_exploring else SAMPLE_MAX
         candidates = [
             peer
-            for peer in self._sample_peers(is_reachable, now, is_alone=not linked_count)
+            for peer in self._sample_peers(is_reachable, now, size=size, is_alone=not linked_count)
             if self._is_due(peer, self._known[peer], now)
             and peer not in underway
             and not is_linked(peer)
@@ -272,14 +280,16 @@ class Discovery:
             return self._next_check_at
         return max(self._next_check_at, self._explore_at) if unreachable_count > 0 else None
 
-    def _sample_peers(self, is_reachable: Callable[[PeerName], bool], now: float, *, is_alone: bool) -> list[PeerName]:
-        """Return a random sample of the known peers, proven peers first."""
-        proven, unproven = (
-            self._rng.sample(group, min(SAMPLE_MAX, len(group))) for group in (self._proven, self._unproven)
-        )
+    def _sample_peers(
+        self, is_reachable: Callable[[PeerName], bool], now: float, *, size: int, is_alone: bool
+    ) -> list[PeerName]:
+        """Return a random sample of up to `size` proven peers, followed by up to `size` unproven peers."""
+        proven, unproven = (self._rng.sample(group, min(size, len(group))) for group in (self._proven, self._unproven))
         if is_alone or now >= self._unproven_at:
             self._unproven_at = now + UNPROVEN_INTERVAL_S
-            return proven + unproven
+            # An unproven peer must not be dialled more often than a proven one just because there are few of its kind.
+            if is_alone or len(self._proven) <= size or self._rng.random() < size / len(self._proven):
+                return proven + unproven
         return proven + [peer for peer in unproven if is_reachable(peer)]
 
     def _back_off(self, peer: PeerName, reason: Reason, now: float) -> None:

@@ -1,3 +1,7 @@
+from random import Random
+
+import pytest
+
 from gossip import PeerName, Reason, Target, discovery
 from gossip.discovery import Discovery, links_wanted
 from tests.unit.gossip.transcript import FixedRandom
@@ -8,8 +12,8 @@ ME = PeerName("m")
 class Scene:
     """A `Discovery` together with a fake state of the surrounding mesh."""
 
-    def __init__(self, *peers, is_enabled=True):
-        self.discovery = Discovery(me=ME, rng=FixedRandom(), is_enabled=is_enabled, now=0.0)
+    def __init__(self, *peers, is_enabled=True, rng=None):
+        self.discovery = Discovery(me=ME, rng=rng or FixedRandom(), is_enabled=is_enabled, now=0.0)
         self.linked = []
         self.reachable = list(peers)
         self.silent = []
@@ -166,6 +170,18 @@ def test_overloaded_peer_rarely_dials_those_that_seem_unreachable():
         discovery.EXPLORE_INTERVAL_S,
         discovery.EXPLORE_INTERVAL_S + discovery.OVERLOADED_EXPLORE_INTERVAL_S,
     ]
+
+
+@pytest.mark.parametrize("is_unproven", [False, True])
+@pytest.mark.parametrize("size", [50, 300])
+def test_few_peers_dial_an_unreachable_peer_at_once(size, is_unproven):
+    names, rng, dials = [f"n{number}" for number in range(size)], Random(1), []
+    for _ in names:
+        scene = Scene(*names, rng=rng)
+        scene.linked = names[:10]
+        scene.discovery.add(PeerName("z"), 0.0, is_unproven=is_unproven)
+        dials += scene.choose(10.0)
+    assert set(dials) == {"z"} and len(dials) <= 16
 
 
 def test_dials_are_limited():

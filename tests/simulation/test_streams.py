@@ -61,6 +61,23 @@ def test_hosts_dial_no_streams_to_an_overloaded_peer():
     assert all_pass(sim)
 
 
+@pytest.mark.parametrize("index", [0, -1], ids=["controlling end", "other end"])
+@pytest.mark.parametrize("is_blocked", [False, True], ids=["symmetric NAT", "no UDP"])
+def test_the_pause_of_a_large_mesh_does_not_delay_a_newcomers_relays_and_streams(index, is_blocked, monkeypatch):
+    monkeypatch.setattr(timing, "SMALL_MESH_PEERS", 0)
+    monkeypatch.setattr(timing, "NEW_PEER_PAUSE_S_PER_PATH", timing.NEW_PEER_PAUSE_S_MAX)
+    sim = PathSimulator(kinds=["symmetric", "none", "none", "port-restricted", "symmetric"], streams=True)
+    newcomer = sim.hosts[index]
+    newcomer.is_behind_firewall = is_blocked
+    for host in sim.hosts:
+        if host is not newcomer:
+            sim.start(host)
+    sim.run(30.0)
+    sim.start(newcomer)
+    sim.run(4.0)
+    assert all_pass(sim)
+
+
 def test_blocked_hosts_reach_their_hub_and_all_hosts_behind_it():
     sim = mesh(["none", "symmetric", "none", "none"], blocked=(2, 3), seconds=4.0)
     hub, behind_nat, blocked, other_blocked = sim.hosts

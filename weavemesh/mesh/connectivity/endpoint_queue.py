@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from gossip import PeerName
+from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import Endpoint
 from weavemesh.linux.wireguard.device import DeviceError
@@ -18,8 +19,10 @@ from weavemesh.mesh.peers.peer import PlannedPeer
 class EndpointQueue:
     """A queue of pending endpoint changes, which `run` applies to the WireGuard device."""
 
-    def __init__(self, tunnel: DeviceEndpointUpdater, *, own_name: PeerName, lineage_of: LineageOf) -> None:
-        self._tunnel, self._name, self._lineage_of = tunnel, own_name, lineage_of
+    def __init__(
+        self, tunnel: DeviceEndpointUpdater, *, own_name: PeerName, lineage_of: LineageOf, timeouts: AdaptiveTimeout
+    ) -> None:
+        self._tunnel, self._name, self._lineage_of, self._timeouts = tunnel, own_name, lineage_of, timeouts
         self.peers: Mapping[PeerName, PlannedPeer] = {}
         """The peers configured on the device. Queued endpoints for any other peer are ignored."""
         self.keepalive_sent: Notifier[PeerName, Endpoint] = Notifier("a new path")
@@ -36,6 +39,10 @@ class EndpointQueue:
         self._waiting[peer] = endpoint, send_keepalive or self._waiting.get(peer, (endpoint, False))[1]
         self._pace.note(self._lineage_of(peer))
         self._added.set()
+
+    def tunnel_answered(self, peer: PeerName) -> None:
+        """Cancel the forced handshake with a peer whose tunnel has a session, which saves a read of the device."""
+        self._renew_at.pop(peer, None)
 
     async def run(self) -> None:
         """Apply queued endpoint changes and force any handshakes that are due, until cancelled."""
@@ -57,7 +64,7 @@ class EndpointQueue:
             # A single bad update can fail the whole batch, so retry each update separately.
             for update in updates.values():
                 await self._apply([update])
-        renew_at = asyncio.get_running_loop().time() + RENEW_AFTER_S
+        renew_at = asyncio.get_running_loop().time() + self._timeouts.extend(RENEW_AFTER_S)
         for peer, update in updates.items():
             if update.send_keepalive:
                 self.keepalive_sent.notify(peer, update.endpoint)

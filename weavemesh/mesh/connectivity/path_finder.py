@@ -33,7 +33,8 @@ allocations just as UDP does. Searches continue in the meantime, and `PathKind` 
 *Limits.* Search checks, signals and new allocations each have a rate limit that is shared fairly among all peers. If a
 peer is new, or failed to allocate at the last relay, no relay is chosen until that peer has sent a signal. Otherwise
 every host would cycle through its relays for a peer that is merely slow. No search runs for an unproven peer that has
-never been heard from and is unreachable over the control links.
+never been heard from and is unreachable over the control links. In a large mesh, hosts retry slowly with a new peer and
+leave the first signal to it, because their combined retries would overload it.
 """
 
 from collections.abc import Mapping
@@ -127,6 +128,11 @@ class PathFinder:
     def outputs(self) -> list[events.PathOutput]:
         return self._outbox.outputs()
 
+    @property
+    def timeouts(self) -> SharedTimeouts:
+        """The timeouts of connectivity checks, which grow while this host or its peers are busy. Read-only."""
+        return self._timeouts
+
     def view(self, peer: PeerName) -> events.PathView | None:
         """Return a snapshot of the path to a peer, or None if the peer is unknown."""
         return self._paths[peer].view(self._own_addresses) if peer in self._paths else None
@@ -162,10 +168,11 @@ class PathFinder:
                 self._outbox.emit(events.CloseStream(peer))
             self._outbox.emit(events.PathsChanged())
         extra_delay_s = min(len(peers) * timing.FIRST_SEARCH_S_PER_PEER, timing.FIRST_SEARCH_S_MAX)
+        pause_s = self._new_peer_pause_s() if len(peers) > len(self._paths) else 0.0
         for name, known in peers.items():
             path = self._paths.get(name)
             if path is None:
-                self._paths[name] = PeerPath(known)
+                self._paths[name] = PeerPath(known, pause_s=pause_s)
                 self._search(name, now, signal_after_s=timing.SIGNAL_AFTER_S + extra_delay_s)
                 self._paths[name].search.relay_at += extra_delay_s
             elif path.peer is not known:
@@ -177,6 +184,10 @@ class PathFinder:
                 elif path.search.is_waiting and self._should_stop_searching(name, path):
                     self._touched.append(name)
                     path.search = Search()
+
+    def _new_peer_pause_s(self) -> float:
+        excess = sum(path.is_direct for path in self._paths.values()) - timing.SMALL_MESH_PEERS
+        return min(max(0, excess) * timing.NEW_PEER_PAUSE_S_PER_PATH, timing.NEW_PEER_PAUSE_S_MAX)
 
     def _receive_from_peer(self, event: events.PeerEvent, path: PeerPath, now: float) -> None:
         match event:
@@ -266,6 +277,9 @@ class PathFinder:
     def _signal_received(self, peer: PeerName, path: PeerPath, signal: events.SignalMessage, now: float) -> None:
         are_new = [path.learn(endpoint) for endpoint in reversed(signal.endpoints)]
         has_new_stream = path.relays.announce(signal.relays)
+        if path.pause_s:
+            path.pause_s, path.search = 0.0, Search(since=path.search.since)
+            self._search(peer, now)
         if path.is_direct and (signal.has_no_path or signal.allocations):
             self._verify(peer, path, now)
         elif signal.has_no_path and path.is_relayed and now - path.proven_at > 1.0:
@@ -347,6 +361,15 @@ class PathFinder:
             path.search.relay_at = min(path.search.relay_at, now + self._relay_after_s())
         path.search.signal_at = now + (self._timeouts.extend(signal_after_s) if signal_after_s else 0.0)
         self._streams.schedule(path, now)
+        if path.pause_s:
+            path.search.postpone_fallbacks(now + timing.NEW_PEER_PAUSES_BEFORE_SIGNAL * path.pause_s)
+
+    def _postpone_if_busy(self, path: PeerPath, now: float) -> None:
+        """Give a new peer more time to answer checks if this host has become busy since the search began."""
+        if path.current is None and len(self._paths) > timing.SMALL_MESH_PEERS:
+            extra_s = self._timeouts.extend(0.0)
+            if now < path.search.since + timing.BUSY_FALLBACK_FACTOR * extra_s < inf:
+                path.search.postpone_fallbacks(now + extra_s)
 
     def _relay_after_s(self) -> float:
         return self._timeouts.extend(timing.RELAY_AFTER_S)
@@ -360,6 +383,7 @@ class PathFinder:
             self._look_for_better_relay(peer, path, now)
         if path.search.next_at <= now and not path.search.is_waiting:
             self._next_round(peer, path, now)
+        self._postpone_if_busy(path, now)
         if path.search.signal_at <= now and not path.is_on_hold:
             path.search.signal_at = inf
             self._outbox.send_signal(self._paths, peer, now, wants_reply=True)
@@ -426,7 +450,7 @@ class PathFinder:
         self._check_stream(peer, path, now)
         search = path.search
         if search.round is not None and search.round < len(timing.ROUND_INTERVALS_S):
-            search.next_at = now + self._timeouts.extend(timing.ROUND_INTERVALS_S[search.round])
+            search.next_at = now + self._timeouts.extend(timing.ROUND_INTERVALS_S[search.round]) + path.pause_s
             search.round += 1
             return
         search.round, search.next_at = None, inf

@@ -155,6 +155,11 @@ class Search(Struct):
         if self.round is None or self.round > 1:
             self.round, self.next_at, self.since = 0, now, min(self.since, now)
 
+    def postpone_fallbacks(self, until: float) -> None:
+        """Delay any scheduled signal, relay and stream until at least the given time. Checks continue."""
+        self.signal_at, self.relay_at = max(self.signal_at, until), max(self.relay_at, until)
+        self.stream_at = max(self.stream_at, until)
+
 
 class FormerPath(Struct):
     """A direct path that has failed. It was once the fastest to respond, so it may be better than its successor."""
@@ -294,6 +299,8 @@ class PeerPath(Struct):
     """Time at which to check the current endpoint again, to keep NAT mappings alive."""
     reapply_at: tuple[float, ...] = ()
     """Times at which to set the endpoint again, in case late packets from the old path made WireGuard roam back."""
+    pause_s: float = 0.0
+    """Extra delay between retries to a new peer in a large mesh. A path or a signal from the peer resets it to 0."""
     former: FormerPath | None = None
     contact: Contact = field(default_factory=Contact)
     search: Search = field(default_factory=Search)
@@ -317,7 +324,7 @@ class PeerPath(Struct):
 
     def use(self, trigger: Trigger, new: Path, now: float) -> None:
         """Make `new` the current path. If it is direct, stop searching for a better path."""
-        self.phase = TRANSITIONS[self.phase][trigger]
+        self.phase, self.pause_s = TRANSITIONS[self.phase][trigger], 0.0
         is_direct = new.kind is PathKind.DIRECT
         if self.current != new:
             if self.kind is PathKind.DIRECT and self.endpoint is not None and self.return_endpoint is None:

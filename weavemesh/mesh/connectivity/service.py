@@ -154,7 +154,9 @@ class ConnectivityService(Service):
         self._signals = FairBucket(burst=SIGNALS_BURST, per_second=SIGNALS_PER_SECOND)
         self._usage = TunnelUsage()
         self._raw: RawPort | None = None
-        self._endpoints = EndpointQueue(tunnel, own_name=self._name, lineage_of=self._lineage_of)
+        self._endpoints = EndpointQueue(
+            tunnel, own_name=self._name, lineage_of=self._lineage_of, timeouts=self.paths.timeouts
+        )
         self._endpoints.keepalive_sent.watch(self._keepalive_sent)
         self._paths_changed = asyncio.Event()
         mesh.listen(PATH_CHANNEL, self._receive_signal)
@@ -194,6 +196,7 @@ class ConnectivityService(Service):
             case TunnelDead(peer=peer):
                 self._runner.feed(events.TunnelSilent(PeerName(peer)))
             case TunnelAlive(peer=peer, rtt_s=rtt_s):
+                self._endpoints.tunnel_answered(PeerName(peer))
                 self._runner.feed(events.TunnelAnswered(PeerName(peer), rtt_s))
 
     # -- queries --------------------------------------------------------------------------------------

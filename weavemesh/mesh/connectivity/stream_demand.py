@@ -42,7 +42,7 @@ class StreamDemand:
             return
         is_late = now - max(search.since, path.suspected_at) >= self._timeouts.extend(timing.OTHER_STREAMS_AFTER_S)
         if not is_late or (search.round is not None and not search.is_waiting):
-            search.stream_at = now + timing.STREAM_POLL_INTERVAL_S
+            search.stream_at = now + timing.STREAM_POLL_INTERVAL_S + path.pause_s
         # A peer that owes this host a signaling message either does not know this host yet, or is overloaded. It would
         # not answer checks over a stream, and TLS handshakes from all its peers would only add to its load.
         if path.relays.awaits_signal and not path.enters_stream:

@@ -17,6 +17,20 @@ FIRST_SEARCH_S_PER_PEER, FIRST_SEARCH_S_MAX = 0.03, 2.0
 The first value is multiplied by the number of peers in the mesh, and the second caps the result. A joining host must
 answer checks from all peers at once, and signaling messages from them would only slow it down.
 """
+SMALL_MESH_PEERS = 16
+"""Number of peers up to which their combined retries cannot overload a joining host."""
+NEW_PEER_PAUSE_S_PER_PATH, NEW_PEER_PAUSE_S_MAX = 0.08, 6.0
+"""Extra delay between rounds of checks to a new peer, for each direct path beyond `SMALL_MESH_PEERS`, and its cap.
+
+All hosts contact a joining host at once, so the interval grows with their number, as in RTCP (RFC 3550 §6.2). The
+joining host has no paths yet and does not pause. If it needs a relay, its signal ends the other host's pause.
+"""
+NEW_PEER_PAUSES_BEFORE_SIGNAL = 3
+"""Number of such pauses for which a host waits before it signals to a new peer that has not answered."""
+BUSY_FALLBACK_FACTOR = 4.0
+"""How long a busy host in a large mesh sends a new peer nothing but checks, as a multiple of the time by which its
+timeouts are extended. The responses are probably just late, and signals, relays and streams would add to the load.
+"""
 CHECKS_MAX = 64.0
 """Maximum burst of connectivity checks that this host sends while looking for direct paths.
 

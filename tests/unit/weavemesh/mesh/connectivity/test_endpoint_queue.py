@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from gossip import PeerName
+from gossip.adaptive_timeout import AdaptiveTimeout
 from tests.toolkit import simloop
 from weavemesh.base.types import Endpoint, PublicKey
 from weavemesh.linux.wireguard.device import ObservedPeer
@@ -45,19 +46,23 @@ class Device:
         self.renewals.append((pytest.approx(self._now()), peer.endpoint))
 
 
-def renewals(*endpoints, own_name="a", session_at=inf, send_keepalive=True):
+def renewals(*endpoints, own_name="a", session_at=inf, send_keepalive=True, timeouts=None, answers=False):
     """Return the time and endpoint of each session renewal, while a new endpoint is queued every 0.5 s."""
 
     async def main():
         device = Device(session_at)
         updater = DeviceEndpointUpdater(device, None, applying=asyncio.Lock())
-        queue = EndpointQueue(updater, own_name=PeerName(own_name), lineage_of=unrelated)
+        queue = EndpointQueue(
+            updater, own_name=PeerName(own_name), lineage_of=unrelated, timeouts=timeouts or AdaptiveTimeout()
+        )
         queue.peers = {PEER: PlannedPeer(PEER, KEY, None, ())}
         async with asyncio.TaskGroup() as group:
             running = group.create_task(queue.run())
             for endpoint in endpoints:
                 queue.add(PEER, endpoint, send_keepalive=send_keepalive)
                 await asyncio.sleep(0.5)
+            if answers:
+                queue.tunnel_answered(PEER)
             await asyncio.sleep(60)
             running.cancel()
         return device.renewals
@@ -78,3 +83,14 @@ def test_the_controlling_end_renews_once_if_no_session_comes():
 
 def test_the_handshake_on_a_later_path_gets_its_full_time():
     assert renewals(FIRST, SECOND) == [(0.5 + RENEW_AFTER_S, SECOND)]
+
+
+def test_a_busy_host_gives_the_handshake_more_time():
+    timeouts = AdaptiveTimeout()
+    timeouts.timer_fired(0.0, 0.5)
+    assert renewals(FIRST, session_at=2.0, timeouts=timeouts) == []
+    assert renewals(FIRST, timeouts=timeouts) == [(timeouts.extend(RENEW_AFTER_S), FIRST)]
+
+
+def test_an_answered_probe_cancels_the_renewal():
+    assert renewals(FIRST, answers=True) == []

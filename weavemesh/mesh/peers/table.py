@@ -96,14 +96,15 @@ class PeerTable:
     def changed(self, peer: PeerName) -> None:
         """Record that the gossip core has new information about `peer`.
 
-        Most new records change only the peer's list of control links. Such updates do not wake the watchers that
-        process the whole table.
+        Most new records change only the peer's control links or its statement. Such updates do not wake the watchers
+        that process the whole table. If a statement moves a block, `set_ranges` wakes them.
         """
         self._stale.add(peer)
         self._peer_changes.notify(peer)
         before, view = self._watched.pop(peer, None), self._mesh.peer(peer)
         if view is not None and view.hops != 0:
-            self._watched[peer] = view.epoch, view.reachable, view.is_member, view.summary, view.proofs, view.addresses
+            has_ring = bool(view.addresses)
+            self._watched[peer] = view.epoch, view.reachable, view.is_member, view.summary, view.proofs, has_ring
         if before is None or before != self._watched.get(peer):
             self.notify(self.lineages.of(peer))
 

@@ -46,6 +46,8 @@ from weavemesh.policy.requests import PolicyStatus
 PROTOCOL = "weavemesh/1"
 CHECK_INTERVAL_S = 60.0
 """Interval between background status checks, which log problems even if no client requests the status."""
+CHECK_INTERVAL_S_PER_PEER, CHECK_INTERVAL_S_MAX = 2.0, 300.0
+"""A large mesh is checked less often, because a check takes 0.4 ms of CPU time for each peer."""
 PEERS_PER_STEP = 100
 """Number of peers that are processed before yielding to the event loop, so that each step takes a few milliseconds."""
 PATHS_PER_STEP = 2000
@@ -81,7 +83,8 @@ class StatusService(Service):
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
+            scaled_s = CHECK_INTERVAL_S_PER_PEER * len(self._peers.lineages.answered)
+            await asyncio.sleep(min(max(CHECK_INTERVAL_S, scaled_s), CHECK_INTERVAL_S_MAX))
             await self.report(brief=True)
 
     def answers(self) -> Answers:

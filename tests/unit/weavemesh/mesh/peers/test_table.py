@@ -4,7 +4,7 @@ import asyncio
 from ipaddress import IPv4Address, IPv4Network
 
 import gossip
-from gossip import PeerName
+from gossip import PeerName, PublishAddresses
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from weavemesh.base.types import Endpoint
@@ -106,7 +106,7 @@ async def test_watchers_are_called_once_for_a_burst_and_at_once_for_each_peer():
     assert bursts.empty()
 
 
-async def test_a_record_that_changes_only_links_causes_no_pass():
+async def test_a_record_that_changes_only_links_or_the_statement_causes_no_pass():
     network = MemoryNetwork()
     ours, theirs, third = (LinkedPeer(network, f"192.0.2.{number}") for number in (1, 2, 3))
     name, passes = theirs.identity.name, []
@@ -125,3 +125,8 @@ async def test_a_record_that_changes_only_links_causes_no_pass():
         await ours.until(lambda: ours.mesh.peer(name).summary == published.summary)
         table.changed(name)
         assert len(passes) == 2
+        for statement in (b"first", b"renewed"):
+            theirs.driver.feed(PublishAddresses(statement))
+            await ours.until(lambda statement=statement: ours.mesh.peer(name).addresses == statement)
+            table.changed(name)
+            assert len(passes) == 3, "only the first statement counts, because it shows that the peer has a ring"

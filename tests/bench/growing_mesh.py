@@ -3,16 +3,11 @@
 At each size it measures an idle agent, the time until all notice a failed host, and what happens when one more host
 joins: the time from its `up` until it has exchanged a ping with all others, and the CPU time that this costs each of
 them. The hosts are those of `many_agents`. `gossip_scale --growth` simulates the gossip of larger meshes.
-
-All hosts share this machine's CPUs. Above about 100, a joining agent can starve with an equal share, because it has to
-answer all others. So in a wave that stalls, the joining agents and the first host get a higher priority.
-On two cores, a run to 150 has not finished.
 """
 
-import os
 import sys
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from statistics import mean, median
 
 from tabulate import tabulate
@@ -21,11 +16,11 @@ from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import READY_S_MAX, Scene, count_problems, measure_failure
 from tests.bench.pair_pings import PairPings
 
-WAVE_HOSTS_MAX, WAVE_PAIRS_MAX = 15, 1200
+WAVE_HOSTS_MAX, WAVE_PAIRS_MAX = 15, 300
 """Limits of one wave: its hosts, and the new pairs that they form. Larger waves starve the running agents."""
+WAVE_PAUSE_S = 2
+"""Pause after a wave, and between its rounds of pings. Frequent pings would make the agents probe their tunnels."""
 SETTLE_S, IDLE_S = 20, 20
-STALLED_AFTER_S, STALLED_NICENESS = 90, -15
-"""When a wave counts as stalled, and what is then added to the niceness of its agents."""
 JOINS = 3
 JOIN_TAIL_S = 6
 """After the last ping, a newcomer still measures MTUs and publishes its links. That counts as its cost."""
@@ -38,8 +33,8 @@ class GrowingMesh:
         self.scene, self._pings = scene, pings
         self._waiting, scene.sites = scene.sites, []
 
-    def add(self, count):
-        """Start so many agents. Return the seconds until they have exchanged a ping with all hosts."""
+    def add(self, count, *, pause_s=0):
+        """Start `count` agents. Return the seconds until they have exchanged a ping with all hosts."""
         wave, self._waiting = self._waiting[:count], self._waiting[count:]
         sites = self.scene.sites
         self._pings.expect_all([site.machine for site in wave], and_with=[site.machine for site in sites])
@@ -47,24 +42,20 @@ class GrowingMesh:
         begin = time.monotonic()
         for site in wave:
             site.start(*([] if site is sites[0] else [sites[0].address]))
-
-        def is_connected():
-            if time.monotonic() - begin > STALLED_AFTER_S:
-                for site in (sites[0], *wave):
-                    set_niceness(site, STALLED_NICENESS)
-            return self._pings.send_round()
-
-        self.scene.wait_until(is_connected, at_most_s=READY_S_MAX, what="all pings are answered", pause_s=0)
+        self.scene.wait_until(
+            self._pings.send_round, at_most_s=READY_S_MAX, what="all pings are answered", pause_s=pause_s
+        )
         took_s = time.monotonic() - begin
-        for site in (sites[0], *wave):
-            set_niceness(site, 0)
+        for site in wave:
+            site.find_pid()
         return took_s
 
     def grow_to(self, size):
         while (missing := size - len(self.scene.sites)) > 0:
-            took_s = self.add(min(WAVE_HOSTS_MAX, WAVE_PAIRS_MAX // (len(self.scene.sites) or 1) or 1, missing))
+            count = min(WAVE_HOSTS_MAX, WAVE_PAIRS_MAX // (len(self.scene.sites) or 1) or 1, missing)
+            took_s = self.add(count, pause_s=WAVE_PAUSE_S)
             print(f"  {len(self.scene.sites)} hosts after a wave of {took_s:.1f} s", flush=True)
-            time.sleep(JOIN_TAIL_S)
+            time.sleep(WAVE_PAUSE_S)
 
     def measure(self):
         sites = self.scene.sites
@@ -95,14 +86,6 @@ class GrowingMesh:
             f"  one more host reaches {len(others)} after {took_s:.1f} s, for {1000 * cost_s:.0f} ms each", flush=True
         )
         return took_s, cost_s
-
-
-def set_niceness(site, offset):
-    """Set the niceness of all threads of this agent, relative to that of the benchmark."""
-    site.find_pid()
-    for thread in os.listdir(f"/proc/{site.pid}/task"):
-        with suppress(ProcessLookupError):
-            os.setpriority(os.PRIO_PROCESS, int(thread), os.nice(0) + offset)
 
 
 def mean_cpu_s(sites):

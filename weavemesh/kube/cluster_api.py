@@ -228,7 +228,7 @@ class Cluster:
             "message": "weavemesh is running on this node",
         }
         change = {"metadata": {"annotations": dict(annotations)}, "status": {"conditions": [condition]}}
-        self._request("PATCH", f"{NODES.path}/{node}/status", change).read()
+        _body(self._request("PATCH", f"{NODES.path}/{node}/status", change))
 
     def close(self) -> None:
         """Close all connections."""
@@ -244,7 +244,7 @@ class Cluster:
         return record
 
     def _read(self, method: str, path: str, answer: type[ResponseT], body: object = None) -> ResponseT:
-        content = self._request(method, path, body).read()
+        content = _body(self._request(method, path, body))
         try:
             return msgspec.json.decode(content, type=answer)
         except msgspec.DecodeError as error:
@@ -304,6 +304,14 @@ def _error_message(content: bytes) -> str:
     except msgspec.DecodeError:
         return "this is not a Kubernetes response"
     return f"{status.code} {status.message}"
+
+
+def _body(answer: "RESTResponse") -> bytes:
+    """Read the body of a response. Raises ClusterError if the connection breaks or times out first."""
+    try:
+        return bytes(answer.read())
+    except (OSError, _http_error()) as error:
+        raise ClusterError(f"connection lost ({_root_cause(error)})") from error
 
 
 def _lines(answer: "RESTResponse") -> Iterator[bytes]:

@@ -33,6 +33,7 @@ class Server(ThreadingHTTPServer):
         self.answers = []
         self.requests = []
         self.tokens = []
+        self.missing_bytes = 0
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -46,7 +47,7 @@ class Handler(BaseHTTPRequestHandler):
         status, content = self.server.answers.pop(0)
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(content)))
+        self.send_header("Content-Length", str(len(content) + self.server.missing_bytes))
         self.end_headers()
         self.wfile.write(content)
 
@@ -250,3 +251,11 @@ def test_the_versions_of_a_group_come_from_discovery():
         assert cluster.versions("example.org") == ("v1beta1",)
         assert cluster.versions("example.net") == ()
         assert server.requests[0][:2] == ("GET", "/apis/example.org")
+
+
+@pytest.mark.parametrize("send", [Cluster.nodes, lambda cluster: cluster.publish("n1", {})], ids=["list", "patch"])
+def test_a_truncated_response_is_a_cluster_error(send):
+    with cluster_of((200, b"{")) as (cluster, server):
+        server.missing_bytes = 100
+        with pytest.raises(ClusterError, match="connection lost"):
+            send(cluster)

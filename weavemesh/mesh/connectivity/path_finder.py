@@ -186,7 +186,9 @@ class PathFinder:
                     path.search = Search()
 
     def _new_peer_pause_s(self) -> float:
-        excess = sum(path.is_direct for path in self._paths.values()) - timing.SMALL_MESH_PEERS
+        # Unproven peers do not count, because a member can invent any number of them.
+        direct = (peer for peer, path in self._paths.items() if path.is_direct)
+        excess = sum(not is_unproven(self._lineage_of(peer)) for peer in direct) - timing.SMALL_MESH_PEERS
         return min(max(0, excess) * timing.NEW_PEER_PAUSE_S_PER_PATH, timing.NEW_PEER_PAUSE_S_MAX)
 
     def _receive_from_peer(self, event: events.PeerEvent, path: PeerPath, now: float) -> None:

@@ -98,6 +98,11 @@ def test_a_slow_host_reads_the_state_less_often(read_took_s, interval_s):
     assert tunnel_apply.read_interval_s(read_took_s) == interval_s
 
 
+@pytest.mark.parametrize(("peers", "interval_s"), [(10, 25.0), (150, 150.0), (1000, 300.0)])
+def test_a_host_of_a_large_mesh_reads_the_state_less_often(peers, interval_s):
+    assert tunnel_apply.read_interval_s(0.05, peers=peers) == interval_s
+
+
 def test_after_a_failure_the_state_is_read_again(host):
     one, two = (
         CASES["a new peer changes nothing else"][1].desired(host.interface),

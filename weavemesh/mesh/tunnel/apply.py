@@ -59,9 +59,9 @@ READ_PAUSE_FACTOR: Final = 20.0
 
 Reads are slow on an overloaded host, so this ratio spaces them out and limits their cost.
 """
-READ_PEERS_PER_SECOND: Final = 4.0
+READ_PEERS_PER_SECOND: Final = 1.0
 """Number of peers that add one second to the interval between reads of the tunnel device's state. A read takes about
-0.2 ms per peer, so reading takes about 0.1 % of the time.
+0.2 ms per peer, and delays the tunnel to a host that joins meanwhile.
 """
 
 BATCH_MAX: Final = 100

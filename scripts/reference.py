@@ -16,6 +16,7 @@ from weavemesh.cli.help import all_codes, sections
 from weavemesh.cli.main import ROOT, WEAVEMESH
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.config.options import FLAGS, TYPES, flag_of, variable
+from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.operations.metrics.families import families
 from weavemesh.operations.status.report import StatusReport
 
@@ -210,6 +211,7 @@ def full_report() -> StatusReport:
         router=msgspec.structs.replace(report.router, counters={"any": 1}),
         peers=[msgspec.structs.replace(peer, loss=0.0) for peer in report.peers],
         routes=[RouteStatus(network="172.20.0.0/24", gateways=(), peers=(), state="serving")],
+        dns=DnsStatus(domain="mesh.internal", upstream=(), entries=1, answered=1, dropped=1),
     )
 
 

@@ -179,7 +179,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.routes failover
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.mesh_file
-	@$(BIN)/python -m tests.bench.growing_mesh 25 75 100
+	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.devices idle
 	@$(BIN)/python -m tests.bench.other_hosts
 	@sh scripts/packages.sh chromium:chromium chromedriver:chromium-driver

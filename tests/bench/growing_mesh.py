@@ -3,11 +3,17 @@
 At each size it measures an idle agent, the time until all notice a failed host, and what happens when one more host
 joins: the time from its `up` until it has exchanged a ping with all others, and the CPU time that this costs each of
 them. The hosts are those of `many_agents`. `gossip_scale --growth` simulates the gossip of larger meshes.
+
+All hosts share this machine's CPUs. A joining agent needs seconds of CPU time, and in a mesh of more than 100 its equal
+share is so small that its links time out. It then gets a higher priority until the mesh has settled. A host that
+returns after a failure starves in the same way, so failed hosts return only if the mesh is to grow further.
 """
 
+import os
 import sys
 import time
-from contextlib import closing
+from contextlib import closing, suppress
+from pathlib import Path
 from statistics import mean, median
 
 from tabulate import tabulate
@@ -19,7 +25,10 @@ from tests.bench.pair_pings import PairPings
 WAVE_HOSTS_MAX, WAVE_PAIRS_MAX = 15, 300
 """Limits of one wave: its hosts, and the new pairs that they form. Larger waves starve the running agents."""
 WAVE_PAUSE_S = 2
-"""Pause after a wave, and between its rounds of pings. Frequent pings would make the agents probe their tunnels."""
+"""Pause between rounds of pings during a wave. Frequent pings would make the agents probe their tunnels."""
+EQUAL_SHARE_HOSTS_MAX, JOINING_NICENESS = 100, -10
+SETTLED_IDLE_SHARE, SETTLE_SAMPLE_S, SETTLE_SAMPLES_MAX = 0.1, 3, 20
+"""The mesh has settled after a wave once the CPUs are idle for this share of one sample."""
 SETTLE_S, IDLE_S = 20, 20
 JOINS = 3
 JOIN_TAIL_S = 6
@@ -39,9 +48,10 @@ class GrowingMesh:
         sites = self.scene.sites
         self._pings.expect_all([site.machine for site in wave], and_with=[site.machine for site in sites])
         sites += wave
+        niceness = JOINING_NICENESS if len(sites) > EQUAL_SHARE_HOSTS_MAX else 0
         begin = time.monotonic()
         for site in wave:
-            site.start(*([] if site is sites[0] else [sites[0].address]))
+            site.start(*([] if site is sites[0] else [sites[0].address]), niceness=niceness)
         self.scene.wait_until(
             self._pings.send_round, at_most_s=READY_S_MAX, what="all pings are answered", pause_s=pause_s
         )
@@ -55,7 +65,7 @@ class GrowingMesh:
             count = min(WAVE_HOSTS_MAX, WAVE_PAIRS_MAX // (len(self.scene.sites) or 1) or 1, missing)
             took_s = self.add(count, pause_s=WAVE_PAUSE_S)
             print(f"  {len(self.scene.sites)} hosts after a wave of {took_s:.1f} s", flush=True)
-            time.sleep(WAVE_PAUSE_S)
+            settle(self.scene.sites[-count:])
 
     def measure(self):
         sites = self.scene.sites
@@ -67,13 +77,15 @@ class GrowingMesh:
         print(f"  an idle agent needs {100 * idle:.2f} % of a core and {memory:.1f} MiB", flush=True)
         times, costs = zip(*(self._measure_join(idle) for _ in range(JOINS)), strict=True)
         count_problems(sites)
+        settle()
+        failure_s = measure_failure(self.scene, reconnect=bool(self._waiting))
         return {
             "one more host reaches all, median, s": median(times),
             "the same at worst, s": max(times),
             "CPU time that this costs each other agent, ms": 1000 * median(costs),
             "CPU time of an idle agent, % of a core": 100 * idle,
             "memory of an idle agent, MiB": memory,
-            "all notice a failed host, s": measure_failure(self.scene),
+            "all notice a failed host, s": failure_s,
         }
 
     def _measure_join(self, idle):
@@ -85,7 +97,25 @@ class GrowingMesh:
         print(
             f"  one more host reaches {len(others)} after {took_s:.1f} s, for {1000 * cost_s:.0f} ms each", flush=True
         )
+        settle(self.scene.sites[-1:])
         return took_s, cost_s
+
+
+def settle(newcomers=()):
+    """Wait until the CPUs have time to spare, and then give the new agents the same priority as the others."""
+    for _ in range(SETTLE_SAMPLES_MAX):
+        before = idle_cpu_s()
+        time.sleep(SETTLE_SAMPLE_S)
+        if idle_cpu_s() - before > SETTLED_IDLE_SHARE * SETTLE_SAMPLE_S * os.cpu_count():
+            break
+    for site in newcomers:
+        for thread in os.listdir(f"/proc/{site.pid}/task"):
+            with suppress(ProcessLookupError):
+                os.setpriority(os.PRIO_PROCESS, int(thread), os.nice(0))
+
+
+def idle_cpu_s():
+    return float(Path("/proc/uptime").read_text().split()[1])
 
 
 def mean_cpu_s(sites):

@@ -76,9 +76,10 @@ class AgentHost:
         self.client = ApiClient(Path(f"/proc/{machine.init_pid}/root/run/weavemesh/agent.sock"))
         self._read_bytes = 0
 
-    def start(self, *targets: str) -> None:
+    def start(self, *targets: str, niceness: int = 0) -> None:
         with self.log.open("a") as log:
             self.process = self.machine.start(
+                *("nice", "-n", str(niceness)),
                 *(sys.executable, "-m", "weavemesh", "up", "--foreground", *targets),
                 stdout=log.fileno(),
                 stderr=log.fileno(),
@@ -223,7 +224,12 @@ def form(scene: Scene) -> float:
 
 def count_problems(sites: list[AgentHost]) -> None:
     """Print the problems and the streams of all hosts."""
-    reports = [site.client.ask(STATUS, BRIEF) for site in sites]
+    reports = []
+    for site in sites:
+        try:
+            reports.append(site.client.ask(STATUS, BRIEF))
+        except UserError as error:
+            print(f"  host{site.number} gives no status: {error}")
     codes = Counter(problem.code for report in reports for problem in report.problems)
     print(f"  problems in `status`                              {json.dumps(codes) if codes else 'none'}")
     print(f"  streams                                           {sum(len(one.router.streams) for one in reports)}")
@@ -276,23 +282,27 @@ def measure_steady(scene: Scene, steady_s: float) -> None:
     print(f"  control links per agent                           {min(links)} to {max(links)}", flush=True)
 
 
-def measure_failure(scene: Scene) -> float:
-    """Return the median of the seconds until all notice a failed host."""
-    took = []
+def measure_failure(scene: Scene, *, reconnect: bool = True) -> float:
+    """Return the median of the seconds until all notice a failed host. Without `reconnect`, it stays cut off."""
+    took, failed = [], set()
     for victim in random.Random(1).sample(scene.sites[1:], 3):
-        others = [site for site in scene.sites if site is not victim]
+        failed.add(victim)
+        others = [site for site in scene.sites if site not in failed]
         begin = time.time()
         scene.cut(victim, is_cut=True)
         scene.wait_until(
             lambda: all(victim.name not in site.reachable for site in others),  # noqa: B023 - called in this turn only
-            at_most_s=60,
+            at_most_s=AGREE_S_MAX,
             what="all have noticed the failed host",
         )
         seen = [max(when for name, when in site.lost if name == victim.name) for site in others]
         took.append(max(seen) - begin)
-        scene.cut(victim, is_cut=False)
-        restore_route(victim)
-        scene.wait_until(scene.all_reachable, at_most_s=120, what="all reach the host that returned")
+        print(f"  all notice that host{victim.number} has failed after {took[-1]:.1f} s", flush=True)
+        if reconnect:
+            failed.remove(victim)
+            scene.cut(victim, is_cut=False)
+            restore_route(victim)
+            scene.wait_until(scene.all_reachable, at_most_s=CONNECT_S_MAX, what="all reach the host that returned")
         time.sleep(10.0)
     print(
         f"  a failed host is noticed by all after             {median(took):.1f} s median, {max(took):.1f} s at worst",

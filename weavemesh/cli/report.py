@@ -26,7 +26,9 @@ from weavemesh.cli.shared.parameters import (
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.render import json_text
 from weavemesh.cli.shared.result import Output, Result
-from weavemesh.config.options import OPTIONS_FILE, environment_options, saved_options
+from weavemesh.config.options import OPTIONS_FILE, Options, environment_options, saved_options
+from weavemesh.config.proxy import PASSWORD_FILE, PASSWORD_VARIABLE
+from weavemesh.credentials.accepted_secrets import NEXT
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
 from weavemesh.operations.status.requests import REPORT
 
@@ -80,14 +82,16 @@ def redact(text: str, secrets: Iterator[str]) -> str:
 
 
 def _secrets(state: Path) -> Iterator[str]:
-    """Yield this host's cluster secret and private keys, as far as they are readable."""
+    """Yield this host's cluster secrets, proxy password and private keys, as far as they are readable."""
     saved = None
     with suppress(UserError):
         saved = saved_options(state)
-    yield os.environ.get(ENVIRONMENT, "").strip()
-    named = (environment_options(os.environ).secret_file, saved.secret_file if saved else None, str(DEFAULT_FILE))
-    for name in filter(None, named):
-        yield _content(Path(name)).strip()
+    for variable in (ENVIRONMENT, PASSWORD_VARIABLE):
+        yield os.environ.get(variable, "").strip()
+    for options in (environment_options(os.environ), saved or Options(), Options()):
+        secret_file = options.secret_file or DEFAULT_FILE
+        for name in (secret_file, f"{secret_file}{NEXT}", options.proxy_password_file or PASSWORD_FILE):
+            yield _content(Path(name)).strip()
     if state.is_dir():
         for path in sorted(state.glob("*.key")):
             yield from (line.split()[1] for line in _content(path).splitlines() if line.startswith("private "))

@@ -57,5 +57,19 @@ def test_secrets_are_removed_even_from_the_log(tmp_path, capsys, monkeypatch):
     assert identity.name not in private
 
 
+def test_the_new_secret_of_a_rotation_and_the_proxy_password_are_removed(tmp_path, capsys, monkeypatch):
+    state, run = tmp_path / "state", tmp_path / "run"
+    state.mkdir(mode=0o700)
+    run.mkdir()
+    secret = ClusterSecret.generate()
+    secret.write(tmp_path / "secret.next")
+    (tmp_path / "password").write_text("password in a file\n")
+    monkeypatch.setenv("WEAVEMESH_PROXY_PASSWORD", "password in a variable")
+    save_options(state, Options(secret_file=str(tmp_path / "secret"), proxy_password_file=str(tmp_path / "password")))
+    (run / LOG_NAME).write_text(f"{secret.text()}\npassword in a file\npassword in a variable\n")
+    assert main(words(tmp_path)) == 3
+    assert json.loads(capsys.readouterr().out)["log"] == ["[redacted]"] * 3
+
+
 def test_short_secrets_are_not_replaced():
     assert redact("a b c", iter(["", "b"])) == "a b c"

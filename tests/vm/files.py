@@ -1,6 +1,7 @@
 """Runs each test file in a guest of its own, several at a time: python -m tests.vm.files [--guests N] FILE…
 
 A guest has one CPU, and all tests take hours. This way they use more CPUs, and a guest that hangs costs only one file.
+A file that passes gets one line, unless PYTEST_ADDOPTS is set, for example to `--durations=5`.
 """
 
 import argparse
@@ -34,6 +35,11 @@ class Result:
     def counts(self) -> Counter[str]:
         return Counter({outcome: int(count) for count, outcome in re.findall(r"(\d+) (\w+),? ", self.summary)})
 
+    @property
+    def is_clean(self) -> bool:
+        """Whether all tests passed in the first guest."""
+        return not self.status and set(self.counts) == {"passed"} and "starting again" not in self.output
+
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.vm.files")
@@ -49,7 +55,7 @@ def main() -> int:
     try:
         for run in as_completed([pool.submit(_run, file, free_cpus) for file in options.files]):
             results.append(result := run.result())
-            if result.status or set(result.counts) != {"passed"} or "starting again" in result.output:
+            if not result.is_clean or os.environ.get("PYTEST_ADDOPTS"):
                 print(result.output.rstrip())
             print(f"[{len(results)}/{len(options.files)}] {result.file}: {result.summary}", flush=True)
     finally:

@@ -28,8 +28,7 @@ from weavemesh.cli.shared.render import json_text
 from weavemesh.cli.shared.result import Output, Result
 from weavemesh.config.options import OPTIONS_FILE, Options, environment_options, saved_options
 from weavemesh.config.proxy import PASSWORD_FILE, PASSWORD_VARIABLE
-from weavemesh.credentials.accepted_secrets import NEXT
-from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
+from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT
 from weavemesh.operations.status.requests import REPORT
 
 LOG_NAMES = ("agent.log", "agent.log.1")

@@ -21,7 +21,7 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, plain, sentences
 from weavemesh.config.kept import last_options
 from weavemesh.credentials import accepted_secrets
-from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
+from weavemesh.credentials.cluster_secret import DEFAULT_FILE, NEXT, ClusterSecret
 from weavemesh.mesh.control.requests import RELOAD_SECRETS
 
 _DISK_FULL_ADVICE: Final = "until then, `weavemesh down` cuts this host off from all that have the old secret"
@@ -107,7 +107,7 @@ def _rotate(agent: ApiClient, path: Path, *, state_dir: Path, forget: bool, stdi
 
     def change_files() -> str:
         if given is not None:
-            given.write(accepted_secrets.beside(path, accepted_secrets.NEXT), force=True)
+            given.write(accepted_secrets.beside(path, NEXT), force=True)
         return accepted_secrets.end_rotation(path) if forget else accepted_secrets.begin_rotation(path)[0]
 
     done = reserve.write_with_reserve(change_files, state_dir=state_dir, otherwise=_DISK_FULL_ADVICE)

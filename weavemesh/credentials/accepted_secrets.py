@@ -33,12 +33,10 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.problem import Problem
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
-from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, ClusterSecret
+from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT, ClusterSecret
 from weavemesh.credentials.codes import SECRET_UNUSABLE
 from weavemesh.credentials.identity import Identity
 
-NEXT: Final = ".next"
-"""Suffix appended to the name of the secret file to get the file that holds the new secret during a rotation."""
 POLL_INTERVAL_S: Final = 5.0
 """Interval between two checks of the secret files."""
 ROTATION_FILE: Final = "rotation"

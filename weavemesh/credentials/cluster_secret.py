@@ -28,6 +28,8 @@ from weavemesh.base.types import PresharedKey, PublicKey
 from weavemesh.credentials.codes import SECRET_UNUSABLE
 
 DEFAULT_FILE: Final = Path("/etc/weavemesh/secret")
+NEXT: Final = ".next"
+"""Suffix appended to the name of the secret file to get the file that holds the new secret during a rotation."""
 ENVIRONMENT: Final = "WEAVEMESH_SECRET"
 
 PREFIX: Final = "wm1-"

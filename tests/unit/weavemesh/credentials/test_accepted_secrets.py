@@ -9,8 +9,8 @@ from tests.toolkit.waiting import until
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.types import PublicKey
-from weavemesh.credentials.accepted_secrets import NEXT, AcceptedSecrets, begin_rotation, beside, end_rotation
-from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.credentials.accepted_secrets import AcceptedSecrets, begin_rotation, beside, end_rotation
+from weavemesh.credentials.cluster_secret import NEXT, ClusterSecret
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed

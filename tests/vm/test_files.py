@@ -24,7 +24,8 @@ def run(directory, **files):
     return done.returncode, done.stdout.splitlines()
 
 
-def test_each_file_has_its_own_guest(tmp_path):
+def test_each_file_has_its_own_guest(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
     status, lines = run(tmp_path, test_a=ALONE, test_b=ALONE, test_c=ALONE)
     assert (status, len(lines)) == (0, 4), lines
     assert lines[-1].startswith("3 passed in ")

@@ -91,11 +91,12 @@ test-platforms: setup
 	@$(BIN)/pytest -q tests/platforms -k '$(PLATFORMS)'
 
 # Each guest needs a CPU and 2 GiB. The tests with a browser stay out: they check only what the live map draws.
-# Guests cannot write to this directory, so each would compile the source again.
+# Guests cannot write to this directory, so each would compile the source again. Nor can they download Compose.
 GUESTS := 2
 test-kernel: setup
 	@$(BIN)/python -m tests.vm kernel
 	@$(BIN)/pytest -q tests/vm
+	@! command -v micromamba >/dev/null || $(BIN)/python -c 'from tests.toolkit import compose; compose.compose_program()'
 	@$(BIN)/python -m compileall -q weavemesh gossip ipam_crdt tests/toolkit
 	@$(BIN)/python -m tests.vm.files --guests $(GUESTS) \
 		$(filter-out tests/e2e/test_ui%,$(sort $(wildcard tests/e2e/test_*.py tests/kernel/test_*.py)))

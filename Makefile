@@ -65,11 +65,12 @@ check: lint
 test: check
 	@$(BIN)/pytest -q -m smoke tests/e2e tests/released
 
-# Tests with a kernel wait much of the time, so three of them share two CPUs.
-SYSTEM := $(BIN)/pytest -q -n $$(($$(nproc) * 3 / 2)) --dist loadfile tests/histories tests/kernel tests/e2e tests/guides
+# Tests with real agents wait much of the time, so three of them share two CPUs.
+WORKERS := $$(($$(nproc) * 3 / 2))
+SYSTEM := $(BIN)/pytest -q -n $(WORKERS) --dist loadfile tests/histories tests/kernel tests/e2e tests/guides
 
 test-system: setup
-	@WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(PURE) -m 'slow and not long'
+	@WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(PURE) -n $(WORKERS) -m 'slow and not long'
 	@$(BIN)/pytest -q tests/image
 	@$(SYSTEM) -m 'not smoke and not long'
 

@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 SIGNED = [("database", "mesh file")]
 
 
+@pytest.mark.long
 def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_packet(lab):
     *hosts, laptop = machines = lab.lan("one", "two", "three", "laptop")
     one, two, three = hosts

@@ -145,6 +145,7 @@ def test_status_reports_a_full_connection_tracking_table(pair):
     assert "\nweavemesh_conntrack_entries " in metrics and "\nweavemesh_conntrack_entries_limit " in metrics
 
 
+@pytest.mark.long
 def test_replayed_allocation_requests_are_ignored(lab, trio):
     relay, two, three = trio
     stranger = lab.machine("stranger")

@@ -147,6 +147,7 @@ def published(machine):
     return machine.weavemesh("ps", "--all", "web").stdout
 
 
+@pytest.mark.long
 def test_a_restarted_docker_container_is_attached_again(pair):
     if reason := missing_programs():
         pytest.skip(reason)

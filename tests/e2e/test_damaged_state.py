@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.toolkit.agent import bring_up, file_of, resolve, undisturbed, wait_until_connected, wait_until_well
 from tests.toolkit.damage import DAMAGES
 from tests.toolkit.lab import wait_until
@@ -72,6 +74,7 @@ def test_each_damage_of_each_file_loses_nothing(pair):
     assert not state(one).exists()
 
 
+@pytest.mark.long
 def test_the_first_host_gets_its_ring_from_the_others(pair):
     one, other = pair
     one.weavemesh("up")
@@ -119,6 +122,7 @@ def test_the_first_host_gets_its_ring_from_the_others(pair):
     assert addresses(one) == before | {"owned": ["10.32.0.0/12"]}
 
 
+@pytest.mark.long
 def test_founders_that_have_lost_their_rings_elect_no_second_one(trio):
     hosts = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
     for machine in trio:
@@ -137,6 +141,7 @@ def test_founders_that_have_lost_their_rings_elect_no_second_one(trio):
     assert [addresses(machine) for machine in trio] == before
 
 
+@pytest.mark.long
 def test_a_host_that_was_alone_comes_up_again(pair):
     one, _ = pair
     one.weavemesh("up")

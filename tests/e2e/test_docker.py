@@ -95,6 +95,7 @@ def test_containers_and_the_network_survive_restarts(dockers):
     wait_until(lambda: here.answers("web", "10.32.0.1"), what="the container's place in the network")
 
 
+@pytest.mark.long
 def test_network_policies_select_containers_by_their_labels(dockers):
     here, there = dockers
     here.machine.write_file("/etc/policy.yaml", "policies: {db: {for: app=db, in: [{from: app=web}], out: none}}")

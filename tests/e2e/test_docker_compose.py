@@ -48,6 +48,7 @@ def serves(place, address, port):
     return "hello" in place.run("sh", "-c", fetch, check=False).stdout
 
 
+@pytest.mark.long
 def test_a_service_is_in_its_project_and_in_the_mesh(pair, tmp_path):
     one, other = pair
     one.environment["VOLUME"] = build_clients(tmp_path).removeprefix("--volume=")

@@ -52,6 +52,7 @@ def assert_is_expelled(bad, old, *staying):
         assert not bad.answers(addresses_of(machine)[0], seconds=1)
 
 
+@pytest.mark.long
 def test_the_others_of_five_hosts_lose_no_packet(mesh):
     *staying, bad = machines = mesh("one", "two", "three", "four", "bad")
     one, old = machines[0], secrets(bad)
@@ -74,7 +75,8 @@ def test_the_others_of_five_hosts_lose_no_packet(mesh):
     assert "removed" in one.weavemesh("status", "peers").stdout
 
 
-@pytest.mark.parametrize("step", ["--stdin", pytest.param("--forget", marks=pytest.mark.long)])
+@pytest.mark.parametrize("step", ["--stdin", "--forget"])
+@pytest.mark.long
 def test_it_can_be_run_again_after_an_interruption(mesh, step):
     one, two, three, bad = mesh("one", "two", "three", "bad")
     old = secrets(bad)
@@ -141,6 +143,7 @@ def test_a_host_that_was_off_during_a_rotation_does_not_let_the_expelled_one_bac
     assert secrets(copied) == secrets(one)
 
 
+@pytest.mark.long
 def test_it_fails_and_names_a_host_whose_agent_dies_at_the_last_step(mesh):
     one, two, bad = mesh("one", "two", "bad")
     old, pid = secrets(bad), two.status()["agent"]["pid"]

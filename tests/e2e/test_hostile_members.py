@@ -45,6 +45,7 @@ def live_tunnels(machine):
     return int(machine.status()["encryption"]["live_tunnels"])
 
 
+@pytest.mark.long
 def test_messages_for_unknown_channels_are_not_forwarded(trio, mesh):
     one, other = mesh
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")), hostile(trio[2], "192.0.2.1") as member:
@@ -53,6 +54,7 @@ def test_messages_for_unknown_channels_are_not_forwarded(trio, mesh):
     assert counters(other)["unregistered"] == 0
 
 
+@pytest.mark.long
 def test_invented_peers_are_limited_and_do_not_block_a_start(trio, mesh):
     mine, theirs = (machine.add_pod("pod") for machine in mesh)
     with undisturbed(mine, theirs), hostile(trio[2], "192.0.2.1") as member:
@@ -91,6 +93,7 @@ def test_an_endpoint_inside_the_mesh_causes_no_loop(trio, mesh):
             assert sum(peer["tx_bytes"] for peer in machine.status()["peers"]) < 1_000_000
 
 
+@pytest.mark.long
 def test_a_false_claim_of_all_addresses_has_no_effect(trio, mesh):
     one, other = mesh
     mine, theirs = one.add_pod("pod"), other.add_pod("pod")
@@ -108,6 +111,7 @@ def test_a_false_claim_of_all_addresses_has_no_effect(trio, mesh):
         assert one.add_pod("late").answers(str(other.add_pod("late").ipv4))
 
 
+@pytest.mark.long
 def test_a_flood_of_messages_does_not_disturb_pods(trio, mesh):
     one, other = mesh
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")):
@@ -118,6 +122,7 @@ def test_a_flood_of_messages_does_not_disturb_pods(trio, mesh):
         wait_until(lambda: all(counters(machine) == counters(machine) for machine in mesh), what="nothing more to come")
 
 
+@pytest.mark.long
 def test_an_agent_starts_with_a_damaged_mesh_file(mesh):
     one, other = mesh
     mine, theirs = one.add_pod("pod"), other.add_pod("pod")

@@ -10,6 +10,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 RANGE = "--ipalloc-range", "10.32.0.0/20"
 
 
+@pytest.mark.long
 def test_new_host_gets_a_block_after_invented_hosts_have_asked(trio):
     first, new, hostile = trio
     share_secret(*trio)

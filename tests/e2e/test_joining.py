@@ -74,6 +74,7 @@ def test_an_observer_that_starts_without_a_network_joins_later(trio):
     assert {link["nickname"] for link in three.status()["router"]["connections"]} == {"two"}
 
 
+@pytest.mark.long
 def test_agents_killed_while_two_meshes_merge_continue(pair):
     one, other = pair
     for machine in pair:
@@ -107,6 +108,7 @@ def test_a_host_joins_after_its_secret_was_corrected(pair):
     )
 
 
+@pytest.mark.long
 def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
     one, original, copy = trio
     one.weavemesh("up")

@@ -130,6 +130,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     )
 
 
+@pytest.mark.long
 def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed(lab):
     one, two = lab.lan("one", "two")
     office.office_behind(lab, one)

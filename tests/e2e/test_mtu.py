@@ -128,6 +128,7 @@ def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab):
     wait_until_well(one, other)
 
 
+@pytest.mark.long
 def test_a_restarted_agent_keeps_the_path_mtu(nats):
     one, other = pair(nats)
     narrow(nats, one, other)
@@ -170,6 +171,7 @@ def test_jumbo_frames_are_used_where_they_pass(nats):
     assert a.run(*pings, str(1420 - 28), nats.overlay_address(nats.hub)).returncode == 0
 
 
+@pytest.mark.long
 def test_each_path_has_its_own_mtu(nats):
     one, other = pair(nats)
     narrow(nats, nats.hub)

@@ -115,6 +115,7 @@ def inside(docker, name):
     return Pod(docker.machine, name)
 
 
+@pytest.mark.long
 def test_containers_of_docker(pair):
     if reason := missing_programs():
         pytest.skip(reason)

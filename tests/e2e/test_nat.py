@@ -54,6 +54,7 @@ def test_each_pair_of_nats_connects(nats, kind, other_kind):
     wait_for_path(one, other, via="direct" if is_direct_possible(kind, other_kind) else "hub")
 
 
+@pytest.mark.long
 def test_two_nats_in_a_row_allow_a_direct_path(nats):
     outer = nats.internet.site("outer", "port-restricted")
     one = nats.internet.host("one", nats.internet.site("inner", "port-restricted", behind=outer))
@@ -71,6 +72,7 @@ def test_two_hosts_behind_one_nat_use_their_inside_addresses(nats):
     assert peer["endpoint"] == f"{site.inside_address(other)}:6783"
 
 
+@pytest.mark.long
 def test_a_path_blocked_in_one_direction_is_relayed(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     nats.internet.block(nats.internet.address(one), nats.internet.address(other))
@@ -158,6 +160,7 @@ def test_a_cut_path_is_replaced_and_restored_without_loss(nats):
     assert flow.lost_since_mark() == 0
 
 
+@pytest.mark.long
 def test_a_dead_relay_is_replaced(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     second = nats.internet.public("second")
@@ -194,6 +197,7 @@ def test_a_restarted_relay_loses_no_packet(nats):
     wait_for_path(one, other, via="hub")
 
 
+@pytest.mark.long
 def test_a_restarted_host_keeps_its_ports_at_the_relay(nats):
     one, first, other = (nats.internet.public(name) for name in ("one", "first", "other"))
     join(nats, one)

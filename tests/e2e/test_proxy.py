@@ -45,6 +45,7 @@ def company(lab):
     return ProxiedOffice(lab)
 
 
+@pytest.mark.long
 def test_a_host_joins_through_the_proxy_and_keeps_it(company):
     office = company.office
     joined = company.join("--proxy", company.url)

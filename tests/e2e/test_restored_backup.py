@@ -16,6 +16,7 @@ def attach(machine, name, *options):
 
 
 @pytest.mark.parametrize("address", ["10.32.0.5", "10.32.0.6"], ids=["same address", "other address"])
+@pytest.mark.long
 def test_container_that_was_attached_again_after_the_backup(pair, address):
     host, _ = pair
     host.weavemesh("up")

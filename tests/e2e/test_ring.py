@@ -66,6 +66,7 @@ def test_hosts_that_name_each_other_create_one_mesh(trio):
     assert ipam(two)["ring_id"] == ring
 
 
+@pytest.mark.long
 def test_a_mesh_needs_a_majority_of_its_initial_peers(pair):
     one, other = pair
     up = ("up", "--initial-peers", "3", "192.0.2.2", "--wait", "2")
@@ -77,6 +78,7 @@ def test_a_mesh_needs_a_majority_of_its_initial_peers(pair):
     assert owners(one).keys() == {"one", "other"}
 
 
+@pytest.mark.long
 def test_a_removed_host_that_returns_keeps_its_blocks(trio):
     one, two, three = join(trio)
     near, far, lost = one.add_pod("pod1"), two.add_pod("pod1"), three.add_pod("pod1")
@@ -102,6 +104,7 @@ def test_a_removed_host_that_returns_keeps_its_blocks(trio):
     assert not ipam(one)["gone"]
 
 
+@pytest.mark.long
 def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
     one, two, three = trio
     one.weavemesh("up", "--ipalloc-range", RANGE)

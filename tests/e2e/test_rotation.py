@@ -53,6 +53,7 @@ class KubernetesSecretVolume:
                 shown.unlink()
 
 
+@pytest.mark.long
 def test_a_secret_can_be_changed_by_commands(pair):
     one, other = pair
     one.weavemesh("up")

@@ -50,6 +50,7 @@ def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio):
         name_arrives(two, one, "second")
 
 
+@pytest.mark.long
 def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab):
     one, two, newcomer, hostile = lab.lan("one", "two", "newcomer", "hostile")
     share_secret(one, two, newcomer, hostile)

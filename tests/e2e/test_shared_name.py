@@ -43,6 +43,7 @@ def test_hosts_create_one_mesh_although_an_address_is_dead(hosts):
     assert_one_mesh(*hosts)
 
 
+@pytest.mark.long
 def test_hosts_that_saw_different_addresses_agree_later(hosts):
     one, two, *_ = hosts
     name_leads_to(one, 1, 2)
@@ -55,6 +56,7 @@ def test_hosts_that_saw_different_addresses_agree_later(hosts):
         start.wait()
 
 
+@pytest.mark.long
 def test_hosts_that_saw_only_themselves_find_each_other_and_later_ones_join(hosts):
     one, two, three, _ = hosts
     for number, host in enumerate((one, two), start=1):

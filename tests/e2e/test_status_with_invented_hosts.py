@@ -17,6 +17,7 @@ CLAIMED = "198.51.100.1"
 METRICS = "import urllib.request; print(urllib.request.urlopen('http://127.0.0.1:6782/metrics').read().decode())"
 
 
+@pytest.mark.long
 def test_invented_hosts_hide_nothing(lab):
     one, two, three = lab.lan("one", "two", "three")
     share_secret(one, two, three)

@@ -159,6 +159,7 @@ def test_the_service_starts_with_a_stored_port_that_up_refuses(host):
     assert "warning: --port: weavemesh needs UDP port 6785" in host.run("cat", LOG).stdout
 
 
+@pytest.mark.long
 def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host):
     docker = "[Service]\nType=oneshot\nExecStart=/bin/test -S /run/weavemesh/agent.sock\n"
     host.write_file("/etc/systemd/system/docker.service", docker)

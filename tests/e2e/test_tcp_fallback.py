@@ -19,6 +19,7 @@ def streams_of(machine):
 
 
 @pytest.mark.kernel_smoke
+@pytest.mark.long
 def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(lab):
     mesh = Company(lab)
     hub, home, office = mesh.hub, mesh.home, mesh.office
@@ -109,6 +110,7 @@ def test_a_flood_closes_no_link_and_a_new_secret_ends_the_stream(lab):
     assert not office.answers(address, seconds=2)
 
 
+@pytest.mark.long
 def test_hosts_behind_nats_use_the_relay_over_tcp_if_its_ports_are_closed(lab):
     nats = NatLab(lab)
     nats.hub.run(

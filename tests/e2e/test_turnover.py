@@ -22,6 +22,7 @@ def holdings(machine):
     }
 
 
+@pytest.mark.long
 def test_twenty_hosts_that_join_and_leave_change_nothing(trio):
     one, two, three = trio
     one.weavemesh("up")

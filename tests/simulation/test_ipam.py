@@ -55,6 +55,7 @@ def test_sixteen_peers_can_use_all_addresses():
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_each_peer_that_joins_a_new_mesh_owns_one_range():
     sim = IpamSimulator(host_count=30, universe="10.32.0.0/12")
     for host in sim.hosts:

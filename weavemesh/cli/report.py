@@ -17,6 +17,7 @@ import msgspec
 
 from weavemesh import __version__
 from weavemesh.api.client import AgentNotRunning
+from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -98,10 +99,14 @@ def _secrets(state: Path) -> Iterator[str]:
 
 def _content(path: Path) -> str:
     try:
-        with path.open(errors="replace") as file:
-            return file.read(65536)
+        with path.open("rb") as file:
+            content = file.read(65536)
     except OSError:
         return ""
+    try:
+        return user_text.decode(content, what=str(path))
+    except UserError:
+        return content.decode(errors="replace")
 
 
 def _system() -> dict[str, object]:

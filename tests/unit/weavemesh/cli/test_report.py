@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.unit.weavemesh import program
 from weavemesh.agent.background import LOG_NAME
 from weavemesh.cli.main import main
@@ -57,13 +59,14 @@ def test_secrets_are_removed_even_from_the_log(tmp_path, capsys, monkeypatch):
     assert identity.name not in private
 
 
-def test_the_new_secret_of_a_rotation_and_the_proxy_password_are_removed(tmp_path, capsys, monkeypatch):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_new_secret_of_a_rotation_and_the_proxy_password_are_removed(tmp_path, capsys, monkeypatch, encoding):
     state, run = tmp_path / "state", tmp_path / "run"
     state.mkdir(mode=0o700)
     run.mkdir()
     secret = ClusterSecret.generate()
     secret.write(tmp_path / "secret.next")
-    (tmp_path / "password").write_text("password in a file\n")
+    (tmp_path / "password").write_text("password in a file\n", encoding=encoding)
     monkeypatch.setenv("WEAVEMESH_PROXY_PASSWORD", "password in a variable")
     save_options(state, Options(secret_file=str(tmp_path / "secret"), proxy_password_file=str(tmp_path / "password")))
     (run / LOG_NAME).write_text(f"{secret.text()}\npassword in a file\npassword in a variable\n")

@@ -44,7 +44,7 @@ spec:
       # The pod is ready when everything is removed from the node.
       initContainers:
         - name: uninstall
-          image: ghcr.io/weavemesh/weavemesh:0.4.0
+          image: ghcr.io/weavemesh/weavemesh:0.5.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, uninstall]
           terminationMessagePolicy: FallbackToLogsOnError
@@ -88,7 +88,7 @@ spec:
               mountPath: /tmp
       containers:
         - name: done
-          image: ghcr.io/weavemesh/weavemesh:0.4.0
+          image: ghcr.io/weavemesh/weavemesh:0.5.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, uninstall, --stay]
           terminationMessagePolicy: FallbackToLogsOnError

@@ -15,31 +15,21 @@ from gossip import document, failure_detector, record, wire
 from ipam_crdt import votes
 from ipam_crdt import wire as ring_wire
 from ipam_crdt.block import Block
+from weavemesh.access.admin.revision import Revision
+from weavemesh.access.invitations import token
 from weavemesh.base.types import PresharedKey
+from weavemesh.containers.cni import frame as cni
+from weavemesh.containers.multicast import model as multicast
 from weavemesh.credentials.identity import verify
-
-try:
-    from weavemesh.containers.cni import frame as cni
-    from weavemesh.containers.multicast import model as multicast
-    from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
-    from weavemesh.mesh.connectivity.probe_service import encode_padded_response
-    from weavemesh.mesh.control.transport import framing
-    from weavemesh.mesh.directory import document as directory
-    from weavemesh.mesh.peers.summary import Summary
-    from weavemesh.operations.check import messages as check
-except ModuleNotFoundError:
-    # Release 0.3.0 has all packages in one directory.
-    from weavemesh.check import messages as check
-    from weavemesh.cni import frame as cni
-    from weavemesh.connectivity import check_packet, probe_service, signaling
-    from weavemesh.connectivity.probe_service import encode_whole_answer as encode_padded_response
-    from weavemesh.control.transport import framing
-    from weavemesh.directory import document as directory
-    from weavemesh.multicast import model as multicast
-    from weavemesh.peers.summary import Summary
+from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
+from weavemesh.mesh.control.transport import framing
+from weavemesh.mesh.directory import document as directory
+from weavemesh.mesh.peers.summary import Summary
+from weavemesh.operations.check import messages as check
 
 UNIVERSE = Block(0x0A200000, 12)
 KEY = check_packet.CheckKey.of(PresharedKey(bytes(32)))
+INVITATION = token.Invitation(bytes(32), "fingerprint", ("192.0.2.1:6783",))
 
 
 def _record(content: bytes) -> object:
@@ -52,6 +42,11 @@ def _document(content: bytes) -> object:
     return read, document.is_authentic(read, verify)
 
 
+def _revision(content: bytes) -> object:
+    read = Revision.decode(content)
+    return read, read.tag, read.content(), read.is_authentic()
+
+
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "frame": wire.decode,
     "record": _record,
@@ -59,6 +54,9 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "summary": Summary.decode,
     "directory": lambda content: (directory.decode(content), directory.decode_policies(content)),
     "groups": lambda content: multicast.decode(directory.decode_attachment(content, multicast.ATTACHMENT)),
+    "services": directory.checked_groups,
+    "revision": _revision,
+    "grant": lambda content: token.decode_answer(INVITATION.unseal(content)),
     "neighbour": failure_detector._decoder.decode,
     "ring": ring_wire.decode_ring,
     "donors": lambda content: ring_wire.decode_ring(content)[0].donors,
@@ -67,7 +65,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "votes": votes.decode_votes,
     "signal": signaling.decode_signal,
     "check": lambda content: check_packet.decode(content, KEY),
-    "probe": encode_padded_response,
+    "probe": probe_service.encode_padded_response,
     "answer-to-probe": probe_service.answered_nonce,
     "link": framing.decode_message,
     "pod": check.decode,

@@ -14,17 +14,21 @@ from ipam_crdt.block import Block
 from ipam_crdt.ring import OwnershipMap, Ring
 from ipam_crdt.types import Owner
 from tests.released import decoders
-from tests.released.decoders import KEY, UNIVERSE, plain
+from tests.released.decoders import INVITATION, KEY, UNIVERSE, plain
 from tests.released.offers import requests
+from weavemesh.access.admin.revision import Content, Gateway, Revision
+from weavemesh.access.invitations.token import Grant
 from weavemesh.base.types import Endpoint
 from weavemesh.containers.cni import frame as cni
 from weavemesh.containers.multicast import model as multicast
+from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
 from weavemesh.mesh.connectivity.events import SignalMessage
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.directory import document as directory
 from weavemesh.mesh.directory.model import Entry, NamedPort
+from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.mesh.peers.summary import RingMembership, Summary
 from weavemesh.operations.check import messages as check
 
@@ -39,6 +43,7 @@ def samples() -> dict[str, bytes]:
         )
         for n, name in ((1, "ann"), (2, "bob"))
     )
+    admin = AdminKey(bytes(32))
     owners = Owner(ann.name), Owner(bob.name)
     endpoint = Endpoint(IPv4Address("192.0.2.1"), 6783)
     ring = Ring.create(b"r" * 16, UNIVERSE, owners)
@@ -49,7 +54,8 @@ def samples() -> dict[str, bytes]:
         nickname="ann", version="0.1.0", wireguard_proof=ann.wireguard_proof, port=6783, advertised=("192.0.2.1:6783",),
         endpoints=("192.0.2.2:6783",), overlay_ipv4="10.32.0.1", ipv6_range="fd00:1::/96", datapath="kernel", mtu=1420,
         started_at=1.5, seen_as=("192.0.2.3:6783",), relay_ports=(26783, 26910), node="uid/node", place="region/zone",
-        ring=RingMembership(b"r" * 16, "10.32.0.0/12", is_unused=True),
+        ring=RingMembership(b"r" * 16, "10.32.0.0/12", is_unused=True), cluster="east", tcp_paths=(bob.name,),
+        expects_tcp=True, config=ConfigSummary(admin_key=admin.public, revision=2, tag="0f", is_empty=False),
     )  # fmt: skip
     body = record.RecordBody(
         summary.encode(), (bob.name,), (record.PathReport(bob.name, None, "no answer"),), b"addresses", (b"p" * 16,)
@@ -92,6 +98,15 @@ def samples() -> dict[str, bytes]:
     )
     attachments = {multicast.ATTACHMENT: multicast.encode(multicast.Members((member,), 1420))}
     given = ring_wire.encode_ring(Ring(ring.ring_id, UNIVERSE, ring, [(Block(0x0A280000, 13), owners[:1])]), UNIVERSE)
+    mesh_file = Content(
+        policies={"db": {"policies": {"db": {"for": "app=db", "in": "none"}}}}, names={"sql.example.com": ("db",)},
+        routes={"172.20.0.0/24": (Gateway("bob", bob.name),)}, resolvers={"office.lan": ("172.20.0.53",)},
+    )  # fmt: skip
+    grant = Grant(
+        secret="text", ipalloc_range=None, ipalloc_range6=None, ipalloc_default_subnet=None, admin=admin.public
+    )
+    kinds = (*directory.SERVICE_KINDS, directory.PROJECT_KIND, *directory.EXPORT_KINDS)
+    services = [directory.Group(kind, "east", {}, (), ((0x0A200007, "web.shop"),)) for kind in kinds]
     return {
         **{f"frame {type(one).__name__}": wire.encode(one) for one in frames},
         "record": msgspec.msgpack.encode(sealed),
@@ -101,6 +116,9 @@ def samples() -> dict[str, bytes]:
         "directory large": directory.encode([large])[0],
         "directory unusual": directory.encode([unusual], stopped=entries[:1])[0],
         "groups": directory.encode(entries, directory.pack_rest(b"", attachments))[0],
+        "services": directory.encode(entries, services=services)[0],
+        "revision": Revision.sign(admin, mesh_file, number=2, ring_id="72", parent=Revision.first(admin)).encode(),
+        "grant": INVITATION.seal(msgspec.msgpack.encode(grant)),
         "neighbour ping": msgspec.msgpack.encode(failure_detector.IndirectPing(bob.name, 4)),
         "neighbour ack": msgspec.msgpack.encode(failure_detector.IndirectAck(bob.name, 4)),
         "ring": ring_wire.encode_ring(ring, UNIVERSE),

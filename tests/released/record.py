@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from scripts.version import version
-from tests.released import messages, offers, state
+from tests.released import messages, offers, signed_mesh, state
 from tests.toolkit.lab import Lab
 from weavemesh.base.version import release_of
 
@@ -58,6 +58,7 @@ def main() -> None:
     if is_release:
         (folder / "state").mkdir()
         state.record(folder / "state")
+        signed_mesh.record(folder / "signed-mesh")
         (folder / "commit").write_bytes(subprocess.check_output(["git", "-C", FOLDER, "rev-parse", "HEAD"]))
     print(f"recorded in {folder}")  # noqa: T201
 

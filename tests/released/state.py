@@ -19,11 +19,14 @@ from tests.toolkit.agent import SECRET_FILE, file_of, wait_until_well
 from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import Lab, Machine, Pod, wait_until
 from tests.toolkit.libcni import Libcni
+from weavemesh.access.admin import saved as saved_revision
+from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.access.devices import saved as saved_devices
 from weavemesh.access.invitations import service as invitations
 from weavemesh.access.routes import saved as saved_routes
 from weavemesh.agent import startup
 from weavemesh.base.state_directory import StateDirectory, seal, unseal
+from weavemesh.config.kept import invited_options
 from weavemesh.config.options import saved_options
 from weavemesh.containers.multicast import model as groups
 from weavemesh.containers.pods import delegated
@@ -31,10 +34,11 @@ from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.credentials.identity import Identity
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
 from weavemesh.mesh.connectivity.answered_peers import read_answered
+from weavemesh.mesh.directory import clusters
 from weavemesh.mesh.directory import service as names
 from weavemesh.operations.mirror import saved as saved_mirrors
 from weavemesh.policy import sources as policies
-from weavemesh.policy.domains import address_file
+from weavemesh.policy.domains import address_file, former_resolvers
 
 STATE = "/var/lib/weavemesh"
 NAMES = ("one", "other")
@@ -54,6 +58,7 @@ GROUP = "239.1.1.1"
 ROUTED = "198.51.100.0/24"
 """A network behind the second host."""
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+NOT_RECORDED = shutil.ignore_patterns("lock", "reserve")
 
 NAMED_BY_DATA = (".counters", ".labels")
 """Objects whose fields are not fixed."""
@@ -180,13 +185,14 @@ def record(folder: Path) -> None:
         links = {machine.name: pod_links(machine) for machine in (one, other)}
         for machine in (one, other):
             machine.weavemesh("stop")
-        # Only a host that relays packets of others has the first file, and only a node of Kubernetes the second one.
+        # Only a host that relays packets of others has the first file, and only a node of Kubernetes the others.
         with StateDirectory.open(file_of(one, STATE)) as opened:
             opened.write(startup.RELAY_FILE, json.dumps({seen["other"]["name"]: 7}).encode())
+            opened.write(clusters.FILE, json.dumps({"node2": seen["other"]["name"]}).encode())
         cache = ClusterCache(cluster="uid", founder="node1", targets=("192.0.2.2:6783",), advertised=(), place="a/b")
         cache.save(file_of(one, STATE))
         for machine in (one, other, _host_with_bridge(lab)):
-            shutil.copytree(file_of(machine, STATE), folder / machine.name, ignore=shutil.ignore_patterns("lock"))
+            shutil.copytree(file_of(machine, STATE), folder / machine.name, ignore=NOT_RECORDED)
         (folder / "secret").write_text(secret)
         (folder / "boot-id").write_bytes(BOOT_ID.read_bytes())
     write_json(folder / "seen.json", seen)
@@ -360,6 +366,14 @@ def stored(folder: StateDirectory) -> dict[str, Any]:
         "groups": plain(groups.decode(folder.read(groups.ATTACHMENT) or b"")),
         "domains": plain(address_file.AddressFile(folder.path).read(now=0)),
         "routes": plain(saved_routes.read(folder, options={})),
+        "signed-routes": plain(saved_routes.read_file(folder, name=saved_routes.SIGNED_FILE)),
+        "revision": plain(saved_revision.read(folder)),
+        "admin.trust": plain(TrustFiles(folder.path, folder.path, folder.path / "secret").read()),
+        "invited-options": plain(invited_options(folder.path)),
+        "cluster-nodes": clusters._read(folder),
+        "resolvers": plain(
+            msgspec.json.decode(folder.read(former_resolvers.FILE) or b"null", type=former_resolvers._Saved | None)
+        ),
         "devices": _stored_devices(folder),
         "invitations": plain(
             msgspec.msgpack.decode(folder.read(invitations.FILE) or b"\x80", type=dict[str, invitations._Record])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import notes_of, wait_for_code, wait_until_well
+from tests.toolkit.agent import notes_of, wait_for_code, wait_for_only
 from tests.toolkit.lab import BIN, PROJECT
 from tests.toolkit.mesh_file import DATABASE, apply, found_mesh, invite, policies_of
 
@@ -21,7 +21,7 @@ def test_an_older_host_joins_only_while_the_file_is_empty_and_is_reported_afterw
     old.environment["PYTHONPATH"] = str(old_source)
     found_mesh(one, old)
     new.weavemesh(*invite(old))
-    wait_until_well(one, old, new)
+    wait_for_only("versions-apart", one, old, new)
     assert "needs release 0.4" in notes_of(one)
 
     assert "needs release 0.4" in apply(one, f"{DATABASE}routes:\n  192.0.2.128/25: [one]\n").stdout

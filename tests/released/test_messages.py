@@ -15,7 +15,9 @@ ADVICE = """\
 A message may get new fields at its end, with defaults. Any other change needs a new format or feature, which is sent
 only to peers that have announced it (docs/compatibility.md)."""
 
-NOT_MESSAGEPACK = ("api-request", "api-answer", "directory", "groups", "check", "probe", "answer-to-probe", "cni")
+NOT_MESSAGEPACK = (
+    "api-request", "api-answer", "directory", "groups", "services", "grant", "check", "probe", "answer-to-probe", "cni"
+)  # fmt: skip
 
 
 @pytest.mark.parametrize("release", recorded("messages"))

@@ -17,9 +17,9 @@ from tests.toolkit.office import wait_for_answer
 
 @pytest.mark.parametrize("release", releases())
 def test_each_stored_file_is_read(release):
-    folder = FOLDER / release / "state"
-    for name, content in json.loads((folder / "stored.json").read_text()).items():
-        assert not differences(content, state.read(folder / name), name)
+    for stored in (FOLDER / release / "state/stored.json", *FOLDER.glob(f"{release}/signed-mesh/stored.json")):
+        for name, content in json.loads(stored.read_text()).items():
+            assert not differences(content, state.read(stored.parent / name), name)
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,8 @@
-"""A host whose UDP is blocked shares a mesh with the last release, which knows nothing of streams."""
+"""A host whose UDP is blocked shares a mesh with release 0.3.0, which knows nothing of streams."""
 
 import pytest
 
-from tests.toolkit.agent import log_lines, path_of, wait_until_connected, wait_until_well
+from tests.toolkit.agent import log_lines, path_of, wait_for_only, wait_until_connected
 from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import NatLab, block_udp
 
@@ -20,7 +20,7 @@ def test_an_old_host_is_reached_through_a_new_relay_and_gets_no_stream(lab, old_
     nats.up(old)
     nats.up(office, "--expect-tcp", nats.internet.address(old))
     wait_until_connected(old.add_pod("pod"), office.add_pod("pod"))
-    wait_until_well(nats.hub, old, office)
+    wait_for_only("versions-apart", nats.hub, old, office)
     assert old.status()["agent"]["version"] == "0.3.0" and path_of(old, office) == ("hub", "live")
     assert "packets go directly" in old.weavemesh("why", "hub", "office").stdout
 

@@ -158,7 +158,7 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
     one, two, three, four = machines
     share_secret(*machines, relay)
     old_plugin = old_source / "cni/weavemesh"
-    build = ("sh", PROJECT / "deploy/cni/build.sh", old_plugin.parent, old_source / "weavemesh/cni/shim.c")
+    build = ("sh", PROJECT / "deploy/cni/build.sh", old_plugin.parent, old_source / "weavemesh/containers/cni/shim.c")
     subprocess.run(build, check=True)
     three.nft("table inet wm { chain in { type filter hook input priority 0; iif eth0 ip saddr 192.0.2.2 drop; }; }")
 

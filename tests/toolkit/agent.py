@@ -33,6 +33,12 @@ def wait_until_well(*machines: Machine) -> None:
             last = machine.weavemesh("status", check=False)
 
 
+def wait_for_only(code: str, *machines: Machine) -> None:
+    """Wait until each machine reports one problem, which has this code."""
+    for machine in machines:
+        wait_until(lambda: codes_of(machine) == [code], what=f"only {code} on {machine.name}")  # noqa: B023
+
+
 def bring_up(one: Machine, other: Machine) -> tuple[Pod, Pod]:
     """Start an agent on two machines, and a pod on each."""
     one.weavemesh("up")

@@ -47,11 +47,10 @@ def leftovers(machine: Machine) -> list[str]:
     rules = [line for line in machine.run("nft", "list", "tables").stdout.splitlines() if "weavemesh" in line]
     rules += [line for line in machine.run("iptables-save").stdout.splitlines() if "weavemesh" in line]
     programs = [f"process {pid}" for pid in machine.processes("wireguard-go|weavemesh kubernetes agent")]
-    # The kubelet restarts wireguard-go after the removal. If its pod is deleted just then, a dead socket stays in /run.
     files = machine.run(
         *("find", "/var/lib/weavemesh", "/run/weavemesh", "/var/lib/cni", "/etc/cni/net.d"),
         *{installer.cni_bin_dir for installer in INSTALLERS.values()},
-        *("-not", "-type", "d", "-path", "*weavemesh*", "-not", "-name", "wm0.sock"),
+        *("-not", "-type", "d", "-path", "*weavemesh*"),
         check=False,
     ).stdout.split()
     return [*links, *routes, *rules, *programs, *files]

@@ -40,6 +40,17 @@ def test_agents_that_start_at_the_same_time_create_one_new_mesh(mesh):
     assert len(founded) == INSTALLATIONS
 
 
+def test_the_wireguard_container_ends_on_a_sigterm_during_its_start(mesh):
+    """The removal restarts this container just before its pod is deleted."""
+    node, command = mesh.cluster.nodes["n2"].machine, "'weavemesh kubernetes [w]ireguard'"
+    mesh.cluster.kubectl("-n", NAMESPACE, "delete", "pod", "-lapp.kubernetes.io/component=wireguard", "--wait=false")
+    script = f"until pid=$(pgrep -f {command}); do :; done; kill $pid; echo $pid"
+    pid = node.run("sh", "-ec", script, timeout_s=120).stdout.strip()
+    wait_until(lambda: node.run("kill", "-0", pid, check=False).returncode, what="the end of the container")
+    mesh.cluster.kubectl("-n", NAMESPACE, "wait", "--for=condition=Ready", "pods", "--all", "--timeout=110s")
+    wait_until(lambda: all(mesh.status(name)["ok"] for name in mesh.cluster.nodes), what="the tunnels")
+
+
 def test_nodes_become_clean_and_pods_can_be_deleted(mesh):
     cluster = mesh.cluster
     pods = start_pods(cluster, web("left", replicas=6))

@@ -31,6 +31,8 @@ spec:
         kubernetes.io/os: linux
       tolerations:
         - operator: Exists
+      # As PID 1, the container would ignore a SIGTERM while it starts. It would then be killed, and leave its socket.
+      shareProcessNamespace: true
       terminationGracePeriodSeconds: 5
       containers:
         - name: wireguard

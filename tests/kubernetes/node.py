@@ -15,6 +15,7 @@ from tests.kubernetes.programs import programs_folder
 from tests.kubernetes.service import Services
 from tests.toolkit.lab import CGROUPS, Lab, LabError, Machine, remove_cgroups, wait_until
 
+_IS_CGROUP_V2 = (CGROUPS / "cgroup.controllers").exists()
 _HIERARCHIES = ("cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "systemd")
 _CONTAINERD = """
 version = 2
@@ -52,6 +53,11 @@ class Node:
     def socket(self) -> Path:
         """The path of containerd's socket on the host."""
         return Path(f"/proc/{self.machine.init_pid}/root/run/containerd/containerd.sock")
+
+    @property
+    def cgroup_directory(self) -> Path:
+        """The directory below which the processes of the node's pods are listed."""
+        return (CGROUPS if _IS_CGROUP_V2 else CGROUPS / "pids") / self.cgroup
 
     def start_runtime(self) -> None:
         """Start containerd."""
@@ -134,8 +140,15 @@ def kubelet_settings(report_s: int) -> dict[str, object]:
 
 def make_cgroups(name: str) -> None:
     """Create a control group for a node in each hierarchy. The kubelet creates those of the pods inside."""
-    if not (CGROUPS / "memory").is_dir():
-        raise LabError("these tests need control groups of version 1, or hybrid mode")
+    if _IS_CGROUP_V2:
+        # The kubelet refuses a root that lacks a controller, and systemd enables only those that it uses.
+        controllers = (CGROUPS / "cgroup.controllers").read_text().split()
+        try:
+            (CGROUPS / "cgroup.subtree_control").write_text(" ".join(f"+{controller}" for controller in controllers))
+        except OSError as error:
+            raise LabError(f"cannot enable the cgroup controllers: {error}; run this outside a container") from error
+        (CGROUPS / name).mkdir(exist_ok=True)
+        return
     for hierarchy in _HIERARCHIES:
         if (CGROUPS / hierarchy).is_dir():
             (CGROUPS / hierarchy / name).mkdir(exist_ok=True)

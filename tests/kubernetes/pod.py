@@ -16,7 +16,7 @@ import dns.query
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.image import BOX
 from tests.kubernetes.waiting import wait_until
-from tests.toolkit.lab import CGROUPS, LabError, NetworkNamespace
+from tests.toolkit.lab import LabError, NetworkNamespace
 
 WEB_PORT = 8080
 """The web servers answer with the name of their pod at /hostname, and with the client's address at CLIENT_PAGE."""
@@ -237,8 +237,7 @@ def _running(cluster: Cluster, item: dict[str, Any]) -> RunningPod | None:
 
 def _pid_of(cluster: Cluster, node: str, uid: str) -> int:
     """The id of a process of the pod. It is in a control group that is named after the pod."""
-    root = CGROUPS / "pids" / cluster.nodes[node].cgroup
-    for folder in root.rglob(f"pod{uid}"):
+    for folder in cluster.nodes[node].cgroup_directory.rglob(f"pod{uid}"):
         for file in folder.glob("*/cgroup.procs"):
             if pids := file.read_text().split():
                 return int(pids[0])

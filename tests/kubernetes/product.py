@@ -83,7 +83,7 @@ class Mesh:
         machine = self.cluster.nodes[node].machine
         # The control group of a container has the container's id as its name.
         groups = [f"/proc/{pid}/cgroup" for pid in machine.processes(_AGENT)[:1]]
-        container = machine.run("grep", "-h", ":pids:", *groups, check=False).stdout.strip().rpartition("/")[2]
+        container = machine.run("grep", "-m1", "/kubepods/", *groups, check=False).stdout.strip().rpartition("/")[2]
         execute = ("ctr", "-n", "k8s.io", "tasks", "exec", "--exec-id", f"wm{uuid.uuid4().hex}", container or "none")
         return machine.run(*execute, "weavemesh", *arguments, check=False)
 

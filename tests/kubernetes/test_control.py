@@ -33,5 +33,5 @@ def test_nodes_wait_for_a_network_and_the_cluster_is_removed_completely(bare):
     assert not [machine.name for machine in machines if is_running(machine.init_pid)]
     assert not is_running(pods[0].pid)
     assert not (clusters_folder() / bare.name).exists()
-    assert not [found for root in CGROUPS.iterdir() for found in root.glob(f"{bare.name}-*")]
+    assert not [found for root in (CGROUPS, *CGROUPS.iterdir()) for found in root.glob(f"{bare.name}-*")]
     assert str(clusters_folder() / bare.name) not in Path("/proc/self/mounts").read_text()

@@ -9,7 +9,7 @@ say() { printf 'set-up: %s\n' "$*"; }
 sh scripts/packages.sh gcc:gcc musl-gcc:musl-tools ip:iproute2 wireguard-go:wireguard-go wg:wireguard-tools \
     dig:bind9-dnsutils iperf3:iperf3 tcpdump:tcpdump ping:iputils-ping unshare:util-linux ps:procps nft:nftables \
     tinyproxy:tinyproxy-bin openssl:openssl iptables:iptables containerd:containerd runc:runc busybox:busybox-static curl:curl \
-    /usr/lib/cni/portmap:containernetworking-plugins
+    conntrack:conntrack /usr/lib/cni/portmap:containernetworking-plugins
 
 python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
     say "Python 3.11 or newer is needed, but python3 is $(python3 -V)" >&2

@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, settings
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
 from tests.toolkit.simulator import seed_count
+from tests.toolkit.skips import fail_unexpected_skip
 from weavemesh.base import supervision
 
 EXAMPLES = 40
@@ -39,7 +40,7 @@ def pytest_addoption(parser):
     parser.addoption(
         "--kernel-wireguard",
         action="store_true",
-        help="a test fails if it is skipped, or unless all its agents use the kernel's WireGuard",
+        help="a test fails unless all its agents use the kernel's WireGuard",
     )
 
 
@@ -70,15 +71,21 @@ def internal_errors():
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
+def pytest_runtest_makereport():
     """Show the end of each agent's log with a failure. A rare one may not happen again."""
     report = yield
-    if report.skipped and item.config.getoption("--kernel-wireguard"):
-        report.outcome, report.longrepr = "failed", f"this test must not be skipped: {report.longrepr[-1]}"
+    fail_unexpected_skip(report)
     if report.failed:
         for machine in (machine for lab in Lab.entered for machine in lab.machines):
             if lines := [line for line in log_lines(machine) if "event=kernel-changed" not in line]:
                 report.sections.append((f"agent of {machine.name}", "\n".join(lines[-LOG_LINES_SHOWN:])))
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report():
+    report = yield
+    fail_unexpected_skip(report)
     return report
 
 

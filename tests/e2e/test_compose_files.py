@@ -9,17 +9,13 @@ import pytest
 from tests.toolkit import dns_upstream
 from tests.toolkit.agent import addresses_of, resolve, wait_until_well
 from tests.toolkit.compose import ComposeProject, install_compose
-from tests.toolkit.docker import dockerd, missing_programs
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.login import HOME, install
 from tests.toolkit.mesh_file import found_mesh
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 FILES = Path(__file__).with_name("compose")
 OUTSIDE = "192.0.2.3"

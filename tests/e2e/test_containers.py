@@ -7,7 +7,7 @@ import pytest
 
 from tests.toolkit.agent import bring_up, pings, wait_until_well
 from tests.toolkit.containerd import PLUGINS
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import CNI_PLUGIN, Pod, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -105,8 +105,6 @@ def test_after_the_state_was_lost_containers_are_found_again(pair):
 
 
 def test_the_bridge_plugin_can_have_routes_of_the_mesh(pair):
-    if not (PLUGINS / "bridge").exists():
-        pytest.skip("needs the package containernetworking-plugins")
     one, _ = pair
     near, far = bring_up(*pair)
     one.run(
@@ -149,8 +147,6 @@ def published(machine):
 
 @pytest.mark.long
 def test_a_restarted_docker_container_is_attached_again(pair):
-    if reason := missing_programs():
-        pytest.skip(reason)
     one, _ = pair
     _, far = bring_up(*pair)
     with dockerd(one) as docker:

@@ -14,15 +14,11 @@ import pytest
 from dns.message import from_wire, make_query
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of, bring_up, kill_agent, wait_until_well
-from tests.toolkit.docker import dockerd, missing_programs
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import PROJECT, LabError, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils"),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 SERVER = "169.254.1.1"
 IP_UNICAST_IF = 50
@@ -224,7 +220,7 @@ def test_pods_may_ask_a_host_that_drops_what_it_gets(pair, variant):
     one, _ = pair
     program = f"iptables-{variant}"
     if one.run(program, "-S", check=False).returncode != 0:
-        pytest.skip(f"needs {program}, and a kernel that has its tables")
+        pytest.skip(f"needs a kernel with {variant} iptables")
     one.run(program, "-P", "INPUT", "DROP")
     one.weavemesh("up")
     pod = one.add_pod("pod")
@@ -289,8 +285,6 @@ def test_question_through_the_tunnel_device_gets_an_answer(pair):
 
 
 def test_options_for_docker(pair):
-    if reason := missing_programs():
-        pytest.skip(reason)
     one, _ = pair
     with dockerd(one) as docker:
         one.weavemesh("up")

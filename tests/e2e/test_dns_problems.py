@@ -11,11 +11,7 @@ from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolved import prepared, resolved, unpack
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils"),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 AGENT, UPSTREAM = "169.254.1.1", "192.0.2.2"
 USUAL = 'iif "lo" accept; ct state established,related accept; meta l4proto { tcp, udp } th dport 6783 accept'

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.toolkit.agent import kill_agent, wait_until_well
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.small_kernel import leave_out
 
@@ -17,8 +17,6 @@ HELLO = "hello from the pod"
 @pytest.fixture
 def dockers(pair):
     """Docker and an agent on two hosts. On `other`, the agent started first."""
-    if reason := missing_programs():
-        pytest.skip(reason)
     one, other = pair
     with dockerd(one) as first:
         one.weavemesh("up")
@@ -114,8 +112,6 @@ def test_network_policies_select_containers_by_their_labels(dockers):
 
 
 def test_containers_work_on_a_kernel_without_fib(pair, tmp_path):
-    if reason := missing_programs():
-        pytest.skip(reason)
     one, _ = pair
     leave_out(one, tmp_path, "fib")
     with dockerd(one) as docker:

@@ -5,14 +5,13 @@ import shutil
 import pytest
 
 from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
     pytest.mark.skipif(shutil.which("docker-compose") is None, reason="needs Compose: apt-get install docker-compose"),
 ]
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.toolkit.agent import resolve, share_secret, wait_until_well
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import PROJECT, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -25,8 +25,6 @@ FETCH = r"printf 'GET / HTTP/1.0\r\n\r\n' | busybox nc -w20 {} {}"
 
 @pytest.fixture(scope="module")
 def machines(module_lab):
-    if reason := missing_programs():
-        pytest.skip(reason)
     host, outside = module_lab.lan("host", "outside")
     share_secret(host)
     outside.ip("address", "add", f"{EXAMPLE_COM}/24", "dev", "eth0")

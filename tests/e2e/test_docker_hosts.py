@@ -5,15 +5,11 @@ from contextlib import ExitStack
 import pytest
 
 from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import every_ping_answered
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 
 def test_the_network_comes_back_with_its_stopped_containers(pair):

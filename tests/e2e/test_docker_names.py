@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, file_of
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
@@ -17,8 +17,6 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 @pytest.fixture(scope="module")
 def mesh(module_lab, tmp_path_factory):
     """Docker on one host, and another host. `client` has all options of `dns-args`, `plain` only the server."""
-    if reason := missing_programs():
-        pytest.skip(reason)
     clients = build_clients(tmp_path_factory.mktemp("wm-clients"))
     one, other = module_lab.lan("one", "other")
     secret = one.weavemesh("secret").stdout

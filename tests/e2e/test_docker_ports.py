@@ -3,13 +3,9 @@
 import pytest
 
 from tests.toolkit.agent import wait_until_well
-from tests.toolkit.docker import dockerd, missing_programs
+from tests.toolkit.docker import dockerd
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 FETCH = ("sh", "-c", r"printf 'GET / HTTP/1.0\r\n\r\n' | busybox nc -w10 192.0.2.1 8080")
 

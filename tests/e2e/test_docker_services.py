@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 
 from tests.toolkit.agent import resolve, share_secret
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.resolvers import build_clients, build_go_client
 
@@ -30,8 +30,6 @@ def clients(tmp_path_factory):
 @pytest.fixture(scope="module")
 def dockers(module_lab, clients):
     """The project `shop` has three replicas of `api`, and two clients. `blog` has an `api`, too."""
-    if reason := missing_programs():
-        pytest.skip(reason)
     hosts = module_lab.lan("one", "other")
     share_secret(*hosts)
     with dockerd(hosts[0]) as one, dockerd(hosts[1]) as other:

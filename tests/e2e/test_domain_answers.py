@@ -11,7 +11,7 @@ import pytest
 from tests.toolkit import changing_dns as dns
 from tests.toolkit.agent import logged_internal_errors, share_secret, wait_until_well
 from tests.toolkit.changing_dns import MANY, address, first_packet_passes, look_up
-from tests.toolkit.docker import dockerd, missing_programs
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 from tests.toolkit.small_kernel import leave_out
@@ -220,7 +220,6 @@ def test_answers_to_other_pods_are_not_held_but_count_for_a_later_policy(site):
     assert is_denied(late, number + 1)
 
 
-@pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or "")
 def test_the_first_connection_works_through_the_embedded_dns_of_docker(pair, tmp_path):
     host, internet = pair
     clients, servers = build_clients(tmp_path), dns.connect_to_internet(internet, host)

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.containerd import missing_programs, prepare_plugins
+from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import wait_until
 from tests.toolkit.libcni import CniFailed, Libcni
 from tests.toolkit.small_kernel import leave_out
@@ -23,8 +23,6 @@ def bridge(name, **settings):
 
 @pytest.fixture
 def host(pair):
-    if reason := missing_programs():
-        pytest.skip(reason)
     prepare_plugins(pair[0])
     pair[0].weavemesh("up")
     pair[0].weavemesh("cni", "install")

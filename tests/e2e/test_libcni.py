@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 
 import pytest
 
-from tests.toolkit.containerd import missing_programs, prepare_plugins
+from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import Machine, wait_until
 from tests.toolkit.libcni import KNOWN, CniFailed, Libcni
 
@@ -55,8 +55,6 @@ class Node:
 
 @pytest.fixture
 def nodes(pair):
-    if reason := missing_programs():
-        pytest.skip(reason)
     for machine, *targets in ((pair[0],), (pair[1], "192.0.2.1")):
         prepare_plugins(machine)
         machine.weavemesh("up", *map(str, targets))

@@ -166,7 +166,7 @@ def test_a_killed_wireguard_go_is_restarted(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     if not one.status()["encryption"]["datapath"].startswith("userspace"):
-        pytest.skip("this kernel has WireGuard: no wireguard-go runs")
+        pytest.skip("needs a kernel without WireGuard")
     (pid,) = one.processes("^wireguard-go wm0|/wireguard-go wm0")
     one.run("kill", "-9", str(pid))
     one.weavemesh("stop")

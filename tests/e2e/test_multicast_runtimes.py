@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
-from tests.toolkit.docker import IMAGE, dockerd, missing_programs
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import Pod, wait_until
 from tests.toolkit.multicast import PORT, Member, send, wait_until_served
 from tests.toolkit.systemd import systemd_machine
@@ -117,8 +117,6 @@ def inside(docker, name):
 
 @pytest.mark.long
 def test_containers_of_docker(pair):
-    if reason := missing_programs():
-        pytest.skip(reason)
     one, other = pair
     with dockerd(one) as docker:
         one.weavemesh("up")

@@ -1,7 +1,6 @@
 """A member invents hosts and lets them publish names. The names of honest hosts stay as they are."""
 
 import json
-import shutil
 from typing import NamedTuple
 
 import pytest
@@ -11,11 +10,7 @@ from tests.toolkit.inventor import Remote, inventor
 from tests.toolkit.lab import Machine, Pod, resident_mib, wait_until
 from weavemesh.mesh.directory.lookup import UNPROVEN_ADDRESSES_MAX
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils"),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 HOSTS = 40
 OUTSIDE = "198.51.100.9"

@@ -131,7 +131,7 @@ def test_relayed_packets_are_encrypted_and_not_tracked(nats):
 
 def tracked_ports(machine):
     """Tracked connections at the first relay port. The first connectivity checks may arrive before the rules exist."""
-    return int(machine.run("sh", "-c", "grep -c 26783 /proc/net/nf_conntrack || true").stdout.strip() or 0)
+    return sum("26783" in line for line in machine.run("conntrack", "-L").stdout.splitlines())
 
 
 def test_a_host_with_the_option_no_relay_does_not_forward(nats):

@@ -20,7 +20,7 @@ def add_netem(machine, *how):
     """Delay or drop the packets that a machine sends to the internet. Skips without netem."""
     done = machine.run("tc", "qdisc", "replace", "dev", "wan", "root", "netem", *how, check=False)
     if done.returncode != 0:
-        pytest.skip("needs netem")
+        pytest.skip("needs a kernel with netem")
 
 
 def paths_seen(one, other):

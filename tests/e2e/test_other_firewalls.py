@@ -1,6 +1,5 @@
 """Packet filters of other programs: packets of pods pass, or `status` names the remedy."""
 
-import shutil
 from contextlib import contextmanager
 from functools import partial
 from itertools import product
@@ -9,16 +8,11 @@ import pytest
 
 from tests.toolkit.agent import bring_up, wait_until_well
 from tests.toolkit.lab import running, wait_until
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 START_UFW = "sed -i s/^ENABLED=.*/ENABLED=yes/ /etc/ufw/ufw.conf; ufw --force enable"
-
-
-def require(*programs):
-    for program in programs:
-        if shutil.which(program) is None:
-            pytest.skip(f"needs the program {program}: see CONTRIBUTING.md")
 
 
 def reaches(source, destination):
@@ -43,7 +37,7 @@ def test_pods_are_connected_despite_iptables_rules_in_forward(pair, variant):
     one, other = pair
     programs = [f"iptables-{variant}", f"ip6tables-{variant}"]
     if one.run(programs[0], "-S", check=False).returncode != 0:
-        pytest.skip(f"needs {programs[0]}, and a kernel that has its tables")
+        pytest.skip(f"needs a kernel with {variant} iptables")
 
     def iptables(*arguments):
         return "".join(one.run(program, *arguments).stdout for program in programs)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.toolkit.agent import share_secret, wait_until_well
 from tests.toolkit.lab import BIN, interrupt, running, wait_until
-from tests.toolkit.login import HOME, admit, install, require, ssh_server
+from tests.toolkit.login import HOME, admit, install, ssh_server
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -76,7 +76,6 @@ def test_both_ends_of_a_denied_connection_are_asked(machines, web_and_db):
 
 @pytest.mark.parametrize("end", ["kill", "closed pipe"])
 def test_a_capture_ends_on_its_host_with_the_client(machines, web_and_db, end):
-    require("tcpdump")
     (laptop, _, _), (web, db) = machines, web_and_db
     with running(laptop.start(WEAVEMESH, "--on", "one,all", "capture", "db", stdout=subprocess.PIPE)) as capture:
         with running(web.start("ping", db)):

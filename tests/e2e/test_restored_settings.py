@@ -3,7 +3,7 @@
 import pytest
 
 from tests.toolkit.agent import kill_agent
-from tests.toolkit.docker import dockerd, missing_programs
+from tests.toolkit.docker import dockerd
 from weavemesh.base.host_port import RELAY_PORTS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -65,7 +65,6 @@ def test_what_the_operator_has_chosen_meanwhile_stays(pair):
     assert FORWARDS not in settings(one)
 
 
-@pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or "")
 def test_containers_of_a_docker_that_started_later_still_reach_the_outside(pair):
     one, _ = pair
     one.weavemesh("up")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.toolkit import office
 from tests.toolkit.agent import leftovers, path_of, share_secret, wait_until_well
-from tests.toolkit.docker import dockerd, missing_programs
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, route_of, wait_for_answer, wait_for_route
 from tests.toolkit.pings import every_ping_answered
@@ -159,7 +159,6 @@ def test_routes_go_with_down_and_return_with_up(site):
     wait_for_answer(site.pod)
 
 
-@pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or "")
 def test_docker_containers_reach_the_network(site):
     with dockerd(site.one) as docker:
         docker.wait_for_network()

@@ -37,7 +37,6 @@ def imported(host):
     return {module for module in modules if module.partition(".")[0] not in sys.stdlib_module_names}
 
 
-@pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils")
 def test_capabilities_are_idle_until_they_are_used_and_then_import_nothing(host):
     at_start = imported(host)
     web, _ = host.add_container("web")
@@ -91,7 +90,6 @@ def libraries():
     }
 
 
-@pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils")
 def test_an_agent_works_after_an_upgrade_has_replaced_the_files(pair, tmp_path):
     host, other = pair
     for package in ("weavemesh", "gossip", "ipam_crdt", *libraries()):

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.toolkit.containerd import containerd, missing_programs, prepare_plugins
+from tests.toolkit.containerd import containerd, prepare_plugins
 from tests.toolkit.containerimage import NAME, build_image
 from tests.toolkit.cri import Cri
 from tests.toolkit.lab import BIN, running, wait_until
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -31,8 +32,6 @@ def one(pair):
 
 @pytest.fixture
 def runtime(one):
-    if reason := missing_programs(*CONTAINERD):
-        pytest.skip(reason)
     with containerd(one) as runtime:
         yield runtime
 
@@ -126,8 +125,7 @@ def test_a_host_port_is_reached_from_outside(one, runtime, outside):
 
 
 def test_podman_with_its_cni_backend(one, outside):
-    if reason := missing_programs("podman"):
-        pytest.skip(reason)
+    require("podman")
     one.write_file(
         "/etc/containers/containers.conf",
         '[network]\nnetwork_backend = "cni"\ncni_plugin_dirs = ["/opt/cni/bin"]\n'

@@ -1,7 +1,6 @@
 """A member fills limits that all hosts share. It loses first, and `status` names it."""
 
 import re
-import shutil
 
 import pytest
 
@@ -11,11 +10,7 @@ from tests.toolkit.inventor import NICKNAME, inventor
 from tests.toolkit.lab import PROJECT, resident_mib, wait_until
 from weavemesh.mesh.limits.excess import GUIDE
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(900),
-    pytest.mark.skipif(shutil.which("dig") is None, reason="needs dig: apt-get install bind9-dnsutils"),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 SLOW_S = 300
 """A thousand hosts take some seconds on an idle machine."""

@@ -3,10 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
-
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
-from tests.toolkit.docker import Docker, dockerd, missing_programs
+from tests.toolkit.docker import Docker, dockerd
 from tests.toolkit.lab import Machine, wait_until
 from tests.toolkit.mesh_file import anchor_of
 
@@ -37,8 +35,6 @@ def wait_for_name(machine: Machine, name: str) -> None:
 
 @contextmanager
 def docker_with_images(machine: Machine) -> Iterator[Docker]:
-    if reason := missing_programs():
-        pytest.skip(reason)
     with dockerd(machine) as docker:
         for name, command in _IMAGES.items():
             docker("import", "-c", f"CMD {command}", "/run/image.tar", name)

@@ -9,9 +9,9 @@ from tests.guides.guide import follows
 from tests.guides.hosts import PAGE_OF_NGINX, connect, docker_with_images, wait_for_name
 from tests.toolkit.agent import resolve
 from tests.toolkit.compose import install_compose
-from tests.toolkit.containerd import containerd, missing_programs, prepare_plugins
+from tests.toolkit.containerd import containerd, prepare_plugins
 from tests.toolkit.lab import wait_until
-from tests.toolkit.login import HOME, require, ssh_server
+from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.nginx import nginx
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -36,7 +36,6 @@ def test_docker(guide, dockers, mesh):
 @follows("docs/guides/docker.md", "Compose")
 def test_compose(guide, hosts):
     host1, host2 = machines = hosts["host1"], hosts["host2"]
-    require("curl")
     install_compose(*machines)
     project, proxy = guide.file(), guide.file()
 
@@ -93,7 +92,6 @@ def test_the_block_for_compose(guide, dockers, mesh):
 @follows("docs/guides/dns.md", "Containers", "Hosts", "Other names")
 @pytest.mark.usefixtures("dockers")
 def test_names(guide, mesh):
-    require("dig")
     host1, host2 = mesh
     guide.run("nginx")
     wait_for_name(host2, "web")
@@ -107,8 +105,6 @@ def test_names(guide, mesh):
 
 @follows("docs/guides/container-runtimes.md", "Install the CNI plugin", "Use only the addresses")
 def test_cni(guide, mesh):
-    if reason := missing_programs("containerd", "runc"):
-        pytest.skip(reason)
     host1, host2 = mesh
     far = str(host2.add_pod("far").ipv4)
     prepare_plugins(host1)

@@ -6,9 +6,10 @@ from tests.guides.guide import follows
 from tests.guides.hosts import connect, docker_with_images, wait_for_name
 from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.lab import running, wait_until
-from tests.toolkit.login import HOME, require
+from tests.toolkit.login import HOME
 from tests.toolkit.pages import blocks
 from tests.toolkit.policy_recipes import PAGE
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

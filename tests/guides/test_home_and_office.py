@@ -14,12 +14,13 @@ from tests.toolkit import resolved as systemd_resolved
 from tests.toolkit.agent import addresses_of, codes_of, wait_for_code, wait_until_well
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import running, wait_until
-from tests.toolkit.login import HOME, install, require
+from tests.toolkit.login import HOME, install
 from tests.toolkit.mesh_file import apply
 from tests.toolkit.nat import Internet
 from tests.toolkit.nginx import import_nginx
 from tests.toolkit.office import PRINTER, office_behind
 from tests.toolkit.pages import blocks
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 

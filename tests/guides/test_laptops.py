@@ -10,7 +10,8 @@ from tests.guides.guide import follows
 from tests.guides.hosts import wait_for_name
 from tests.guides.terminal import Terminal
 from tests.toolkit.device import bring_up_device
-from tests.toolkit.login import HOME, require, ssh_server
+from tests.toolkit.login import HOME, ssh_server
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

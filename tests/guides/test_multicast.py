@@ -12,9 +12,10 @@ from tests.guides.guide import follows
 from tests.guides.hosts import connect, wait_for_name
 from tests.guides.terminal import Terminal
 from tests.toolkit.lab import PROJECT, running, wait_until
-from tests.toolkit.login import HOME, require
+from tests.toolkit.login import HOME
 from tests.toolkit.multicast import Member, wait_until_served
 from tests.toolkit.pages import blocks
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

@@ -9,7 +9,8 @@ from tests.guides.guide import follows
 from tests.guides.hosts import connect, copy_secret
 from tests.toolkit.agent import SECRET_FILE, kill_agent, undisturbed, wait_until_well
 from tests.toolkit.lab import PROJECT, running, wait_until
-from tests.toolkit.login import HOME, install, require, ssh_server
+from tests.toolkit.login import HOME, install, ssh_server
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 

@@ -5,7 +5,7 @@ import pytest
 from tests.guides.guide import follows
 from tests.guides.hosts import wait_for_name
 from tests.toolkit.lab import wait_until
-from tests.toolkit.login import HOME, admit, require, ssh_server
+from tests.toolkit.login import HOME, admit, ssh_server
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -14,7 +14,6 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
     "docs/guides/other-hosts.md", "Look at the whole mesh", "What ssh needs", "Which commands run where", "In scripts"
 )
 def test_other_hosts(guide, mesh, hosts):
-    require("tcpdump")
     host1, host2 = mesh
     (web, _), (_, (db, _)) = host1.add_container("web"), host2.add_container("db")
     wait_for_name(host1, "db")

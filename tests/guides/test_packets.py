@@ -11,8 +11,9 @@ from tests.guides.hosts import connect, docker_with_images, wait_for_name
 from tests.toolkit.agent import file_of, wait_until_well
 from tests.toolkit.changing_dns import addresses_in, look_up
 from tests.toolkit.lab import wait_until
-from tests.toolkit.login import HOME, require, ssh_server
+from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.policy_recipes import recipes
+from tests.toolkit.skips import require
 from weavemesh.api.client import ApiClient
 from weavemesh.mesh.directory.model import PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
@@ -30,7 +31,6 @@ def attach(machine, name, address):
 
 @follows("docs/guides/captures.md", "Capture packets")
 def test_captures(guide, host1, hosts):
-    require("tcpdump")
     _, (address, _) = host1.add_container("web")
     request = f"> {address}.80: Flags [S]"
 
@@ -54,7 +54,6 @@ def test_captures(guide, host1, hosts):
 
 @follows("docs/guides/captures.md", "Copy packets to a collector")
 def test_mirroring(guide, mesh):
-    require("tcpdump")
     host1, host2 = mesh
     _, (address, _) = host1.add_container("web")
     guide.others.append(attach(host2, "suricata", "10.32.64.2"))

@@ -3,13 +3,8 @@
 import pytest
 
 from tests.histories.history import history_in
-from tests.toolkit.docker import missing_programs
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(1200),
-    pytest.mark.skipif(missing_programs() is not None, reason=missing_programs() or ""),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 HISTORIES = {
     "overlapping networks": """route wide host2,host3; device laptop host1; overlap longer; remove-overlap

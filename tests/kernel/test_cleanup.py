@@ -61,10 +61,9 @@ def test_everything_of_weavemesh_is_removed_and_everything_else_stays(ends):
     assert remove(one) == []
 
 
+@pytest.mark.parametrize("datapath", ["userspace"], indirect=True)
 def test_leftovers_of_a_killed_wireguard_go_are_removed(ends):
     one, two = ends
-    if one.datapath != "userspace":
-        pytest.skip("needs a device with a process")
     one.join(two)
     for folder in Path("/proc").iterdir():
         try:

@@ -220,8 +220,6 @@ def test_clearing_marks_keeps_the_bits_of_others(scene):
     scene.enforce(OPEN)
     assert scene.arrives("web", "db")
     machine = scene.host.machine
-    if machine.run("test", "-e", "/proc/net/nf_conntrack", check=False).returncode:
-        pytest.skip("this kernel does not list connections in /proc")
     machine.nft(
         "add table ip test { chain post { type filter hook postrouting priority 0; ct mark set ct mark | 0x5; }; }"
     )
@@ -384,7 +382,7 @@ def test_the_rules_read_like_the_policies(machine):
 
 def marks(machine):
     """The marks of all connections."""
-    return {int(mark) for mark in re.findall(r"mark=(\d+)", machine.run("cat", "/proc/net/nf_conntrack").stdout)}
+    return {int(mark) for mark in re.findall(r"mark=(\d+)", machine.run("conntrack", "-L").stdout)}
 
 
 def nftables_of(machine):

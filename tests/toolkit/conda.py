@@ -5,7 +5,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.toolkit.login import require
+from tests.toolkit.skips import require
 
 
 def conda_program(name, *, version="*", is_static=False):

@@ -1,13 +1,12 @@
 """Runs containerd on a machine of the lab, with the weavemesh plugin installed."""
 
-import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.toolkit.containerimage import BUSYBOX, NAME, build_image
+from tests.toolkit.containerimage import NAME, build_image
 from tests.toolkit.lab import Machine, running, wait_until
 
 PLUGINS = Path("/usr/lib/cni")
@@ -27,15 +26,6 @@ snapshotter = "native"
 bin_dir = "/opt/cni/bin"
 conf_dir = "/etc/cni/net.d"
 """
-
-
-def missing_programs(*wanted: str) -> str | None:
-    """The packages that a test with real runtimes needs and this machine lacks; None if there are none."""
-    needs = {"containerd": "containerd", "ctr": "containerd", "runc": "runc", "podman": "podman"}
-    lacking = {needs[program] for program in wanted if shutil.which(program) is None}
-    lacking |= set() if BUSYBOX.exists() else {"busybox-static"}
-    lacking |= set() if (PLUGINS / "portmap").exists() else {"containernetworking-plugins"}
-    return f"needs the packages {', '.join(sorted(lacking))}" if lacking else None
 
 
 @dataclass

@@ -1,7 +1,6 @@
 """Runs Docker on a machine of the lab, with the test image."""
 
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,19 +8,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.toolkit.containerimage import BUSYBOX, build_root
+from tests.toolkit.containerimage import build_root
 from tests.toolkit.lab import Machine, Pod, running, wait_until
+from tests.toolkit.skips import require
 
 IMAGE = "box"
 _ROOT = "/run/docker-data"
 _DAEMON = f'exec dockerd --data-root {_ROOT} --storage-driver vfs --debug "$@" >>/run/dockerd.log 2>&1'
-
-
-def missing_programs() -> str | None:
-    """What a test with Docker needs and this machine lacks; None if nothing."""
-    if shutil.which("dockerd") and BUSYBOX.exists():
-        return None
-    return "needs Docker: apt-get install --no-install-recommends docker.io"
 
 
 @dataclass(frozen=True)
@@ -80,6 +73,7 @@ class Docker:
 @contextmanager
 def dockerd(machine: Machine, *options: str) -> Iterator[Docker]:
     """A running dockerd. A later one on the same machine finds the same data."""
+    require("dockerd")
     with running(machine.start("sh", "-c", _DAEMON, "sh", f"--cgroup-parent=/{machine.cgroup}", *options)):
         docker = Docker(machine)
         # It waits for missing plugins for minutes before it answers.

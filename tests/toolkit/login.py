@@ -1,13 +1,11 @@
 """Makes machines of the lab ready for a person: a home folder, the command weavemesh, names, and ssh."""
 
-import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-import pytest
-
 from tests.toolkit.lab import BIN, PROJECT, Machine, running, wait_until
+from tests.toolkit.skips import require
 
 HOME: Final = "/run/root"
 
@@ -26,12 +24,6 @@ mkdir -p {HOME}/.ssh
 [ -f {HOME}/.ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f {HOME}/.ssh/id_ed25519
 cat {HOME}/.ssh/id_ed25519.pub
 """
-
-
-def require(*programs: str) -> None:
-    for program in programs:
-        if shutil.which(program) is None:
-            pytest.skip(f"needs the program {program}: see CONTRIBUTING.md")
 
 
 def install(addresses: Mapping[Machine, str], *, resolver: str = "127.0.0.1") -> dict[str, Machine]:

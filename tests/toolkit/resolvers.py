@@ -1,11 +1,10 @@
 """Clients with the real resolvers of musl, glibc and Go, for containers."""
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
+from tests.toolkit.skips import require
 
 _SOURCE = r"""
 #include <netdb.h>
@@ -37,8 +36,6 @@ CLIENTS = tuple(f"/clients/{name}" for name in _COMPILERS)
 def build_clients(folder: Path) -> str:
     """Compile them. Returns the option of `docker run` that puts them into a container."""
     for name, compiler in _COMPILERS.items():
-        if shutil.which(compiler) is None:
-            pytest.skip(f"needs {compiler}: apt-get install gcc musl-tools")
         command = [compiler, "-static", "-x", "c", "-", "-o", str(folder / name)]
         subprocess.run(command, input=_SOURCE, text=True, capture_output=True, check=True)
     return f"--volume={folder}:/clients:ro"
@@ -46,8 +43,7 @@ def build_clients(folder: Path) -> str:
 
 def build_go_client(folder: Path) -> None:
     """Add /clients/go, which uses Go's own resolver."""
-    if shutil.which("go") is None:
-        pytest.skip("needs Go: apt-get install golang-go")
+    require("go")
     (folder / "go.go").write_text(_GO_SOURCE)
-    environment = {**os.environ, "CGO_ENABLED": "0", "GOCACHE": str(folder / "cache")}
+    environment = {**os.environ, "CGO_ENABLED": "0"}
     subprocess.run(["go", "build", "go.go"], cwd=folder, env=environment, check=True)

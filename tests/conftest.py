@@ -8,7 +8,7 @@ import signal
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret
+from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
 from tests.toolkit.simulator import seed_count
 from tests.toolkit.skips import fail_unexpected_skip
@@ -110,13 +110,25 @@ module_lab = pytest.fixture(_lab, scope="module", name="module_lab")
 """Of all tests of a module."""
 
 
-@pytest.fixture
-def pair(lab):
+def _pair(lab):
     """Two hosts on one wire, with the same secret: `one` is 192.0.2.1, `other` 192.0.2.2. No agent runs."""
     one, other = lab.machine("one"), lab.machine("other")
     lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
     share_secret(one, other)
     return one, other
+
+
+@pytest.fixture
+def pair(lab):
+    return _pair(lab)
+
+
+@pytest.fixture(scope="module")
+def running_pair(module_lab):
+    """The same hosts in one mesh, for all tests of a module that leave it as they found it."""
+    hosts = _pair(module_lab)
+    start_mesh(*hosts)
+    return hosts
 
 
 @pytest.fixture

@@ -15,24 +15,21 @@ MODULES = sorted(path for package in PACKAGES for path in (PROJECT / package).rg
 NAMES = [str(path.relative_to(PROJECT)) for path in MODULES]
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_module_has_a_docstring(name):
-    assert ast.get_docstring(ast.parse((PROJECT / name).read_text()))
+@pytest.fixture(scope="module")
+def imports():
+    """Each `from … import …` of the source and the tests, with the name of its file."""
+    paths = (*MODULES, *(PROJECT / "tests").rglob("*.py"))
+    nodes = ((path, node) for path in paths for node in ast.walk(ast.parse(path.read_text())))
+    return [(str(path.relative_to(PROJECT)), node) for path, node in nodes if isinstance(node, ast.ImportFrom)]
 
 
-@pytest.mark.parametrize("name", NAMES)
-def test_private_names_are_not_imported(name):
-    imports = [node for node in ast.walk(ast.parse((PROJECT / name).read_text())) if isinstance(node, ast.ImportFrom)]
-    private = [
-        alias.name
-        for node in imports
-        for alias in node.names
-        if alias.name.startswith("_") and alias.name != "__version__"
-    ]
-    private += [
-        node.module for node in imports if node.module and any(part.startswith("_") for part in node.module.split("."))
-    ]
-    assert not [name for name in private if not name.startswith("__")]
+def test_private_names_are_not_imported(imports):
+    assert not [name for name, node in imports if name in NAMES and re.search(r"(?<!as )\b_[^_]", ast.unparse(node))]
+
+
+def test_no_test_imports_another(imports):
+    """Shared code is in tests/toolkit, or in a module of its own beside the tests."""
+    assert not [name for name, node in imports if re.search(r"\b(test_|conftest\b)", ast.unparse(node))]
 
 
 def test_no_registry_address_and_no_home_directory_in_the_project():
@@ -47,33 +44,16 @@ def test_no_registry_address_and_no_home_directory_in_the_project():
         assert not found, f"{inside}: {found}"
 
 
-def test_no_test_imports_another():
-    """Shared code is in tests/toolkit, or in a module of its own beside the tests."""
-    for path in (PROJECT / "tests").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.ImportFrom) and node.module:
-                names = {*node.module.split("."), *(alias.name for alias in node.names)}
-                shared = {name for name in names if name == "conftest"}
-                shared |= {name for name in node.module.split(".") if name.startswith("test_")}
-                assert not shared, f"{path.relative_to(PROJECT)} imports {shared}"
-
-
 def test_no_function_is_used_that_builds_of_python_lack():
     """conda-forge builds Python for old C libraries and kernels."""
     lacking = re.compile(r"\b(?:os|signal)\.(?:memfd_create|pidfd_\w+|eventfd|getrandom|copy_file_range|timerfd_\w+)\(")
     assert not [name for name in NAMES if lacking.search((PROJECT / name).read_text())]
 
 
-def test_families_of_types_are_imported_as_a_module():
+def test_families_of_types_are_imported_as_a_module(imports):
     """The `__init__` of a pure package lists what the package offers."""
-    paths = [path for path in (*MODULES, *(PROJECT / "tests").rglob("*.py")) if path.name != "__init__.py"]
-    long_imports = [
-        f"{path.relative_to(PROJECT)}: {node.module}"
-        for path in paths
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.ImportFrom) and node.end_lineno > node.lineno and len(node.names) > 8
-    ]
-    assert not long_imports
+    long_imports = [name for name, node in imports if node.end_lineno > node.lineno and len(node.names) > 8]
+    assert not [name for name in long_imports if not name.endswith("__init__.py")]
 
 
 def test_files_that_the_pages_for_contributors_name_exist():

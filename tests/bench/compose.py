@@ -12,7 +12,7 @@ from statistics import median
 
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.throughput import Connection, compare, namespace_of
-from tests.toolkit.agent import resolve, share_secret
+from tests.toolkit.agent import resolve, share_secret, start_mesh
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
 
@@ -53,8 +53,7 @@ def main():
         one, other, outside = lab.lan("one", "other", "outside")
         share_secret(one, other)
         with dockerd(one) as first, dockerd(other) as second:
-            one.weavemesh("up")
-            other.weavemesh("up", "192.0.2.1")
+            start_mesh(one, other)
             throughput((first, second), outside)
             second.start("steady", "--network-alias=api")
             for case in ("health_status exec replica busybox rm /www/index.html", "kill stop replica"):

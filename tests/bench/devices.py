@@ -12,10 +12,8 @@ import time
 from tests.bench import throughput as bench
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.flooding_member import Usage
-from tests.toolkit.agent import file_of
 from tests.toolkit.device import bring_up_device
 from weavemesh.access.devices.requests import ADD_DEVICE, MTU, AddDeviceRequest
-from weavemesh.api.client import ApiClient
 
 IDLE_S = 240
 
@@ -23,7 +21,7 @@ IDLE_S = 240
 def idle(lab):
     machines = lab.lan("one", "other")
     bench.set_up_weavemesh(machines)
-    agent = ApiClient(file_of(machines[0], "/run/weavemesh/agent.sock"))
+    agent = machines[0].agent
     for number in range(200):
         agent.ask(ADD_DEVICE, AddDeviceRequest(name=f"d{number}", public_key=base64.b64encode(os.urandom(32)).decode()))
     agents = [(machine, machine.status()["agent"]["pid"]) for machine in machines]

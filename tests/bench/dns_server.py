@@ -17,9 +17,8 @@ from dns.message import make_query
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.bench.agent_logs import lab_keeping_logs
-from tests.toolkit.agent import SECRET_FILE, file_of
+from tests.toolkit.agent import SECRET_FILE
 from tests.toolkit.lab import Machine, resident_mib
-from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -52,7 +51,7 @@ def ask(rate: int) -> int:
 
 def delays(machine: Machine, until: Callable[[], bool]) -> list[float]:
     """How long requests to the local API take, in ms."""
-    client = ApiClient(file_of(machine, "/run/weavemesh/agent.sock"))
+    client = machine.agent
     found = []
     while not until():
         begin = time.monotonic()

@@ -106,8 +106,7 @@ def main() -> None:
         with running(internet.start(sys.executable, "-m", dns.__name__, RESOLVER, DIRECT)):
             wait_until(lambda: f"{DIRECT}:53" in internet.run("ss", "-Hltn").stdout, what="the resolver")
             host.weavemesh("up")
-            host.write_file("/run/policy.yaml", POLICY)
-            host.weavemesh("policy", "apply", "/run/policy.yaml")
+            host.apply_policy(POLICY)
             measure(host, host.add_container("pay")[0], host.add_container("free")[0])
 
 

@@ -106,8 +106,7 @@ def mesh(connections: int) -> Iterator[Machine]:
         member.say(f"hosts {PLAYED_HOSTS}")
         member.say(f"names {PLAYED_PODS} app{{entry}}-5d8f7c9b6d-{{host}}")
         wait_until(lambda: len(client_of(host).ask(NAMES)) > PLAYED_HOSTS * PLAYED_PODS + 2 * PODS, what="all names")
-        host.write_file("/run/policy.yaml", POLICY)
-        host.weavemesh("policy", "apply", "/run/policy.yaml")
+        host.apply_policy(POLICY)
         connect(stack, clients, servers, connections)
         yield host
 

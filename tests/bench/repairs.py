@@ -10,12 +10,13 @@ from pathlib import Path
 
 from tabulate import tabulate
 
+from tests.toolkit.agent import share_secret
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.bench.agent_logs import lab_keeping_logs
-from tests.toolkit.agent import SECRET_FILE, bring_up
+from tests.toolkit.agent import bring_up
 from tests.toolkit.pings import Pings
-from weavemesh.credentials.cluster_secret import ClusterSecret
 
 ROUNDS = 5
 """Not more: changes that repeat within a minute are repaired less often."""
@@ -38,9 +39,7 @@ def measure_interruptions(before: str, change: str, *, rounds: int) -> list[floa
     with lab_keeping_logs() as lab:
         one, other = lab.machine("one"), lab.machine("other")
         lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
-        secret = ClusterSecret.generate().text()
-        for machine in (one, other):
-            machine.write_file(SECRET_FILE, secret)
+        share_secret(one, other)
         one.run("sh", "-c", before)
         near, far = bring_up(one, other)
         found = []

@@ -20,6 +20,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.toolkit.agent import start_mesh
+
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tabulate import tabulate
@@ -178,8 +180,7 @@ def set_up_weavemesh(machines: tuple[Machine, Machine]) -> Connection:
     one, other = machines
     one.weavemesh("secret", "--write")
     other.write_file("/etc/weavemesh/secret", one.run("cat", "/etc/weavemesh/secret").stdout)
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     source, destination = one.add_pod("ours"), other.add_pod("ours")
     address = str(destination.ipv4)
     wait_until(lambda: source.answers(address), seconds=15, what="the first answer")

@@ -18,10 +18,9 @@ from dns.message import from_wire
 
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit import changing_dns as dns
-from tests.toolkit.agent import file_of, logged_internal_errors, share_secret, wait_until_well
+from tests.toolkit.agent import file_of, logged_internal_errors, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import Machine, Pod, wait_until
 from tests.toolkit.multicast import Member, wait_until_served
-from weavemesh.api.client import ApiClient
 from weavemesh.containers.multicast.requests import GROUPS
 from weavemesh.mesh.control.requests import ROTATE_KEY
 from weavemesh.mesh.directory.model import PodDetails
@@ -44,7 +43,7 @@ class Host:
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
-        self.api = ApiClient(file_of(machine, "/run/weavemesh/agent.sock"))
+        self.api = machine.agent
         self._pid = self.api.ask(STATUS).agent.pid
 
     def resident_mib(self) -> float:
@@ -189,8 +188,7 @@ def main(pods: int) -> int:
         share_secret(one, two)
         resolvers = dns.connect_to_internet(internet, one, two)
         with dns.resolver(internet, *resolvers):
-            one.weavemesh("up")
-            two.weavemesh("up", "192.0.2.1")
+            start_mesh(one, two)
             wait_until_well(one, two)
             memory = turn_over(Host(one), Host(two), 2 * half)
         errors = logged_internal_errors(one) + logged_internal_errors(two)

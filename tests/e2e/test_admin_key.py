@@ -103,8 +103,7 @@ def test_without_a_key_a_host_that_lacks_the_others_policies_and_routes_gets_a_n
     one, other = pair
     one.weavemesh("up")
     assert "warning" not in one.weavemesh("invite").stderr
-    one.write_file("/run/local.yaml", DATABASE)
-    one.weavemesh("policy", "apply", "/run/local.yaml")
+    one.apply_policy(DATABASE)
     one.weavemesh("route", "add", "192.0.2.128/25", "--via=one")
     assert "will not get the policies" in one.weavemesh("invite").stderr
     other.weavemesh("up", "192.0.2.1")

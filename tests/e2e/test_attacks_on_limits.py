@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, leftovers, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, leftovers, start_mesh, wait_until_well
 from tests.toolkit.hostile import DISTANT, LISTEN, MANY_FLOWS, PLAY_BACK, SILENT_CALLS, SILENT_CROWD, at_work
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
@@ -34,8 +34,7 @@ def test_random_bytes_are_a_valid_secret(pair):
     one, other = pair
     one.run("sh", "-c", f"head -c 32 /dev/urandom | base64 >{SECRET_FILE}")
     other.write_file(SECRET_FILE, one.run("cat", SECRET_FILE).stdout)
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
 
 
 PROBE = """
@@ -54,8 +53,7 @@ for _ in range(3):
 
 def test_probes_are_answered_only_through_the_tunnel(trio):
     one, two, neighbour = trio
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     address = next(peer["addresses"][0] for peer in one.status()["peers"] if peer["ourselves"])
     neighbour.ip("route", "add", address, "via", "192.0.2.1")
     asked = (sys.executable, "-c", PROBE, address)
@@ -66,8 +64,7 @@ def test_probes_are_answered_only_through_the_tunnel(trio):
 
 def test_probes_work_after_the_tunnel_device_was_replaced(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     mine, theirs = one.add_pod("pod1"), other.add_pod("pod1")
     before = one.ip("-o", "link", "show", "wm0").split(":")[0]
     one.ip("link", "del", "wm0")
@@ -174,7 +171,6 @@ def test_replayed_allocation_requests_are_ignored(lab, trio):
     wait_until(lambda: not forwards(), seconds=90, what="the relay to forget the pair")
     assert replay_answers() == "0"
     assert not forwards()
-    relay.weavemesh("stop")
-    relay.weavemesh("up")
+    relay.restart_agent()
     assert replay_answers() == "0"
     assert not forwards()

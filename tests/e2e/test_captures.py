@@ -75,9 +75,15 @@ def captured(machine, file, *command):
         yield process
 
 
-def test_a_request_is_captured_on_the_host_of_the_pod(pair, tmp_path):
-    one, other = pair
-    mine, theirs = bring_up(one, other)
+@pytest.fixture(scope="module")
+def one(running_pair):
+    running_pair[0].add_pod("idle")
+    return running_pair[0]
+
+
+def test_a_request_is_captured_on_the_host_of_the_pod(running_pair, tmp_path):
+    one, other = running_pair
+    mine, theirs = one.add_pod("pod1"), other.add_pod("pod1")
     web = one.add_pod("web")
     file = tmp_path / "web.pcap"
     capture = ("env", "WEAVEMESH_NODE_NAME=n1", str(BIN / "weavemesh"), "capture")  # as `kubectl exec` without -i
@@ -97,10 +103,7 @@ def test_a_request_is_captured_on_the_host_of_the_pod(pair, tmp_path):
     assert "'nobody' is unknown in the mesh" in unknown.stderr
 
 
-def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair):
-    one, _ = pair
-    one.weavemesh("up")
-    one.add_pod("idle")
+def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(one):
     capture = one.start(str(BIN / "weavemesh"), "capture", "idle", stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert capture.stdout and capture.stderr
     assert "listening on" in capture.stderr.readline()
@@ -122,10 +125,7 @@ def test_a_capture_ends_with_its_reader_even_if_no_packet_comes(pair):
 
 
 @pytest.mark.parametrize("way", ["ssh", "kubectl exec -i"])
-def test_commands_that_follow_something_end_with_their_session(pair, way):
-    one, _ = pair
-    one.weavemesh("up")
-    one.add_pod("idle")
+def test_commands_that_follow_something_end_with_their_session(one, way):
     variables = () if way == "ssh" else ("WEAVEMESH_NODE_NAME=n1",)
     with ExitStack() as stack:
         commands = []
@@ -153,10 +153,7 @@ def test_commands_that_follow_something_end_with_their_session(pair, way):
 
 
 @pytest.mark.parametrize("words", ["capture idle", "flows --follow"])
-def test_a_command_that_cannot_notice_the_end_of_kubectl_exec_has_a_time_limit(pair, words):
-    one, _ = pair
-    one.weavemesh("up")
-    one.add_pod("idle")
+def test_a_command_that_cannot_notice_the_end_of_kubectl_exec_has_a_time_limit(one, words):
     program = (
         "from weavemesh.cli import main; from weavemesh.cli.shared import reader; reader.UNATTENDED_S = 1; main.main()"
     )
@@ -177,19 +174,7 @@ def test_a_mirrored_request_arrives_whole_and_encrypted(pair, tmp_path):
     vni = int(collector.ipv4) & 0xFFFFFF
     collector.run("ip", "link", "add", "copies", "type", "vxlan", "id", str(vni), "dstport", "4789")
     collector.run("ip", "link", "set", "copies", "up")
-    dump = [
-        "nsenter",
-        "--net=/run/netns/suricata",
-        "tcpdump",
-        "--immediate-mode",
-        "-U",
-        "-Z",
-        "root",
-        "-i",
-        "copies",
-        "-w",
-        "-",
-    ]
+    dump = "nsenter", "--net=/run/netns/suricata", "tcpdump", "--immediate-mode", "-U", "-Zroot", "-icopies", "-w-"
 
     with Capture(one, "eth0", tmp_path) as wire, http_server(web), captured(other, file, *dump):
         for address in (web.ipv4, web.ipv6):
@@ -251,8 +236,7 @@ def test_a_mirror_survives_a_restart_and_shows_what_denies_its_copies(pair):
     wait_until(lambda: udp_packets(collector) == 4, what="copies after the restart")
     assert "Mirror: demo/web is copied to zeek" in one.weavemesh("status", check=False).stdout
 
-    other.write_file("/etc/closed.yaml", "policies: {closed: {for: any, in: none}}")
-    other.weavemesh("policy", "apply", "/etc/closed.yaml")
+    other.apply_policy("policies: {closed: {for: any, in: none}}")
     denied = "network policies deny the copies to zeek: closed restricts connections to zeek"
     wait_until(lambda: denied in one.weavemesh("status", check=False).stdout, what="the policy in the status")
 

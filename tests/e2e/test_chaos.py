@@ -11,11 +11,12 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from tests.toolkit.agent import pod_leftovers
 from tests.toolkit.lab import CNI_CONFIG, CNI_PLUGIN, Machine, wait_until
+from tests.toolkit.simulator import each_seed
 
 CALLS = int(os.environ.get("WEAVEMESH_CHAOS", "60"))
 STATE = "/var/lib/weavemesh"
-DEFERRED_DELETES = "/var/lib/cni/weavemesh-tombstones"
 TRY_AGAIN_LATER = 11
 """Error code of CNI."""
 
@@ -140,22 +141,15 @@ class Chaos:
 
     def leftovers(self):
         """Everything on the host that belongs to a pod."""
-        pods = json.loads(self.machine.weavemesh("ps", "--json", check=False).stdout or '[{"ident": "no agent"}]')
-        left = [entry["ident"] for entry in pods]
-        left += [line for line in self.machine.ip("-o", "link").splitlines() if "wmv" in line]
-        for family in ("-4", "-6"):
-            routes = self.machine.ip(family, "route", "show", "table", "all", "proto", "87").splitlines()
-            left += [line for line in routes if "wmv" in line]
-        left += [line for line in self.machine.ip("neigh", "show", "nud", "permanent").splitlines() if "wmv" in line]
-        files = f"ls {DEFERRED_DELETES} 2>/dev/null; ls -A {STATE} | grep tmp"
-        left += self.machine.run("sh", "-c", files, check=False).stdout.split()
-        return left
+        return pod_leftovers(self.machine) + [
+            name for name in self.machine.run("ls", "-A", STATE).stdout.split() if "tmp" in name
+        ]
 
 
-def test_nothing_leaks_and_no_address_is_used_twice(pair):
+@each_seed(1)
+def test_nothing_leaks_and_no_address_is_used_twice(pair, seed):
     machine = pair[0]
     machine.run("sh", "-c", f"mkdir -p {STATE} && mount -t tmpfs -o size=512k,mode=700 wm {STATE}")
-    seed = int(os.environ.get("WEAVEMESH_SEED", str(random.randrange(1_000_000))))
     chaos = Chaos(machine, random.Random(seed))
     chaos.start_agent()
     try:
@@ -165,6 +159,6 @@ def test_nothing_leaks_and_no_address_is_used_twice(pair):
             wait_until(lambda: chaos.delete_container(container), what=f"the DEL of {container}")  # noqa: B023
         wait_until(lambda: not chaos.leftovers(), what="the host to be as before")
     except Exception as error:
-        raise AssertionError(
-            f"seed {seed}, after {len(chaos.actions)} steps ({chaos.actions[-10:]}): {error}; left: {chaos.leftovers()}"
-        ) from error
+        error.add_note(f"after {len(chaos.actions)} steps, which end with {chaos.actions[-10:]}")
+        error.add_note(f"left: {chaos.leftovers()}")
+        raise

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, wait_until_well, without_ids
+from tests.toolkit.agent import kill_agent, start_mesh, wait_until_well, without_ids
 from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -36,15 +36,10 @@ def checked(machine, *peers):
     return report
 
 
-def up(one, other):
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
-    wait_until_well(one, other)
-
-
 def test_check_names_the_place_where_packets_stop(pair):
     one, other = pair
-    up(one, other)
+    start_mesh(one, other)
+    wait_until_well(one, other)
     sound = checked(one)
     assert sound["ok"], sound
     assert [line["ok"] for line in sound["lines"].values()] == [True, True, True]
@@ -75,7 +70,8 @@ def test_check_names_the_place_where_packets_stop(pair):
 
 def test_check_leaves_nothing_when_agents_are_killed(pair):
     one, other = pair
-    up(one, other)
+    start_mesh(one, other)
+    wait_until_well(one, other)
     with filtered(other, _CHAIN, "drop"), running(one.start(str(BIN / "weavemesh"), "check")):
         wait_until(lambda: all("wmv" in machine.ip("-o", "link") for machine in pair), what="pods on both hosts")
         kill_agent(one)
@@ -102,7 +98,8 @@ def test_status_reports_a_full_disk(pair):
 
 def test_status_reports_a_setting_that_the_agent_cannot_change(pair):
     one, other = pair
-    up(one, other)
+    start_mesh(one, other)
+    wait_until_well(one, other)
     other.run(
         *("sh", "-ec"),
         "mkdir /run/proc; mount -t proc proc /run/proc; mount --bind /proc/sys /proc/sys;"
@@ -116,7 +113,8 @@ def test_status_reports_a_setting_that_the_agent_cannot_change(pair):
 
 def test_status_reports_conflicting_routes_and_rules(pair):
     one, other = pair
-    up(one, other)
+    start_mesh(one, other)
+    wait_until_well(one, other)
     (peer,) = [peer for peer in one.status()["peers"] if not peer["ourselves"]]
     part = f"{IPv4Network(peer['owned'][0]).broadcast_address - 255}/24"
     one.ip("route", "add", part, "dev", "eth0")  # as a VPN does

@@ -11,7 +11,7 @@ import pytest
 
 from tests.toolkit.agent import addresses_of, resolve, share_secret, undisturbed, wait_until_connected, without_ids
 from tests.toolkit.lab import wait_until
-from tests.toolkit.node_agent import agent_of, start_node, stop_node, tell_nodes
+from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
@@ -29,7 +29,7 @@ def start(machine, node, name):
 
 def describe(machine, *names, exports=None, labels=None):
     pods = (PodDetails("demo", name, {"app": name, **(labels or {})}, (), exports=exports) for name in names)
-    agent_of(machine).ask(SET_PODS, PodsRequest(pods=tuple(pods)))
+    machine.agent.ask(SET_PODS, PodsRequest(pods=tuple(pods)))
 
 
 def apply(machine, *specs):
@@ -46,7 +46,7 @@ def apply(machine, *specs):
     ]
     encoded = (msgspec.json.encode({**head, "spec": spec}) for head, spec in zip(objects, specs, strict=True))
     request = ClusterPoliciesRequest(objects=tuple(map(msgspec.Raw, encoded)), namespaces={"demo": {}})
-    agent_of(machine).ask(SET_CLUSTER_POLICIES, request)
+    machine.agent.ask(SET_CLUSTER_POLICIES, request)
 
 
 def admitting(labels):

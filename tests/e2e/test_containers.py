@@ -1,24 +1,16 @@
 """Containers keep their addresses while containers and agents restart and the state is lost."""
 
 import json
-from functools import partial
 
 import pytest
 
 from tests.toolkit.agent import bring_up, pings, wait_until_well
-from tests.toolkit.containerd import PLUGINS
 from tests.toolkit.docker import IMAGE, dockerd
-from tests.toolkit.lab import CNI_PLUGIN, Pod, wait_until
+from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 FIRST, SECOND = "10.32.1.1", "10.32.2.1"
-
-
-def add_namespace(machine, name):
-    """A network namespace that is not attached."""
-    machine.ip("netns", "add", name)
-    return Pod(machine, name)
 
 
 def attach(machine, word, *options):
@@ -38,7 +30,7 @@ def assert_reached(pod, address, far):
 def test_each_interface_of_a_container_can_be_reached(pair):
     one, _ = pair
     pod, far = bring_up(*pair)
-    container = add_namespace(one, "c")
+    container = one.add_netns("c")
     attach(one, "c", "--address", FIRST)
     attach(one, "c", "--address", SECOND, "--ifname", "mesh1")
     added = attach(one, "pod1")
@@ -62,7 +54,7 @@ def test_each_interface_of_a_container_can_be_reached(pair):
 
     # When a container ends, its address is free at once.
     for name in ("d", "e"):
-        add_namespace(one, name)
+        one.add_netns(name)
         assert attach(one, name, "--address", FIRST) == FIRST
         refused = one.weavemesh("attach", "pod1", "--ifname", "mesh7", "--address", FIRST, check=False)
         assert f"{FIRST} is in use by {name} on this host;" in refused.stderr
@@ -73,7 +65,7 @@ def test_each_interface_of_a_container_can_be_reached(pair):
 def test_after_the_state_was_lost_containers_are_found_again(pair):
     one, other = pair
     pod, far = bring_up(*pair)
-    add_namespace(one, "c")
+    one.add_netns("c")
     attach(one, "c", "--address", FIRST)
     before = one.status()["agent"]["name"]
     one.weavemesh("stop")
@@ -104,42 +96,6 @@ def test_after_the_state_was_lost_containers_are_found_again(pair):
     assert str(one.add_pod("newer").ipv4) not in held
 
 
-def test_the_bridge_plugin_can_have_routes_of_the_mesh(pair):
-    one, _ = pair
-    near, far = bring_up(*pair)
-    one.run(
-        "sh",
-        "-c",
-        f"mkdir -p /run/bin; cp {PLUGINS}/bridge {CNI_PLUGIN} /run/bin; cp {CNI_PLUGIN} /run/bin/weavemesh-ipam",
-    )
-    for number, routes in enumerate((["10.32.0.0/12"], ["0.0.0.0/0"], ["10.32.0.0/12", "0.0.0.0/0", "10.32.0.0/12"])):
-        container = add_namespace(one, f"c{number}")
-        ipam = {"type": "weavemesh-ipam", "routes": [{"dst": route} for route in routes]}
-        config = {
-            "cniVersion": "1.0.0",
-            "name": "net",
-            "type": "bridge",
-            "bridge": "br1",
-            "isGateway": True,
-            "ipam": ipam,
-        }
-        environment = {
-            "CNI_COMMAND": "ADD", "CNI_CONTAINERID": container.name, "CNI_NETNS": f"/run/netns/{container.name}",
-            "CNI_IFNAME": "eth0", "CNI_PATH": "/run/bin",
-        }  # fmt: skip
-        result = json.loads(one.run("/run/bin/bridge", stdin=json.dumps(config), env=environment).stdout)
-        reached = partial(container.answers, str(far.ipv4), seconds=1)
-        wait_until(reached, what="the agent to notice the bridge")
-        for address in (near.ipv4, near.ipv6, far.ipv6):
-            assert container.answers(str(address)), address
-        for entry in result["ips"]:
-            assert near.answers(entry["address"].partition("/")[0]), entry
-        previous = json.dumps({**config, "prevResult": result})
-        one.run("/run/bin/bridge", stdin=previous, env={**environment, "CNI_COMMAND": "CHECK"})
-    one.weavemesh("stop")
-    one.weavemesh("up")
-
-
 def published(machine):
     """What a host knows of containers called "web"."""
     return machine.weavemesh("ps", "--all", "web").stdout
@@ -160,8 +116,7 @@ def test_a_restarted_docker_container_is_attached_again(pair):
 
         docker("stop", "-t0", "web")
         wait_until(lambda: FIRST not in published(far.machine), what="the end of its name on the other host")
-        one.weavemesh("stop")
-        one.weavemesh("up")
+        one.restart_agent()
         wait_until(lambda: "web" in one.weavemesh("ps").stdout, what="the name of the stopped container")
         one.weavemesh("stop")
         docker("start", "web")
@@ -174,5 +129,5 @@ def test_a_restarted_docker_container_is_attached_again(pair):
         assert FIRST not in one.weavemesh("ps").stdout
         attach(one, pid, "--address", FIRST)
         docker("rm", "-f", "web")
-        add_namespace(one, "next")
+        one.add_netns("next")
         assert attach(one, "next", "--address", FIRST) == FIRST

@@ -101,8 +101,7 @@ def test_the_first_host_gets_its_ring_from_the_others(pair):
         wait_until(lambda: "ring-lost" in problems(one), what="the reason")
         assert f"remove {STATE}/wait-for-ring" in problems(one)
         assert "--no-resume" not in problems(one)
-        one.weavemesh("stop")
-        one.weavemesh("up", "--wait", "0")
+        one.restart_agent("--wait", "0")
         other.weavemesh("up")
         wait_until_well(one, other)
     assert addresses(one) == before

@@ -10,8 +10,6 @@ from tests.toolkit.pings import Pings
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
-PATHS = ("kernel", "userspace")
-
 
 def has_kernel_wireguard(machine):
     found = machine.run("ip", "link", "add", "wmtry", "type", "wireguard", check=False).returncode == 0
@@ -72,11 +70,7 @@ def test_a_restart_can_change_the_data_path(pair):
         assert f"to the {path} data path" in up(other, path)
         wait_until(partial(mine.answers, str(theirs.ipv4)), what="an answer over the new data path")
         assert other.status()["encryption"]["datapath"].startswith(path)
-
-
-def test_hosts_with_kernel_and_userspace_wireguard_form_one_mesh(pair):
-    mine, theirs = bring_up(pair, ("kernel", "userspace"))
-    assert theirs.answers(str(mine.ipv4)) and mine.answers(str(theirs.ipv6))
+        assert theirs.answers(str(mine.ipv4)) and mine.answers(str(theirs.ipv6))
 
 
 @pytest.mark.kernel_smoke

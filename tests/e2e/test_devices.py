@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, leftovers, resolve, share_secret, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, addresses_of, leftovers, resolve, share_secret, start_mesh, wait_until_well
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import PROJECT, running
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
@@ -26,16 +26,14 @@ def devices(host):
     return json.loads(host.weavemesh("device", "list", "--json").stdout)
 
 
-@pytest.fixture
-def site(lab):
+def _site(lab):
     """The laptop joins through `one`. `web` and the office are behind `two`."""
     one, two, laptop, outside = lab.lan("one", "two", "laptop", "outside")
     office_behind(lab, two)
     share_secret(one, two)
     one.write_file("/etc/resolv.conf", "nameserver 192.0.2.4\n", mode=0o644)
     with running(outside.start(sys.executable, str(PROJECT / "tests/toolkit/dns_upstream.py"), "192.0.2.4")):
-        one.weavemesh("up")
-        two.weavemesh("up", "192.0.2.1")
+        start_mesh(one, two)
         for host in (two, one):
             host.weavemesh("route", "add", NETWORK, "--via=two")
         assert not is_port_open(one)
@@ -46,18 +44,27 @@ def site(lab):
         yield SimpleNamespace(one=one, two=two, laptop=laptop, web=web, far=far, **added)
 
 
-def test_it_reaches_containers_and_routes_and_is_shown_as_a_device(site):
-    for address in (*site.far, *site.one.add_container("near")[1], PRINTER):
-        wait_for_answer(site.laptop, address)
-    assert all(map(site.web.answers, site.addresses)) and resolve(site.two, "laptop") == site.addresses[:1]
+site = pytest.fixture(_site, name="site")
+
+
+@pytest.fixture(scope="module")
+def shared(module_lab):
+    """The same for tests that leave the laptop's access as it is."""
+    yield from _site(module_lab)
+
+
+def test_it_reaches_containers_and_routes_and_is_shown_as_a_device(shared):
+    for address in (*shared.far, *shared.one.add_container("near")[1], PRINTER):
+        wait_for_answer(shared.laptop, address)
+    assert all(map(shared.web.answers, shared.addresses)) and resolve(shared.two, "laptop") == shared.addresses[:1]
     for transport in ("+notcp", "+tcp"):
-        assert site.laptop.run("dig", "+short", transport, "@10.32.0.1", "web").stdout.split() == site.far[:1]
-    assert site.laptop.reaches(site.far[0], 9, protocol="udp")
+        assert shared.laptop.run("dig", "+short", transport, "@10.32.0.1", "web").stdout.split() == shared.far[:1]
+    assert shared.laptop.reaches(shared.far[0], 9, protocol="udp")
     for words in (("flows",), ("ps",), ("ps", "--all"), ("why", "laptop", "web")):
-        assert re.search(r"laptop.*[ (]device\b", site.one.weavemesh(*words).stdout), words
-    (listed,) = devices(site.one)
+        assert re.search(r"laptop.*[ (]device\b", shared.one.weavemesh(*words).stdout), words
+    (listed,) = devices(shared.one)
     assert listed["endpoint"].startswith("192.0.2.3:") and listed["last_seen_s"] is not None
-    wait_until_well(site.one, site.two)
+    wait_until_well(shared.one, shared.two)
 
 
 def widen_tunnel(laptop):
@@ -77,26 +84,26 @@ def test_it_reaches_nothing_else_whatever_its_file_says(site):
     assert devices(site.one)[0]["missing_networks"] == ["192.0.2.4/32"]
 
 
-def test_the_host_has_no_private_key_and_refuses_bad_requests(site):
-    private_key = re.search(r"PrivateKey = (\S+)", site.config)[1]
-    assert not site.one.run("grep", "-rlF", private_key, "/var/lib/weavemesh", "/run/weavemesh", check=False).stdout
-    used = devices(site.one)[0]["public_key"]
+def test_the_host_has_no_private_key_and_refuses_bad_requests(shared):
+    private_key = re.search(r"PrivateKey = (\S+)", shared.config)[1]
+    assert not shared.one.run("grep", "-rlF", private_key, "/var/lib/weavemesh", "/run/weavemesh", check=False).stdout
+    used = devices(shared.one)[0]["public_key"]
     for words in (
         ["laptop"],
         ["web"],
         ["a b"],
         *(["new", f"--public-key={key}"] for key in (used, "x", 43 * "A" + "=")),
     ):
-        refused = site.one.weavemesh("device", "add", *words, check=False)
+        refused = shared.one.weavemesh("device", "add", *words, check=False)
         assert refused.returncode and not refused.stdout, words
-    assert len(devices(site.one)) == 1
+    assert len(devices(shared.one)) == 1
 
 
-def test_its_file_can_leave_out_ipv6_and_networks_and_always_leaves_out_its_endpoint(site):
+def test_its_file_can_leave_out_ipv6_and_networks_and_always_leaves_out_its_endpoint(shared):
     def allowed(*options):
-        added = site.two.weavemesh("device", "add", "tablet", "--no-dns", *options)
-        (listed,) = devices(site.two)
-        site.two.weavemesh("device", "remove", "tablet")
+        added = shared.two.weavemesh("device", "add", "tablet", "--no-dns", *options)
+        (listed,) = devices(shared.two)
+        shared.two.weavemesh("device", "remove", "tablet")
         assert not listed["missing_networks"]
         return added, [ip_network(text) for text in re.search(r"AllowedIPs = (.*)", added.stdout)[1].split(", ")]
 
@@ -127,43 +134,42 @@ def test_policies_select_it_in_both_directions(site):
         site.one: "{for: role=admin, in: none, out: [{to: app=web, ports: [tcp/80, tcp/82]}]}",
     }
     for host, policy in policies.items():
-        host.write_file("/run/policy.yaml", f"policies: {{test: {policy}}}")
-        host.weavemesh("policy", "apply", "/run/policy.yaml")
+        host.apply_policy(f"policies: {{test: {policy}}}")
     assert site.laptop.reaches(site.far[0], 80)
     assert not any(site.laptop.reaches(site.far[0], port, seconds=0.5) for port in (81, 82))
     assert not site.web.reaches(site.addresses[0], 80, seconds=0.5)
 
 
-def test_a_connection_survives_a_restart_a_new_key_and_a_new_secret(site):
+def test_a_connection_survives_a_restart_a_new_key_and_a_new_secret(shared):
     with (
-        site.web.call(lambda: socket.create_server(("", 8000))) as server,
-        site.laptop.call(lambda: socket.create_connection((site.far[0], 8000), timeout=60)) as client,
+        shared.web.call(lambda: socket.create_server(("", 8000))) as server,
+        shared.laptop.call(lambda: socket.create_connection((shared.far[0], 8000), timeout=60)) as client,
         server.accept()[0] as accepted,
     ):
-        with every_ping_answered(site.laptop, *site.far):
-            site.one.weavemesh("stop")
-            assert "192.0.2.80" in site.laptop.run("dig", "+short", "@10.32.0.1", "example.com").stdout
-            site.one.weavemesh("up")
-        wait_until_well(site.one, site.two)
-        site.one.weavemesh("rotate-key")
-        secret = site.one.weavemesh("secret").stdout
-        for host in (site.one, site.two):
+        with every_ping_answered(shared.laptop, *shared.far):
+            shared.one.weavemesh("stop")
+            assert "192.0.2.80" in shared.laptop.run("dig", "+short", "@10.32.0.1", "example.com").stdout
+            shared.one.weavemesh("up")
+        wait_until_well(shared.one, shared.two)
+        shared.one.weavemesh("rotate-key")
+        secret = shared.one.weavemesh("secret").stdout
+        for host in (shared.one, shared.two):
             host.weavemesh("stop")
             host.write_file(SECRET_FILE, secret)
-        for host in (site.one, site.two):
+        for host in (shared.one, shared.two):
             host.weavemesh("up")
         accepted.sendall(b"!")
         assert client.recv(1) == b"!"
 
 
-def test_it_returns_from_a_backup(site):
-    site.one.weavemesh("down")
-    assert not is_port_open(site.one) and "wmdevices" not in str(leftovers(site.one))
-    site.one.run("sh", "-ec", "cd /var/lib; tar -cf /run/backup weavemesh; rm -r weavemesh; tar -xf /run/backup")
-    site.one.weavemesh("up", "192.0.2.2")
-    site.laptop.run("wg-quick", "down", FILE)
-    bring_up_device(site.laptop, site.config)
-    wait_for_answer(site.laptop, site.far[0])
+def test_it_returns_from_a_backup(shared):
+    shared.one.weavemesh("down")
+    assert not is_port_open(shared.one) and "wmdevices" not in str(leftovers(shared.one))
+    shared.one.run("sh", "-ec", "cd /var/lib; tar -cf /run/backup weavemesh; rm -r weavemesh; tar -xf /run/backup")
+    shared.one.weavemesh("up", "192.0.2.2")
+    shared.laptop.run("wg-quick", "down", FILE)
+    bring_up_device(shared.laptop, shared.config)
+    wait_for_answer(shared.laptop, shared.far[0])
 
 
 def test_removal_cuts_it_off_and_the_last_one_closes_the_port(site):

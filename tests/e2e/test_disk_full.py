@@ -5,7 +5,16 @@ import json
 import pytest
 
 from tests.toolkit import agent
-from tests.toolkit.agent import SECRET_FILE, file_of, leftovers, logged_internal_errors, resolve, wait_until_well
+from tests.toolkit.agent import (
+    SECRET_FILE,
+    codes_of,
+    file_of,
+    leftovers,
+    logged_internal_errors,
+    resolve,
+    start_mesh,
+    wait_until_well,
+)
 from tests.toolkit.disks import DISK, RUN, STATE, fill, free, mount_small_disks
 from tests.toolkit.lab import wait_until
 from tests.toolkit.mesh_file import KEY_FILE, anchor_of, apply, invite, policies_of
@@ -13,10 +22,6 @@ from tests.toolkit.mesh_file import KEY_FILE, anchor_of, apply, invite, policies
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 CLOSED = "policies: {closed: {for: app=db, in: none}}"
-
-
-def codes(machine):
-    return [problem["code"] for problem in machine.status()["problems"]]
 
 
 def saved_options(machine):
@@ -42,8 +47,7 @@ def assert_refused(machine, *arguments):
 def test_a_host_with_a_full_disk(trio):
     one, two, three = trio
     mount_small_disks(two)
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     pods = [one.add_pod("pod1"), two.add_pod("pod1")]
     two.weavemesh("down")
     fill(two)
@@ -53,7 +57,7 @@ def test_a_host_with_a_full_disk(trio):
     assert "is full" in two.weavemesh("up", "--lease", "2d").stderr
     three.weavemesh("up", "192.0.2.1")
     agent.wait_until_connected(*pods, three.add_pod("pod1"))
-    assert "disk-full" in codes(two)
+    assert "disk-full" in codes_of(two)
 
     two.run("rm", f"{DISK}/fill")
     two.run("truncate", "-s0", f"{RUN}/agent.log")

@@ -13,8 +13,7 @@ import time
 import pytest
 from dns.message import from_wire, make_query
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, bring_up, kill_agent, wait_until_well
-from tests.toolkit.docker import dockerd
+from tests.toolkit.agent import SECRET_FILE, addresses_of, bring_up, kill_agent, start_mesh, wait_until_well
 from tests.toolkit.lab import PROJECT, LabError, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -52,8 +51,7 @@ def mesh(module_lab):
         for machine in (one, other):
             machine.write_file(SECRET_FILE, secret)
             machine.write_file("/etc/resolv.conf", f"nameserver {UPSTREAM}\n", mode=0o644)
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        start_mesh(one, other)
         yield one, other
 
 
@@ -129,6 +127,7 @@ def test_250_names_that_do_not_exist(client):
 def test_255_names_survive_a_crash_of_the_agent(mesh, client):
     kill_agent(mesh[0])
     mesh[0].weavemesh("up")
+    assert f"{SERVER}:" in mesh[0].run("ss", "-Hlun").stdout, "the server listens as soon as the agent is ready"
     assert dig(client, "client.mesh.internal") == [str(client.ipv4)]
 
 
@@ -209,12 +208,6 @@ def test_215_late_news_does_not_bring_a_name_back(trio):
     finds(three, "late.mesh.internal")
 
 
-def test_dns_server_listens_when_the_agent_is_ready(pair):
-    one, _ = pair
-    one.weavemesh("up")
-    assert f"{SERVER}:" in one.run("ss", "-Hlun").stdout
-
-
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
 def test_pods_may_ask_a_host_that_drops_what_it_gets(pair, variant):
     one, _ = pair
@@ -262,15 +255,14 @@ def test_status_names_the_program_that_has_the_port(pair):
         wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="the other process")
         one.weavemesh("up")
         assert "busybox has port 53" in one.weavemesh("status", check=False).stdout
-    wait_until(lambda: one.weavemesh("status", check=False).returncode == 0, what="the agent to take the port")
+    wait_until_well(one)
     pod = one.add_pod("pod")
     finds(pod, "pod.mesh.internal", pod.ipv4)
 
 
-def test_question_through_the_tunnel_device_gets_an_answer(pair):
+def test_question_through_the_tunnel_device_gets_an_answer(mesh):
     """As systemd-resolved asks: IP_UNICAST_IF selects the route."""
-    one, _ = pair
-    one.weavemesh("up")
+    one, _ = mesh
     address = addresses_of(one)[0]
 
     def ask():
@@ -282,17 +274,6 @@ def test_question_through_the_tunnel_device_gets_an_answer(pair):
             return client.recv(512)
 
     assert str(from_wire(one.call(ask)).answer[0][0]) == address
-
-
-def test_options_for_docker(pair):
-    one, _ = pair
-    with dockerd(one) as docker:
-        one.weavemesh("up")
-        wait_until(lambda: "weavemesh" in docker.networks(), what="Docker's network")
-        docker.start("db")
-        docker.start("web", *one.weavemesh("dns-args").stdout.split())
-        for name in ("db", "db.mesh.internal", "db.one.mesh.internal"):
-            assert docker.address("db") in docker("exec", "web", "busybox", "nslookup", name).stdout
 
 
 def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair):

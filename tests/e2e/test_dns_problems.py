@@ -6,10 +6,9 @@ import sys
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, wait_until_well
+from tests.toolkit.agent import addresses_of, file_of, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolved import prepared, resolved, unpack
-from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -22,11 +21,8 @@ def client(module_lab):
     """A pod on the first of two hosts. Its resolver is a program on the second one."""
     one, other = module_lab.lan("one", "other")
     with running(other.start(sys.executable, str(PROJECT / "tests" / "toolkit" / "dns_upstream.py"), UPSTREAM)):
-        secret = ClusterSecret.generate().text()
-        for machine in (one, other):
-            machine.write_file(SECRET_FILE, secret)
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        share_secret(one, other)
+        start_mesh(one, other)
         yield one.add_pod("client")
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, wait_until_well
+from tests.toolkit.agent import kill_agent, start_mesh, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.small_kernel import leave_out
@@ -19,11 +19,10 @@ def dockers(pair):
     """Docker and an agent on two hosts. On `other`, the agent started first."""
     one, other = pair
     with dockerd(one) as first:
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        start_mesh(one, other)
         with dockerd(other) as second:
             for docker in (first, second):
-                wait_until(lambda docker=docker: "weavemesh" in docker.networks(), what="Docker's network")
+                docker.wait_for_network()
             yield first, second
 
 
@@ -50,6 +49,14 @@ def test_containers_reach_each_other_and_the_outside(dockers):
     here("exec", "-d", "web", "httpd", "-p", "80", "-h", "/www")
     fetch = "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | busybox nc 192.0.2.1 8080"
     wait_until(lambda: HELLO in there.machine.run("sh", "-c", fetch, check=False).stdout, what="the published port")
+    here.start("neighbour")
+    here.start("guest", network="bridge")
+    for name in ("web", "neighbour", "guest"):
+        assert HELLO in here("exec", name, "sh", "-c", fetch).stdout, name
+    near = here.machine.add_pod("near")
+    for place in (here.machine, near, there.machine.add_pod("pod")):
+        assert HELLO in place.run("sh", "-c", fetch).stdout, place.name
+    near.cni("DEL")
 
     here("exec", "web", "ip", "address", "add", "10.32.0.99/32", "dev", "eth0")
     forged = here("exec", "web", "ping", "-c1", "-W2", "-I", "10.32.0.99", "10.32.0.1", check=False)
@@ -57,12 +64,11 @@ def test_containers_reach_each_other_and_the_outside(dockers):
 
     here("restart", "-t0", "web")
     assert here.address("web") == web["IPAddress"]
-    here.start("guest", network="bridge")
     here("network", "connect", "weavemesh", "guest")
     assert here.answers("guest", web["IPAddress"]) and here.answers("guest", "10.32.1.7")
     here("network", "disconnect", "weavemesh", "guest")
-    assert not here.answers("guest", "10.32.1.7")
-    here("rm", "-f", "web", "guest")
+    assert here("exec", "guest", "ping", "-c1", "-W2", "10.32.1.7", check=False).returncode != 0
+    here("rm", "-f", "web", "guest", "neighbour")
     assert pods(here.machine) == []
     wait_until_well(here.machine)
 
@@ -96,8 +102,7 @@ def test_containers_and_the_network_survive_restarts(dockers):
 @pytest.mark.long
 def test_network_policies_select_containers_by_their_labels(dockers):
     here, there = dockers
-    here.machine.write_file("/etc/policy.yaml", "policies: {db: {for: app=db, in: [{from: app=web}], out: none}}")
-    here.machine.weavemesh("policy", "apply", "/etc/policy.yaml")
+    here.machine.apply_policy("policies: {db: {for: app=db, in: [{from: app=web}], out: none}}")
     here.start("db", "--label", "app=db")
     there.start("web", "--label", "app=web")
     there.start("guest")
@@ -116,7 +121,7 @@ def test_containers_work_on_a_kernel_without_fib(pair, tmp_path):
     leave_out(one, tmp_path, "fib")
     with dockerd(one) as docker:
         one.weavemesh("up")
-        wait_until(lambda: "weavemesh" in docker.networks(), what="Docker's network")
+        docker.wait_for_network()
         docker.start("web")
         pod = one.add_pod("pod")
         assert docker.answers("web", str(pod.ipv4)) and docker.answers("web", str(pod.ipv6))

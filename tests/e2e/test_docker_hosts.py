@@ -82,8 +82,7 @@ def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair)
             wait_until(lambda: resolve(far, "web") == [address], what="its name")
             pings.enter_context(every_ping_answered(far, address, docker.endpoint("web")["GlobalIPv6Address"]))
             docker.stop_daemon()
-        host.weavemesh("stop")
-        host.weavemesh("up")
+        host.restart_agent()
         assert resolve(host, "web") == [address]
         # After a slow restart, the other host counts the names only when the tunnel has answered again.
         wait_until(lambda: resolve(far, "web") == [address], what="its name, without dockerd")

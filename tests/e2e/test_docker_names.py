@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, file_of
+from tests.toolkit.agent import SECRET_FILE, file_of, start_mesh
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
@@ -25,8 +25,7 @@ def mesh(module_lab, tmp_path_factory):
         machine.write_file("/etc/resolv.conf", "nameserver 192.0.2.2\n", mode=0o644)
     upstream = other.start(sys.executable, str(PROJECT / "tests" / "toolkit" / "dns_upstream.py"), "192.0.2.2")
     with running(upstream), dockerd(one) as docker:
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        start_mesh(one, other)
         docker.wait_for_network()
         docker.start("client", clients, *one.weavemesh("dns-args").stdout.split())
         docker.start("plain", clients, "--dns=169.254.1.1")

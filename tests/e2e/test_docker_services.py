@@ -6,7 +6,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from tests.toolkit.agent import resolve, share_secret
+from tests.toolkit.agent import resolve, share_secret, start_mesh
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.resolvers import build_clients, build_go_client
@@ -33,8 +33,7 @@ def dockers(module_lab, clients):
     hosts = module_lab.lan("one", "other")
     share_secret(*hosts)
     with dockerd(hosts[0]) as one, dockerd(hosts[1]) as other:
-        one.machine.weavemesh("up")
-        other.machine.weavemesh("up", "192.0.2.1")
+        start_mesh(one.machine, other.machine)
         one.start("client", clients[1], *DNS, *service("shop", "web"))
         one.start("client4", clients[1], *DNS, *service("shop", "web"), "--sysctl=net.ipv6.conf.all.disable_ipv6=1")
         for docker, name in ((one, "shop-api-1"), (other, "shop-api-1"), (other, "shop-api-2")):

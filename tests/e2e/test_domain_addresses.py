@@ -31,8 +31,7 @@ class Site:
 
     def allow(self, *domains):
         to = ", ".join(f'"domain:{domain}"' for domain in domains)
-        self.host.write_file("/run/policy.yaml", f"policies: {{pay: {{for: app=pay, out: [{{to: [{to}]}}]}}}}")
-        self.host.weavemesh("policy", "apply", "/run/policy.yaml")
+        self.host.apply_policy(f"policies: {{pay: {{for: app=pay, out: [{{to: [{to}]}}]}}}}")
 
     def look_up(self, name, version=4):
         (found,) = dns.addresses_in(self.pay.call(lambda: look_up(self.resolver, name, version)))

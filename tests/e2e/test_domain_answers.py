@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.toolkit import changing_dns as dns
-from tests.toolkit.agent import logged_internal_errors, share_secret, wait_until_well
+from tests.toolkit.agent import codes_of, logged_internal_errors, share_secret, start_mesh, wait_until_well
 from tests.toolkit.changing_dns import MANY, address, first_packet_passes, look_up
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
@@ -74,24 +74,18 @@ def site():
         dns.set_resolvers(one, OUTSIDE, OUTSIDE_6, CACHE, NEAR, FAR)
         stack.enter_context(dns.resolver(internet, OUTSIDE, OUTSIDE_6, UNNAMED))
         stack.enter_context(dns.resolver(one, CACHE))
-        one.weavemesh("up")
-        two.weavemesh("up", "192.0.2.1")
+        start_mesh(one, two)
         servers = {}
         for name, host in (("near", one), ("far", two)):
             pod, (servers[name], _) = host.add_container(name, {"app": "dns"})
             stack.enter_context(dns.resolver(pod, servers[name], port=5353))
         one.nft(CLUSTER.format(NEAR=NEAR, FAR=FAR, CACHE=CACHE, **servers))
-        apply(one, POLICY)
+        one.apply_policy(POLICY)
         pay, (pay_address, _) = one.add_container("pay")
         free, _ = one.add_container("free")
         wait_until(lambda: pay.answers(servers["far"], seconds=1), what="the other host")
         yield Site(one, internet, pay, pay_address, free)
         assert not logged_internal_errors(one)
-
-
-def apply(host, policy):
-    host.write_file("/run/policy.yaml", policy)
-    host.weavemesh("policy", "apply", "/run/policy.yaml")
 
 
 def works_at_once(pod, server, words="", version=4, *, tcp=False, last=0):
@@ -215,7 +209,7 @@ def test_answers_to_other_pods_are_not_held_but_count_for_a_later_policy(site):
     late, _ = site.host.add_container("late")
     late.call(lambda: look_up(OUTSIDE, f"{number}.late.example.org"))
     assert queued(site.host) == before
-    apply(site.host, 'policies: {late: {for: app=late, out: [{to: "domain:*.late.example.org"}]}}')
+    site.host.apply_policy('policies: {late: {for: app=late, out: [{to: "domain:*.late.example.org"}]}}')
     wait_until(lambda: not is_denied(late, number), what="the address from before the policy")
     assert is_denied(late, number + 1)
 
@@ -226,7 +220,7 @@ def test_the_first_connection_works_through_the_embedded_dns_of_docker(pair, tmp
     with dns.resolver(internet, *servers), dockerd(host) as docker:
         host.weavemesh("up")
         docker.wait_for_network()
-        apply(host, POLICY)
+        host.apply_policy(POLICY)
         docker.start("pay", clients, "--label=app=pay", f"--dns={AGENT}")
         assert "127.0.0.11" in docker("exec", "pay", "cat", "/etc/resolv.conf").stdout
         for client, domain in itertools.product(CLIENTS, ("example.com", "example.org")):
@@ -342,15 +336,14 @@ def test_a_node_local_cache_works_on_a_kernel_without_fib(site, tmp_path):
         assert is_denied(site.pay, next(_numbers))
     finally:
         del site.host.environment["PYTHONPATH"]
-        site.host.weavemesh("stop")
-        site.host.weavemesh("up")
+        site.host.restart_agent()
 
 
 def test_the_status_says_if_another_program_has_the_queue(site):
     site.host.weavemesh("stop")
     with site.host.call(lambda: PacketQueue(6783)):
         site.host.weavemesh("up", check=False)
-        assert "answers-not-held" in [problem["code"] for problem in site.host.status()["problems"]]
+        assert "answers-not-held" in codes_of(site.host)
         site.pay.call(lambda: look_up(OUTSIDE, "1.example.com"))
     wait_until_well(site.host)
     wait_until(lambda: works_at_once(site.pay, OUTSIDE), what="the holding")

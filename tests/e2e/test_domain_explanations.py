@@ -7,11 +7,10 @@ import pytest
 import yaml
 
 from tests.toolkit import changing_dns as dns
-from tests.toolkit.agent import file_of, share_secret, wait_until_well
+from tests.toolkit.agent import share_secret, wait_until_well
 from tests.toolkit.changing_dns import address, first_packet_passes, look_up
 from tests.toolkit.lab import wait_until
 from tests.toolkit.policy_recipes import recipes
-from weavemesh.api.client import ApiClient
 from weavemesh.mesh.directory.model import PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.policy.requests import DENIALS, SET_CLUSTER_POLICIES, ClusterPoliciesRequest
@@ -58,10 +57,6 @@ def why(host, *words):
     return host.weavemesh("why", *words, "tcp/443").stdout
 
 
-def api_of(host):
-    return ApiClient(file_of(host, "/run/weavemesh/agent.sock"))
-
-
 def test_why_and_denials_explain_names(host):
     assert apply(host, PAY) == ""
     pay, _ = host.add_container("pay")
@@ -85,7 +80,7 @@ def test_why_and_denials_explain_names(host):
         assert not pay.call(lambda number=number: first_packet_passes(address(number), seconds=0.1))
 
     def denials():
-        return {denial.server.address: denial for denial in api_of(host).ask(DENIALS).denials}
+        return {denial.server.address: denial for denial in host.agent.ask(DENIALS).denials}
 
     wait_until(lambda: address(3) in denials(), what="the denials")
     unnamed, named = denials()[address(2)], denials()[address(3)]
@@ -139,8 +134,7 @@ def test_container_keeps_its_resolver_when_the_host_gets_another(host, module_la
         return host.weavemesh("status", check=False).stdout
 
     wait_until(lambda: f"no longer uses {former}; still trusted until you restart early" in shown(), what="the change")
-    host.weavemesh("stop")
-    host.weavemesh("up")
+    host.restart_agent()
     with dns.resolver(internet, former):
         early.call(lambda: look_up(former, "9.example.com"))
     assert early.reaches(address(9), 443)
@@ -196,8 +190,8 @@ def test_recipe_for_kubernetes_allows_its_domains_only(host):
         pod.result = json.loads(added.stdout)
     recipe = next(recipe for recipe in recipes() if recipe.heading == "Two domains" and recipe.is_for_kubernetes)
     resolver, policy = str(server.ipv4), msgspec.Raw(msgspec.json.encode(recipe.document))
-    api_of(host).ask(SET_PODS, PodsRequest(pods=details))
-    api_of(host).ask(
+    host.agent.ask(SET_PODS, PodsRequest(pods=details))
+    host.agent.ask(
         SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=(policy,), namespaces={}, resolvers=(resolver,))
     )
     with dns.resolver(server, resolver):

@@ -6,9 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.agent import file_of
 from tests.toolkit.lab import wait_until
-from weavemesh.api.client import ApiClient
 from weavemesh.linux.netlink.conntrack import connections
 from weavemesh.operations.flows.rates import SPAN_S_MIN
 from weavemesh.operations.flows.requests import FLOWS
@@ -23,7 +21,7 @@ class Listing:
     """The only flow to `PORT`. The agent has read it at some time between `began` and `ended`."""
 
     def __init__(self, machine):
-        agent = ApiClient(file_of(machine, "/run/weavemesh/agent.sock"))
+        agent = machine.agent
         self.began = time.monotonic()
         (self.flow,) = (flow for flow in agent.ask(FLOWS).flows if flow.port == PORT)
         self.ended = time.monotonic()

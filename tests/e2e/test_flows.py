@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.toolkit.agent import wait_until_well
+from tests.toolkit.agent import start_mesh, wait_until_well
 from tests.toolkit.lab import BIN, running, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -61,8 +61,7 @@ def test_flows_have_names_and_verdicts(pair):
     machine.ip("route", "add", "default", "via", "192.0.2.2")
     machine.weavemesh("up")
     (web, (web4, _)), (tool, (tool4, _)), (db, (db4, _)) = map(machine.add_container, ("web", "tool", "db"))
-    machine.write_file("/run/policy.yaml", POLICY)
-    machine.weavemesh("policy", "apply", "/run/policy.yaml")
+    machine.apply_policy(POLICY)
     machine.run("nft", "-f", "-", stdin=SERVICE % db4)
     machine.run("sysctl", "-w", "net.netfilter.nf_conntrack_tcp_timeout_time_wait=1")
     with running(db.start(sys.executable, "-c", SERVE)):
@@ -96,8 +95,7 @@ def test_flows_have_names_and_verdicts(pair):
 
 def test_the_next_pod_with_an_address_does_not_inherit_its_connections(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     wait_until_well(one, other)
     for machine in pair:
         machine.run("sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=600")

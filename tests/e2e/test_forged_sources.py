@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.toolkit.agent import undisturbed
+from tests.toolkit.agent import addresses_of, share_secret, start_mesh, undisturbed, wait_until_connected
 from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.small_kernel import leave_out
 
@@ -103,8 +103,7 @@ class Scene:
         self.one, self.other, self.outside = trio
         for number, machine in enumerate(trio, start=1):
             machine.ip("address", "add", f"2001:db8::{number}/64", "dev", "eth0", "nodad")
-        self.one.weavemesh("up")
-        self.other.weavemesh("up", "192.0.2.1")
+        start_mesh(self.one, self.other)
         for host in (self.one, self.other):  # switch off Linux' own check of source addresses
             host.run("sh", "-c", "for file in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 >$file; done")
         self.pod, self.near, self.far = self.one.add_pod("pod"), self.one.add_pod("near"), self.other.add_pod("far")
@@ -112,9 +111,17 @@ class Scene:
         self.outside.ip("route", "add", "fd00::/8", "via", "2001:db8::1")
 
 
-@pytest.fixture
-def scene(trio):
+@pytest.fixture(scope="module")
+def _scene(module_lab):
+    trio = module_lab.lan("one", "two", "three")
+    share_secret(*trio)
     return Scene(trio)
+
+
+@pytest.fixture
+def scene(_scene):
+    wait_until_connected(_scene.pod, _scene.near, _scene.far)
+    return _scene
 
 
 @pytest.mark.parametrize("left_out", [(), ("fib",)], ids=["with fib", "without fib"])
@@ -147,7 +154,7 @@ def test_a_pod_can_send_only_from_its_own_address(trio, tmp_path, left_out):
 def test_outside_packets_are_dropped_unless_the_host_is_exposed(scene):
     pod, far, outside = scene.pod, scene.far, scene.outside
     with listening(pod) as received, listening(scene.one) as received_host, undisturbed(scene.near, far):
-        host = scene.one.ip("-4", "-o", "address", "show", "wm0").split()[3].partition("/")[0]
+        host = addresses_of(scene.one)[0]
         send(outside, "forged", far.ipv4, pod.ipv4)
         send(outside, "forged", far.ipv6, pod.ipv6)
         send(outside, "forged", far.ipv4, host)
@@ -193,7 +200,8 @@ def test_forged_icmp_errors_do_not_change_the_mtu(scene):
 
 
 @pytest.mark.parametrize("default", [("via", "ROUTER"), ("dev", "eth0")], ids=["over a router", "on the link"])
-def test_without_routes_no_packet_leaves_outside_the_tunnel(scene, default):
+def test_without_routes_no_packet_leaves_outside_the_tunnel(trio, default):
+    scene = Scene(trio)
     one, far = scene.one, scene.far
     for family, router in (("-4", "192.0.2.3"), ("-6", "2001:db8::3")):
         one.ip(family, "route", "add", "default", *(word.replace("ROUTER", router) for word in default))
@@ -222,11 +230,7 @@ def test_the_control_port_is_closed_on_mesh_addresses(scene):
         script = "import socket, sys; socket.create_connection((sys.argv[1], 6783), timeout=3)"
         return place.run(str(BIN / "python"), "-c", script, address, check=False).returncode == 0
 
-    def mesh_addresses(host):
-        lines = host.ip("-o", "address", "show", "wm0").splitlines()
-        return [line.split()[3].partition("/")[0] for line in lines]
-
-    near, far = mesh_addresses(scene.one), mesh_addresses(scene.other)
+    near, far = addresses_of(scene.one), addresses_of(scene.other)
     assert len(near) == len(far) == 2
     for address in (*near, *far, "192.0.2.1", "2001:db8::1"):
         assert not connects(scene.pod, address), address

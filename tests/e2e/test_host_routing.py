@@ -3,7 +3,7 @@
 import pytest
 
 from deploy.demo.capture import Capture
-from tests.toolkit.agent import endpoint_of, resolve, share_secret, wait_until_connected, wait_until_well
+from tests.toolkit.agent import codes_of, endpoint_of, resolve, share_secret, wait_until_connected, wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.transfer import Transfer
 
@@ -166,5 +166,5 @@ def test_status_names_what_drops_the_packets_of_pods(routed):
         wait_until_well(one)
         one.run(*damage.split())
         assert not near.answers(str(far.ipv4), seconds=1)
-        assert code in [problem["code"] for problem in one.status()["problems"]], damage
+        assert code in codes_of(one), damage
         one.run(*repair.split())

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from gossip.record_store import NON_OWNERS_MAX
-from tests.toolkit.agent import SECRET_FILE, addresses_of, undisturbed, wait_until_well, without_ids
+from tests.toolkit.agent import SECRET_FILE, addresses_of, start_mesh, undisturbed, wait_until_well, without_ids
 from tests.toolkit.inventor import inventor
 from tests.toolkit.lab import wait_until
 
@@ -27,8 +27,7 @@ hostile = partial(inventor, program="tests.toolkit.hostile_member")
 @pytest.fixture
 def mesh(trio):
     one, other, _ = trio
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     return one, other
 
 
@@ -62,8 +61,7 @@ def test_invented_peers_are_limited_and_do_not_block_a_start(trio, mesh):
         wait_until(lambda: min(map(known, mesh)) > NON_OWNERS_MAX, what="the invented to be heard of")
         for machine in mesh:
             assert known(machine) <= NON_OWNERS_MAX + 3
-            machine.weavemesh("stop")
-            machine.weavemesh("up")
+            machine.restart_agent()
         wait_until(lambda: [live_tunnels(machine) for machine in mesh] == [1, 1], what="the tunnels to be found alive")
 
 
@@ -104,8 +102,7 @@ def test_a_false_claim_of_all_addresses_has_no_effect(trio, mesh):
                 lambda machine=machine: "states that it owns" in machine.weavemesh("status", check=False).stdout,
                 what="the thief to be named",
             )
-        other.weavemesh("stop")
-        other.weavemesh("up")  # a restart does not help the attacker either
+        other.restart_agent()  # a restart does not help the attacker either
         assert " two (" in one.weavemesh("ipam", "lookup", str(theirs.ipv4)).stdout
         assert " one (" in other.weavemesh("ipam", "lookup", str(mine.ipv4)).stdout
         assert one.add_pod("late").answers(str(other.add_pod("late").ipv4))

@@ -4,7 +4,15 @@ import json
 
 import pytest
 
-from tests.toolkit.agent import bring_up, leftovers, resolve, undisturbed, wait_until_connected, wait_until_well
+from tests.toolkit.agent import (
+    bring_up,
+    leftovers,
+    resolve,
+    start_mesh,
+    undisturbed,
+    wait_until_connected,
+    wait_until_well,
+)
 from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -71,8 +79,7 @@ def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair):
     one.run("sh", "-c", "echo web3.example.com >/proc/sys/kernel/hostname")
     wait_until_well(one)
     with undisturbed(far, near):
-        one.weavemesh("stop")
-        one.weavemesh("up")
+        one.restart_agent()
         wait_until(lambda: resolve(far, "pod1.web3") == [str(near.ipv4)], what="the new name")
     assert not resolve(far, "pod1.one")
     assert peers() == {"web3.example.com": before["one"], "other": before["other"]}
@@ -85,16 +92,14 @@ def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair):
     one.add_netns("guest")
     one.run("sh", "-ec", HIDE_PROGRAMS)
     assert not one.run("sh", "-c", "command -v ip || command -v nft || command -v iptables", check=False).stdout
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     db.add()
     far = other.add_pod("far")
     wait_until_connected(db, far)
     assert db.answers("192.0.2.2"), "the outside"
     (address, _) = json.loads(one.weavemesh("attach", "guest", "--label=app=guest", "--json").stdout)["addresses"]
     assert far.answers(address)
-    one.write_file("/etc/policy.yaml", "policies: {closed: {for: app=guest, in: none}}")
-    one.weavemesh("policy", "apply", "/etc/policy.yaml")
+    one.apply_policy("policies: {closed: {for: app=guest, in: none}}")
     assert not far.answers(address, seconds=1)
     one.weavemesh("check")
     wait_until_well(*pair)

@@ -15,8 +15,7 @@ def test_agent_without_file_descriptors_continues_when_it_has_some(trio):
     one.nft("flush ruleset")
     one.ip("route", "flush", "proto", "87")
     one.ip("address", "add", "192.0.2.101/24", "dev", "eth0")
-    two.weavemesh("stop")
-    two.weavemesh("up")
+    two.restart_agent()
     wait_until(lambda: logged_internal_errors(one), what="an error in the log")
     one.run("prlimit", f"--pid={pid}", "--nofile=1024:")
 

@@ -88,8 +88,7 @@ def test_each_bad_invitation_has_its_own_error_and_changes_nothing(hosts):
     assert "change of the cluster secret" in refusal(three, spare)
     assert "being changed" in one.weavemesh("invite", check=False).stderr
     one.run("rm", f"{SECRET_FILE}.next")
-    one.weavemesh("stop")
-    one.weavemesh("up")
+    one.restart_agent()
     assert "change of the cluster secret" in refusal(three, spare)
     listed = one.status()["invitations"]
     assert [entry["used_from"] for entry in listed] == [["192.0.2.2"], [], [], []]
@@ -164,15 +163,13 @@ def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
     office_behind(lab, one)
     one.weavemesh("up", "--init", "--dns-domain=shop.test", "--policy-from=one")
     one.weavemesh("route", "add", NETWORK, "--via=one")
-    one.write_file("/run/local.yaml", DATABASE)
-    one.weavemesh("policy", "apply", "/run/local.yaml")
+    one.apply_policy(DATABASE)
     two.weavemesh(*invite(one), f"--policy-from={one.status()['agent']['name']}", "--nickname=second")
     line = invite(two)
     three.weavemesh(*line, "--lease=12h")
 
     def restart(*options):
-        three.weavemesh("stop")
-        three.weavemesh("up", *options)
+        three.restart_agent(*options)
         return three.status()["agent"]["options"]
 
     assert {"--dns-domain=shop.test", "--lease=12h"} <= {*restart()}
@@ -194,8 +191,7 @@ def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_r
         first.weavemesh("up", "--init", "--dns-domain=shop.test")
         first.weavemesh("route", "add", NETWORK, "--via=first")
         host.weavemesh(*invite(first))
-        host.weavemesh("stop")
-        host.weavemesh("up", "--enable")
+        host.restart_agent("--enable")
         assert "shop.test" in (text := file_of(host, OPTIONS_FILE).read_text()) and "ROUTE" not in text
         host.weavemesh("route", "remove", NETWORK)
         host.weavemesh("up", "--enable", "--unset=dns-domain")

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from tests.toolkit.agent import wait_until_well
 from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import wait_until
 from tests.toolkit.libcni import CniFailed, Libcni
@@ -76,11 +77,17 @@ def test_several_networks_work_while_the_blocks_of_the_host_change(host, pair):
     for number, pod in enumerate(pods):
         for server in (far, near, pods[number - 1]):
             assert_connected(pod, server)
-    wait_until(lambda: host.weavemesh("status", check=False).returncode == 0, what="a status without problems")
+    wait_until_well(host)
     host.weavemesh("down")
     host.weavemesh("up")
     for pod in pods:
         assert_connected(far, pod)
+
+    for number, routes in enumerate((["10.32.0.0/12"], ["0.0.0.0/0"], ["10.32.0.0/12", "0.0.0.0/0", "10.32.0.0/12"])):
+        pod = add(host, f"routed{number}", bridge("wmbr3", ipam={**IPAM, "routes": [{"dst": dst} for dst in routes]}))
+        for client, server in ((pod, far), (pod, near), (near, pod)):
+            assert_connected(client, server)
+    host.restart_agent()
 
 
 def test_addresses_of_ended_containers_are_released_without_del_or_gc(host):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import endpoint_of, mtu_of, path_of, share_secret, wait_until_well
+from tests.toolkit.agent import endpoint_of, mtu_of, path_of, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
 
 pytestmark = pytest.mark.timeout(600)
@@ -33,8 +33,7 @@ def test_an_ipv4_host_and_an_ipv6_host_use_a_relay_with_both(lab):
     lab.wire(four, "eth0=192.0.2.4/24", hub, "eth0=192.0.2.1/24")
     lab.wire(six, "eth0=2001:db8:1::6/64", hub, "eth1=2001:db8:1::1/64")
     share_secret(hub, four, six)
-    hub.weavemesh("up")
-    four.weavemesh("up", "192.0.2.1")
+    start_mesh(hub, four)
     six.weavemesh("up", "2001:db8:1::1")
     wait_until(lambda: path_of(four, six) == path_of(six, four) == ("hub", "live"), what="a path over the hub")
     a, b = four.add_pod("a"), six.add_pod("b")

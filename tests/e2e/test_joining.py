@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, kill_agent, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -95,14 +95,15 @@ def test_a_host_joins_after_its_secret_was_corrected(pair):
     one, other = pair
     one.weavemesh("up")
     other.write_file(SECRET_FILE, ClusterSecret.generate().text())
-    assert "another cluster secret" in other.weavemesh("up", "192.0.2.1", check=False).stderr
+    refused = other.weavemesh("up", "192.0.2.1", check=False)
+    assert "another cluster secret" in refused.stderr and "`weavemesh help wrong-secret`" in refused.stderr
+    assert refused.returncode == 1 and leftovers(other) == []
     other.write_file(SECRET_FILE, one.run("cat", SECRET_FILE).stdout)
     assert "kept" not in other.weavemesh("up", "192.0.2.1").stderr
     assert ring(one) == ring(other)
     wait_until_well(*pair)
 
-    other.weavemesh("stop")
-    other.weavemesh("up", "--wait", "0")
+    other.restart_agent("--wait", "0")
     assert other.weavemesh("status", "targets", check=False).returncode != 3, (
         "the agent answers as soon as `up` has returned"
     )
@@ -111,8 +112,7 @@ def test_a_host_joins_after_its_secret_was_corrected(pair):
 @pytest.mark.long
 def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
     one, original, copy = trio
-    one.weavemesh("up")
-    original.weavemesh("up", "192.0.2.1")
+    start_mesh(one, original)
     near, far = one.add_pod("pod1"), original.add_pod("pod1")
 
     def archive():
@@ -144,8 +144,7 @@ def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
 
 def test_the_old_name_of_a_reset_host_can_be_removed(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     old = other.status()["agent"]["name"]
     other.weavemesh("reset")
     other.weavemesh("up", "192.0.2.1")

@@ -37,8 +37,7 @@ def test_a_start_removes_only_what_a_later_release_has_left(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
     wait_until_connected(mine, theirs)
-    one.write_file("/etc/closed.yaml", "policies: {closed: {for: app=db, in: none}}")
-    one.weavemesh("policy", "apply", "/etc/closed.yaml")
+    one.apply_policy("policies: {closed: {for: app=db, in: none}}")
     one.nft("add table inet weavemeshed; add table inet weavemesh-services; add table inet weavemesh-kubelets")
     one.ip("link", "add", "wmbr0", "type", "bridge")
     one.ip("link", "add", "wmpod", "type", "veth", "peer", "name", "eth1", "netns", mine.name)

@@ -1,7 +1,6 @@
 """The CNI specification case by case, with real agents and Debian's plugins."""
 
 import json
-from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_interface
 
@@ -53,20 +52,27 @@ class Node:
         wait_until(lambda: "wmv" not in self.machine.ip("link"), what="the links to go")
 
 
-@pytest.fixture
-def nodes(pair):
-    for machine, *targets in ((pair[0],), (pair[1], "192.0.2.1")):
+@pytest.fixture(scope="module")
+def far(running_pair):
+    for machine in running_pair:
         prepare_plugins(machine)
-        machine.weavemesh("up", *map(str, targets))
         machine.weavemesh("cni", "install")
-    yield Node(pair[0]), Node(pair[1])
+    return Node(running_pair[1])
+
+
+@pytest.fixture
+def node(running_pair, far):
+    yield (near := Node(running_pair[0]))
+    for node in (near, far):
+        node.assert_nothing_left()
+        node.machine.ip("-all", "netns", "delete")
 
 
 def addresses(result):
     return [str(ip_interface(entry["address"]).ip) for entry in result["ips"]]
 
 
-def add_check_delete(node, _):
+def test_add_check_delete(node):
     """ADD, CHECK and DEL. Further DELs of the same attachment and of an unknown one succeed."""
     cni = Libcni(node.machine, [WEAVEMESH])
     cni.add("c1", node.netns("a"))
@@ -76,7 +82,7 @@ def add_check_delete(node, _):
         cni.delete(container, netns=netns)
 
 
-def add_twice(node, _):
+def test_add_twice(node):
     """A second ADD fails, and the DEL after it frees everything."""
     cni = Libcni(node.machine, [WEAVEMESH])
     netns = node.netns("a")
@@ -86,7 +92,7 @@ def add_twice(node, _):
     assert caught.value.code == 101
 
 
-def all_versions(node, _):
+def test_all_versions(node):
     """Each version of the specification gets a result in its own format."""
     netns = node.netns("a")
     for version in KNOWN:
@@ -105,7 +111,7 @@ def all_versions(node, _):
         assert caught.value.code == 1, "the version lacks this command, or is unknown"
 
 
-def two_interfaces(node, _):
+def test_two_interfaces(node):
     """A container can have two interfaces, each with its own attachment."""
     cni = Libcni(node.machine, [WEAVEMESH])
     netns = node.netns("a")
@@ -117,7 +123,7 @@ def two_interfaces(node, _):
     cni.delete("c1")
 
 
-def chain_with_portmap_and_bandwidth(node, _):
+def test_chain_with_portmap_and_bandwidth(node):
     """Our plugin is the first of three, as on Kubernetes. The others use its result."""
     shaped = {"type": "bandwidth", "capabilities": {"bandwidth": True}}
     mapped = {"type": "portmap", "capabilities": {"portMappings": True}}
@@ -136,7 +142,7 @@ def chain_with_portmap_and_bandwidth(node, _):
     assert "8088" not in node.machine.run("iptables", "-t", "nat", "-S").stdout
 
 
-def a_later_plugin_fails(node, _):
+def test_a_later_plugin_fails(node):
     """The DEL after a failure removes what our plugin has made."""
     broken = {"type": "tuning", "sysctl": {"net.ipv4.never.was": "1"}}
     cni = Libcni(node.machine, [WEAVEMESH, broken])
@@ -145,7 +151,7 @@ def a_later_plugin_fails(node, _):
     assert cni.cache == {}
 
 
-def later_in_a_chain(node, far):
+def test_later_in_a_chain(node, far):
     """After another plugin, ours adds a second interface for the mesh."""
     cni = Libcni(node.machine, [{**BRIDGE, "isDefaultGateway": True, "ipam": HOST_LOCAL}, WEAVEMESH])
     result = cni.add("c1", node.netns("a"))
@@ -161,7 +167,7 @@ def later_in_a_chain(node, far):
     other.delete("c2")
 
 
-def requested_settings(node, _):
+def test_requested_settings(node):
     """A runtime can request address, MAC address and DNS server, by capabilities or CNI_ARGS. Unknown ones are
     ignored.
     """
@@ -186,7 +192,7 @@ def requested_settings(node, _):
         cni.delete(container)
 
 
-def garbage_collection(node, _):
+def test_garbage_collection(node):
     """GC frees all attachments of this network that are not valid, even if the library does not know them."""
     cni = Libcni(node.machine, [WEAVEMESH], version="1.1.0")
     other = Libcni(node.machine, [WEAVEMESH], name="othernet", version="1.1.0")
@@ -200,7 +206,7 @@ def garbage_collection(node, _):
     other.delete("c-d")
 
 
-def readiness(node, _):
+def test_readiness(node):
     """STATUS succeeds while the agent is ready, and returns code 50 without an agent."""
     cni = Libcni(node.machine, [WEAVEMESH], version="1.1.0")
     cni.status()
@@ -212,56 +218,19 @@ def readiness(node, _):
     cni.status()
 
 
-def ipam_of(main):
-    def reach_over_the_mesh(node, far):
-        """Another plugin makes the interface, and ours gives the address. The pods are reached over the mesh."""
-        cni = Libcni(node.machine, [{**main, "ipam": OURS}])
-        result = cni.add("c1", node.netns("a"))
-        other = Libcni(far.machine, [WEAVEMESH])
-        there = other.add("c2", far.netns("b"))
-        assert node.attached() == {"ipam:testnet/c1/eth0"}
-        node.wait_for_link_local(result["interfaces"][0]["name"])
-        for address in addresses(there):
-            assert node.pings("a", address)
-        assert all(far.pings("b", address) for address in addresses(result))
-        cni.check("c1")
-        cni.delete("c1")
-        cni.delete("c1")
-        other.delete("c2")
-
-    return reach_over_the_mesh
-
-
-CASES: dict[str, Callable[[Node, Node], None]] = {
-    function.__name__: function
-    for function in (
-        add_check_delete,
-        add_twice,
-        all_versions,
-        two_interfaces,
-        chain_with_portmap_and_bandwidth,
-        a_later_plugin_fails,
-        later_in_a_chain,
-        requested_settings,
-        garbage_collection,
-        readiness,
-    )
-}
-CASES |= {
-    "ipam_under_bridge": ipam_of({**BRIDGE, "bridge": "wmbr1"}),
-    "ipam_under_ptp": ipam_of({"type": "ptp"}),
-}
-
-
-def test_all_cases_work_and_leave_nothing(nodes):
-    """All cases use the same two hosts, because starting agents takes longer than a case."""
-    for name, case in CASES.items():
-        try:
-            case(*nodes)
-            for node in nodes:
-                node.assert_nothing_left()
-        except Exception as error:
-            raise AssertionError(f"the case {name} has failed: {error}") from error
-        for node in nodes:
-            for line in node.machine.ip("netns").splitlines():
-                node.machine.ip("netns", "del", line.split()[0])
+@pytest.mark.parametrize("main", [{**BRIDGE, "bridge": "wmbr1"}, {"type": "ptp"}], ids=["bridge", "ptp"])
+def test_ipam_under_another_plugin(node, far, main):
+    """Another plugin makes the interface, and ours gives the address. The pods are reached over the mesh."""
+    cni = Libcni(node.machine, [{**main, "ipam": OURS}])
+    result = cni.add("c1", node.netns("a"))
+    other = Libcni(far.machine, [WEAVEMESH])
+    there = other.add("c2", far.netns("b"))
+    assert node.attached() == {"ipam:testnet/c1/eth0"}
+    node.wait_for_link_local(result["interfaces"][0]["name"])
+    for address in addresses(there):
+        assert node.pings("a", address)
+    assert all(far.pings("b", address) for address in addresses(result))
+    cni.check("c1")
+    cni.delete("c1")
+    cni.delete("c1")
+    other.delete("c2")

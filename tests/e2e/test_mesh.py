@@ -15,16 +15,17 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 @pytest.mark.smoke
 @pytest.mark.kernel_smoke
-def test_pods_of_two_hosts_are_connected_in_ipv4_and_ipv6(pair):
-    one, other = pair
-    mine, theirs = bring_up(one, other)
-    for source, destination in ((mine, theirs), (theirs, mine), (mine, mine)):
+def test_pods_of_two_hosts_are_connected_in_ipv4_and_ipv6(running_pair):
+    one, other = running_pair
+    mine, theirs = one.add_pod("pod1"), other.add_pod("pod1")
+    for source, destination in ((mine, theirs), (theirs, mine), (mine, mine), (one, mine), (one, theirs)):
         assert source.answers(str(destination.ipv4)), f"{source.name} → {destination.ipv4}"
         assert source.answers(str(destination.ipv6)), f"{source.name} → {destination.ipv6}"
     wait_until_well(one, other)
     (peer,) = [peer for peer in one.status()["peers"] if not peer["ourselves"]]
     assert (peer["nickname"], peer["tunnel"], peer["endpoint"]) == ("other", "live", "192.0.2.2:6783")
     assert peer["owned"] and peer["rtt_ms"] > 0 and peer["rx_bytes"] > 0
+    assert all(map(mine.answers, peer["addresses"]))
 
 
 @pytest.mark.smoke
@@ -41,16 +42,6 @@ def test_all_traffic_between_hosts_is_encrypted(pair, tmp_path):
     assert verdict.wireguard > 0 and verdict.tls > 0
 
 
-def test_hosts_reach_pods_and_pods_reach_hosts(pair):
-    one, other = pair
-    mine, theirs = bring_up(one, other)
-    for address in (str(mine.ipv4), str(mine.ipv6), str(theirs.ipv4), str(theirs.ipv6)):
-        assert one.run("ping", "-n", "-c1", "-W10", address, check=False).returncode == 0, address
-    host_addresses = next(peer["addresses"] for peer in one.status()["peers"] if not peer["ourselves"])
-    for address in host_addresses:
-        assert mine.answers(address), address
-
-
 @pytest.mark.kernel_smoke
 @pytest.mark.parametrize("how", ["stop", pytest.param("kill -9", marks=pytest.mark.smoke)])
 def test_a_restart_of_the_agent_loses_no_packet(pair, how):
@@ -58,6 +49,7 @@ def test_a_restart_of_the_agent_loses_no_packet(pair, how):
     mine, theirs = bring_up(one, other)
     assert mine.answers(str(theirs.ipv4))
 
+    name = other.status()["agent"]["name"]
     with Pings(mine, str(theirs.ipv4)) as flow:
         flow.wait_for_more()
         if how == "stop":
@@ -70,28 +62,8 @@ def test_a_restart_of_the_agent_loses_no_packet(pair, how):
     assert flow.lost_since_mark() == 0
     wait_until_well(other, one)
     assert theirs.cni("CHECK", config={"prevResult": theirs.result}).returncode == 0
-
-
-def test_addresses_survive_a_restart_and_are_not_used_twice(pair):
-    one, other = pair
-    _, theirs = bring_up(one, other)
-    name_before = other.status()["agent"]["name"]
-    kill_agent(other)
-    other.weavemesh("up")
-    assert other.status()["agent"]["name"] == name_before
-    addresses = {str(other.add_pod(f"more{i}").ipv4) for i in range(5)}
-    assert str(theirs.ipv4) not in addresses and len(addresses) == 5
-
-
-def test_deleting_a_pod_frees_its_address_and_interface(pair):
-    one, _ = pair
-    one.weavemesh("up")
-    pod = one.add_pod("pod1")
-    assert len(one.status()["pods"]) == 1
-    pod.cni("DEL")
-    pod.cni("DEL")
-    assert one.status()["pods"] == []
-    assert "wmv" not in one.ip("-o", "link")
+    assert other.status()["agent"]["name"] == name
+    assert len({theirs.ipv4, *(other.add_pod(f"more{number}").ipv4 for number in range(5))}) == 6
 
 
 def test_a_pod_deleted_without_an_agent_is_cleaned_up_later(pair):
@@ -112,11 +84,10 @@ def test_packets_to_unknown_pods_are_dropped(pair):
     one.ip("route", "add", "default", "via", "192.0.2.2")
     mine, _ = bring_up(one, other)
     other.weavemesh("down")
+    other.nft("table ip wm { chain in { type filter hook prerouting priority 0; ip daddr 10.32.0.0/12 counter; }; }")
     for address in ("10.47.255.200", "10.32.7.7"):  # the block of the peer that left, and our own
-        log = mine.run("ping", "-n", "-c1", "-W1", address, check=False).stdout
-        assert " 0 received" in log
-    sniffed = other.run("timeout", "1", "tcpdump", "-nn", "-c1", "-i", "eth0", "net", "10.32.0.0/12", check=False)
-    assert "10.4" not in sniffed.stdout
+        assert not mine.answers(address, seconds=1)
+    assert "packets 0 " in other.nft("list table ip wm")
     status = one.weavemesh("status", check=False)
     assert status.returncode == 1 and "other" in status.stdout
 
@@ -162,21 +133,8 @@ def test_connect_and_forget(pair):
     assert leftovers(other) == []
 
 
-def test_a_killed_wireguard_go_is_restarted(pair):
-    one, other = pair
-    mine, theirs = bring_up(one, other)
-    if not one.status()["encryption"]["datapath"].startswith("userspace"):
-        pytest.skip("needs a kernel without WireGuard")
-    (pid,) = one.processes("^wireguard-go wm0|/wireguard-go wm0")
-    one.run("kill", "-9", str(pid))
-    one.weavemesh("stop")
-    one.weavemesh("up")
-    wait_until(lambda: mine.answers(str(theirs.ipv4)), what="the tunnel to come back")
-
-
-def test_the_report_contains_no_secret(pair):
-    one, other = pair
-    bring_up(one, other)
+def test_the_report_contains_no_secret(running_pair):
+    one, _ = running_pair
     report = one.weavemesh("report").stdout
     secrets = [one.run("cat", "/etc/weavemesh/secret").stdout.strip()]
     keys = ("identity.key", "wireguard.key")

@@ -5,7 +5,16 @@ import json
 import pytest
 
 from tests.toolkit import agent, office
-from tests.toolkit.agent import SECRET_FILE, codes_of, file_of, kill_agent, log_lines, wait_for_code, wait_until_well
+from tests.toolkit.agent import (
+    SECRET_FILE,
+    codes_of,
+    file_of,
+    kill_agent,
+    log_lines,
+    start_mesh,
+    wait_for_code,
+    wait_until_well,
+)
 from tests.toolkit.disks import fill, free, mount_small_disks
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.mesh_file import DATABASE, KEY_FILE, apply, assert_protected, found_mesh, invite, policies_of
@@ -83,8 +92,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     found_mesh(one, two)
     for machine in (two, one):
         machine.weavemesh("route", "add", office.NETWORK, "--via=two")
-        machine.write_file("/run/local.yaml", DATABASE)
-        machine.weavemesh("policy", "apply", "/run/local.yaml")
+        machine.apply_policy(DATABASE)
     web, tool = one.add_container("web")[0], one.add_container("tool")[0]
     address = two.add_container("db")[1][0]
     office.wait_for_answer(web)
@@ -99,8 +107,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
             assert "the mesh file still has one" in machine.weavemesh("route", "remove", office.NETWORK).stdout
     assert policies_of(two) == [("database", "local"), *SIGNED]
     assert_protected(address, web=web, tool=tool)
-    two.write_file("/run/local.yaml", DATABASE.replace("app=web", "app=tool"))
-    two.weavemesh("policy", "apply", "/run/local.yaml")
+    two.apply_policy(DATABASE.replace("app=web", "app=tool"))
     assert tool.reaches(address, 5432) and web.reaches(address, 5432)
     assert "local policies" in agent.notes_of(one)
     two.weavemesh("policy", "delete", "database")
@@ -112,8 +119,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     ):
         assert "mesh file" in two.weavemesh(*command, check=False).stderr
 
-    one.weavemesh("stop")
-    one.weavemesh("up", "--route=172.20.0.0/25=two", "--policy=observe")
+    one.restart_agent("--route=172.20.0.0/25=two", "--policy=observe")
     wait_until(lambda: "policies drop nothing on one (" in agent.notes_of(two), what="the note")
     assert wait_for_code(one, "route-shadowed")["subject"] == "172.20.0.0/25"
     # A route over the address at which a host reaches another one must not keep the next revision away.
@@ -231,8 +237,7 @@ def test_a_mesh_that_is_reset_starts_again_as_released(lab):
     found_mesh(one, two)
     for machine in machines:
         machine.weavemesh("reset")
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     for machine in machines:
         machine.add_container("web")
     wait_until_well(*machines)

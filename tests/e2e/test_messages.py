@@ -5,9 +5,8 @@ import re
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, without_ids
+from tests.toolkit.agent import addresses_of, share_secret, start_mesh, without_ids
 from tests.toolkit.lab import wait_until
-from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.operations.status.connecting import LINK_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -17,11 +16,8 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 def mesh(module_lab):
     """The hosts `one` with the container `db`, which is also called `store`, and `Web-1.example.com` with `shop`."""
     one, other = module_lab.lan("one", "Web-1.example.com")
-    secret = ClusterSecret.generate().text()
-    for machine in (one, other):
-        machine.write_file(SECRET_FILE, secret)
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    share_secret(one, other)
+    start_mesh(one, other)
     one.weavemesh("dns", "add", "store", one.add_container("db")[1][0])
     one.weavemesh("dns", "add", "printer", "198.51.100.9")
     other.add_container("shop")
@@ -92,8 +88,7 @@ def test_status_is_well_on_all_hosts_right_after_up(trio):
 
 def test_peer_that_is_down_has_no_path(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     wait_until(lambda: "1 of 1 hosts are reached directly" in said(one, "netcheck"), what="the path")
     other.weavemesh("down")
     wait_until(lambda: one.status()["peers"][1]["tunnel"] != "live", what="the end of the tunnel")

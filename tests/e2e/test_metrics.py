@@ -27,7 +27,7 @@ def test_metrics_agree_with_status(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
     other.weavemesh("up", "192.0.2.1")
-    pod = one.add_pod("pod1")
+    one.add_pod("pod1")
     wait_until_well(one)
     found, status = scraped(other, "http://192.0.2.1:6782/metrics"), one.status()
     (peer,) = [peer for peer in status["peers"] if not peer["ourselves"]]
@@ -47,20 +47,13 @@ def test_metrics_agree_with_status(pair):
     assert found["weavemesh_peer_rtt_seconds", label] > 0
     assert found["weavemesh_peer_rx_bytes_total", label] > 0
     assert found["process_resident_memory_bytes", ()] > 2**20
-    assert pod.ipv4 is not None
+    assert not other.run("ss", "-Hltn", "sport = :6782").stdout, "metrics are off by default"
 
-
-def test_ended_links_are_counted(pair):
-    one, other = pair
-    one.weavemesh("up", "--metrics-addr", "127.0.0.1:6782")
-    other.weavemesh("up", "192.0.2.1")
-    assert scraped(one, "http://127.0.0.1:6782/metrics")["weave_connection_terminations_total", ()] == 0
+    terminations = "weave_connection_terminations_total", ()
+    assert found[terminations] == 0
     other.weavemesh("stop")
-    wait_until(lambda: one.status()["router"]["terminations"] == 1, what="the link to end")
-    wait_until(
-        lambda: scraped(one, "http://127.0.0.1:6782/metrics")["weave_connection_terminations_total", ()] == 1,
-        what="the metric to say so",
-    )
+    wait_until(lambda: scraped(other, "http://192.0.2.1:6782/metrics")[terminations] == 1, what="the link to end")
+    assert one.status()["router"]["terminations"] == 1
 
 
 def test_an_unusable_metrics_address_is_an_error(pair):
@@ -69,13 +62,6 @@ def test_an_unusable_metrics_address_is_an_error(pair):
     assert refused.returncode == 1
     assert refused.stderr.startswith("weavemesh: metrics cannot be served at 192.0.2.77:6782: ")
     assert "wm0" not in one.ip("-o", "link")
-
-
-def test_metrics_are_off_by_default(pair):
-    one, _ = pair
-    one.weavemesh("up")
-    listening = [line.split()[1] for line in one.run("cat", "/proc/net/tcp").stdout.splitlines()[1:]]
-    assert [place for place in listening if place.endswith(f":{6782:04X}")] == []
 
 
 def _datapath(status):

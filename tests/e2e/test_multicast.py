@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, path_of, share_secret
+from tests.toolkit.agent import addresses_of, codes_of, path_of, share_secret
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.multicast import Member, join, listed, send, wait_until_served
 from weavemesh.containers.multicast.model import GROUPS_MAX
@@ -211,9 +211,6 @@ def test_a_mirror_copies_packets_to_groups_in_both_directions(mesh):
 
 
 def test_a_pod_with_too_many_groups_takes_none_from_others(mesh):
-    def codes():
-        return [problem["code"] for problem in mesh.two.status()["problems"]]
-
     greedy = mesh.two.add_pod("greedy")
     greedy.run("sysctl", "net.ipv4.igmp_max_memberships=100")
     with Member(greedy, "239.9.255.1") as first, ExitStack() as stack:
@@ -222,11 +219,11 @@ def test_a_pod_with_too_many_groups_takes_none_from_others(mesh):
             many = stack.enter_context(greedy.call(lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)))
             for low in range(100):
                 join(many, f"239.9.{high}.{low}")
-        wait_until(lambda: "too-many-groups" in codes(), what="the problem")
+        wait_until(lambda: "too-many-groups" in codes_of(mesh.two), what="the problem")
         assert "demo/greedy" in mesh.two.weavemesh("status", check=False).stdout
         with Member(mesh.far, "239.10.0.1") as modest:
             wait_until_served(mesh.sender, modest, mesh.witness, first)
-    wait_until(lambda: "too-many-groups" not in codes(), what="the end of the problem")
+    wait_until(lambda: "too-many-groups" not in codes_of(mesh.two), what="the end of the problem")
     wait_until_forgotten(mesh, "239.9.0.0")
 
 

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.toolkit.agent import start_mesh
 from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.multicast import Member, send, wait_until_served
 
@@ -20,11 +21,6 @@ policies:
   blue: {for: team=blue, in: [{from: team=blue}, {from: any, ports: udp/5001}]}
 """
 EGRESS = "policies: {feed: {for: team=red, out: [{to: team=red}, {to: any, ports: udp/5001}]}}"
-
-
-def _apply(host, text):
-    host.write_file("/etc/policy.yaml", text)
-    host.weavemesh("policy", "apply", "/etc/policy.yaml")
 
 
 class _Listener:
@@ -52,15 +48,14 @@ def _denials(host, last):
 
 def test_teams_with_the_same_group_do_not_hear_each_other(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     tx, addresses = one.add_container("tx", {"team": "red"})
     with ExitStack() as stack:
         red, blue = (_Listener(stack, other.add_container(team, {"team": team})[0]) for team in ("red", "blue"))
         wait_until_served(tx, *red.members, *blue.members)
 
         # Each command returns when its change holds.
-        _apply(other, INGRESS)
+        other.apply_policy(INGRESS)
         assert not blue.hears(tx)
         wait_until_served(tx, *red.members)
         assert not blue.hears(red.pod)
@@ -78,7 +73,7 @@ def test_teams_with_the_same_group_do_not_hear_each_other(pair):
         wait_until(is_served, what="the first datagram for the new member")
         assert all(len(datagram) < 100 for datagram in late.members[0].received())
 
-        _apply(one, EGRESS)
+        one.apply_policy(EGRESS)
         other.weavemesh("policy", "delete", "red", "blue")
         assert blue.hears(red.pod)
         assert not blue.hears(tx)
@@ -102,8 +97,8 @@ def test_teams_with_the_same_group_do_not_hear_each_other(pair):
 def test_observed_policies_show_what_they_would_deny(pair):
     one = pair[0]
     one.weavemesh("up", "--policy", "observe")
-    _apply(one, INGRESS)
-    _apply(one, EGRESS)
+    one.apply_policy(INGRESS)
+    one.apply_policy(EGRESS)
     red, blue = (one.add_container(team, {"team": team})[0] for team in ("red", "blue"))
     with Member(blue, GROUP) as member:
         wait_until_served(red, member, size=4000)

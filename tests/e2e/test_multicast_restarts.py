@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, leftovers, share_secret
+from tests.toolkit.agent import codes_of, kill_agent, leftovers, share_secret, start_mesh
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, every_datagram_once, listed, send, wait_until_served
 from weavemesh.containers.multicast.own_members import QUERY_INTERVAL_S
@@ -25,8 +25,7 @@ def mesh(module_lab):
     """`sender` and `near` run on one, `far` on two. The last two are members of both groups."""
     one, two = module_lab.lan("one", "two")
     share_secret(one, two)
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     pods = {name: host.add_container(name)[0] for name, host in {"sender": one, "near": one, "far": two}.items()}
     with ExitStack() as stack:
         members = [stack.enter_context(Member(pods[name], group)) for name in ("near", "far") for group in GROUPS]
@@ -72,8 +71,7 @@ def test_nor_while_other_pods_come_and_go(mesh):
 
 def test_nor_while_agents_are_dead_and_then_they_find_joins_and_leaves(mesh):
     for host in (mesh.one, mesh.two):
-        host.write_file("/etc/policy.yaml", POLICIES)
-        host.weavemesh("policy", "apply", "/etc/policy.yaml")
+        host.apply_policy(POLICIES)
     with Member(mesh.far, "239.2.0.1") as leaves, Member(mesh.far, "239.2.0.2") as latest:
         wait_until_served(mesh.sender, leaves, latest)
         with every_datagram_once(mesh.sender, latest, *mesh.members):
@@ -132,9 +130,6 @@ def test_down_leaves_nothing_and_up_serves_the_members_again(mesh):
 
 
 def test_device_and_rules_go_with_the_last_member_and_a_taken_port_is_a_problem(mesh):
-    def codes():
-        return [problem["code"] for problem in mesh.two.status()["problems"]]
-
     for member in mesh.members:
         member.leave()
     wait_until(lambda: not traces(mesh.one) and not traces(mesh.two), what="no device and no rules")
@@ -142,12 +137,12 @@ def test_device_and_rules_go_with_the_last_member_and_a_taken_port_is_a_problem(
         owner.bind(("", 6785))
         owner.settimeout(60)
         with Member(mesh.far, GROUPS[0]) as member:
-            wait_until(lambda: "multicast-failed" in codes(), what="the problem")
+            wait_until(lambda: "multicast-failed" in codes_of(mesh.two), what="the problem")
             owner.sendto(b"still mine", ("127.0.0.1", 6785))
             assert owner.recv(100) == b"still mine"
             owner.close()
             wait_until_served(mesh.sender, member)
-            wait_until(lambda: "multicast-failed" not in codes(), what="the end of the problem")
+            wait_until(lambda: "multicast-failed" not in codes_of(mesh.two), what="the end of the problem")
 
 
 def test_reset_and_uninstall_leave_nothing(mesh):

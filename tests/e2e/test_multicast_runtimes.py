@@ -6,9 +6,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, start_mesh, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
-from tests.toolkit.lab import Pod, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import PORT, Member, send, wait_until_served
 from tests.toolkit.systemd import systemd_machine
 
@@ -93,8 +93,7 @@ def test_attach_and_cni_beside_other_networks_under_the_systemd_unit(lab):
 
 def test_only_containers_of_an_earlier_agent_need_a_tun_device(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     one.run("mount", "-t", "tmpfs", "wm", "/dev/net")
     pod, far = with_other_network(one, "pod"), other.add_pod("far")
     one.weavemesh("attach", "pod")
@@ -110,17 +109,11 @@ def test_only_containers_of_an_earlier_agent_need_a_tun_device(pair):
     assert problem["code"] == "multicast-route-failed"
 
 
-def inside(docker, name):
-    docker.machine.ip("netns", "attach", name, docker("inspect", "-f", "{{.State.Pid}}", name).stdout.strip())
-    return Pod(docker.machine, name)
-
-
 @pytest.mark.long
 def test_containers_of_docker(pair):
     one, other = pair
     with dockerd(one) as docker:
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        start_mesh(one, other)
         far = other.add_pod("far")
         docker.wait_for_network()
         program = ("busybox", "chroot", "/host", sys.executable, "-ISc", JOIN_AT_ONCE)
@@ -131,7 +124,7 @@ def test_containers_of_docker(pair):
         docker.start("plain")
         docker.start("guest", network="project")
         docker("network", "connect", "weavemesh", "guest")
-        pods = [inside(docker, name) for name in ("plain", "guest")]
+        pods = [docker.namespace(name) for name in ("plain", "guest")]
         wait_for_routes(*pods)
         for pod in pods:
             assert_takes_part(pod, far)
@@ -142,7 +135,7 @@ def test_containers_of_docker(pair):
             assert_takes_part(pod, far)
 
         docker.start("routed", network="bridge")
-        routed = inside(docker, "routed")
+        routed = docker.namespace("routed")
         routed.run("ip", "route", "add", "224.0.0.0/4", "dev", "eth0")
         docker("network", "connect", "weavemesh", "routed")
         for group in ("224.0.0.251", GROUPS[0]):

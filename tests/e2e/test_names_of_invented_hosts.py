@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, logged_internal_errors, resolve, share_secret
+from tests.toolkit.agent import addresses_of, logged_internal_errors, resolve, share_secret, start_mesh
 from tests.toolkit.inventor import Remote, inventor
 from tests.toolkit.lab import Machine, Pod, resident_mib, wait_until
 from weavemesh.mesh.directory.lookup import UNPROVEN_ADDRESSES_MAX
@@ -28,8 +28,7 @@ class Mesh(NamedTuple):
 def mesh(module_lab):
     one, two, three = module_lab.lan("one", "two", "three")
     share_secret(one, two, three)
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     db = two.add_pod("db")
     wait_until(lambda: resolve(one, "db"), what="the name")
     with inventor(three, "192.0.2.1") as member:

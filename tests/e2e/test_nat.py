@@ -20,7 +20,6 @@ SOME_PAIRS: list[tuple[NatKind, NatKind]] = [
     ("port-restricted", "port-restricted"),
     ("address-restricted", "symmetric"),
     ("port-restricted", "symmetric"),
-    ("symmetric", "symmetric"),
 ]
 ALL_PAIRS = [(one, other) for index, one in enumerate(KINDS) for other in KINDS[index:]]
 PAIRS = ALL_PAIRS if os.environ.get("WEAVEMESH_NAT_MATRIX") == "all" else SOME_PAIRS
@@ -44,6 +43,15 @@ def wait_for_path(one, other, *, via):
         lambda: path_of(one, other) == path_of(other, one) == (via, "live"),
         what=f"the path {via} between {one.name} and {other.name}",
     )
+
+
+@pytest.fixture(scope="module")
+def relayed(module_lab):
+    nats = NatLab(module_lab)
+    one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
+    join(nats, one, other)
+    wait_for_path(one, other, via="hub")
+    return nats, one, other
 
 
 @pytest.mark.parametrize(("kind", "other_kind"), PAIRS, ids=[f"{one}+{other}" for one, other in PAIRS])
@@ -105,10 +113,8 @@ def test_a_host_whose_kernel_lacks_fib_relays(nats, tmp_path):
     assert "fib" not in nats.hub.nft("list table inet weavemesh-relay")
 
 
-def test_relayed_packets_are_encrypted_and_not_tracked(nats):
-    one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
-    join(nats, one, other)
-    wait_for_path(one, other, via="hub")
+def test_relayed_packets_are_encrypted_and_not_tracked(relayed):
+    nats, one, other = relayed
     (before,) = nats.hub.status()["router"]["relayed"]
     tracked_before = tracked_ports(nats.hub)
     secret = b"wm plain text!"
@@ -183,10 +189,8 @@ def test_a_peer_with_a_new_address_is_found(nats):
 
 
 @pytest.mark.kernel_smoke
-def test_a_restarted_relay_loses_no_packet(nats):
-    one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
-    join(nats, one, other)
-    wait_for_path(one, other, via="hub")
+def test_a_restarted_relay_loses_no_packet(relayed):
+    nats, one, other = relayed
     with Pings(one, nats.overlay_address(other)) as flow:
         flow.mark()
         kill_agent(nats.hub)
@@ -216,9 +220,7 @@ def test_a_restarted_host_keeps_its_ports_at_the_relay(nats):
     assert endpoint_of(one, other) == before
 
 
-def test_a_relay_restores_its_rules(nats):
-    one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
-    join(nats, one, other)
-    wait_for_path(one, other, via="hub")
+def test_a_relay_restores_its_rules(relayed):
+    nats, one, other = relayed
     nats.hub.nft("flush ruleset")
     wait_until(lambda: one.answers(nats.overlay_address(other), seconds=1), what="an answer through the relay")

@@ -3,7 +3,6 @@
 import json
 import re
 import signal
-from collections.abc import Callable
 
 import msgspec
 import pytest
@@ -52,8 +51,6 @@ OTHERS = Options(
 )
 EXCLUDE_OTHERS = {"observer", "no_dns"}
 
-Restart = Callable[[Options], None]
-
 
 @pytest.fixture(params=["command line", "variables", "options file"])
 def host(request, lab):
@@ -99,8 +96,7 @@ def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     machine.write_file("/etc/other-secret", ClusterSecret.generate().text())
     restart(KEPT)
     machine.add_container("db")
-    machine.write_file("/etc/policy.yaml", "policies: {closed: {for: app=db, in: none}}")
-    machine.weavemesh("policy", "apply", "/etc/policy.yaml")
+    machine.apply_policy("policies: {closed: {for: app=db, in: none}}")
     config, state = configuration(machine), kernel(machine)
     for names in (OTHERS.given().keys() - EXCLUDE_OTHERS, EXCLUDE_OTHERS):
         restart(OTHERS.only(names))
@@ -139,8 +135,7 @@ def test_kept_options_can_be_changed(pair):
     other.run("sh", "-c", f"cd /etc; WEAVEMESH_SECRET_FILE=moved {BIN}/weavemesh up --interface=wm1")
     assert "wm0" not in other.ip("link")
     wait_until(lambda: near.answers(str(far.ipv4), seconds=1), what="an answer through the new device")
-    other.weavemesh("stop")
-    other.weavemesh("up", "--port=7000")
+    other.restart_agent("--port=7000")
     assert other.status()["agent"]["kept_options"] == ["--interface=wm1", "--secret-file=/etc/moved", "192.0.2.1:6783"]
     wait_until_well(*pair)
     other.weavemesh("reset")

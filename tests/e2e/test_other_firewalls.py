@@ -1,12 +1,9 @@
 """Packet filters of other programs: packets of pods pass, or `status` names the remedy."""
 
-from contextlib import contextmanager
-from functools import partial
-from itertools import product
-
 import pytest
 
-from tests.toolkit.agent import bring_up, wait_until_well
+from tests.toolkit.agent import bring_up, start_mesh, wait_until_connected, wait_until_well
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.skips import require
 
@@ -15,21 +12,11 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 START_UFW = "sed -i s/^ENABLED=.*/ENABLED=yes/ /etc/ufw/ufw.conf; ufw --force enable"
 
 
-def reaches(source, destination):
-    return all(source.answers(str(address), seconds=1) for address in (destination.ipv4, destination.ipv6))
-
-
 def connects(source, destination):
     """Whether a new TCP connection works in both directions. Nothing listens at the port, so the other end
     refuses it.
     """
     return "refused" in source.run("busybox", "nc", "-w1", str(destination.ipv4), "9", check=False).stderr
-
-
-def wait_until_connected(*pods):
-    """Wait until all pods reach each other."""
-    for one, other in product(pods, repeat=2):
-        wait_until(partial(reaches, one, other), what=f"{one.name} to reach {other.name}")
 
 
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
@@ -65,29 +52,19 @@ def test_pods_are_connected_despite_iptables_rules_in_forward(pair, variant):
         assert found.startswith(wanted)
 
 
-@contextmanager
-def docker(machine):
-    """dockerd runs during the block."""
-    with running(machine.start("dockerd", "--storage-driver", "vfs")):
-        wait_until(lambda: machine.run("docker", "info", check=False).returncode == 0, what="dockerd")
-        yield
-
-
 def test_docker_and_ufw_let_pods_pass_and_keep_their_own_rules(pair):
     require("dockerd", "ufw")
     one, other = pair
-    one.run("sh", "-c", "mkdir -p /var/lib/docker; mount -t tmpfs docker /var/lib/docker")
-    with docker(one):
+    with dockerd(one):
         assert "-P FORWARD DROP" in one.run("iptables", "-S", "FORWARD").stdout
         one.run("sh", "-c", START_UFW)
         one.run("ufw", "allow", "6783")
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        start_mesh(one, other)
         mine, theirs = one.add_pod("pod1"), other.add_pod("pod1")
         wait_until_connected(mine, theirs)
         wait_until(lambda: connects(theirs, mine), what="a new connection")
         wait_until_well(one)
-    with docker(one):
+    with dockerd(one):
         one.run("ufw", "reload")
         wait_until(lambda: connects(theirs, mine), what="a new connection after both began anew")
         wait_until_connected(mine, theirs)
@@ -108,8 +85,7 @@ def test_firewalld_lets_pods_pass_after_a_reload(pair):
         wait_until(lambda: one.run("firewall-cmd", "--state", check=False).returncode == 0, what="firewalld")
         one.run("firewall-cmd", "--permanent", "--add-port=6783/tcp", "--add-port=6783/udp")
         one.run("firewall-cmd", "--reload")
-        one.weavemesh("up")
-        other.weavemesh("up", "192.0.2.1")
+        start_mesh(one, other)
         mine, theirs = one.add_pod("pod1"), other.add_pod("pod1")
         wait_until_connected(mine, theirs, one.add_pod("pod2"))
         one.run("firewall-cmd", "--reload")

@@ -5,7 +5,7 @@ import json
 import pytest
 import yaml
 
-from tests.toolkit.agent import file_of
+from tests.toolkit.agent import file_of, start_mesh
 from tests.toolkit.lab import wait_until
 from tests.toolkit.policy_shapes import returned
 from tests.toolkit.saved_text import WAYS
@@ -17,8 +17,7 @@ DATABASE = "policies: {database: {for: app=db, in: [{from: app=web, ports: tcp/5
 
 def test_policies_are_applied_explained_and_deleted(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     one.add_container("db")
     other.add_container("web")
     other.add_container("guest")

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, wait_until_well
+from tests.toolkit.agent import kill_agent, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -43,11 +43,6 @@ def attach(pod):
         "ADD", config={"args": {"cni": {"labels": labels}}}, CNI_ARGS=f"IgnoreUnknown=1;K8S_POD_NAME={pod.name}"
     )
     pod.result = json.loads(answer.stdout)
-
-
-def apply(machine, text):
-    machine.write_file("/etc/policy.yaml", text)
-    machine.weavemesh("policy", "apply", "/etc/policy.yaml")
 
 
 def denied(machine):
@@ -137,7 +132,7 @@ def test_policies_decide_about_connections_between_hosts(pair):
     db, guest, web = container(one, "db"), container(one, "guest"), container(other, "web")
     far_guest, far_db = container(other, "guest1"), container(other, "db1")
     for machine in pair:
-        apply(machine, DATABASE)
+        machine.apply_policy(DATABASE)
     know_each_other(*pair)
     assert one.status()["policy"].items() >= {"policies": 1, "pods": 1, "enforced": True, "hosts": {}}.items()
     for address in (db.ipv4, db.ipv6):
@@ -154,11 +149,10 @@ def test_policies_decide_about_connections_between_hosts(pair):
 
 def test_first_packet_of_a_container_meets_its_policies(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     server = container(other, "server")
     wait_until_well(one, other)
-    apply(one, "policies: {quiet: {for: app=quiet, out: none}}")
+    one.apply_policy("policies: {quiet: {for: app=quiet, out: none}}")
     inboxes = [receiving(server, address) for address in (server.ipv4, server.ipv6)]
 
     def send(pod):
@@ -191,10 +185,9 @@ def test_first_packet_of_a_container_meets_its_policies(pair):
 
 def test_stricter_policy_ends_open_connections(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     db, web = container(one, "db"), container(other, "web")
-    apply(one, DATABASE)
+    one.apply_policy(DATABASE)
     know_each_other(*pair)
     with ExitStack() as stack:
         streams, flows = [], []
@@ -210,7 +203,7 @@ def test_stricter_policy_ends_open_connections(pair):
             peer = wait_until(partial(sender, inbox), what="the question")
             flows.append((inbox, asking, peer))
 
-        apply(one, DATABASE.replace("app=web", "app=admin"))
+        one.apply_policy(DATABASE.replace("app=web", "app=admin"))
         for client, server in streams:
             with denying(one):
                 client.send(b"too late")
@@ -222,7 +215,7 @@ def test_stricter_policy_ends_open_connections(pair):
                 inbox.sendto(b"answer", peer)  # only the server still sends
             assert received(asking) == []
 
-        apply(one, DATABASE)
+        one.apply_policy(DATABASE)
         for _, server in streams:
             server.settimeout(60)
             assert server.recv(10) == b"too late", "TCP sends it again"
@@ -235,11 +228,11 @@ def test_icmp_is_no_way_around_policies(pair):
     one, _ = pair
     one.weavemesh("up")
     db, web, quiet = container(one, "db"), container(one, "web"), container(one, "quiet")
-    apply(one, DATABASE + "  quiet: {for: app=quiet, out: none}")
+    one.apply_policy(DATABASE + "  quiet: {for: app=quiet, out: none}")
     with receiving(db, db.ipv6) as inbox, sending(web, 6) as client:
         client.sendto(b"question", (str(db.ipv6), PORT))
         port = wait_until(partial(sender, inbox), what="the question")[1]
-    apply(one, DATABASE.replace("app=web", "app=admin"))
+    one.apply_policy(DATABASE.replace("app=web", "app=admin"))
     answer = struct.pack(
         "!IHBB16s16sHHI", 6 << 28, 8, socket.IPPROTO_UDP, 64, db.ipv6.packed, web.ipv6.packed, PORT, port, 8 << 16
     )
@@ -262,11 +255,10 @@ def test_icmp_is_no_way_around_policies(pair):
 
 def test_policies_hold_without_the_agent_and_through_restarts(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     db, web, guest = container(one, "db"), container(one, "web"), container(one, "guest")
     far = container(other, "web1")
-    apply(one, DATABASE)
+    one.apply_policy(DATABASE)
     know_each_other(*pair)
     is_over = threading.Event()
 
@@ -318,7 +310,7 @@ def test_policies_hold_without_the_agent_and_through_restarts(pair):
 def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio):
     one, two, three = trio
     one.weavemesh("up")
-    apply(one, DATABASE)
+    one.apply_policy(DATABASE)
     two.weavemesh("up", "192.0.2.1", "--policy-from", "one")
     db, web, guest = container(two, "db"), container(two, "web"), container(two, "guest")
     wait_until(lambda: two.status()["policy"]["pods"] == 1, what="the policies of the other host")
@@ -326,7 +318,7 @@ def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio):
     assert one.status()["agent"]["name"] in two.weavemesh("status").stdout
 
     three.weavemesh("up", "192.0.2.1", "--nickname", "one")
-    apply(three, "policies: {liar: {for: app=web, in: none}, database: {for: app=db, in: [{from: any}]}}")
+    three.apply_policy("policies: {liar: {for: app=web, in: none}, database: {for: app=db, in: [{from: any}]}}")
     wait_until(lambda: "is called one, too" in two.weavemesh("status", check=False).stdout, what="the warning")
 
     def check():

@@ -6,11 +6,9 @@ import sys
 
 import pytest
 
-from tests.toolkit.agent import file_of, logged_internal_errors, wait_until_well
+from tests.toolkit.agent import logged_internal_errors, start_mesh, wait_until_well
 from tests.toolkit.inventor import NICKNAME, inventor
-from tests.toolkit.lab import Machine, running, wait_until
-from weavemesh.api.agent_process import SOCKET_NAME
-from weavemesh.api.client import ApiClient
+from tests.toolkit.lab import running, wait_until
 from weavemesh.policy.enforce.denials import KEPT_MAX
 from weavemesh.policy.requests import DENIALS
 
@@ -24,17 +22,14 @@ for count in itertools.count():
     sender.sendto(b"", (sys.argv[1], 1024 + count % 60000))
     time.sleep(0.0002)
 """
-Trio = tuple[Machine, Machine, Machine]
 
 
 def start(one, two, policies):
     """Start a mesh, and a container with the label app=db and these policies on `one`. Returns its address."""
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     wait_until_well(one, two)
     _, (address, _) = one.add_container("db")
-    one.write_file("/run/policies.json", json.dumps({"policies": policies}))
-    one.weavemesh("policy", "apply", "/run/policies.json")
+    one.apply_policy(json.dumps({"policies": policies}))
     return address
 
 
@@ -97,7 +92,7 @@ def test_denied_packets_of_one_member_do_not_hide_those_of_others(trio):
     three.weavemesh("up", "192.0.2.1")
     wait_until_well(one, three)
     (tool, (address, _)), (scanner, _) = two.add_container("tool"), three.add_container("scanner")
-    api = ApiClient(file_of(one, "/run/weavemesh") / SOCKET_NAME)
+    api = one.agent
 
     def logged():
         return api.ask(DENIALS).known

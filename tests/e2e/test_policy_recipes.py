@@ -5,9 +5,7 @@ import json
 import msgspec
 import pytest
 
-from tests.toolkit.agent import file_of
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
-from weavemesh.api.client import ApiClient
 from weavemesh.base.request import Poll
 from weavemesh.mesh.directory.model import PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
@@ -30,7 +28,7 @@ class World:
             outside.ip("address", "add", address, "dev", "lo")
         self.host.weavemesh("secret", "--write")
         self.host.weavemesh("up")
-        self.api = ApiClient(file_of(self.host, "/run/weavemesh/agent.sock"))
+        self.api = self.host.agent
         self.containers = {name: self.host.add_container(name, labels) for name, (_, labels) in PODS.items()}
         self.pods = {name: self._add(name, namespace) for name, (namespace, _) in PODS.items()}
         details = [PodDetails(namespace, name, dict(labels), ()) for name, (namespace, labels) in PODS.items()]
@@ -51,8 +49,7 @@ class World:
             if policy["source"] == "local":
                 self.host.weavemesh("policy", "delete", policy["name"])
         if not recipe.is_for_kubernetes:
-            self.host.write_file("/run/policy.json", json.dumps(recipe.document))
-            self.host.weavemesh("policy", "apply", "/run/policy.json")
+            self.host.apply_policy(json.dumps(recipe.document))
 
 
 @pytest.fixture(scope="module")

@@ -28,8 +28,7 @@ def test_denied_connections_are_seen_and_counted(lab):
     machine.weavemesh("secret", "--write")
     machine.weavemesh("up")
     (web, _), (tool, (tool4, tool6)), (db, (db4, db6)) = map(machine.add_container, ("web", "tool", "db"))
-    machine.write_file("/run/policy.yaml", POLICY)
-    machine.weavemesh("policy", "apply", "/run/policy.yaml")
+    machine.apply_policy(POLICY)
     with watching(machine) as denials:
         assert web.reaches(db4, 5432) and web.reaches(db6, 5432)
         for client, server in ((tool4, db4), (tool6, db6)):
@@ -47,14 +46,12 @@ def test_denied_connections_are_seen_and_counted(lab):
         near = web.call(lambda: socket.create_connection((db4, 5432)))
         far, _ = listener.accept()
         with near, far, watching(machine) as denials:
-            machine.write_file("/run/policy.yaml", POLICY.replace("5432", "80"))
-            machine.weavemesh("policy", "apply", "/run/policy.yaml")
+            machine.apply_policy(POLICY.replace("5432", "80"))
             far.send(b"late")
             denial = next(one for one in denials if one["client"]["name"] == "web")
             assert (denial["server"]["address"], denial["port"]) == (db4, 5432)
 
-    machine.weavemesh("stop")
-    machine.weavemesh("up", "--policy", "observe")
+    machine.restart_agent("--policy", "observe")
     with watching(machine) as denials:
         assert tool.reaches(db4, 5432)
         assert next(denials)["dropped"] is False

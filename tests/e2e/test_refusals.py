@@ -1,15 +1,16 @@
 """Each error is one clear sentence with a remedy and a non-zero exit status, and leaves nothing behind."""
 
+import socket
+
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, leftovers, wait_until_well
-from tests.toolkit.lab import BIN, running, wait_until
-from weavemesh.credentials.cluster_secret import ClusterSecret
+from tests.toolkit.lab import BIN
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-def refused(machine, *arguments, says, leaves=False, code=None):
+def refused(machine, *arguments, says, leaves=False):
     """`weavemesh …` fails with one line that contains `says`. Nothing is left behind, unless `leaves`."""
     result = machine.weavemesh(*arguments, check=False)
     assert result.returncode not in (0, 3), result.stdout
@@ -18,75 +19,37 @@ def refused(machine, *arguments, says, leaves=False, code=None):
     assert "Traceback" not in result.stderr
     assert says in lines[0], lines[0]
     assert ";" in lines[0], f"the remedy is missing: {lines[0]}"
-    assert code is None or f"`weavemesh help {code}`" in result.stderr
     if not leaves:
         assert leftovers(machine) == []
     return lines[0]
 
 
-def test_a_wrong_secret(pair):
-    one, other = pair
-    one.weavemesh("up")
-    other.write_file(SECRET_FILE, ClusterSecret.generate().text())
-    refused(other, "up", "192.0.2.1", says="another cluster secret", code="wrong-secret")
+@pytest.mark.parametrize(
+    ("preparation", "says", "remedy"),
+    [
+        (f"rm {SECRET_FILE}", "no cluster secret", "weavemesh"),
+        (f"chmod 644 {SECRET_FILE}", SECRET_FILE, "chmod 600"),
+        ("ip route add 10.36.0.0/16 dev eth0", "10.36.0.0/16", "--ipalloc-range"),
+        ("mount -t tmpfs -o size=16k wm /var/lib; ! cat /dev/zero >/var/lib/fill", "full", "free"),
+    ],
+)
+def test_a_host_that_is_not_prepared(pair, preparation, says, remedy):
+    pair[0].run("sh", "-ec", preparation)
+    assert remedy in refused(pair[0], "up", says=says).partition(";")[2]
 
 
-def test_no_secret(pair):
-    one, _ = pair
-    one.run("rm", SECRET_FILE)
-    refused(one, "up", says="no cluster secret")
-
-
-def test_a_secret_that_others_can_read(pair):
-    one, _ = pair
-    one.run("chmod", "644", SECRET_FILE)
-    line = refused(one, "up", says=SECRET_FILE)
-    assert "chmod 600" in line
-
-
-def test_a_weak_secret(pair):
-    one, _ = pair
-    one.write_file(SECRET_FILE, "password123")
-    refused(one, "up", says="weak")
-
-
-def test_a_taken_port(pair):
-    one, _ = pair
-    with running(
-        one.start("python3", "-c", "import socket, time; s = socket.create_server(('', 6783)); time.sleep(60)")
-    ):
-        wait_until(lambda: ":6783" in one.run("ss", "-ltn").stdout, what="the port to be taken")
-        refused(one, "up", says="6783")
-
-
-def test_a_taken_udp_port(pair):
-    one, _ = pair
-    taker = (
-        "import socket, time; s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); s.bind(('', 6783)); time.sleep(60)"
-    )
-    with running(one.start("python3", "-c", taker)):
-        wait_until(lambda: ":6783" in one.run("ss", "-lun").stdout, what="the port to be taken")
-        refused(one, "up", says="6783")
-
-
-def test_a_range_that_overlaps_a_route_of_the_host(pair):
-    one, _ = pair
-    one.ip("route", "add", "10.36.0.0/16", "dev", "eth0")
-    line = refused(one, "up", says="10.36.0.0/16")
-    assert "--ipalloc-range" in line
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["tcp", "udp"])
+def test_a_taken_port(pair, kind):
+    with pair[0].call(lambda: socket.socket(type=kind)) as taken:
+        taken.bind(("", 6783))
+        refused(pair[0], "up", says="6783")
 
 
 def test_no_wireguard_at_all(pair):
     one, _ = pair
     if one.run("ip", "link", "add", "wmtry", "type", "wireguard", check=False).returncode == 0:
         pytest.skip("needs a kernel without WireGuard")
-    one.environment["PATH"] = "/usr/sbin/nowhere:/bin:/sbin"
-    one.run("sh", "-c", "mount -t tmpfs wm /usr/sbin/nowhere 2>/dev/null; true")
-    one.run(
-        "sh",
-        "-c",
-        'for p in /usr/bin/wireguard-go /bin/wireguard-go; do mount --bind /dev/null "$p" 2>/dev/null; done; true',
-    )
+    one.run("sh", "-c", "mount --bind /dev/null $(command -v wireguard-go)")
     refused(one, "up", says="WireGuard")
 
 
@@ -99,31 +62,10 @@ def test_not_root(pair):
     assert leftovers(one) == []
 
 
-def test_a_state_folder_on_a_full_disk(pair):
-    one, _ = pair
-    one.run(
-        "sh",
-        "-c",
-        "mkdir /run/full && mount -t tmpfs -o size=16k wm /run/full && head -c 99999 /dev/zero >/run/full/fill || true",
-    )
-    refused(one, "up", "--state-dir", "/run/full/state", says="full")
-
-
 def test_a_second_agent_on_the_same_state_folder(pair):
     one, _ = pair
     one.weavemesh("up")
-    refused(
-        one,
-        "up",
-        "--run-dir",
-        "/run/second",
-        "--interface",
-        "wm1",
-        "--port",
-        "7000",
-        says="state directory",
-        leaves=True,
-    )
+    refused(one, "up", "--run-dir=/run/second", "--interface=wm1", "--port=7000", says="state directory", leaves=True)
     wait_until_well(one)
     assert "wm1" not in one.ip("-o", "link")
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.toolkit.agent import start_mesh
 from tests.toolkit.lab import wait_until
 
 pytestmark = pytest.mark.root
@@ -9,8 +10,7 @@ pytestmark = pytest.mark.root
 
 def test_status_and_check_agree_that_all_is_well(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     name = other.status()["agent"]["name"]
     other.add_pod("pod1")
     other.weavemesh("stop")

@@ -20,8 +20,7 @@ def attach(machine, name, *options):
 def test_container_that_was_attached_again_after_the_backup(pair, address):
     host, _ = pair
     host.weavemesh("up")
-    host.write_file("/etc/policy.yaml", POLICY)
-    host.weavemesh("policy", "apply", "/etc/policy.yaml")
+    host.apply_policy(POLICY)
     host.add_netns("c")
     host.add_netns("gone")
     attach(host, "c", "--label", "app=web", "--address", "10.32.0.5")

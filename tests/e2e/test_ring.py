@@ -61,8 +61,7 @@ def test_hosts_that_name_each_other_create_one_mesh(trio):
     near, far = one.add_pod("pod1"), three.add_pod("pod1")
     assert near.answers(str(far.ipv4)) and far.answers(str(near.ipv6))
     ring = ipam(two)["ring_id"]
-    two.weavemesh("stop")
-    two.weavemesh("up", "--observer", "192.0.2.1")
+    two.restart_agent("--observer", "192.0.2.1")
     assert ipam(two)["ring_id"] == ring
 
 

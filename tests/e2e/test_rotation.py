@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, file_of, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, file_of, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -56,14 +56,12 @@ class KubernetesSecretVolume:
 @pytest.mark.long
 def test_a_secret_can_be_changed_by_commands(pair):
     one, other = pair
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     mine, theirs = one.add_pod("pod1"), other.add_pod("pod1")
     (old,) = one.status()["peers"][0]["secrets"]
 
     one.weavemesh("secret", "rotate")
-    other.weavemesh("stop")
-    other.weavemesh("up")  # an agent with only the old secret can connect to one that accepts both
+    other.restart_agent()  # an agent with only the old secret can connect to one that accepts both
     wait_until_well(one, other)
     assert "not accepted by" in one.weavemesh("status").stdout
     other.write_file(f"{SECRET_FILE}.next", one.run("cat", f"{SECRET_FILE}.next").stdout)
@@ -71,8 +69,7 @@ def test_a_secret_can_be_changed_by_commands(pair):
     wait_until(lambda: "is accepted by all" in one.weavemesh("status").stdout, what="all to accept both")
 
     one.weavemesh("secret", "rotate", "--forget")
-    other.weavemesh("stop")
-    other.weavemesh("up")  # an agent that accepts both can connect to one with only the new secret
+    other.restart_agent()  # an agent that accepts both can connect to one with only the new secret
     wait_until_well(one, other)
     assert mine.answers(str(theirs.ipv4))
 
@@ -91,8 +88,7 @@ def test_agents_follow_a_mounted_secret_and_exclude_the_old_one(trio):
     volumes = [KubernetesSecretVolume(machine) for machine in (one, two)]
     for volume in volumes:
         volume.update(secret=old)
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     thief.weavemesh("up", "192.0.2.1", "192.0.2.2")
     mine, theirs, stolen = one.add_pod("pod1"), two.add_pod("pod1"), thief.add_pod("pod1")
     wait_until(lambda: stolen.answers(str(mine.ipv4)), what="a first answer")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.toolkit import office
-from tests.toolkit.agent import leftovers, path_of, share_secret, wait_until_well
+from tests.toolkit.agent import codes_of, leftovers, path_of, share_secret, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, route_of, wait_for_answer, wait_for_route
@@ -59,8 +59,7 @@ def test_pods_and_hosts_reach_the_network_and_commands_know_it(site):
 
 
 def test_policies_decide_which_pods_use_it(site):
-    site.one.write_file("/run/p.yaml", f"policies: {{web: {{for: app=web, out: [{{to: {NETWORK}, ports: tcp/631}}]}}}}")
-    site.one.weavemesh("policy", "apply", "/run/p.yaml")
+    site.one.apply_policy(f"policies: {{web: {{for: app=web, out: [{{to: {NETWORK}, ports: tcp/631}}]}}}}")
     assert site.pod.reaches(PRINTER, 631) and not site.pod.reaches(PRINTER, 22, seconds=1)
     site.one.weavemesh("policy", "delete", "web")
 
@@ -71,8 +70,7 @@ def test_restarts_of_agents_lose_no_packet_and_are_no_failover(site):
         active.weavemesh("stop")
         wait_until(lambda: any(peer["agent_is_stopped"] for peer in site.one.status()["peers"]), what="the silence")
         active.weavemesh("up", OPTION)
-        site.one.weavemesh("stop")
-        site.one.weavemesh("up", OPTION)
+        site.one.restart_agent(OPTION)
     assert route_of(site.one)["gateway"] == active.name
 
 
@@ -94,7 +92,7 @@ def test_gateways_withdraw_without_their_link_or_route_and_then_packets_are_drop
     wait_for_route(site.one, state="no-gateway")
     assert not site.pod.answers(PRINTER, seconds=1) and not site.one.answers(PRINTER, seconds=1)
     for machine, code in ((site.one, "no-gateway"), (standby, "gateway-withdrawn")):
-        assert code in [problem["code"] for problem in machine.status()["problems"]]
+        assert code in codes_of(machine)
     standby.ip("route", "add", NETWORK, "dev", "lan0")
     site.lan.ip("link", "set", f"to-{active.name}", "up")
     gateways(site)

@@ -13,33 +13,32 @@ from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
-CONTAINERD = ("containerd", "ctr", "runc")
 HOST_PORT, POD_PORT = 8088, 80
 FETCH = "import sys, urllib.request; print(urllib.request.urlopen(sys.argv[1], timeout=4).read().decode())"
 HELLO = "hello from the pod"
 OUTSIDE = "198.51.100.9"
 
 
-@pytest.fixture
-def one(pair):
-    """A host with an agent and the installed plugin."""
-    machine = pair[0]
+@pytest.fixture(scope="module")
+def one(module_lab):
+    """A host with an agent and the installed plugin. Each test removes its pods."""
+    (machine,) = module_lab.lan("one")
     prepare_plugins(machine)
-    machine.weavemesh("up")
+    machine.weavemesh("up", "--init")
     machine.weavemesh("cni", "install")
     return machine
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def runtime(one):
     with containerd(one) as runtime:
         yield runtime
 
 
-@pytest.fixture
-def outside(lab, one):
-    machine = lab.machine("outside")
-    lab.wire(machine, f"eth0={OUTSIDE}/24", one, "eth1=198.51.100.1/24")
+@pytest.fixture(scope="module")
+def outside(module_lab, one):
+    machine = module_lab.machine("outside")
+    module_lab.wire(machine, f"eth0={OUTSIDE}/24", one, "eth1=198.51.100.1/24")
     return machine
 
 
@@ -60,6 +59,7 @@ def test_ctr_runs_a_container_in_the_mesh(one, runtime):
     assert runtime.run_container("third", "ping", "-c1", "-W10", str(pod.ipv6)).returncode == 0
     assert [entry["pod"] for entry in pods(one)] == ["demo/pod"]
     wait_until(lambda: len(links(one)) == 1, what="the links to go")
+    pod.cni("DEL")
 
 
 def test_a_container_killed_without_del_is_cleaned_up(one, runtime):
@@ -94,7 +94,10 @@ def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one, runtime):
         cri.remove_sandbox(sandbox)
         one.weavemesh("up")
         wait_until(lambda: not pods(one), what="the DEL that was left behind")
-        assert cri.run_sandbox("next").addresses
+        sandbox = cri.run_sandbox("next")
+        assert sandbox.addresses
+        cri.stop_sandbox(sandbox)
+        cri.remove_sandbox(sandbox)
 
 
 def test_containerd_notices_the_installed_configuration(one, runtime):
@@ -132,17 +135,7 @@ def test_podman_with_its_cni_backend(one, outside):
         'network_config_dir = "/etc/cni/net.d"\n'
         '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\n',
     )
-    podman = (
-        "podman",
-        "--runtime",
-        "runc",
-        "--root",
-        "/run/podman/root",
-        "--runroot",
-        "/run/podman/run",
-        "--storage-driver",
-        "vfs",
-    )
+    podman = "podman", "--runtime=runc", "--root=/run/podman/root", "--runroot=/run/podman/run", "--storage-driver=vfs"
     Path(f"/proc/{one.init_pid}/root/run/image.tar").write_bytes(build_image())
     one.run(*podman, "load", "-i", "/run/image.tar")
     options = ("--network", "weavemesh", "--security-opt", "seccomp=unconfined")

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from gossip import UNPROVEN_MAX
-from tests.toolkit.agent import file_of, resolve, share_secret, undisturbed, wait_until_well, without_ids
+from tests.toolkit.agent import file_of, resolve, share_secret, start_mesh, undisturbed, wait_until_well, without_ids
 from tests.toolkit.inventor import NICKNAME, inventor
 from tests.toolkit.lab import PROJECT, resident_mib, wait_until
 from weavemesh.mesh.limits.excess import GUIDE
@@ -35,8 +35,7 @@ def full_limits(machine):
 
 def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio):
     one, two, three = trio
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     wait_until_well(one, two)
     with inventor(three, "192.0.2.1") as member:
         for _ in range(3):
@@ -49,8 +48,7 @@ def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio):
 def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab):
     one, two, newcomer, hostile = lab.lan("one", "two", "newcomer", "hostile")
     share_secret(one, two, newcomer, hostile)
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     mine, theirs = one.add_pod("mine"), two.add_pod("theirs")
     pid = two.status()["agent"]["pid"]
     before_mib = resident_mib(two, [pid])
@@ -86,8 +84,7 @@ def test_thousand_usual_hosts_meet_no_limit_and_invented_ones_lose_first(lab):
 
 def test_member_that_only_floods_is_named_with_its_address(trio):
     one, two, three = trio
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     with inventor(three, "192.0.2.1") as member:
         member.begin("flood 300 strangers unicasts bulk")
         wait_until(lambda: f"{NICKNAME} at 192.0.2.3 sends too much" in without_ids(blamed(one)), what="the problem")

@@ -23,13 +23,8 @@ def problems(host):
     return {(problem["code"], problem["subject"]) for problem in host.status()["problems"]}
 
 
-def apply_policy(host, *, check=True):
-    host.write_file("/etc/db.yaml", DATABASE)
-    return host.weavemesh("policy", "apply", "/etc/db.yaml", check=check)
-
-
 def assert_policies_work(host):
-    apply_policy(host)
+    host.apply_policy(DATABASE)
     _, addresses = host.add_container("db")
     web, guest = (host.add_container(name)[0] for name in ("web", "guest"))
     for address in addresses:
@@ -51,8 +46,7 @@ def test_a_kernel_without_all_that_is_optional_has_pods_names_and_policies(pair,
     web, address = assert_policies_work(one)
     assert resolve(web, "db") == [address]
     with undisturbed(mine, theirs):
-        one.weavemesh("stop")
-        one.weavemesh("up")
+        one.restart_agent()
     wait_until_well(one, other)
     assert not refused_tables(one)
 
@@ -111,7 +105,7 @@ def test_policies_that_cannot_be_enforced_stop_only_the_pods_that_they_select(pa
     one, _ = pair
     leave_out(one, tmp_path, "counter")
     one.weavemesh("up")
-    assert "nft_counter" in apply_policy(one, check=False).stderr
+    assert "nft_counter" in one.apply_policy(DATABASE, check=False).stderr
     one.add_container("web")
     one.add_netns("db")
     assert "nft_counter" in one.weavemesh("attach", "db", "--label=app=db", check=False).stderr

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from tests.toolkit.agent import bring_up, resolve, wait_until_well, without_ids
+from tests.toolkit.agent import bring_up, codes_of, peer_of, resolve, start_mesh, wait_until_well, without_ids
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
 from weavemesh.mesh.connectivity.stopped_agents import DOWN_AFTER_S
@@ -12,11 +12,6 @@ from weavemesh.mesh.connectivity.stopped_agents import DOWN_AFTER_S
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 GROUP = "239.1.1.1"
-
-
-def peer_of(machine, other):
-    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
-    return peer
 
 
 def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
@@ -42,8 +37,7 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
     assert near.answers(str(web.ipv4))
     assert "no tunnel to two " in three.weavemesh("rotate-key", "--force").stdout
 
-    one.weavemesh("stop")
-    one.weavemesh("up")
+    one.restart_agent()
     wait_until(lambda: peer_of(one, two)["agent_is_stopped"], what="the next agent to find the tunnel")
     assert resolve(near, "web") == [str(web.ipv4)]
     two.weavemesh("up", "192.0.2.1")
@@ -52,16 +46,14 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
     two.ip("link", "set", "eth0", "down")
     wait_until(lambda: not resolve(near, "web"), what="the end of the name")
     wait_until(lambda: "two is down or cut off" in without_ids(str(one.status()["problems"])), what="the diagnosis")
-    assert [problem["code"] for problem in one.status()["problems"]] == ["peer-unreachable"]
+    assert codes_of(one) == ["peer-unreachable"]
     assert "no tunnel to two " in one.weavemesh("rotate-key").stdout
 
 
 def test_its_multicast_does_not_reach_the_successor_of_a_member(pair):
     one, two = pair
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
-    one.write_file("/etc/policy.yaml", "policies: {sender: {for: app=sender, out: [{to: role=allowed}]}}")
-    one.weavemesh("policy", "apply", "/etc/policy.yaml")
+    start_mesh(one, two)
+    one.apply_policy("policies: {sender: {for: app=sender, out: [{to: role=allowed}]}}")
     sender, _ = one.add_container("sender")
     first, second = (two.add_container(name, {"role": "allowed"})[0] for name in ("first", "second"))
     stranger, _ = two.add_container("stranger")
@@ -71,8 +63,7 @@ def test_its_multicast_does_not_reach_the_successor_of_a_member(pair):
         one.weavemesh("stop")
         leaves.leave()
         wait_until(lambda: "first" not in listed(two)[GROUP], what="the leave")
-        two.weavemesh("stop")
-        two.weavemesh("up", "192.0.2.1")
+        two.restart_agent("192.0.2.1")
         with Member(stranger, GROUP) as joins:
             wait_until_served(second, joins)
             datagram = send(sender, GROUP)

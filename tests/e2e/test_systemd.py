@@ -171,8 +171,7 @@ def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host):
     assert not host.status()["agent"]["ready"]
 
     # What the status recommends now.
-    host.weavemesh("stop")
-    host.weavemesh("up", "--no-resume")
+    host.restart_agent("--no-resume")
     assert_service_runs_the_agent(host)
 
 

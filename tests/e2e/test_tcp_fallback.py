@@ -5,11 +5,18 @@ import json
 import pytest
 
 from tests.toolkit import agent
-from tests.toolkit.agent import kill_agent, log_lines, path_of, wait_for_code, wait_until_connected, wait_until_well
+from tests.toolkit.agent import (
+    kill_agent,
+    log_lines,
+    path_of,
+    share_secret,
+    wait_for_code,
+    wait_until_connected,
+    wait_until_well,
+)
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import Company, NatLab, allow_udp, block_udp, transport_of, wait_for_transport
 from tests.toolkit.pings import Pings
-from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -50,8 +57,7 @@ def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(la
     metrics = hub.run("curl", "-s", "http://127.0.0.1:6782/metrics").stdout
     assert "weavemesh_paths_over_tcp 1.0" in metrics and "weavemesh_streams 1.0" in metrics
 
-    office.weavemesh("stop")
-    office.weavemesh("up", "--expect-tcp")
+    office.restart_agent("--expect-tcp")
     wait_until_connected(*pods)
     wait_until(
         lambda: all(stream["is_needed"] for stream in streams_of(hub) or [{"is_needed": False}]), what="the stream"
@@ -103,9 +109,7 @@ def test_a_flood_closes_no_link_and_a_new_secret_ends_the_stream(lab):
     ] == [True]
     assert streams_of(office)[0]["address"] == stream["address"]
 
-    secret = ClusterSecret.generate().text()
-    for machine in (mesh.home, hub):
-        machine.write_file(agent.SECRET_FILE, secret)
+    share_secret(mesh.home, hub)
     wait_until(lambda: not streams_of(hub) and not streams_of(office), what="the end of the stream")
     assert not office.answers(address, seconds=2)
 

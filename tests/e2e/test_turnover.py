@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, wait_until_well
+from tests.toolkit.agent import addresses_of, start_mesh, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -25,8 +25,7 @@ def holdings(machine):
 @pytest.mark.long
 def test_twenty_hosts_that_join_and_leave_change_nothing(trio):
     one, two, three = trio
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     wait_until_well(one, two)
     before = [holdings(one), holdings(two)]
     for number in range(20):
@@ -40,8 +39,7 @@ def test_twenty_hosts_that_join_and_leave_change_nothing(trio):
 
 def test_hosts_can_leave_together_with_their_donor(trio):
     one, two, three = trio
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1")
+    start_mesh(one, two)
     three.weavemesh("up", "192.0.2.1", "192.0.2.2")
     wait_until_well(*trio)
     leaving = [machine.start(str(BIN / "weavemesh"), "down", "--leave") for machine in (one, two)]

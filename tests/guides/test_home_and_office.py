@@ -173,8 +173,7 @@ def test_a_host_with_systemd_resolved(home, tmp_path):
         systemd_resolved.resolved(host, f"DNS={ROUTER}"),
     ):
         host.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n", mode=0o644)
-        host.weavemesh("stop")
-        host.weavemesh("up")
+        host.restart_agent()
         wait_until(lambda: "office.lan" in host.run("resolvectl", "domain").stdout, what="the settings")
         assert (stub("nas.office.lan"), stub("grafana.example.com")) == ([PRINTER], [home.grafana])
         assert stub("www.example.com") == stub("sub.grafana.example.com") == [PUBLIC]

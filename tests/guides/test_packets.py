@@ -8,13 +8,12 @@ import pytest
 
 from tests.guides.guide import follows
 from tests.guides.hosts import connect, docker_with_images, wait_for_name
-from tests.toolkit.agent import file_of, wait_until_well
+from tests.toolkit.agent import wait_until_well
 from tests.toolkit.changing_dns import addresses_in, look_up
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.policy_recipes import recipes
 from tests.toolkit.skips import require
-from weavemesh.api.client import ApiClient
 from weavemesh.mesh.directory.model import PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
@@ -134,7 +133,7 @@ def test_finding_the_policy_that_denies(guide, hosts):
     pods = PodDetails("lab", "tool", {"app": "tool"}, ()), PodDetails("shop", "db", {"app": "db"}, ())
     recipe = next(recipe for recipe in recipes() if recipe.heading == "A database" and recipe.is_for_kubernetes)
     policy = msgspec.Raw(msgspec.json.encode(recipe.document))
-    api = ApiClient(file_of(host2, "/run/weavemesh/agent.sock"))
+    api = host2.agent
     api.ask(SET_PODS, PodsRequest(pods=pods))
     api.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=(policy,), namespaces={"lab": {}, "shop": {}}))
     assert not tool.reaches(str(db.ipv4), 5432, seconds=2)

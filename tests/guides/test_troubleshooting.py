@@ -103,8 +103,7 @@ def test_flows(guide, mesh, hosts):
     (web, _), (tool, _), (db, (db_address, _)) = map(host1.add_container, ("web", "tool", "db"))
     cache, (cache_address, _) = host2.add_container("cache")
     wait_for_name(host1, "cache")
-    host1.write_file("/run/policy.yaml", "policies: {database: {for: app=db, in: [{from: app=web}]}}")
-    host1.weavemesh("policy", "apply", "/run/policy.yaml")
+    host1.apply_policy("policies: {database: {for: app=db, in: [{from: app=web}]}}")
     assert not tool.reaches(db_address, 5432, seconds=0.5)
     with ExitStack() as sockets:
         for server, address, count in (

@@ -15,8 +15,7 @@ CLOSED = "policies: {closed: {for: app=db, in: none}}"
 
 
 def close_databases(machine):
-    machine.write_file("/etc/closed.yaml", CLOSED)
-    machine.weavemesh("policy", "apply", "/etc/closed.yaml")
+    machine.apply_policy(CLOSED)
 
 
 def policies(machine):
@@ -32,8 +31,7 @@ def own(machine):
 @follows("docs/guides/upgrade.md", "Restart the agent", "Check the host")
 def test_restarting_an_agent_with_its_options(guide, mesh):
     host1, host2 = mesh
-    host2.weavemesh("stop")
-    host2.weavemesh("up", "host1", "--lease", "12h")
+    host2.restart_agent("host1", "--lease", "12h")
     with undisturbed(host1.add_pod("web"), host2.add_pod("cache")):
         guide.run("weavemesh up --lease")
         assert "--lease=12h" in host2.status()["agent"]["options"]

@@ -12,18 +12,16 @@ import json
 import sys
 from contextlib import ExitStack
 from ipaddress import ip_address
-from pathlib import Path
 
 import yaml
 
 from tests.histories.model import GATEWAYS, PORT, SIGNED_NAME, End, Host, Model
 from tests.toolkit import disks, dns_upstream
-from tests.toolkit.agent import addresses_of, file_of
+from tests.toolkit.agent import addresses_of
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import end as end_process
 from tests.toolkit.mesh_file import KEY_FILE, apply, invite
 from tests.toolkit.office import PRINTER, PRINTER6, office_behind
-from weavemesh.api.client import ApiClient
 
 PODS = {"host1": "web", "host2": "db", "host3": "tool", "host4": "cache"}
 DEVICES = {"laptop": "role=admin", "phone": "role=guest"}
@@ -75,7 +73,7 @@ class World:
         self.places.pop(name, None)
 
     def agent(self, name):
-        return ApiClient(Path(file_of(self.machines[name], "/run/weavemesh/agent.sock")))
+        return self.machines[name].agent
 
     def plug(self, name):
         """Connect a new machine to the wire. The switch names its port after the machine."""

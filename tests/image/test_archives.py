@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from tests.toolkit import containerd, docker
-from tests.toolkit.lab import PROJECT, Lab, running, wait_until
+from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.pages import blocks
 from weavemesh import NEXT_RELEASE
 
@@ -22,19 +22,16 @@ STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/run/images"\nrunroot = "/run
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
 
+@pytest.fixture
+def machine(lab):
+    machine = lab.machine("host")
+    machine.write_file("/etc/containers/storage.conf", STORAGE)
+    return machine
+
+
 def needs(*programs):
     missing = [program for program in programs if shutil.which(program) is None]
     return pytest.mark.skipif(bool(missing), reason=f"needs {' and '.join(missing)}")
-
-
-@pytest.fixture
-def machine():
-    if os.geteuid() != 0:
-        pytest.skip("needs root: network namespaces")
-    with Lab() as lab:
-        machine = lab.machine("host")
-        machine.write_file("/etc/containers/storage.conf", STORAGE)
-        yield machine
 
 
 @pytest.fixture

@@ -2,9 +2,7 @@
 
 import json
 import socket
-from collections.abc import Awaitable, Callable
 from ipaddress import IPv6Network
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -24,7 +22,6 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
 MAC = "02:42:0a:00:00:01"
 CONTAINERS_END = "wmd02420a000001"
-Ask = Callable[..., Awaitable[Any]]
 
 
 def play(machine, scenario):

@@ -12,7 +12,6 @@ from random import Random
 from socket import AF_INET, AF_INET6, SOCK_DGRAM, socket
 from tempfile import TemporaryDirectory
 from threading import Thread
-from typing import Protocol
 
 import pytest
 
@@ -51,11 +50,6 @@ STRAYS = {
     "another protocol": (253, b""),
 }
 """Packets that begin no connection: a protocol number and a header."""
-
-
-class Enforce(Protocol):
-    def __call__(self, cluster, *, unknown=()):
-        """Return when the policies are in force. `unknown`: addresses of pods that nobody has described yet."""
 
 
 @pytest.fixture(scope="module")

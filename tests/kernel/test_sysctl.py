@@ -2,7 +2,6 @@
 
 import socket
 import struct
-from collections.abc import Callable
 from contextlib import suppress
 from ipaddress import IPv6Address
 
@@ -12,8 +11,6 @@ from tests.toolkit.lab import wait_until
 from weavemesh.linux.sysctl import Change, Settings
 
 pytestmark = pytest.mark.root
-
-Pass = Callable[[Callable[[Settings], object]], Settings]
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """The guides' commands for Kubernetes work by the letter. The tests share one cluster, in the order of its life."""
 
 import json
-from collections.abc import Callable
 from functools import partial
 
 import pytest
@@ -21,7 +20,6 @@ from tests.toolkit.pages import blocks
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 PAGE = "docs/guides/kubernetes.md"
-Section = Callable[..., Guide]
 
 
 @pytest.fixture(scope="module")

@@ -18,8 +18,6 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 APPLIED_S = 60.0
 """A deadline for what takes a few seconds at most."""
 
-Pairs = set[tuple[str, str]]
-"""The nodes of a client and a server."""
 
 DENY_ALL: dict[str, object] = {"podSelector": {}, "policyTypes": ["Ingress"]}
 

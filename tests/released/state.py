@@ -138,8 +138,7 @@ def hosts(lab: Lab) -> tuple[Machine, Machine]:
 
 def look_up_domain(host: Machine, resolver: Machine) -> Pod:
     """Add the container `pay` with a policy for domains, and let it look up one of them. For the two `hosts`."""
-    host.write_file("/etc/domains.yaml", DOMAIN_POLICY)
-    host.weavemesh("policy", "apply", "/etc/domains.yaml")
+    host.apply_policy(DOMAIN_POLICY)
     pay, _ = host.add_container("pay")
     with dns.resolver(resolver, "192.0.2.2"):
         answer = pay.call(lambda: dns.look_up(str(GATEWAY_IPV4), f"{LOOKED_UP}.example.com"))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import wait_until_well
+from tests.toolkit.agent import restart_from, wait_until_well
 from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import PROJECT
 from tests.toolkit.office import NETWORK, NETWORK6, office_behind, wait_for_answer
@@ -15,12 +15,6 @@ pytestmark = [
 ]
 
 
-def restart(machine, source):
-    machine.weavemesh("stop")
-    machine.environment["PYTHONPATH"] = str(source)
-    machine.weavemesh("up")
-
-
 def test_routes(lab, pair, old_source):
     one, other = pair
     office_behind(lab, other)
@@ -30,11 +24,11 @@ def test_routes(lab, pair, old_source):
         machine.weavemesh("route", "add", NETWORK, "--via=other")
     wait_for_answer(one)
     for machine in pair:
-        restart(machine, old_source)
+        restart_from(machine, old_source)
     wait_until_well(*pair)
     assert NETWORK not in one.ip("route") + one.nft("list ruleset") + other.nft("list ruleset")
     for machine in pair:
-        restart(machine, PROJECT)
+        restart_from(machine, PROJECT)
     wait_for_answer(one)
 
 
@@ -44,9 +38,9 @@ def test_devices(pair, old_source):
     address = str(host.add_pod("web").ipv4)
     bring_up_device(laptop, host.weavemesh("device", "add", "laptop", "--no-dns").stdout)
     wait_for_answer(laptop, address)
-    restart(host, old_source)
+    restart_from(host, old_source)
     wait_until_well(host)
     host.nft("delete table inet weavemesh-devices")
     assert not laptop.answers(address, seconds=1) and not laptop.answers("10.32.0.1", seconds=1)
-    restart(host, PROJECT)
+    restart_from(host, PROJECT)
     wait_for_answer(laptop, address)

@@ -2,17 +2,11 @@
 
 import pytest
 
-from tests.toolkit.agent import notes_of, wait_for_code, wait_for_only
+from tests.toolkit.agent import notes_of, restart_from, wait_for_code, wait_for_only
 from tests.toolkit.lab import BIN, PROJECT
 from tests.toolkit.mesh_file import DATABASE, apply, found_mesh, invite, policies_of
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(600)]
-
-
-def restart(machine, source):
-    machine.weavemesh("stop")
-    machine.environment["PYTHONPATH"] = str(source)
-    machine.weavemesh("up")
 
 
 @pytest.mark.parametrize("old_source", ["0.3.0"], indirect=True)
@@ -31,7 +25,7 @@ def test_an_older_host_joins_only_while_the_file_is_empty_and_is_reported_afterw
     # These are the steps of the upgrade guide.
     command = "weavemesh apply --show | sed '/^routes:/,$d' | weavemesh policy apply -"
     one.run("sh", "-c", f"PATH={BIN}:$PATH; {command}")
-    restart(one, old_source)
+    restart_from(one, old_source)
     assert policies_of(one) == [("database", "local")]
-    restart(one, PROJECT)
+    restart_from(one, PROJECT)
     assert policies_of(one) == [("database", "local"), ("database", "mesh file")]

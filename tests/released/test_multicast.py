@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import wait_until_connected, wait_until_well
+from tests.toolkit.agent import codes_of, start_mesh, wait_until_connected, wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
 
@@ -12,8 +12,7 @@ pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(600)]
 @pytest.mark.parametrize("old_source", ["0.1.0"], indirect=True)
 def test_a_downgraded_host_reads_all_names_and_leaves_its_groups_with_the_device(pair, old_source):
     new, old = pair
-    new.weavemesh("up")
-    old.weavemesh("up", "192.0.2.1")
+    start_mesh(new, old)
     far, sender, near = new.add_pod("far"), old.add_pod("sender"), old.add_pod("near")
     with Member(far, "239.1.1.1") as stays, Member(near, "239.1.1.1") as downgraded:
         wait_until_served(sender, stays, downgraded)
@@ -24,7 +23,7 @@ def test_a_downgraded_host_reads_all_names_and_leaves_its_groups_with_the_device
         wait_until(lambda: old.status()["dns"]["entries"] == 6, what="the names of two hosts and four pods")
         wait_until(lambda: listed(new) == {"239.1.1.1": ["demo/far"]}, what="no members on the old host")
         wait_until(
-            lambda: [problem["code"] for problem in new.status()["problems"]] == ["versions-apart"],
+            lambda: codes_of(new) == ["versions-apart"],
             what="the old host to be the only problem",
         )
         wait_until_well(old)

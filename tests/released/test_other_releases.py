@@ -9,7 +9,7 @@ import pytest
 from tests.released import state
 from tests.released.record import FOLDER, neighbour, releases
 from tests.toolkit.agent import codes_of, file_of, wait_until_well
-from tests.toolkit.lab import PROJECT, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.login import install, ssh_server
 from weavemesh.base.state_directory import seal, unseal
 
@@ -78,12 +78,9 @@ def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab):
 def test_each_command_works_with_the_agent_of_another_release(lab, old, release, old_source):
     """The commands of all releases stand for the programs that were written against their API."""
     one, _ = state.start(lab, FOLDER / release / "state")
-    for folder in ("build", "deploy"):  # for `cni install`
-        (old_source / folder).symlink_to(PROJECT / folder)
     one.environment["PYTHONPATH"] = str(old_source)
     if old == "agent":
-        one.weavemesh("stop")
-        one.weavemesh("up", *state.OPTIONS, "192.0.2.2")
+        one.restart_agent(*state.OPTIONS, "192.0.2.2")
         del one.environment["PYTHONPATH"]
         one.add_netns("late")
         for command in (["up"], ["attach", "late"]):

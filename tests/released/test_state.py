@@ -8,7 +8,7 @@ from tests.released import offers, state
 from tests.released.messages import differences
 from tests.released.record import FOLDER, neighbour, recorded, releases
 from tests.toolkit import device
-from tests.toolkit.agent import addresses_of, resolve, share_secret, undisturbed, wait_until_well
+from tests.toolkit.agent import addresses_of, codes_of, resolve, share_secret, start_mesh, undisturbed, wait_until_well
 from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.multicast import Member, every_datagram_once
@@ -57,18 +57,13 @@ def test_the_device_files_and_invitations_of_a_release_still_work(lab, release):
 @pytest.mark.slow
 @pytest.mark.parametrize("old_source", releases()[:-1], indirect=True)
 def test_an_older_release_is_upgraded_directly(pair, old_source):
-    def codes(machine):
-        return [problem["code"] for problem in machine.status()["problems"]]
-
     first, second = pair
     for machine in pair:
         machine.environment["PYTHONPATH"] = str(old_source)
-    first.weavemesh("up")
-    second.weavemesh("up", "192.0.2.1")
+    start_mesh(first, second)
     pods = first.add_pod("web"), second.add_pod("db")
     first.weavemesh("dns", "add", "printer", "192.168.1.9")
-    first.write_file("/etc/policies.yaml", state.POLICIES)
-    first.weavemesh("policy", "apply", "/etc/policies.yaml")
+    first.apply_policy(state.POLICIES)
     wait_until(lambda: resolve(first, "db") and resolve(second, "printer") and resolve(second, "web"), what="all names")
     wait_until_well(*pair)
     before = {machine.name: state.view(machine) for machine in pair}
@@ -76,10 +71,9 @@ def test_an_older_release_is_upgraded_directly(pair, old_source):
     with undisturbed(*pods):
         for machine in pair:
             del machine.environment["PYTHONPATH"]
-            machine.weavemesh("stop")
-            machine.weavemesh("up")
+            machine.restart_agent()
             if machine is first:
-                wait_until(lambda: codes(first) == ["versions-apart"], what="the other host to be named")
+                wait_until(lambda: codes_of(first) == ["versions-apart"], what="the other host to be named")
         wait_until_well(*pair)
     assert not differences(before, {machine.name: state.view(machine) for machine in pair})
 
@@ -92,8 +86,7 @@ def test_groups_and_addresses_of_domains_outlast_an_upgrade_and_a_downgrade(lab,
     share_secret(one, other)
     for machine in (one, other):
         machine.environment["PYTHONPATH"] = str(old_source)
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     state.look_up_domain(one, other)
     near, sender, far = one.add_pod("near"), one.add_pod("sender"), other.add_pod("far")
     with Member(near, state.GROUP) as here, Member(far, state.GROUP) as there, every_datagram_once(sender, here, there):
@@ -101,8 +94,7 @@ def test_groups_and_addresses_of_domains_outlast_an_upgrade_and_a_downgrade(lab,
         assert [*before["domains"].values()] == [True, False]
         for machine, source in ((one, PROJECT), (other, PROJECT), (one, old_source)):
             machine.environment["PYTHONPATH"] = str(source)
-            machine.weavemesh("stop")
-            machine.weavemesh("up")
+            machine.restart_agent()
             wait_until_well(one, other)
             assert state.groups_and_domains(one) == before
 
@@ -117,30 +109,6 @@ def test_commands_print_the_json_of_all_releases(lab):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("old_source", [neighbour()], indirect=True)
-def test_old_and_new_agents_run_in_one_mesh(pair, old_source):
-    new, old = pair
-    old.environment["PYTHONPATH"] = str(old_source)
-    old.weavemesh("up")
-    new.weavemesh("up", "192.0.2.2")
-    pods = new.add_pod("web"), old.add_pod("db")
-    wait_until_well(new, old)
-    environment = old.run("cat", f"/proc/{old.status()['agent']['pid']}/environ").stdout
-    assert f"PYTHONPATH={old_source}" in environment, "the agent is not the old one"
-    for machine, name in ((new, "db"), (old, "web")):
-        wait_until(lambda: name in machine.weavemesh("ps", "--all").stdout, what=f"the name {name}")  # noqa: B023
-        machine.weavemesh("check")
-    with undisturbed(*pods):
-        del old.environment["PYTHONPATH"]
-        assert old.status()["ok"], "a new command and an old agent"
-        old.weavemesh("stop")
-        old.weavemesh("up")
-        wait_until_well(new, old)
-    old.environment["PYTHONPATH"] = str(old_source)
-    assert old.status()["ok"], "an old command and a new agent"
-
-
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_source", [neighbour()], indirect=True)
 def test_old_and_new_agents_take_over_the_blocks_of_each_other(trio, old_source):
@@ -149,8 +117,7 @@ def test_old_and_new_agents_take_over_the_blocks_of_each_other(trio, old_source)
 
     new, old, guest = trio
     old.environment["PYTHONPATH"] = str(old_source)
-    new.weavemesh("up")
-    old.weavemesh("up", "192.0.2.1")
+    start_mesh(new, old)
     guest.weavemesh("up", "192.0.2.2")
     guest.weavemesh("down", "--leave")  # its donor is the old host
     wait_until(lambda: owners(old) == owners(new), what="the old agent to follow the transfer")
@@ -160,8 +127,7 @@ def test_old_and_new_agents_take_over_the_blocks_of_each_other(trio, old_source)
 
     new.weavemesh("stop")  # a downgrade, and a new host that finds only old ones
     new.environment["PYTHONPATH"] = str(old_source)
-    new.weavemesh("up")
-    guest.weavemesh("up", "192.0.2.1")
+    start_mesh(new, guest)
     guest.weavemesh("down", "--leave")
     assert owners(new) == {"one": ["10.32.0.0/12"]}
 

@@ -60,8 +60,7 @@ def replace_agent(machine, source):
 
 
 def allow_only(machine, client, *, to):
-    machine.write_file("/etc/policy.yaml", f"policies: {{{to}: {{for: app={to}, in: [{{from: app={client}}}]}}}}")
-    machine.weavemesh("policy", "apply", "/etc/policy.yaml")
+    machine.apply_policy(f"policies: {{{to}: {{for: app={to}, in: [{{from: app={client}}}]}}}}")
 
 
 def wait_until_all_know(machines, name):
@@ -193,6 +192,8 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
         wait_until_all_know(machines, "web4")
         wait_until_all_know(machines, "web1")
         wait_until_all_know(machines, "pod2")
+        one.weavemesh("check", "two")
+        two.weavemesh("check", "one")
         replace_agent(one, PROJECT)
         replace_agent(three, PROJECT)
 

@@ -4,7 +4,6 @@ The limits are made small, so that a few dozen invented peers fill them.
 """
 
 import random
-from collections.abc import Callable
 from typing import cast
 
 import pytest
@@ -21,7 +20,6 @@ ATTACK_S = 20.0
 NEWS_S = 0.8
 """News crosses this mesh in this time without an attack. It is less than the timeout for a requested document."""
 
-Attack = Callable[[Liar], None]
 FLOODS = (Liar.flood_records, Liar.flood_documents, Liar.flood_unicasts, Liar.forge_unicasts)
 FILLS = (Liar.fill_records, Liar.fill_documents)
 ATTACKS = (*FLOODS, *FILLS, Liar.flood_strangers, Liar.announce_nothing, Liar.announce_for_others)

@@ -2,9 +2,8 @@
 
 import json
 import re
-import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import permutations
 from pathlib import Path
@@ -23,14 +22,18 @@ def wait_until_well(*machines: Machine) -> None:
 
     The status is that of one moment: a tunnel may already answer one end, but not the other.
     """
+
+    def is_well(machine: Machine) -> bool:
+        with suppress(LabError):
+            return bool(machine.status()["ok"])
+        return False
+
     for machine in machines:
-        last = machine.weavemesh("status", check=False)
-        deadline = time.monotonic() + 120
-        while last.returncode != 0:
-            if time.monotonic() > deadline:
-                raise LabError(f"{machine.name} has problems: {last.stdout}{last.stderr}")
-            time.sleep(0.1)
-            last = machine.weavemesh("status", check=False)
+        try:
+            wait_until(partial(is_well, machine), what="a status without problems")
+        except LabError as error:
+            shown = machine.weavemesh("status", check=False)
+            raise LabError(f"{machine.name} has problems: {shown.stdout}{shown.stderr}") from error
 
 
 def wait_for_only(code: str, *machines: Machine) -> None:
@@ -39,10 +42,23 @@ def wait_for_only(code: str, *machines: Machine) -> None:
         wait_until(lambda: codes_of(machine) == [code], what=f"only {code} on {machine.name}")  # noqa: B023
 
 
+def start_mesh(first: Machine, *others: Machine) -> None:
+    """Start an agent on each machine. The first one has the address 192.0.2.1, and creates the mesh."""
+    first.weavemesh("up")
+    for machine in others:
+        machine.weavemesh("up", "192.0.2.1")
+
+
+def restart_from(machine: Machine, source: Path) -> None:
+    """Replace the agent with one that runs the packages in this directory."""
+    machine.weavemesh("stop")
+    machine.environment["PYTHONPATH"] = str(source)
+    machine.weavemesh("up")
+
+
 def bring_up(one: Machine, other: Machine) -> tuple[Pod, Pod]:
     """Start an agent on two machines, and a pod on each."""
-    one.weavemesh("up")
-    other.weavemesh("up", "192.0.2.1")
+    start_mesh(one, other)
     return one.add_pod("pod1"), other.add_pod("pod1")
 
 
@@ -123,6 +139,12 @@ def undisturbed(one: Pod, other: Pod) -> Iterator[None]:
         yield
 
 
+def peer_of(machine, other):
+    """Return what the status of one machine says about the other."""
+    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
+    return peer
+
+
 def path_of(machine: Machine, other: Machine) -> tuple[str | None, str]:
     """The path from one machine to the other ("direct" or the nickname of the relay), and the state of the tunnel."""
     status = machine.status()
@@ -133,14 +155,12 @@ def path_of(machine: Machine, other: Machine) -> tuple[str | None, str]:
 
 def endpoint_of(machine: Machine, other: Machine) -> str | None:
     """The address and port to which one machine sends the tunnel's packets for the other."""
-    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
-    endpoint: str | None = peer["endpoint"]
-    return endpoint
+    return peer_of(machine, other)["endpoint"]
 
 
 def mtu_of(machine: Machine, other: Machine) -> tuple[int, bool]:
     """The MTU in bytes of the path from one machine to the other, and whether it is proven."""
-    (peer,) = [peer for peer in machine.status()["peers"] if peer["nickname"] == other.name]
+    peer = peer_of(machine, other)
     return peer["mtu"], peer["mtu_proven"]
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from tests.toolkit.skips import require
 
 
-def conda_program(name, *, version="*", is_static=False):
-    """Return the path of the program with the name of its package."""
+def conda_program(name, *, package=None, version="*", is_static=False):
+    """Return the path of a program. By default, its package has the same name."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "weavemesh")
     prefix = cache / f"{name}-{version}".removesuffix("-*")
     cache.mkdir(parents=True, exist_ok=True)
@@ -18,5 +18,5 @@ def conda_program(name, *, version="*", is_static=False):
         if not any(prefix.glob(f"*bin/{name}")):
             require("micromamba")
             create = ["micromamba", "create", "-qy", *["--no-deps"] * is_static, "-p", prefix, "-c", "conda-forge"]
-            subprocess.run([*create, f"{name}={version}"], check=True)
+            subprocess.run([*create, f"{package or name}={version}"], check=True)
     return max(prefix.glob(f"*bin/{name}"))

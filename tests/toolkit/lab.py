@@ -21,7 +21,11 @@ from ipaddress import IPv4Address, IPv6Address, ip_interface
 from pathlib import Path
 from typing import Any, ClassVar, Self, TypeVar
 
+from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
 from weavemesh.linux.netns import call_in
+from weavemesh.operations.status.requests import ALL_FIELDS
+from weavemesh.operations.status.settled_status import settled_status
 
 T = TypeVar("T")
 
@@ -58,6 +62,7 @@ _UNSHARE = [
     *("unshare", "--mount", "--uts", "--net", "--ipc", "--pid", "--fork", "--mount-proc", "--kill-child"),
 ]
 """The machine ends with the process that made it."""
+_POLL_INTERVAL_S_MAX = 0.5
 _READY_FILE = "run/wm-private/ready"
 
 
@@ -66,14 +71,18 @@ class LabError(Exception):
 
 
 def wait_until(condition: Callable[[], T], *, what: str, seconds: float = 120, interval_s: float = 0.05) -> T:
-    """Return the first true value of `condition`. LabError after `seconds`."""
+    """Return the first true value of `condition`. LabError after `seconds`.
+
+    A slow condition is polled less often, so that it does not take the CPU from the processes that it waits for.
+    """
     deadline = time.monotonic() + seconds
     while True:
+        began = time.monotonic()
         if value := condition():
             return value
         if time.monotonic() > deadline:
             raise LabError(f"timed out after {seconds:g} s, waiting for: {what}")
-        time.sleep(interval_s)
+        time.sleep(max(interval_s, min(_POLL_INTERVAL_S_MAX, 4 * (time.monotonic() - began))))
 
 
 class NetworkNamespace(ABC):
@@ -177,9 +186,33 @@ class Machine(NetworkNamespace):
         """Run the command line of weavemesh, as a user does."""
         return self.run(str(BIN / "weavemesh"), *arguments, check=check, timeout_s=timeout_s)
 
+    @property
+    def agent(self) -> ApiClient:
+        """A client for the agent's local API."""
+        return ApiClient(Path(f"/proc/{self.init_pid}/root/run/weavemesh/agent.sock"))
+
     def status(self) -> Any:
-        """`weavemesh status --json`, decoded."""
-        return json.loads(self.weavemesh("status", "--json", check=False).stdout)
+        """Return what `weavemesh status --json` prints. Raises LabError if no agent answers.
+
+        Asking the socket saves starting Python. The command runs only for another source or run directory.
+        """
+        if "PYTHONPATH" not in self.environment:
+            with suppress(UserError):
+                settled_status(self.agent, brief=True)
+                return self.agent.ask(ALL_FIELDS)
+        result = self.weavemesh("status", "--json", check=False)
+        if not result.stdout:
+            raise LabError(f"{self.name} has no status: {result.stderr}")
+        return json.loads(result.stdout)
+
+    def restart_agent(self, *options: str) -> None:
+        self.weavemesh("stop")
+        self.weavemesh("up", *options)
+
+    def apply_policy(self, text: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run `weavemesh policy apply` with a file that has this text."""
+        self.write_file("/run/policy.yaml", text)
+        return self.weavemesh("policy", "apply", "/run/policy.yaml", check=check)
 
     def ip(self, *arguments: str) -> str:
         return self.run("ip", *arguments).stdout
@@ -351,7 +384,7 @@ class Lab:
             children = children_of(process.pid)
             return children[0] if children and Path(f"/proc/{children[0]}/root/{_READY_FILE}").exists() else None
 
-        self.machines.append(Machine(name, wait_until(init_pid, what=f"machine {name}") or 0))
+        self.machines.append(Machine(name, wait_until(init_pid, what=f"machine {name}", interval_s=0.01) or 0))
         self._processes[self.machines[-1]] = process
         return self.machines[-1]
 

@@ -10,11 +10,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from tests.toolkit.agent import file_of
 from tests.toolkit.lab import wait_until
 from weavemesh.agent.agent import run_agent
 from weavemesh.agent.foreground import run_in_foreground
-from weavemesh.api.client import ApiClient
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, environment_options, merge
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
@@ -46,11 +44,7 @@ def tell_nodes(machines, addresses):
         for node, internal in addresses.items()
     }
     for machine in machines:
-        agent_of(machine).ask(SET_NODES, NodesRequest(nodes=nodes))
-
-
-def agent_of(machine):
-    return ApiClient(file_of(machine, "/run/weavemesh/agent.sock"))
+        machine.agent.ask(SET_NODES, NodesRequest(nodes=nodes))
 
 
 if __name__ == "__main__":

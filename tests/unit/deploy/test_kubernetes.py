@@ -1,16 +1,16 @@
 """The Kubernetes manifests: generated from one source, minimal permissions, and only fields that Kubernetes knows."""
 
 import importlib.util
-import os
 import re
 import runpy
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.kubernetes.programs import VERSION
+from tests.toolkit.conda import conda_program
 from weavemesh.operations.remote.kubectl import AGENTS, NAMESPACE, ROLE
 
 KUBERNETES = Path(__file__).resolve().parents[3] / "deploy" / "kubernetes"
@@ -87,17 +87,12 @@ def test_every_file_of_the_base_is_used():
     assert sorted(path.stem for path in templates.glob("*.yaml")) == sorted([*parts, "monitoring", "own-node"])
 
 
-def kubectl():
-    """The installed kubectl, or the one that the tests on Kubernetes have built."""
-    built = Path(os.environ.get("WEAVEMESH_KUBE_BIN", Path.home() / ".cache" / "wm-kube" / "bin")) / "kubectl"
-    program = shutil.which("kubectl") or (str(built) if built.exists() else None)
-    if program is None:
-        pytest.skip("kubectl is missing")
-    return program
-
-
 def kustomized(name):
-    words = [kubectl(), "kustomize", str(KUBERNETES / name)]
+    words = [
+        conda_program("kubectl", package="kubernetes-client", version=VERSION),
+        "kustomize",
+        str(KUBERNETES / name),
+    ]
     done = subprocess.run(words, capture_output=True, text=True, check=True, timeout=20)
     return in_order(yaml.safe_load_all(done.stdout))
 
@@ -106,10 +101,12 @@ def in_order(found):
     return sorted(found, key=lambda one: (one["kind"], one["metadata"]["name"]))
 
 
+@pytest.mark.slow
 def test_the_kustomize_base_is_the_plain_manifest():
     assert kustomized("base") == in_order(objects(PLAIN))
 
 
+@pytest.mark.slow
 def test_the_overlay_for_kernel_wireguard_changes_only_the_data_path():
     found = kustomized("overlays/kernel-wireguard-only")
     agents_env = CONTAINERS["weavemesh/agent"]["env"]
@@ -124,6 +121,7 @@ def test_the_overlay_for_kernel_wireguard_changes_only_the_data_path():
     assert [one for one in in_order(objects(PLAIN)) if one["metadata"]["name"] != "weavemesh-wireguard"] == found
 
 
+@pytest.mark.slow
 def test_the_overlay_for_talos_is_its_plain_manifest():
     found, plain = kustomized("overlays/talos"), in_order(objects(TALOS))
     for one in (*found, *plain):
@@ -142,6 +140,7 @@ def test_all_folders_of_the_host_are_writable_on_talos():
     assert [path for path in paths if not path.startswith(writable)] == []
 
 
+@pytest.mark.slow
 def test_an_overlay_can_add_and_replace_options():
     (agent,) = [
         one

@@ -15,9 +15,6 @@ from weavemesh.kube.founder_record import FounderRecord
 PLAIN = Path(__file__).resolve().parents[3] / "deploy" / "kubernetes" / "weavemesh.yaml"
 METHODS = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 
-Right = tuple[str, str, str, str]
-"""Namespace ("" for the cluster), resource, name ("" for any), verb. Resources are written as kubectl does."""
-
 
 def granted():
     """The permissions in the manifest. All roles belong to the service account of the agents."""

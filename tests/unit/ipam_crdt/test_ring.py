@@ -10,7 +10,6 @@ from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring
 UNIVERSE = Block(0x0A00_0000, 28)
 LOWER, UPPER = UNIVERSE.halves()
 ANNE, BERT, CARL, LIAR = (Owner(name) for name in ("anne", "bert", "carl", "liar"))
-Statements = dict[Owner, list[tuple[Block, Ownership]]]
 
 
 def follow(ring, statements, *, latest=1_000):

@@ -7,7 +7,9 @@ import sys
 import time
 from pathlib import Path
 
-_PROGRAM = "import sys; from weavemesh.kube import wireguard_pod; {}"
+# The real `hold` needs root, and would delete the tunnel device of this machine.
+_PROGRAM = """from unittest.mock import AsyncMock; from weavemesh.kube import wireguard_pod
+wireguard_pod.Userspace.hold = AsyncMock(); {}"""
 
 
 def start(call, environment):

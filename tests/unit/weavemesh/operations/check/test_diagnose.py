@@ -1,7 +1,5 @@
 """Tests how probe results are diagnosed, and the messages with which agents request test pods."""
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.unit.weavemesh import sample
@@ -12,9 +10,6 @@ from weavemesh.operations.check.messages import MESSAGE_BYTES_MAX, PodRequest, d
 OURS, OTHER, *_ = sample.peers()
 LARGE = 1420
 ALL = [(version, packet_bytes) for packet_bytes in (SMALL_BYTES, LARGE) for version in (4, 6)]
-
-Answered = Callable[[int, int], bool]
-"""A function that returns whether probes of a given IP version and size are answered."""
 
 
 def checked(*, pods, local=lambda *_: True, host=lambda *_: True, tunnel=True):

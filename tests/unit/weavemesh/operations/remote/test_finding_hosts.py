@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample import B, C
 from weavemesh.operations.status.codes import PEER_UNREACHABLE, TUNNEL_DEVICE_DOWN
+from weavemesh.operations.status.connecting import TUNNEL_S
 
 
 def rename(mesh, **nicknames):
@@ -17,13 +18,13 @@ def rename(mesh, **nicknames):
 
 
 def lose(mesh, host, *lost, more=()):
-    """Make the peers in `lost` unreachable from `host`."""
+    """Make the peers in `lost` unreachable from `host`, for so long that `status` no longer waits for them."""
     state = mesh.agents[host].state
     peers = tuple(
         replace(peer, reachable=False, tunnel="silent") if peer.name in lost else peer for peer in state.peers
     )
     problems = (PEER_UNREACHABLE("it is down", remedy="start it", peers=lost), *more)
-    mesh.agents[host].state = replace(state, peers=peers, ok=False, problems=problems)
+    mesh.agents[host].state = replace(state, peers=peers, ok=False, connecting_s=TUNNEL_S, problems=problems)
 
 
 def test_a_member_asks_itself_without_ssh_and_forwards_nothing(mesh):

@@ -10,18 +10,22 @@ from hypothesis import HealthCheck, settings
 
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
-from tests.toolkit.simulator import seed_count
+from tests.toolkit.simulator import first_seed, seed_count
 from tests.toolkit.skips import fail_unexpected_skip
 from weavemesh.base import supervision
 
 EXAMPLES = 40
-"""Of each property; WEAVEMESH_SEEDS makes them more. They are others in each run."""
+"""Of each property; WEAVEMESH_SEEDS makes them more."""
 LOG_LINES_SHOWN = 15
+QUICK = tuple(
+    f"tests/{name}" for name in ("architecture", "property", "released", "simulation", "unit", "guides/test_coverage")
+)
 
 # How fast the machine is must not decide whether a property test passes.
 settings.register_profile(
     "any machine",
     deadline=None,
+    derandomize=False,
     suppress_health_check=[HealthCheck.too_slow],
     max_examples=max(EXAMPLES, seed_count(EXAMPLES)),
 )
@@ -34,6 +38,17 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for _variable in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
     os.environ.pop(_variable, None)
     os.unsetenv(_variable)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config):
+    config.option.hypothesis_seed = config.option.hypothesis_seed or str(first_seed())
+
+
+def pytest_itemcollected(item):
+    """Tests in the quick directories run in `make check`, unless a marker moves them to another target."""
+    if item.nodeid.startswith(QUICK) and not any(map(item.get_closest_marker, ("smoke", "slow", "long"))):
+        item.add_marker("quick")
 
 
 def pytest_addoption(parser):
@@ -96,6 +111,10 @@ def _lab(request):
         pytest.fail("run `make setup` first: the command line or the CNI executable is not there")
     with Lab() as lab:
         yield lab
+        if "COVERAGE_PROCESS_START" in os.environ:
+            # A killed agent would not write its coverage data.
+            for machine in filter(log_lines, lab.machines):
+                machine.weavemesh("stop", check=False)
         if request.config.getoption("--kernel-wireguard"):
             starts = [line for machine in lab.machines for line in log_lines(machine) if "event=agent-started" in line]
             assert starts and all(" datapath=kernel " in line for line in starts), starts

@@ -41,7 +41,7 @@ def withdrawal_s(docker, observer, event, *command):
     follow = ("docker", "events", f"--since={time.time()}", f"--filter=event={event}", "--format={{.TimeNano}}")
     with running(docker.machine.start(*follow, stdout=subprocess.PIPE)) as events:
         with docker.machine.start("docker", *command):
-            wait_until(partial(has, 1), what="one replica")
+            wait_until(partial(has, 1), what="one replica", interval_s=0.05)
             gone_at = time.time()
         took_s = gone_at - int(events.stdout.readline()) / 1e9
     docker("rm", "-f", "replica")

@@ -276,7 +276,7 @@ def many_memberships(pods: Sequence[Pod], sender: Pod) -> Iterator[None]:
                 if number % GROUPS_OF_SOCKET == 0:
                     member = stack.enter_context(udp_socket(pod))
                 join(member, group)
-        wait_until(is_listed, what="all memberships in the status")
+        wait_until(is_listed, what="all memberships in the status", interval_s=0.05)
         print(f"  {MEMBERSHIPS:,} joins are in the status after {time.monotonic() - began:.1f} s", flush=True)
         yield
 

@@ -50,7 +50,7 @@ def first_packet(kind: NatKind, other_kind: NatKind) -> tuple[float, float | Non
         nats.equip(other)
         nats.up(other)
         began = time.monotonic()
-        wait_until(lambda: other.answers(address, seconds=0.2), seconds=20, what="an answer")
+        wait_until(lambda: other.answers(address, seconds=0.2), seconds=20, what="an answer", interval_s=0.05)
         first = time.monotonic() - began
         if not is_direct_possible(kind, other_kind):
             wait_for_path(one, other, "hub")
@@ -112,7 +112,7 @@ def measure_cut() -> Rows:
             for source, destination in (ends, ends[::-1]):
                 nats.internet.unblock(source, destination)
             healed = time.monotonic()
-            wait_until(lambda: path_of(one, other)[0] == "direct", seconds=90, what="the direct path")
+            wait_until(lambda: path_of(one, other)[0] == "direct", seconds=90, what="the direct path", interval_s=0.05)
             healed = time.monotonic() - healed
             time.sleep(3)
         return [

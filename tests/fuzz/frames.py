@@ -11,6 +11,7 @@ libFuzzer and can be run again by naming it. Hypothesis tests the same codecs wi
 (tests/property); a running agent is attacked over its port by tests/bench/hostile_peers.py.
 """
 
+import os
 import random
 import sys
 from collections.abc import Callable
@@ -237,7 +238,8 @@ TARGETS = {"mesh": mesh_target, "ring": ring_target, "handshake": handshake_targ
 
 def main() -> None:
     name, seconds = [*sys.argv[1:3], *("mesh", "60")[len(sys.argv[1:3]) :]]
-    atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", "-max_len=2048", "-timeout=10"], TARGETS[name]())
+    seed = f"-seed={os.environ.get('WEAVEMESH_FIRST_SEED') or 0}"
+    atheris.Setup([sys.argv[0], f"-max_total_time={seconds}", "-max_len=2048", "-timeout=10", seed], TARGETS[name]())
     atheris.Fuzz()
 
 

@@ -43,10 +43,11 @@ def main():
     parser.add_argument("--settle", type=float, default=SETTLE_S, help="seconds within which the laws must hold")
     options = parser.parse_args()
     steps = [text.strip() for text in options.steps.split(";") if text.strip()]
-    deadline, results = time.monotonic() + 60 * options.minutes, []
+    began = time.monotonic()
+    deadline, results = began + 60 * options.minutes, []
     while not results or (not steps and time.monotonic() < deadline):
         results.append(run(options.seed + len(results), steps, deadline=deadline, settle_s=options.settle))
-    print(f"{sum(results)} of {len(results)} histories passed")
+    print(f"{results.count(True)} passed, {results.count(False)} failed in {time.monotonic() - began:.0f}s")
     return 0 if all(results) else 1
 
 

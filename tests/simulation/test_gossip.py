@@ -246,7 +246,7 @@ def bytes_in(sim, seconds):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@each_seed(2, at_least=2)
 def test_invented_peers_cost_little_and_keep_no_new_peer_out(seed):
     sim = GossipSimulator(seed=seed, host_count=9, delay_s=(0.01, 0.05))
     rng = random.Random(seed)
@@ -294,7 +294,7 @@ def tell_all(sim, liar, *frames):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@each_seed(3, at_least=2)
 def test_liar_cannot_change_or_hold_up_documents_of_others(seed):
     """It always announces newer documents of all others, and sends none, or forged ones."""
     sim, liar, honest = mesh_with_liar(seed)

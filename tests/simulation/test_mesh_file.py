@@ -135,7 +135,7 @@ def run_history(seed):
         assert sim.all_have(sim.signed[-1])
 
 
-@each_seed(15)
+@each_seed(30, at_least=15)
 def test_hosts_adopt_only_what_the_operator_signed_never_go_back_and_converge(seed):
     run_history(seed)
 
@@ -169,6 +169,7 @@ BUGS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_simulation_finds_a_deliberate_bug(bug, monkeypatch):
     monkeypatch.setattr(*BUGS[bug])

@@ -15,6 +15,7 @@ import pytest
 import gossip
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.toolkit.simloop import SimLoop, run
+from tests.toolkit.simulator import each_seed
 from tests.unit.weavemesh.mesh_pair import PORT, LinkedPeer
 
 AGREE_S = 60.0
@@ -86,7 +87,7 @@ async def hosts(count, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@each_seed(8, at_least=2)
 def test_remaining_peers_agree_after_any_disturbance(seed):
     async def scenario():
         rng = random.Random(seed)

@@ -70,10 +70,10 @@ class LabError(Exception):
     """The lab cannot be built here, or a command in it failed. The text names the command and its output."""
 
 
-def wait_until(condition: Callable[[], T], *, what: str, seconds: float = 120, interval_s: float = 0.05) -> T:
+def wait_until(condition: Callable[[], T], *, what: str, seconds: float = 120, interval_s: float | None = None) -> T:
     """Return the first true value of `condition`. LabError after `seconds`.
 
-    A slow condition is polled less often, so that it does not take the CPU from the processes that it waits for.
+    Without `interval_s`, a slow condition is polled less often, which leaves the CPU to the processes under test.
     """
     deadline = time.monotonic() + seconds
     while True:
@@ -82,7 +82,9 @@ def wait_until(condition: Callable[[], T], *, what: str, seconds: float = 120, i
             return value
         if time.monotonic() > deadline:
             raise LabError(f"timed out after {seconds:g} s, waiting for: {what}")
-        time.sleep(max(interval_s, min(_POLL_INTERVAL_S_MAX, 4 * (time.monotonic() - began))))
+        time.sleep(
+            max(0.05, min(_POLL_INTERVAL_S_MAX, 4 * (time.monotonic() - began))) if interval_s is None else interval_s
+        )
 
 
 class NetworkNamespace(ABC):

@@ -315,16 +315,21 @@ class Simulator(ABC, Generic[HostT]):
             raise
 
 
+def first_seed() -> int:
+    """The first seed of each random test. `make test-all` draws a new one."""
+    return int(os.environ.get("WEAVEMESH_FIRST_SEED") or 0)
+
+
 def seed_count(usual: int) -> int:
     """The number of seeds to try. WEAVEMESH_SEEDS=N scales it to N %."""
     return max(1, usual * int(os.environ.get("WEAVEMESH_SEEDS", "100")) // 100)
 
 
-def each_seed(usual: int) -> pytest.MarkDecorator:
+def each_seed(usual: int, *, at_least: int = 1) -> pytest.MarkDecorator:
     """Run a test once for each of so many seeds. With WEAVEMESH_SEED=S, run only this one."""
-    if "WEAVEMESH_SEED" in os.environ:
+    if os.environ.get("WEAVEMESH_SEED"):
         return pytest.mark.parametrize("seed", [int(os.environ["WEAVEMESH_SEED"])])
-    return pytest.mark.parametrize("seed", range(seed_count(usual)))
+    return pytest.mark.parametrize("seed", range(first_seed(), first_seed() + max(at_least, seed_count(usual))))
 
 
 def trace_in_another_process(run: Callable[[int], Simulator[Any]], seed: int) -> int:

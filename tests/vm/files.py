@@ -9,6 +9,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -56,7 +57,8 @@ def main() -> int:
         for run in as_completed([pool.submit(_run, file, free_cpus) for file in options.files]):
             results.append(result := run.result())
             if not result.is_clean or os.environ.get("PYTEST_ADDOPTS"):
-                print(result.output.rstrip())
+                # The indentation keeps `make test-all` from counting this summary as well as the total.
+                print(textwrap.indent(result.output.rstrip(), "  "))
             print(f"[{len(results)}/{len(options.files)}] {result.file}: {result.summary}", flush=True)
     finally:
         pool.shutdown(cancel_futures=True)

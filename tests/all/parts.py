@@ -1,0 +1,27 @@
+"""The parts of `make test-all`. A part that comes near the time limit needs more shards."""
+
+PART_MINUTES_MAX = 30
+
+
+def _shards(name, count):
+    return {f"{name}-{number}": f"make test-{name} SHARD={number}/{count}" for number in range(1, count + 1)}
+
+
+PARTS = {
+    "quick": "make demo test",
+    **_shards("system", 2),
+    **_shards("long", 4),
+    "nat": "make test-nat",
+    "histories": "make test-histories",
+    "fuzz": "make fuzz",
+    "image": "make test-image",
+    **_shards("platforms", 6),
+    "kernel-guests": "make test-guests test-kernel-smoke",
+    **_shards("kernel", 6),
+    "kernel-histories": "make test-histories KERNEL=1",
+    "kubernetes-helm": "make test-helm",
+    "kubernetes-build": "make setup-kubernetes-suite",
+    **_shards("kubernetes-clusters", 4),
+    "kubernetes-emulated": "make test-kubernetes-emulated",
+    "vagrant": "make test-vagrant",
+}

@@ -1,0 +1,53 @@
+"""No test passes by omission: `make test-all` runs every file, counts what happened, and refuses unexpected skips."""
+
+import os
+import subprocess
+import sys
+
+import yaml
+
+from tests.all.parts import PARTS
+from tests.all.runner import run
+from tests.toolkit.lab import PROJECT
+
+
+def test_each_test_file_is_in_a_part():
+    script = "unset MAKEFLAGS;" + ";".join(f"{command} --dry-run" for command in PARTS.values())
+    named = {PROJECT / word for word in subprocess.check_output(["sh", "-ec", script], cwd=PROJECT, text=True).split()}
+    assert not [path for path in PROJECT.glob("tests/**/test_*.py") if not (named - {PROJECT}) & {path, *path.parents}]
+
+
+def test_each_part_runs_nightly():
+    jobs = yaml.safe_load((PROJECT / ".github/workflows/nightly.yml").read_text())["jobs"]
+    prefixes = tuple(" ".join(jobs["all"]["strategy"]["matrix"]["parts"]).split())
+    assert not [name for name in PARTS if not name.startswith(prefixes)]
+
+
+def test_a_run_resumes_with_its_seed_and_counts_retries(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("WEAVEMESH_FIRST_SEED", raising=False)
+    parts = {
+        "flaky": "echo $WEAVEMESH_FIRST_SEED >>seeds; test -e once || ! echo 1 failed, 2 errors in 1s",
+        "good": "mkdir once && echo 3 passed, 2 skipped in 0.5s && echo starting again in a new guest",
+    }
+    for has_passed, totals in ((False, "3 3 2 1"), (True, "3 0 2 2")):
+        assert run(parts, tmp_path, limit_s=200) == has_passed
+        (seed,) = set((tmp_path / "seeds").read_text().split())
+        assert f"{totals} WEAVEMESH_FIRST_SEED={seed} " in " ".join(capsys.readouterr().out.split())
+    assert not run({"hung": "sleep 200"}, tmp_path / "new", limit_s=1)
+    printed = capsys.readouterr().out
+    assert "timed out" in printed and f"={seed} " not in printed
+
+
+def test_only_an_expected_skip_is_accepted(tmp_path):
+    for name, text in {
+        "expected": "def test(): pytest.skip('needs a kernel without WireGuard')",
+        "call": "def test(): pytest.skip('needs Docker')",
+        "marker": "@pytest.mark.skip\ndef test(): pass",
+        "module": "pytest.importorskip('wm_absent')",
+    }.items():
+        (tmp_path / f"test_{name}.py").write_text(f"import pytest\n{text}")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--continue-on-collection-errors", "--color=no"]
+    environment = os.environ | {"WEAVEMESH_STRICT_SKIPS": "1", "PYTEST_ADDOPTS": "", "PYTHONPATH": str(PROJECT)}
+    printed = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True).stdout
+    assert "1 failed, 1 skipped, 2 errors" in printed

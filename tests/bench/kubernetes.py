@@ -153,7 +153,7 @@ def measure_deletion(mesh: Mesh, table: Table) -> None:
     mesh.cluster.end_node("n3", keep_disk=False)
     began = time.monotonic()
     mesh.cluster.kubectl("delete", "node", "n3")
-    wait_until(lambda: _owned(mesh) == WHOLE, seconds=180, what="the addresses to be owned by others")
+    wait_until(lambda: _owned(mesh) == WHOLE, seconds=180, what="the addresses to be owned by others", interval_s=0.05)
     table.add("node deleted → its addresses belong to others", f"{time.monotonic() - began:.1f} s", "≤ 30 s")
 
 

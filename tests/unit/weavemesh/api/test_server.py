@@ -2,9 +2,6 @@
 
 import asyncio
 import json
-import os
-import socket
-import stat
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -14,20 +11,7 @@ from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api import http_server, server
 from weavemesh.api.agent_process import SOCKET_NAME
-from weavemesh.base.errors import UserError
-from weavemesh.base.unix_socket import LocalSocket
 from weavemesh.operations.status.requests import STATUS
-
-
-def served(path, scenario, agent=None):
-    """Run the scenario while an API server listens at `path`."""
-
-    async def run():
-        asked = agent or SampleAgent()
-        async with serving(path.parent, asked):
-            await scenario(asked)
-
-    asyncio.run(run())
 
 
 async def ask(path, raw):
@@ -57,44 +41,6 @@ def error_of(answer):
     return error
 
 
-def test_only_the_owner_can_use_the_api_socket(tmp_path):
-    path = tmp_path / SOCKET_NAME
-    listening = LocalSocket.open(path)
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert [entry.name for entry in tmp_path.iterdir()] == [SOCKET_NAME]
-    listening.close()
-    listening.close()
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_only_the_api_socket_of_an_ended_agent_is_replaced(tmp_path):
-    path = tmp_path / SOCKET_NAME
-    with socket.socket(socket.AF_UNIX) as dead:
-        dead.bind(os.fspath(path))
-    listening = LocalSocket.open(path)
-    with pytest.raises(UserError, match="already listens"):
-        LocalSocket.open(path)
-    listening.close()
-
-
-def test_closing_keeps_the_api_socket_of_another_agent(tmp_path):
-    path = tmp_path / SOCKET_NAME
-    first = LocalSocket.open(path)
-    path.rename(tmp_path / "old")
-    second = LocalSocket.open(path)
-    first.close()
-    assert path.exists()
-    second.close()
-
-
-def test_unusable_api_socket_path_is_refused(tmp_path):
-    with pytest.raises(UserError, match="too long") as caught:
-        LocalSocket.open(tmp_path / ("x" * 108) / SOCKET_NAME)
-    assert "--run-dir" in caught.value.remedy
-    with pytest.raises(UserError, match="cannot listen"):
-        LocalSocket.open(tmp_path / "missing" / SOCKET_NAME)
-
-
 @pytest.mark.parametrize(
     ("raw", "status"),
     [
@@ -121,21 +67,19 @@ def test_unusable_api_socket_path_is_refused(tmp_path):
         (b"GET /v1/sta", 400),
     ],
 )
-def test_every_request_is_answered(tmp_path, raw, status):
-    async def scenario(_):
+async def test_every_request_is_answered(tmp_path, raw, status):
+    async with serving(tmp_path, SampleAgent()):
         answered, body = await ask(tmp_path / SOCKET_NAME, raw)
         assert answered == status
         if status not in (0, 200):
             error_of(body)
-
-    served(tmp_path / SOCKET_NAME, scenario)
 
 
 @pytest.mark.parametrize(
     ("query", "is_brief"),
     [("", False), ("?brief=1", True), ("?brief=True", True), ("?brief=0", False), ("?brief=false", False)],
 )
-def test_a_switch_in_a_query_has_its_value(tmp_path, query, is_brief):
+async def test_a_switch_in_a_query_has_its_value(tmp_path, query, is_brief):
     class Echo(SampleAgent):
         def answers(self):
             async def echo(content):
@@ -143,20 +87,15 @@ def test_a_switch_in_a_query_has_its_value(tmp_path, query, is_brief):
 
             return {STATUS: echo}
 
-    async def scenario(_):
+    async with serving(tmp_path, Echo()):
         status, body = await ask(tmp_path / SOCKET_NAME, request("GET", f"/v1/status{query}"))
         assert (status, body) == (200, is_brief)
 
-    served(tmp_path / SOCKET_NAME, scenario, Echo())
 
-
-def test_too_large_request_is_refused(tmp_path, monkeypatch):
+async def test_too_large_request_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(server, "BODY_BYTES_MAX", 100)
-
-    async def scenario(_):
+    async with serving(tmp_path, SampleAgent()):
         assert (await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/connect", b" " * 101)))[0] == 413
-
-    served(tmp_path / SOCKET_NAME, scenario)
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=50, deadline=None)
@@ -164,43 +103,39 @@ def test_too_large_request_is_refused(tmp_path, monkeypatch):
     garbage=st.binary(max_size=200) | st.binary(max_size=50).map(lambda some: b"POST /v1/connect HTTP/1.1\r\n" + some)
 )
 def test_garbage_is_refused_and_the_server_continues(tmp_path, garbage):
-    async def scenario(_):
-        answered, _body = await ask(tmp_path / SOCKET_NAME, garbage)
-        assert answered in (0, 400, 404, 405, 417, 431, 501)
-        assert (await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/status")))[0] == 200
+    async def scenario():
+        async with serving(tmp_path, SampleAgent()):
+            answered, _body = await ask(tmp_path / SOCKET_NAME, garbage)
+            assert answered in (0, 400, 404, 405, 417, 431, 501)
+            assert (await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/status")))[0] == 200
 
-    served(tmp_path / SOCKET_NAME, scenario)
+    asyncio.run(scenario())
 
 
-def test_stop_request_is_answered_before_the_agent_stops(tmp_path):
-    async def scenario(agent):
+async def test_stop_request_is_answered_before_the_agent_stops(tmp_path):
+    async with serving(tmp_path, agent := SampleAgent()):
         status, body = await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/stop", b'{"reason": "update"}'))
         assert status == 200
         assert body == {"sentences": []}
         await asyncio.wait_for(agent.stopped.wait(), 5.0)
 
-    served(tmp_path / SOCKET_NAME, scenario)
 
-
-def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path, internal_errors):
+async def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path, internal_errors):
     class Broken(SampleAgent):
         async def status(self, _):
             raise KeyError("bug")
 
-    async def scenario(_):
+    async with serving(tmp_path, Broken()):
         status, body = await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/status"))
         assert status == 500
         assert "bug" not in error_of(body)["sentence"]
         assert (await ask(tmp_path / SOCKET_NAME, request("GET", "/v1/ready")))[0] == 200
-
-    served(tmp_path / SOCKET_NAME, scenario, Broken())
     assert internal_errors.count == 1
 
 
-def test_too_many_clients_are_refused(tmp_path):
+async def test_too_many_clients_are_refused(tmp_path):
     path = tmp_path / SOCKET_NAME
-
-    async def scenario(agent):
+    async with serving(tmp_path, agent := SampleAgent()):
         waiting = [await asyncio.open_unix_connection(path) for _ in range(http_server.CONNECTIONS_MAX)]
         for _, writer in waiting:
             writer.write(request("GET", "/v1/ready?wait_s=30"))
@@ -214,15 +149,10 @@ def test_too_many_clients_are_refused(tmp_path):
             writer.close()
         assert (await ask(path, request("GET", "/v1/ready")))[0] == 200
 
-    served(path, scenario)
 
-
-def test_silent_client_is_disconnected(tmp_path, monkeypatch):
+async def test_silent_client_is_disconnected(tmp_path, monkeypatch):
     monkeypatch.setattr(http_server, "RECEIVE_S", 0.05)
-
-    async def scenario(_):
+    async with serving(tmp_path, SampleAgent()):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET_NAME)
         assert b"504" in await reader.readline()
         writer.close()
-
-    served(tmp_path / SOCKET_NAME, scenario)

@@ -12,27 +12,23 @@ from weavemesh.base.errors import UserError
 
 async def test_burst_of_changes_writes_only_the_newest_state(monkeypatch):
     monkeypatch.setattr(autosave_module, "DELAY_S", 0.01)
+    states, written, done = list[bytes](), list[bytes](), asyncio.Event()
+    loop = asyncio.get_running_loop()
 
-    async def scenario():
-        states, written, done = list[bytes](), list[bytes](), asyncio.Event()
-        loop = asyncio.get_running_loop()
+    def write(snapshot):
+        written.append(snapshot)
+        loop.call_soon_threadsafe(done.set)
 
-        def write(snapshot):
-            written.append(snapshot)
-            loop.call_soon_threadsafe(done.set)
-
-        autosave = Autosave(lambda: states[-1], write)
-        async with asyncio.TaskGroup() as group:
-            task = group.create_task(autosave.run())
-            for state in (b"one", b"two", b"three"):
-                states.append(state)
-                autosave.changed()
-            async with asyncio.timeout(5):
-                await done.wait()
-            task.cancel()
-        return written
-
-    assert await scenario() == [b"three"]
+    autosave = Autosave(lambda: states[-1], write)
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(autosave.run())
+        for state in (b"one", b"two", b"three"):
+            states.append(state)
+            autosave.changed()
+        async with asyncio.timeout(5):
+            await done.wait()
+        task.cancel()
+    assert written == [b"three"]
 
 
 async def test_nothing_is_written_without_a_change():
@@ -75,15 +71,12 @@ class FullDisk:
 
 
 async def test_only_a_state_that_differs_from_the_file_is_reported_as_not_stored():
-    async def scenario():
-        disk, reported = FullDisk(), []
-        for state in (b"old", b"new", b"old"):
-            disk.set(state)
-            await disk.autosave.save_now()
-            reported.append([(problem.code, problem.subject) for problem in disk.autosave.unstored("the names")])
-        return reported
-
-    assert await scenario() == [[], [("disk-full", "the names")], []]
+    disk, reported = FullDisk(), []
+    for state in (b"old", b"new", b"old"):
+        disk.set(state)
+        await disk.autosave.save_now()
+        reported.append([(problem.code, problem.subject) for problem in disk.autosave.unstored("the names")])
+    assert reported == [[], [("disk-full", "the names")], []]
 
 
 @pytest.mark.parametrize("before", [b"old", b"revoked"])

@@ -36,24 +36,21 @@ class Echo:
 
 
 async def test_outputs_are_performed_in_order():
-    async def scenario():
-        performed = []
-        repeated = asyncio.Event()
+    performed = []
+    repeated = asyncio.Event()
 
-        def perform(word):
-            performed.append(word)
-            if word.endswith("again"):
-                repeated.set()
+    def perform(word):
+        performed.append(word)
+        if word.endswith("again"):
+            repeated.set()
 
-        runner = CoreRunner(Echo(), perform)
-        async with asyncio.TaskGroup() as group:
-            running = group.create_task(runner.run())
-            runner.feed("one")
-            await repeated.wait()
-            running.cancel()
-        return performed
-
-    assert await scenario() == ["one", "one again"]
+    runner = CoreRunner(Echo(), perform)
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(runner.run())
+        runner.feed("one")
+        await repeated.wait()
+        running.cancel()
+    assert performed == ["one", "one again"]
 
 
 async def test_cancelled_runner_can_run_again():
@@ -71,25 +68,22 @@ async def test_cancelled_runner_can_run_again():
 
 
 async def test_unchanged_deadline_sets_no_new_timer(monkeypatch):
-    async def scenario():
-        armed = []
-        loop = asyncio.get_running_loop()
-        arm = loop.call_at
+    armed = []
+    loop = asyncio.get_running_loop()
+    arm = loop.call_at
 
-        def call_at(when, act):
-            armed.append(when)
-            return arm(when, act)
+    def call_at(when, act):
+        armed.append(when)
+        return arm(when, act)
 
-        monkeypatch.setattr(loop, "call_at", call_at)
-        core = Echo()
-        runner = CoreRunner(core, lambda _: None)
-        runner.feed("one")
-        monkeypatch.setattr(core, "receive", lambda *_: None)
-        for _ in range(5):
-            runner.feed("the same deadline")
-        return len(armed)
-
-    assert await scenario() == 1
+    monkeypatch.setattr(loop, "call_at", call_at)
+    core = Echo()
+    runner = CoreRunner(core, lambda _: None)
+    runner.feed("one")
+    monkeypatch.setattr(core, "receive", lambda *_: None)
+    for _ in range(5):
+        runner.feed("the same deadline")
+    assert len(armed) == 1
 
 
 async def test_timer_works_again_after_an_error(internal_errors):

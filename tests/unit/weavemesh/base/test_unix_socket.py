@@ -15,9 +15,10 @@ def test_only_the_owner_can_use_the_socket(tmp_path):
     path = tmp_path / "a.sock"
     listening = LocalSocket.open(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert list(tmp_path.iterdir()) == [path]
     listening.close()
     listening.close()
-    assert not path.exists()
+    assert list(tmp_path.iterdir()) == []
 
 
 async def test_connection_is_accepted(tmp_path):
@@ -51,7 +52,7 @@ def test_only_the_socket_of_an_ended_agent_is_replaced(tmp_path):
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
     live = LocalSocket.open(path)
-    with pytest.raises(UserError, match="another weavemesh agent"):
+    with pytest.raises(UserError, match="another weavemesh agent already listens"):
         LocalSocket.open(path)
     live.close()
 
@@ -67,7 +68,7 @@ def test_closing_keeps_the_socket_of_the_next_agent(tmp_path):
 
 
 def test_unusable_socket_path_is_refused(tmp_path):
-    with pytest.raises(UserError, match="too long"):
+    with pytest.raises(UserError, match=r"too long; .*--run-dir"):
         LocalSocket.open(tmp_path / ("x" * SOCKET_PATH_BYTES_MAX))
     with pytest.raises(UserError, match="cannot listen"):
         LocalSocket.open(tmp_path / "nowhere" / "a.sock")

@@ -24,10 +24,11 @@ SLOW = (
 """Modules that client commands must not import, because each import takes tens of milliseconds."""
 
 
-def weavemesh(*words, check=False):
-    environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
-    command = [sys.executable, "-P", "-m", "weavemesh", *words]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=check)
+def python(*arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **variables):
+    """Run Python with this project on its path, and with additional environment variables."""
+    command = [sys.executable, "-P", *arguments]
+    environment = {**os.environ, "PYTHONPATH": str(PROJECT), **variables}
+    return subprocess.run(command, env=environment, stdout=stdout, stderr=stderr, text=True, check=False)
 
 
 def test_an_error_is_one_line_with_the_remedy(tmp_path, capsys):
@@ -67,7 +68,7 @@ def test_an_error_with_a_code_of_its_own_names_its_help(monkeypatch, capsys):
 
 
 def test_the_module_can_be_run_as_the_command(tmp_path):
-    done = weavemesh("status", "--run-dir", str(tmp_path))
+    done = python("-m", "weavemesh", "status", "--run-dir", str(tmp_path))
     assert done.returncode == 3
     assert done.stderr.startswith("weavemesh: no weavemesh agent runs here")
 
@@ -80,18 +81,14 @@ def test_frequent_commands_do_not_import_slow_modules(tmp_path, words):
         f"assert main([*{words.split()}, '--run-dir', {str(tmp_path)!r}]) == 3\n"
         f"print([name for name in {SLOW!r} if name in sys.modules])\n"
     )
-    environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
-    command = [sys.executable, "-P", "-c", program]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
-    assert done.stdout == "[]\n"
+    done = python("-c", program)
+    assert (done.returncode, done.stdout) == (0, "[]\n"), done.stderr
 
 
 def test_a_closed_output_is_not_reported():
-    environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
     ours, theirs = os.pipe()
     os.close(ours)
-    command = [sys.executable, "-P", "-m", "weavemesh", "version"]
-    done = subprocess.run(command, env=environment, stdout=theirs, stderr=subprocess.PIPE, text=True, check=False)
+    done = python("-m", "weavemesh", "version", stdout=theirs)
     os.close(theirs)
     assert done.stderr == ""
     assert done.returncode == 1
@@ -99,11 +96,8 @@ def test_a_closed_output_is_not_reported():
 
 def with_full(stream, *words, unbuffered=""):
     """Run a command with `stream` ("stdout" or "stderr") redirected to /dev/full."""
-    command = [sys.executable, "-P", "-m", "weavemesh", *words]
-    environment = {**os.environ, "PYTHONPATH": str(PROJECT), "PYTHONUNBUFFERED": unbuffered}
     with open("/dev/full", "w") as full:
-        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, stream: full}
-        return subprocess.run(command, env=environment, text=True, check=False, **streams)
+        return python("-m", "weavemesh", *words, PYTHONUNBUFFERED=unbuffered, **{stream: full})
 
 
 @pytest.mark.parametrize(("word", "unbuffered"), [("version", ""), ("--help", ""), ("--help", "1")])

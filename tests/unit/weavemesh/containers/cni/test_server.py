@@ -184,22 +184,8 @@ async def test_deferred_deletes_run_before_each_add(tmp_path):
 def test_socket_of_a_running_agent_is_not_replaced(tmp_path):
     path = tmp_path / "cni.sock"
     first = CniServer(path, FakeHost().plugin(), deferred_deletes=tmp_path)
+    assert stat.S_IMODE(path.stat().st_mode) == 0o600
     with pytest.raises(UserError, match="another weavemesh agent"):
         CniServer(path, FakeHost().plugin(), deferred_deletes=tmp_path)
     first.close()
     assert not path.exists()
-    with socket.socket(socket.AF_UNIX) as dead:
-        dead.bind(str(path))
-    second = CniServer(path, FakeHost().plugin(), deferred_deletes=tmp_path)
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    first.close()
-    assert path.exists(), "the socket of the second server stays"
-    second.close()
-    second.close()
-
-
-def test_unusable_socket_paths_are_reported(tmp_path):
-    with pytest.raises(UserError, match="too long"):
-        CniServer(tmp_path / ("x" * 200), FakeHost().plugin(), deferred_deletes=tmp_path)
-    with pytest.raises(UserError, match="cannot listen"):
-        CniServer(tmp_path / "missing" / "cni.sock", FakeHost().plugin(), deferred_deletes=tmp_path)

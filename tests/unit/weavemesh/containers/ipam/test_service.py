@@ -1,7 +1,7 @@
 """Requests about the address ring are answered, or refused with a sentence and a remedy before anything changes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 
 import pytest
@@ -29,21 +29,15 @@ from weavemesh.mesh.directory.model import Entry
 ALONE = Electorate.addressed(0)
 
 
-Scenario = Callable[[RingPeer, RingPeer], Awaitable[None]]
-
-
-def with_two(scenario, *, nicknames=("", "")):
-    """Run the scenario with two peers of one mesh."""
-
-    async def run():
-        network = MemoryNetwork()
-        one = RingPeer(network, "h1", electorate=ALONE, nickname=nicknames[0])
-        two = RingPeer(network, "h2", "h1", electorate=None, nickname=nicknames[1])
-        async with running(one, two):
-            await together(one, two)
-            await scenario(one, two)
-
-    asyncio.run(run())
+@asynccontextmanager
+async def two_peers(*, nicknames=("", "")):
+    """Yield two running peers of one mesh. The first one has created it."""
+    network = MemoryNetwork()
+    one = RingPeer(network, "h1", electorate=ALONE, nickname=nicknames[0])
+    two = RingPeer(network, "h2", "h1", electorate=None, nickname=nicknames[1])
+    async with running(one, two):
+        await together(one, two)
+        yield one, two
 
 
 def successors_of(peer, *, at):
@@ -59,8 +53,8 @@ async def refused(asking):
     return caught.value
 
 
-def test_only_known_hosts_that_are_not_running_can_be_removed():
-    async def scenario(one, two):
+async def test_only_known_hosts_that_are_not_running_can_be_removed():
+    async with two_peers() as (one, two):
         for word in ("h1", one.identity.name):
             assert "down --leave" in (await refused(one.handlers.remove(RemoveRequest(peer=word)))).remedy
         unknown = await refused(one.handlers.remove(RemoveRequest(peer="h9")))
@@ -70,15 +64,11 @@ def test_only_known_hosts_that_are_not_running_can_be_removed():
         assert "is running" in reachable.sentence and f"expel {two.identity.name}" in reachable.remedy
         assert not one.pool.allocator.status().gone
 
-    with_two(scenario)
 
-
-def test_ambiguous_nickname_is_refused_with_both_names():
-    async def scenario(one, two):
+async def test_ambiguous_nickname_is_refused_with_both_names():
+    async with two_peers(nicknames=("twin", "twin")) as (one, two):
         error = await refused(one.handlers.remove(RemoveRequest(peer="twin")))
         assert one.identity.name in error.sentence and two.identity.name in error.sentence
-
-    with_two(scenario, nicknames=("twin", "twin"))
 
 
 async def test_removal_says_when_the_addresses_are_free_and_can_be_repeated():
@@ -116,24 +106,19 @@ async def test_nickname_means_the_peer_that_owns_addresses():
         assert web.identity.name in error.sentence and "is running" in error.sentence
 
 
-def test_leaving_ends_when_another_host_has_the_addresses():
-    async def scenario(one, two):
-        for leaving, staying in ((two, one),):
-            assert (await leaving.handlers.leave(Nothing())).sentences
-            assert (await leaving.handlers.leave(Nothing())).sentences, "again, nothing changes"
-            assert staying.pool.allocator.owners() == (Owner(staying.identity.name),)
-            assert "has left" in (await refused(leaving.handlers.allocate(AllocateRequest(ident="late")))).sentence
-            assert "has left" in (await refused(leaving.handlers.remove(RemoveRequest(peer="h1")))).sentence
-
-    with_two(scenario)
+async def test_leaving_ends_when_another_host_has_the_addresses():
+    async with two_peers() as (staying, leaving):
+        assert (await leaving.handlers.leave(Nothing())).sentences
+        assert (await leaving.handlers.leave(Nothing())).sentences, "again, nothing changes"
+        assert staying.pool.allocator.owners() == (Owner(staying.identity.name),)
+        assert "has left" in (await refused(leaving.handlers.allocate(AllocateRequest(ident="late")))).sentence
+        assert "has left" in (await refused(leaving.handlers.remove(RemoveRequest(peer="h1")))).sentence
 
 
-def test_host_that_created_the_mesh_can_leave_it():
-    async def scenario(one, two):
+async def test_host_that_created_the_mesh_can_leave_it():
+    async with two_peers() as (one, two):
         assert (await one.handlers.leave(Nothing())).sentences
         assert two.pool.allocator.owners() == (Owner(two.identity.name),)
-
-    with_two(scenario)
 
 
 async def test_host_that_is_alone_cannot_leave():
@@ -150,8 +135,8 @@ async def test_host_that_is_alone_cannot_leave():
         assert "no address ring yet" in no_ring.sentence
 
 
-def test_range_can_be_left_to_another_host():
-    async def scenario(one, two):
+async def test_range_can_be_left_to_another_host():
+    async with two_peers() as (one, two):
         network = one.pool.allocator.universe
         error = await refused(one.handlers.yield_range(YieldRequest(range=str(network))))
         assert error.sentence.startswith("no other host claims addresses in") and "NAME" in error.remedy
@@ -159,11 +144,9 @@ def test_range_can_be_left_to_another_host():
         assert two.identity.name in changed.sentences[0] and str(network) in changed.sentences[0]
         await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
 
-    with_two(scenario)
 
-
-def test_addresses_are_allocated_found_and_released():
-    async def scenario(one, two):
+async def test_addresses_are_allocated_found_and_released():
+    async with two_peers() as (one, two):
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         assert (held.ident, held.peer, held.nickname) == ("printer", one.identity.name, "h1")
         assert held.ipv6 is not None
@@ -182,11 +165,9 @@ def test_addresses_are_allocated_found_and_released():
         claimed = await two.handlers.claim(requests.ClaimRequest(ident="scanner", address=held.address))
         assert (claimed.address, claimed.peer) == (held.address, two.identity.name)
 
-    with_two(scenario)
 
-
-def test_lookup_takes_and_shows_names():
-    async def scenario(one, two):
+async def test_lookup_takes_and_shows_names():
+    async with two_peers() as (one, two):
         held = await one.handlers.allocate(AllocateRequest(ident="net/web/eth0"))
         address = IPv4Address(held.address)
         for number, name in enumerate(("web", "db", "db")):
@@ -199,11 +180,9 @@ def test_lookup_takes_and_shows_names():
         assert all(str(fact) in several.sentence for fact in ("'db'", address + 1, address + 2, HERE))
         assert "is called 'x/web'" in (await refused(two.handlers.lookup(LookupRequest(subject="x/web")))).sentence
 
-    with_two(scenario)
 
-
-def test_invalid_requests_and_addresses_in_use_are_refused():
-    async def scenario(one, two):
+async def test_invalid_requests_and_addresses_in_use_are_refused():
+    async with two_peers() as (one, two):
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.attached["printer"] = "printer"
         taken = await refused(two.handlers.claim(requests.ClaimRequest(ident="thief", address=held.address)))
@@ -216,14 +195,11 @@ def test_invalid_requests_and_addresses_in_use_are_refused():
         assert "uses its address" in (await refused(one.handlers.release(ReleaseRequest(ident="printer")))).sentence
         assert "own address" in (await refused(one.handlers.release(ReleaseRequest(ident=HOST_IDENT)))).sentence
 
-    with_two(scenario)
 
-
-def test_change_that_is_not_on_disk_says_so(monkeypatch):
+async def test_change_that_is_not_on_disk_says_so(monkeypatch):
     monkeypatch.setattr(pool_module, "CHANGE_DEADLINE_S", 0.1)
     monkeypatch.setattr(pool_module, "SAVE_RETRY_S", 0.02)
-
-    async def scenario(one, two):
+    async with two_peers() as (one, two):
         await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.disk_error = UserError("the disk is full", remedy="make room")
         assert "not stored yet" in (await one.handlers.release(ReleaseRequest(ident="printer"))).sentences[-1]
@@ -231,5 +207,3 @@ def test_change_that_is_not_on_disk_says_so(monkeypatch):
         assert "not on disk yet" in (await refused(asking)).sentence
         one.disk_error = None
         await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
-
-    with_two(scenario)

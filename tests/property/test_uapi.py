@@ -29,7 +29,7 @@ raw_keys = st.binary(min_size=32, max_size=32)
 secret_keys = raw_keys.filter(any)  # all zero means that there is none
 ports = st.integers(1, 0xFFFF)
 counters = st.integers(0, 2**64 - 1)
-endpoints = st.builds(Endpoint, st.ip_addresses(), ports)
+endpoints = st.builds(Endpoint, st.ip_addresses(), st.integers(0, 0xFFFF))
 networks = st.one_of(
     st.builds(
         lambda address, length: IPv4Network((int(address), length), strict=False),
@@ -118,6 +118,7 @@ def test_request_for_a_peer_contains_the_whole_change(change):
         allowed_ips=peer.allowed_ips,
     )
     assert said == change
+    assert text.isascii()
     assert text.index("\n\n") == len(text) - 2
 
 
@@ -135,7 +136,7 @@ def test_discarded_allowed_ips_go_to_a_peer_that_does_not_exist(allowed_ips):
     assert (taker.allowed_ips, gone.allowed_ips) == (allowed_ips, ())
 
 
-@given(text=st.one_of(st.text(), st.lists(lines, max_size=12).map("\n".join)))
+@given(text=st.one_of(st.text(), st.lists(lines | st.just("public_key=" + "0" * 64), max_size=12).map("\n".join)))
 def test_random_text_raises_only_violations(text):
     for decode in (uapi.StateReader().read, uapi.decode_errno):
         try:

@@ -1,16 +1,16 @@
-"""Tests the encoding of requests and the decoding of responses in WireGuard's configuration protocol."""
+"""Tests the encoding of requests and the decoding of responses in WireGuard's configuration protocol.
+
+Round trips and random input are in tests/property/test_uapi.py.
+"""
 
 from ipaddress import ip_address, ip_network
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from tests.unit.weavemesh.mesh.tunnel.overlay_sample import endpoint, public_key, secret
-from weavemesh.base.types import Endpoint, PresharedKey, PrivateKey, PublicKey
+from weavemesh.base.types import Endpoint, PrivateKey
 from weavemesh.linux.wireguard import uapi
-from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceState, ObservedPeer, SetPeer
-from weavemesh.mesh.tunnel.diff import NO_PRESHARED_KEY
+from weavemesh.linux.wireguard.device import DISCARD_KEY, SetPeer
 
 KEY = public_key(2)
 RESPONSE = """\
@@ -41,41 +41,6 @@ errno=0
 
 """
 
-keys = st.binary(min_size=32, max_size=32)
-addresses = st.ip_addresses()
-endpoints = st.builds(Endpoint, addresses, st.integers(0, 65535))
-networks = st.builds(lambda address: ip_network(address), addresses)
-peers = st.builds(
-    ObservedPeer,
-    public_key=keys.map(PublicKey),
-    preshared_key=st.none() | keys.filter(any).map(PresharedKey),
-    endpoint=st.none() | endpoints,
-    allowed_ips=st.lists(networks, max_size=4).map(tuple),
-    last_handshake=st.none() | st.integers(1, 2**33).map(float),
-    rx_bytes=st.integers(0, 2**64 - 1),
-    tx_bytes=st.integers(0, 2**64 - 1),
-)
-states = st.builds(
-    DeviceState,
-    private_key=st.none() | keys.map(PrivateKey),
-    listen_port=st.integers(0, 65535),
-    peers=st.lists(peers, max_size=4).map(tuple),
-)
-
-
-def response(state):
-    """Return the GET response of a WireGuard implementation whose device has the given state."""
-    lines = [f"private_key={bytes(state.private_key).hex()}"] if state.private_key else []
-    lines.append(f"listen_port={state.listen_port}")
-    for peer in state.peers:
-        lines += [f"public_key={bytes(peer.public_key).hex()}"]
-        lines += [f"preshared_key={bytes(peer.preshared_key or NO_PRESHARED_KEY).hex()}", "protocol_version=1"]
-        lines += [f"endpoint={peer.endpoint.text()}"] if peer.endpoint else []
-        lines += [f"last_handshake_time_sec={int(peer.last_handshake or 0)}", "last_handshake_time_nsec=0"]
-        lines += [f"tx_bytes={peer.tx_bytes}", f"rx_bytes={peer.rx_bytes}"]
-        lines += [f"allowed_ip={network}" for network in peer.allowed_ips]
-    return "\n".join([*lines, "errno=0", "", ""])
-
 
 def test_the_example_in_the_specification_is_decoded():
     state = uapi.StateReader().read(RESPONSE)
@@ -89,11 +54,6 @@ def test_the_example_in_the_specification_is_decoded():
     assert [str(network) for network in second.allowed_ips] == ["192.168.4.6/32", "fd00::/64"]
 
 
-@given(states)
-def test_every_state_of_a_device_is_decoded(state):
-    assert uapi.StateReader().read(response(state)) == state
-
-
 def test_an_unchanged_peer_is_not_decoded_again():
     reader = uapi.StateReader()
     first, second = reader.read(RESPONSE).peers
@@ -103,24 +63,15 @@ def test_an_unchanged_peer_is_not_decoded_again():
     assert reader.read("errno=0\n\n").peers == ()
 
 
-_KEYS = ["public_key", "private_key", "preshared_key", "endpoint", "allowed_ip", "listen_port", "rx_bytes", "errno"]
-_lines = st.builds("{}={}".format, st.sampled_from([*_KEYS, "last_handshake_time_sec"]), st.text())
-
-
-@pytest.mark.slow
-@given(st.one_of(st.text(), st.lists(st.one_of(_lines, st.just("public_key=" + "0" * 64))).map("\n".join)))
-def test_garbage_raises_no_other_error_than_a_violation(text):
-    for decode in (uapi.StateReader().read, uapi.decode_errno):
-        try:
-            decode(text)
-        except uapi.UapiViolation:
-            continue
-
-
 def test_the_text_of_a_violation_has_no_secret_key():
     with pytest.raises(uapi.UapiViolation) as raised:
         uapi.StateReader().read("private_key=SECRET")
     assert "SECRET" not in f"{raised.value}{raised.value.line}"
+
+
+def test_an_invalid_public_key_is_a_violation():
+    with pytest.raises(uapi.UapiViolation):
+        uapi.StateReader().read(RESPONSE.replace("public_key=b8", "public_key=xx"))
 
 
 def test_the_errno_of_an_answer_is_decoded():
@@ -162,17 +113,3 @@ def test_requests_have_only_what_changes():
     assert uapi.encode_discard((ip_network("10.33.0.0/16"),)) == (
         f"set=1\npublic_key={discard_key}\nallowed_ip=10.33.0.0/16\npublic_key={discard_key}\nremove=true\n\n"
     )
-
-
-@given(st.booleans(), st.none() | keys.map(PresharedKey), st.none() | endpoints, st.lists(networks).map(tuple))
-def test_no_value_breaks_the_format_of_a_request(
-    # Hypothesis passes these arguments by position.
-    exists,
-    preshared,
-    peer_endpoint,
-    allowed,
-):
-    text = uapi.encode_peers([SetPeer(KEY, exists, preshared, peer_endpoint, allowed)])
-    assert text.endswith("\n\n")
-    assert text.count("\n\n") == 1
-    assert text.isascii()

@@ -15,10 +15,6 @@ async def test_the_agent_starts_the_program_when_the_pod_ends(tmp_path, monkeypa
     monkeypatch.setattr(userspace, "PROGRAM", "false")
     lock = os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_EX)
-
-    async def create():
-        asyncio.get_running_loop().call_soon(os.close, lock)
-        await userspace.Userspace("wm0", held=True).create()
-
+    asyncio.get_running_loop().call_soon(os.close, lock)
     with pytest.raises(DeviceError, match="false did not start"):
-        await create()
+        await userspace.Userspace("wm0", held=True).create()

@@ -30,8 +30,7 @@ def test_old_signs_of_a_clone_are_forgotten():
     assert watch.view(20.0 + SHOWN_S) is None, "the count begins anew"
 
 
-def test_mesh_reports_a_clone():
-    conversation = Conversation()
+def test_mesh_reports_a_clone(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     for version in (1, 2):
         conversation.say(1, wire.Records((record("me", 5 * version, 1, ["bob"], b"h:666"),)))
@@ -42,8 +41,7 @@ def test_mesh_reports_a_clone():
     assert Conversation().mesh.clone() is None
 
 
-def test_dial_to_a_clone_is_reported():
-    conversation = Conversation()
+def test_dial_to_a_clone_is_reported(conversation):
     conversation.connect("h:1")
     conversation.open(1, "me", target="h:1")
     conversation.forget()
@@ -63,8 +61,7 @@ def test_dial_to_a_clone_is_reported():
     assert clone.address == "192.0.2.1:6783"
 
 
-def test_self_links_are_limited_and_time_out():
-    conversation = Conversation()
+def test_self_links_are_limited_and_time_out(conversation):
     for link in range(1, 7):
         conversation.open(link, "me")
     assert conversation.page().count("hello") == 4

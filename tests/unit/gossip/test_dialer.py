@@ -3,8 +3,7 @@ from gossip.targets import REDIRECTED_S
 from tests.unit.gossip.transcript import Conversation, record
 
 
-def test_target_is_not_dialled_by_discovery():
-    conversation = Conversation()
+def test_target_is_not_dialled_by_discovery(conversation):
     conversation.connect("dan:1")
     conversation.fail("dan:1")
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1, summary=b"dan:1"))
@@ -18,8 +17,7 @@ def test_target_is_not_dialled_by_discovery():
     """)
 
 
-def test_failed_discovery_dial_is_repeated():
-    conversation = Conversation()
+def test_failed_discovery_dial_is_repeated(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1, summary=b"dan:1"))
     conversation.pass_time(0.1)
     conversation.fail("dan:1")
@@ -33,8 +31,7 @@ def test_failed_discovery_dial_is_repeated():
     assert conversation.mesh.targets() == ()
 
 
-def test_target_waits_only_after_the_last_link_has_ended():
-    conversation = Conversation()
+def test_target_waits_only_after_the_last_link_has_ended(conversation):
     conversation.connect("h:1")
     conversation.meet(1, "bob", target="h:1")
     conversation.open(2, "bob")
@@ -44,8 +41,7 @@ def test_target_waits_only_after_the_last_link_has_ended():
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.WAITING]
 
 
-def test_peer_is_dialled_once_its_address_is_known():
-    conversation = Conversation()
+def test_peer_is_dialled_once_its_address_is_known(conversation):
     conversation.feed(PublishSummary(b"me:1"))
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1))
     for _ in range(4):

@@ -1,6 +1,7 @@
 """Tests how a silent neighbour is suspected, probed with indirect pings, and disconnected."""
 
 import msgspec
+import pytest
 
 from gossip import wire
 from gossip.failure_detector import REQUESTERS_MAX, SILENCE_ACKED_S, SILENCE_MAX_S, SUSPECT_S, IndirectAck, IndirectPing
@@ -14,7 +15,8 @@ def own(source, message, *, sequence=1, destination="me"):
     return write_unicast(SIGNERS[source], MESH_CHANNEL, NAMES[destination], payload, epoch=1, sequence=sequence)
 
 
-def scene():
+@pytest.fixture
+def conversation():
     """Return a conversation in which we have links to ann and bob, who have links to each other and to cat."""
     conversation = Conversation(discovery=False)
     conversation.meet(1, "ann", record("ann", 1, 1, ["me", "bob", "cat"]))
@@ -42,8 +44,7 @@ def asked(conversation):
     return [line.split(" to ")[1].split(",")[0] for line in lines]
 
 
-def test_indirect_pings_avoid_the_silent_link():
-    conversation = scene()
+def test_indirect_pings_avoid_the_silent_link(conversation):
     silence(conversation, SUSPECT_S - 0.15)
     assert asked(conversation) == []
     silence(conversation, 0.3)
@@ -57,8 +58,7 @@ def test_indirect_pings_avoid_the_silent_link():
     assert (ann.reachable, ann.next_hop) == (True, NAMES["bob"]), "packets to it avoid the silent link"
 
 
-def test_one_frame_ends_the_suspicion():
-    conversation = scene()
+def test_one_frame_ends_the_suspicion(conversation):
     silence(conversation, SUSPECT_S + 0.2)
     conversation.say(1, wire.Pong(1))
     assert not any(link.is_suspect for link in conversation.mesh.links())
@@ -67,8 +67,7 @@ def test_one_frame_ends_the_suspicion():
     assert ann is not None and ann.next_hop == NAMES["ann"]
 
 
-def test_silent_neighbour_without_ack_is_closed_soon():
-    conversation = scene()
+def test_silent_neighbour_without_ack_is_closed_soon(conversation):
     silence(conversation, SILENCE_MAX_S - 0.1)
     assert len(conversation.mesh.links()) == 2
     silence(conversation, 0.2)
@@ -76,8 +75,7 @@ def test_silent_neighbour_without_ack_is_closed_soon():
     assert "close 1: nothing heard for 3." in conversation.page() and "broken" not in conversation.page()
 
 
-def test_silent_neighbour_with_ack_is_closed_later():
-    conversation = scene()
+def test_silent_neighbour_with_ack_is_closed_later(conversation):
     silence(conversation, SUSPECT_S + 0.2)
     conversation.say(2, own("cat", IndirectAck(NAMES["ann"], 1)))
     silence(conversation, SILENCE_ACKED_S - SUSPECT_S - 0.4)
@@ -87,8 +85,7 @@ def test_silent_neighbour_with_ack_is_closed_later():
     assert f"but {NAMES['cat']} hears it: the connection between us is broken" in conversation.page()
 
 
-def test_invalid_acks_are_ignored():
-    conversation = scene()
+def test_invalid_acks_are_ignored(conversation):
     silence(conversation, SUSPECT_S + 0.2)
     conversation.say(2, own("cat", IndirectAck(NAMES["ann"], 7)))
     conversation.say(2, own("ann", IndirectAck(NAMES["ann"], 1)))
@@ -98,8 +95,7 @@ def test_invalid_acks_are_ignored():
     assert [link.peer for link in conversation.mesh.links()] == [NAMES["bob"]]
 
 
-def test_helper_that_has_just_heard_the_peer_acks_at_once():
-    conversation = scene()
+def test_helper_that_has_just_heard_the_peer_acks_at_once(conversation):
     conversation.say(1, wire.Pong(1))
     conversation.forget()
     conversation.say(2, own("cat", IndirectPing(NAMES["ann"], 5)))
@@ -107,8 +103,7 @@ def test_helper_that_has_just_heard_the_peer_acks_at_once():
     assert "<< 1: ping" not in conversation.page()
 
 
-def test_helper_pings_the_peer_and_acks_its_answer():
-    conversation = scene()
+def test_helper_pings_the_peer_and_acks_its_answer(conversation):
     silence(conversation, 1.0)
     conversation.forget()
     conversation.say(2, own("cat", IndirectPing(NAMES["ann"], 5)))
@@ -122,8 +117,7 @@ def test_helper_pings_the_peer_and_acks_its_answer():
     assert asked(conversation) == [], "once"
 
 
-def test_invalid_indirect_pings_are_ignored():
-    conversation = scene()
+def test_invalid_indirect_pings_are_ignored(conversation):
     conversation.say(2, own("cat", IndirectPing(NAMES["eve"], 5)))
     for sequence, payload in ((2, b""), (3, b"\xc1"), (4, msgspec.msgpack.encode([7, "later"]))):
         unicast = write_unicast(SIGNERS["cat"], MESH_CHANNEL, NAMES["me"], payload, epoch=1, sequence=sequence)
@@ -132,8 +126,7 @@ def test_invalid_indirect_pings_are_ignored():
     assert len(conversation.mesh.links()) == 2
 
 
-def test_waiting_requesters_are_limited():
-    conversation = scene()
+def test_waiting_requesters_are_limited(conversation):
     silence(conversation, 1.0)
     for number in range(3 * REQUESTERS_MAX):
         conversation.say(2, own("cat", IndirectPing(NAMES["ann"], number), sequence=number + 1))
@@ -151,8 +144,7 @@ def test_neighbour_without_other_neighbours_needs_no_indirect_ping():
     assert "unicast" not in conversation.page()
 
 
-def test_busy_process_waits_longer_for_others():
-    conversation = scene()
+def test_busy_process_waits_longer_for_others(conversation):
     for _ in range(9):
         conversation.pass_time(7.0)
         conversation.say(1, wire.Pong(1))

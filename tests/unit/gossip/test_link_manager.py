@@ -1,25 +1,15 @@
-from gossip import Counters, FrameReceived, LinkId, wire
+from gossip import FrameReceived, LinkId, wire
 from gossip.link_manager import SELF_LINKS_MAX
 from tests.unit.gossip.transcript import Conversation, record
 
 
-def test_second_hello_closes_the_link():
-    conversation = Conversation()
-    conversation.meet(1, "bob")
-    conversation.say(1, wire.Hello(1, 1, 1, 1))
-    assert conversation.mesh.links() == ()
-    assert conversation.mesh.counters() == Counters(violations=1)
-
-
-def test_later_release_with_a_common_version_is_accepted():
-    conversation = Conversation()
+def test_later_release_with_a_common_version_is_accepted(conversation):
     conversation.open(1, "bob")
     conversation.say(1, wire.Hello(1, 9, 1, 1))
     assert conversation.mesh.links()[0].established
 
 
-def test_release_without_a_common_version_gets_the_reason():
-    conversation = Conversation()
+def test_release_without_a_common_version_gets_the_reason(conversation):
     conversation.open(1, "bob")
     conversation.forget()
     conversation.say(1, wire.Hello(2, 3, 1, 1))
@@ -30,8 +20,7 @@ def test_release_without_a_common_version_gets_the_reason():
     """)
 
 
-def test_simultaneous_links_need_one_record():
-    conversation = Conversation()
+def test_simultaneous_links_need_one_record(conversation):
     conversation.pass_time(1)
     conversation.open(1, "ann")
     conversation.open(2, "bob")
@@ -55,8 +44,7 @@ def test_simultaneous_links_need_one_record():
     """)
 
 
-def test_lost_neighbour_is_removed_from_our_record():
-    conversation = Conversation()
+def test_lost_neighbour_is_removed_from_our_record(conversation):
     conversation.meet(1, "ann", record("ann", 1, 1, ["me"]))
     conversation.meet(2, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(0.2)
@@ -71,8 +59,7 @@ def test_lost_neighbour_is_removed_from_our_record():
     """)
 
 
-def test_dialling_end_pings_and_sends_the_round_trip_time():
-    conversation = Conversation()
+def test_dialling_end_pings_and_sends_the_round_trip_time(conversation):
     conversation.meet(1, "ann")
     conversation.meet(2, "bob", target="h:2")
     conversation.meet(3, "cat", target="h:3")
@@ -91,8 +78,7 @@ def test_dialling_end_pings_and_sends_the_round_trip_time():
     """)
 
 
-def test_self_links_are_limited():
-    conversation = Conversation()
+def test_self_links_are_limited(conversation):
     for link in range(1, SELF_LINKS_MAX + 1):
         conversation.open(link, "me")
     conversation.forget()

@@ -1,7 +1,5 @@
 """Tests which surplus links are closed, and when."""
 
-import pytest
-
 from gossip import FrameReceived, LinkId, LinkOpened, Target, TargetPhase, wire
 from gossip.link_trimmer import LINK_AGE_MIN_S, SPARE_LINKS, TRIM_DELAY_S, TRIM_INTERVAL_S
 from gossip.record import RecordBody, seal
@@ -53,8 +51,7 @@ FULL = {number: all_but(number) for number in range(7)}
 """Seven peers that are all linked to each other and to us. In this mesh of eight, each peer aims for three links."""
 
 
-def test_surplus_links_are_closed():
-    conversation = Conversation()
+def test_surplus_links_are_closed(conversation):
     linked(conversation, FULL)
     gone = live(conversation, LINK_AGE_MIN_S + 1.0)
     assert len(conversation.mesh.links()) == 3 + SPARE_LINKS
@@ -63,8 +60,7 @@ def test_surplus_links_are_closed():
     assert live(conversation, 3.0) == []
 
 
-def test_many_peers_at_one_address_cannot_displace_links():
-    conversation = Conversation()
+def test_many_peers_at_one_address_cannot_displace_links(conversation):
     linked(conversation, {number: all_but(number) for number in range(3)})
     linked(conversation, dict.fromkeys(range(3, 14), (ME,)), place="evil:1")
     assert live(conversation, LINK_AGE_MIN_S + TRIM_DELAY_S + 3.0) == []
@@ -76,14 +72,12 @@ def test_many_peers_at_one_address_cannot_displace_links():
     assert PEERS[14].name in {link.peer for link in conversation.mesh.links()}, "another address has room"
 
 
-def test_young_links_are_kept():
-    conversation = Conversation()
+def test_young_links_are_kept(conversation):
     linked(conversation, FULL)
     assert live(conversation, LINK_AGE_MIN_S - 0.25) == []
 
 
-def test_neighbours_with_the_most_links_are_closed_first():
-    conversation = Conversation()
+def test_neighbours_with_the_most_links_are_closed_first(conversation):
     linked(conversation, FULL | {0: all_but(0)[:4], 3: (*all_but(3), PEERS[9].name)})
     live(conversation, LINK_AGE_MIN_S - 0.25)
     gone = live(conversation, TRIM_INTERVAL_S)
@@ -91,8 +85,7 @@ def test_neighbours_with_the_most_links_are_closed_first():
     assert len(gone) == 2
 
 
-def test_only_link_of_a_neighbour_to_the_mesh_is_kept():
-    conversation = Conversation()
+def test_only_link_of_a_neighbour_to_the_mesh_is_kept(conversation):
     far = tuple(PEERS[number].name for number in (8, 9, 10, 11))
     linked(conversation, FULL | {0: far})
     gone = live(conversation, LINK_AGE_MIN_S + 5.0)
@@ -100,15 +93,13 @@ def test_only_link_of_a_neighbour_to_the_mesh_is_kept():
     assert len(gone) == 2
 
 
-def test_neighbours_with_few_links_are_kept():
-    conversation = Conversation()
+def test_neighbours_with_few_links_are_kept(conversation):
     few = {number: (PEERS[(number + 1) % 7].name, PEERS[(number - 1) % 7].name) for number in range(7)}
     linked(conversation, few)
     assert live(conversation, LINK_AGE_MIN_S + 5.0) == []
 
 
-def test_neighbours_that_need_another_link_are_closed_later():
-    conversation = Conversation()
+def test_neighbours_that_need_another_link_are_closed_later(conversation):
     ring = {number: tuple(PEERS[(number + step) % 7].name for step in (1, -1, 2)) for number in range(7)}
     linked(conversation, ring)
     others = tuple(said(signer) for signer in PEERS[7:])
@@ -119,8 +110,7 @@ def test_neighbours_that_need_another_link_are_closed_later():
     assert len(gone) == 1
 
 
-def test_targets_are_closed_last_and_need_no_link_while_reachable():
-    conversation = Conversation()
+def test_targets_are_closed_last_and_need_no_link_while_reachable(conversation):
     linked(conversation, FULL | {6: (*all_but(6), PEERS[9].name)}, target=6)
     assert PEERS[6].name not in live(conversation, LINK_AGE_MIN_S + 5.0)
     conversation.say(7, wire.bye("there are enough links", wire.ByeCode.SURPLUS))
@@ -133,15 +123,13 @@ def test_targets_are_closed_last_and_need_no_link_while_reachable():
     assert "dial h:1" in conversation.page(), "it is no longer reachable through other hosts"
 
 
-@pytest.mark.parametrize("discovery", [False])
-def test_without_discovery_no_link_is_closed(*, discovery):
-    conversation = Conversation(discovery=discovery)
+def test_without_discovery_no_link_is_closed():
+    conversation = Conversation(discovery=False)
     linked(conversation, FULL)
     assert live(conversation, LINK_AGE_MIN_S + 5.0) == []
 
 
-def test_surplus_new_link_is_closed_before_it_is_published():
-    conversation = Conversation()
+def test_surplus_new_link_is_closed_before_it_is_published(conversation):
     five = {number: (*all_but(number)[:3], PEERS[8].name) for number in range(5)}
     linked(conversation, five)
     live(conversation, 1.0)

@@ -9,7 +9,7 @@ from gossip.link import FAILED_CHECKS_BURST
 from gossip.mesh import decode_snapshot
 from gossip.record import open_body
 from gossip.unicast import write_unicast
-from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
+from tests.unit.gossip.transcript import NAMES, SIGNERS, record
 
 
 def view(conversation, peer):
@@ -18,8 +18,7 @@ def view(conversation, peer):
     return seen.is_member, seen.addresses
 
 
-def test_former_member_is_reported_with_its_last_addresses():
-    conversation = Conversation()
+def test_former_member_is_reported_with_its_last_addresses(conversation):
     conversation.accepted = b"old"
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], addresses=b"all mine", proofs=(b"old",)))
     conversation.forget()
@@ -30,8 +29,7 @@ def test_former_member_is_reported_with_its_last_addresses():
     assert f"PeerChanged(peer='{NAMES['bob']}')" in str(conversation.mesh.outputs())
 
 
-def test_non_member_is_unreachable_and_ignored():
-    conversation = Conversation()
+def test_non_member_is_unreachable_and_ignored(conversation):
     conversation.accepted = b"new"
     bob = record("bob", 1, 1, ["me", "cat"], proofs=(b"old", b"new"))
     conversation.meet(1, "bob", bob, record("cat", 1, 1, ["bob"], proofs=(b"old",)))
@@ -48,8 +46,7 @@ def test_non_member_is_unreachable_and_ignored():
     assert "hello" in conversation.page()
 
 
-def test_own_record_contains_the_published_values():
-    conversation = Conversation()
+def test_own_record_contains_the_published_values(conversation):
     conversation.feed(PublishSummary(b"us", (b"proof",)))
     conversation.feed(PublishAddresses(b"mine"))
     conversation.pass_time(1)
@@ -58,8 +55,7 @@ def test_own_record_contains_the_published_values():
     assert (body.summary, body.proofs, body.addresses) == (b"us", (b"proof",), b"mine")
 
 
-def test_restarted_peer_gets_its_earlier_record():
-    conversation = Conversation()
+def test_restarted_peer_gets_its_earlier_record(conversation):
     conversation.meet(1, "ann", record("ann", 1, 1, ["me"]), record("bob", 7, 1, ["me"], addresses=b"bob's"))
     conversation.open(2, "bob")
     conversation.forget()
@@ -67,8 +63,7 @@ def test_restarted_peer_gets_its_earlier_record():
     assert "<< 2: records bob@7.1[me]" in conversation.page()
 
 
-def test_own_earlier_record_is_delivered_if_authentic():
-    conversation = Conversation()
+def test_own_earlier_record_is_delivered_if_authentic(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.forget()
     former = record("me", 0, 9, [], addresses=b"all mine")
@@ -82,8 +77,7 @@ def test_own_earlier_record_is_delivered_if_authentic():
     assert "<< recalled all mine, not by a member" in conversation.page()
 
 
-def test_repeated_earlier_records_are_rate_limited():
-    conversation = Conversation()
+def test_repeated_earlier_records_are_rate_limited(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.forget()
     conversation.say(1, wire.Records((record("me", 0, 9, [], addresses=b"mine"),) * 4000))

@@ -10,7 +10,7 @@ from gossip import Counters, LinkId, LocalMisuse, Reason, SnapshotCorrupt, Targe
 from gossip.discovery import links_wanted
 from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX
 from gossip.link_trimmer import EXTRA_LINKS_MAX
-from gossip.record import Record, signed_bytes
+from gossip.record import Record, RecordBody, seal, signed_bytes
 from gossip.record_sync import FORWARD_DELAY_S
 from gossip.router import Router
 from gossip.unicast import write_unicast
@@ -21,8 +21,7 @@ from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, Words, re
 # The peer names sort as eve < ann < cat < bob < me < dan.
 
 
-def test_target_is_dialled_until_it_answers_and_records_are_exchanged():
-    conversation = Conversation()
+def test_target_is_dialled_until_it_answers_and_records_are_exchanged(conversation):
     conversation.connect("h:1")
     conversation.fail("h:1")
     conversation.tick()
@@ -68,8 +67,7 @@ def test_target_is_dialled_until_it_answers_and_records_are_exchanged():
     assert conversation.mesh.peer(NAMES["eve"]) is None
 
 
-def test_dialled_peer_answers_a_differing_state_hash():
-    conversation = Conversation()
+def test_dialled_peer_answers_a_differing_state_hash(conversation):
     conversation.words.text = b"ours"
     conversation.meet(1, "bob")
     conversation.say(
@@ -94,8 +92,7 @@ def test_dialled_peer_answers_a_differing_state_hash():
     """)
 
 
-def test_equal_state_hash_is_not_answered():
-    conversation = Conversation()
+def test_equal_state_hash_is_not_answered(conversation):
     conversation.meet(1, "bob")
     conversation.say(1, wire.StateHash(conversation.mesh.fingerprint(), (wire.ChannelDigest("words", b""),)))
     conversation.reads("""
@@ -105,8 +102,7 @@ def test_equal_state_hash_is_not_answered():
     """)
 
 
-def test_answers_are_rate_limited():
-    conversation = Conversation()
+def test_answers_are_rate_limited(conversation):
     conversation.meet(1, "bob")
     for _ in range(3):
         conversation.say(1, wire.StateHash(b"different", (wire.ChannelDigest("words", b"theirs"),)))
@@ -131,8 +127,7 @@ def test_answers_are_rate_limited():
     """)
 
 
-def test_news_goes_to_all_neighbours_except_its_sender():
-    conversation = Conversation()
+def test_news_goes_to_all_neighbours_except_its_sender(conversation):
     for link, peer in enumerate(("ann", "bob", "cat"), start=1):
         conversation.meet(link, peer, record(peer, 1, 1, ["me"]))
     for _ in range(2):
@@ -159,8 +154,7 @@ def test_news_goes_to_all_neighbours_except_its_sender():
     """)
 
 
-def test_changes_of_our_record_are_collected():
-    conversation = Conversation()
+def test_changes_of_our_record_are_collected(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(0.5)
     conversation.pass_time(0.5)
@@ -185,8 +179,7 @@ def test_changes_of_our_record_are_collected():
     """)
 
 
-def test_silent_link_is_closed_and_its_target_dialled_again():
-    conversation = Conversation()
+def test_silent_link_is_closed_and_its_target_dialled_again(conversation):
     conversation.connect("h:1")
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), target="h:1")
     for _ in range(10):
@@ -217,8 +210,7 @@ def test_silent_link_is_closed_and_its_target_dialled_again():
     assert (bob.reachable, bob.linked, bob.last_heard) == (False, None, 103.5)
 
 
-def test_stall_of_this_process_closes_no_link():
-    conversation = Conversation()
+def test_stall_of_this_process_closes_no_link(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(0.5)
     conversation.forget()
@@ -233,8 +225,7 @@ def test_stall_of_this_process_closes_no_link():
     assert conversation.mesh.links() == ()
 
 
-def test_self_link_is_recognised_at_both_ends():
-    conversation = Conversation()
+def test_self_link_is_recognised_at_both_ends(conversation):
     conversation.connect("h:1")
     conversation.open(1, "me", target="h:1")
     conversation.open(2, "me")
@@ -263,8 +254,7 @@ def test_self_link_is_recognised_at_both_ends():
     """)
 
 
-def test_link_dialled_by_the_smaller_name_is_kept():
-    conversation = Conversation()
+def test_link_dialled_by_the_smaller_name_is_kept(conversation):
     conversation.connect("h:1")
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), target="h:1")
     conversation.forget()
@@ -286,8 +276,7 @@ def test_link_dialled_by_the_smaller_name_is_kept():
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.LINKED]
 
 
-def test_link_dialled_by_the_larger_name_is_closed():
-    conversation = Conversation()
+def test_link_dialled_by_the_larger_name_is_closed(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.connect("h:1")
     conversation.open(2, "bob", target="h:1")
@@ -310,8 +299,7 @@ def test_link_dialled_by_the_larger_name_is_closed():
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.LINKED]
 
 
-def test_link_of_a_newer_run_is_kept():
-    conversation = Conversation()
+def test_link_of_a_newer_run_is_kept(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.open(2, "bob", outbound=True)
     conversation.say(2, wire.Hello(1, 1, 2, 0))
@@ -332,8 +320,7 @@ def test_link_of_a_newer_run_is_kept():
     """)
 
 
-def test_target_of_a_peer_that_dialled_us_is_not_dialled():
-    conversation = Conversation()
+def test_target_of_a_peer_that_dialled_us_is_not_dialled(conversation):
     conversation.connect("h:1")
     conversation.meet(1, "dan", target="h:1")
     conversation.close(1)
@@ -342,8 +329,7 @@ def test_target_of_a_peer_that_dialled_us_is_not_dialled():
     assert [view.phase for view in conversation.mesh.targets()] == [TargetPhase.LINKED]
 
 
-def test_known_peers_are_dialled_by_the_smaller_name_first():
-    conversation = Conversation()
+def test_known_peers_are_dialled_by_the_smaller_name_first(conversation):
     records = (record("bob", 1, 1, ["me"]), record("dan", 1, 1, [], b"dan:1"), record("cat", 1, 1, [], b"cat:1"))
     conversation.meet(1, "bob", *records)
     conversation.tick()
@@ -376,8 +362,7 @@ def test_without_discovery_only_targets_are_dialled():
     assert [view.target for view in conversation.mesh.targets()] == ["h:1"]
 
 
-def test_invalid_records_are_ignored_and_counted():
-    conversation = Conversation()
+def test_invalid_records_are_ignored_and_counted(conversation):
     genuine = record("bob", 2, 2, ["me"])
     conversation.meet(1, "bob", genuine)
     stolen = record("ann", 9, 9)
@@ -435,12 +420,11 @@ def test_record_in_our_name_raises_our_epoch():
     assert conversation.mesh.counters() == Counters(stale=1, overtaken=2)
 
 
-def test_fields_of_a_later_release_are_forwarded():
+def test_fields_of_a_later_release_are_forwarded(conversation):
     body = msgspec.msgpack.encode({"summary": b"h:9", "links": [NAMES["me"]], "future": {"answer": 42}})
     later = Record(
         NAMES["bob"], 1, 1, SIGNERS["bob"].public_key, body, SIGNERS["bob"].sign(signed_bytes(NAMES["bob"], 1, 1, body))
     )
-    conversation = Conversation()
     conversation.meet(1, "bob", later)
     again = Conversation(snapshot=conversation.mesh.snapshot(), epoch=2)
     again.open(1, "cat")
@@ -453,8 +437,7 @@ def test_fields_of_a_later_release_are_forwarded():
     assert view.summary == b"h:9"
 
 
-def test_unicasts_are_forwarded_and_arrive_once():
-    conversation = Conversation()
+def test_unicasts_are_forwarded_and_arrive_once(conversation):
     conversation.meet(
         1, "bob", record("bob", 1, 1, ["me", "cat"]), record("cat", 1, 1, ["bob", "eve"]), record("dan", 1, 1)
     )
@@ -504,8 +487,7 @@ def test_unicasts_are_forwarded_and_arrive_once():
         (msgspec.msgpack.encode([6, ["not a name"]]), "unreadable frame"),
     ],
 )
-def test_violation_closes_only_its_link(frame, reason):
-    conversation = Conversation()
+def test_violation_closes_only_its_link(conversation, frame, reason):
     conversation.meet(1, "bob")
     conversation.meet(2, "cat")
     conversation.mesh.receive(gossip.FrameReceived(LinkId(1), frame), conversation.now)
@@ -519,8 +501,7 @@ def test_violation_closes_only_its_link(frame, reason):
     assert conversation.mesh.counters() == Counters(violations=1), "frames of a closed link are ignored"
 
 
-def test_frames_before_hello_close_the_link():
-    conversation = Conversation()
+def test_frames_before_hello_close_the_link(conversation):
     conversation.open(1, "bob")
     conversation.say(1, wire.Ping(1))
     conversation.open(2, "bob")
@@ -539,8 +520,7 @@ def test_frames_before_hello_close_the_link():
     assert conversation.mesh.links() == ()
 
 
-def test_reason_of_a_bye_is_sanitized():
-    conversation = Conversation()
+def test_reason_of_a_bye_is_sanitized(conversation):
     conversation.connect("h:1")
     conversation.open(1, "bob", target="h:1")
     conversation.forget()
@@ -553,8 +533,7 @@ def test_reason_of_a_bye_is_sanitized():
     assert target.reason == Reason("closed by the peer: no room??[2J; run `rm`")
 
 
-def test_snapshot_restores_peers_as_unreachable():
-    conversation = Conversation()
+def test_snapshot_restores_peers_as_unreachable(conversation):
     conversation.connect("h:1", "h:2")
     conversation.meet(1, "bob", record("bob", 5, 2, ["me"], b"h:1"), target="h:1")
     again = Conversation(snapshot=conversation.mesh.snapshot(), epoch=2)
@@ -583,17 +562,20 @@ def test_corrupt_snapshot_is_rejected():
             Conversation(snapshot=snapshot)
 
 
-def test_links_are_limited():
-    conversation = Conversation()
+def open_more_links(conversation, *, up_to):
+    """Let a different peer open each link from number 2 on, without adding this to the transcript."""
+    for link in range(2, up_to + 1):
+        peer = FakeSigner(f"peer {link}").name
+        opened = gossip.LinkOpened(LinkId(link), peer, f"h{link}:1", outbound=False, target=None)
+        conversation.mesh.receive(opened, conversation.now)
+    conversation.mesh.outputs()
+
+
+def test_links_are_limited(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], b"bob:1"))
     conversation.pass_time(0.2)
     room = links_wanted(2) + EXTRA_LINKS_MAX
-    for link in range(2, room + 1):
-        opened = gossip.LinkOpened(
-            LinkId(link), FakeSigner(f"peer {link}").name, f"h{link}:1", outbound=False, target=None
-        )
-        conversation.mesh.receive(opened, conversation.now)
-    conversation.mesh.outputs()
+    open_more_links(conversation, up_to=room)
     conversation.connect("h:1")
     conversation.forget()
     conversation.open(room + 1, "cat")
@@ -607,12 +589,7 @@ def test_links_are_limited():
 def test_links_without_discovery_are_limited():
     conversation = Conversation(discovery=False)
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"], b"bob:1"))
-    for link in range(2, LINKS_MAX + 1):
-        opened = gossip.LinkOpened(
-            LinkId(link), FakeSigner(f"peer {link}").name, f"h{link}:1", outbound=False, target=None
-        )
-        conversation.mesh.receive(opened, conversation.now)
-    conversation.mesh.outputs()
+    open_more_links(conversation, up_to=LINKS_MAX)
     conversation.connect("h:1")
     conversation.forget()
     conversation.open(LINKS_MAX + 1, "cat")
@@ -625,8 +602,7 @@ def test_links_without_discovery_are_limited():
     assert (target.phase, target.reason) == (TargetPhase.WAITING, Reason("other targets are dialled first"))
 
 
-def test_links_to_one_peer_are_limited():
-    conversation = Conversation()
+def test_links_to_one_peer_are_limited(conversation):
     for link in range(1, LINKS_PER_PEER_MAX + 1):
         conversation.open(link, "bob")
     conversation.forget()
@@ -638,15 +614,9 @@ def test_links_to_one_peer_are_limited():
     """)
 
 
-def test_records_are_limited():
-    conversation = Conversation()
+def test_records_are_limited(conversation):
     conversation.meet(1, "bob")
-    records = []
-    for number in range(RECORDS_MAX + 10):
-        signer = FakeSigner(f"peer {number}")
-        body = msgspec.msgpack.encode({"summary": b"", "links": []})
-        signature = signer.sign(signed_bytes(signer.name, 1, 1, body))
-        records.append(Record(signer.name, 1, 1, signer.public_key, body, signature))
+    records = [seal(FakeSigner(f"peer {number}"), 1, 1, RecordBody(b"", ())) for number in range(RECORDS_MAX + 10)]
     for first in range(0, len(records), 1000):
         frame = wire.encode(wire.Records(tuple(records[first : first + 1000])))
         conversation.mesh.receive(gossip.FrameReceived(LinkId(1), frame), conversation.now)
@@ -655,8 +625,7 @@ def test_records_are_limited():
     assert conversation.mesh.counters() == Counters(refused=11)
 
 
-def test_mistakes_of_the_caller_change_nothing():
-    conversation = Conversation()
+def test_mistakes_of_the_caller_change_nothing(conversation):
     conversation.meet(1, "bob")
     before = conversation.mesh.snapshot()
     with pytest.raises(LocalMisuse):
@@ -677,16 +646,14 @@ def test_mistakes_of_the_caller_change_nothing():
     assert conversation.mesh.outputs() == []
 
 
-def test_counters_are_a_copy():
-    conversation = Conversation()
+def test_counters_are_a_copy(conversation):
     counters = conversation.mesh.counters()
     counters.forged = 9
     assert conversation.mesh.counters() == msgspec.structs.replace(counters, forged=0)
     assert Target("h:1") not in [view.target for view in conversation.mesh.targets()]
 
 
-def test_a_peer_without_addresses_holds_its_statement_for_its_next_record():
-    conversation = Conversation()
+def test_a_peer_without_addresses_holds_its_statement_for_its_next_record(conversation):
     conversation.feed(gossip.NameOwners(frozenset([NAMES["ann"]])))
     conversation.meet(1, "ann", record("ann", 1, 1, ["me"]))
     while conversation.now < 101:

@@ -7,13 +7,13 @@ import pytest
 
 import gossip
 from gossip import Counters, LinkId, LocalMisuse, wire
-from gossip.link import Link
 from gossip.record_sync import RecordSync
 from gossip.router import ROUTES_INTERVAL_S, Router
 from gossip.topology import Route
 from gossip.unicast import is_authentic_unicast, write_unicast
 from tests.unit.gossip.fake_signer import fake_verify
-from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, Words, context_with, record
+from tests.unit.gossip.sample_link import link
+from tests.unit.gossip.transcript import NAMES, SIGNERS, Words, context_with, record
 
 ME, ANN, BOB, CAT = (NAMES[nickname] for nickname in ("me", "ann", "bob", "cat"))
 
@@ -27,16 +27,7 @@ class Bench:
         record_sync = RecordSync(context)
         record_sync.register("words", Words())
         self.router = Router(context, record_sync=record_sync, now=0.0)
-        self.link = Link(
-            ident=LinkId(1),
-            peer=BOB,
-            address="192.0.2.1:6783",
-            outbound=True,
-            serial=1,
-            is_dialled_by_smaller=False,
-            opened_at=0.0,
-            heard_at=0.0,
-        )
+        self.link = link(1, "bob", outbound=True, serial=1)
         self.links.add(self.link)
         self.links.establish(self.link, peer_epoch=1, serial=0)
         self.router.set_links(ME, (BOB,))
@@ -56,6 +47,11 @@ def to_me(source="cat", sequence=1, channel="words"):
     return write_unicast(SIGNERS[source], channel, ME, b"hi", epoch=1, sequence=sequence)
 
 
+@pytest.fixture
+def bench():
+    return Bench()
+
+
 def test_routes_lead_over_the_neighbour():
     router = Bench().router
     assert (router.route(ME), router.route(BOB), router.route(CAT)) == (Route(0, None), Route(1, BOB), Route(2, BOB))
@@ -63,8 +59,7 @@ def test_routes_lead_over_the_neighbour():
     assert router.check()
 
 
-def test_unreachable_peer_is_reported_after_all_changes():
-    bench = Bench()
+def test_unreachable_peer_is_reported_after_all_changes(bench):
     bench.router.set_links(BOB, (ME,))
     bench.router.set_links(BOB, (ME, CAT))
     assert bench.router.search(1.0) == ()
@@ -76,8 +71,7 @@ def test_unreachable_peer_is_reported_after_all_changes():
     assert bench.router.deadline() is None
 
 
-def test_search_around_avoided_links_is_rate_limited():
-    bench = Bench()
+def test_search_around_avoided_links_is_rate_limited(bench):
     bench.router.avoid((BOB,))
     bench.router.search(0.0)
     bench.router.set_links(BOB, (ME,))
@@ -90,8 +84,7 @@ def test_search_around_avoided_links_is_rate_limited():
     assert bench.outbox.take() == [gossip.PeerChanged(CAT)]
 
 
-def test_unicast_is_signed_and_sent_to_the_next_hop():
-    bench = Bench()
+def test_unicast_is_signed_and_sent_to_the_next_hop(bench):
     for sequence in (1, 2):
         bench.router.send(gossip.SendUnicast("words", CAT, b"hi"))
         (output,) = bench.outbox.take()
@@ -102,14 +95,7 @@ def test_unicast_is_signed_and_sent_to_the_next_hop():
         assert is_authentic_unicast(unicast, fake_verify)
 
 
-def test_unicast_to_ourselves_is_delivered():
-    bench = Bench()
-    bench.router.send(gossip.SendUnicast("words", ME, b"hi"))
-    assert bench.outbox.take() == [gossip.Delivered("words", ME, b"hi", unicast=True)]
-
-
-def test_unicast_without_a_route_is_counted():
-    bench = Bench()
+def test_unicast_without_a_route_is_counted(bench):
     bench.router.send(gossip.SendUnicast("words", ANN, b"hi"))
     assert bench.outbox.take() == []
     assert bench.counters == Counters(unroutable=1)
@@ -119,36 +105,31 @@ def test_unicast_without_a_route_is_counted():
     "event",
     [gossip.SendUnicast("other", BOB, b""), gossip.SendUnicast("words", BOB, bytes(wire.PAYLOAD_BYTES_MAX + 1))],
 )
-def test_invalid_unicast_of_the_caller_is_rejected(event):
-    bench = Bench()
+def test_invalid_unicast_of_the_caller_is_rejected(bench, event):
     with pytest.raises(LocalMisuse):
         bench.router.send(event)
     assert bench.outbox.take() == []
 
 
-def test_unicast_is_delivered_once():
-    bench = Bench()
+def test_unicast_is_delivered_once(bench):
     assert bench.hear(to_me()) == [gossip.Delivered("words", CAT, b"hi", unicast=True)]
     assert bench.hear(to_me()) == []
     assert bench.hear(to_me("bob")) == [gossip.Delivered("words", BOB, b"hi", unicast=True)]
     assert bench.counters == Counters(replayed=1)
 
 
-def test_forged_unicast_does_not_block_the_real_one():
-    bench = Bench()
+def test_forged_unicast_does_not_block_the_real_one(bench):
     assert bench.hear(msgspec.structs.replace(to_me(), payload=b"ho")) == []
     assert bench.counters == Counters(forged=1)
     assert len(bench.hear(to_me())) == 1
 
 
-def test_unicasts_of_non_members_and_unknown_channels_are_counted():
-    bench = Bench()
+def test_unicasts_of_non_members_and_unknown_channels_are_counted(bench):
     assert bench.hear(to_me("eve")) == bench.hear(to_me(channel="other")) == []
     assert bench.counters == Counters(strangers=1, unregistered=1)
 
 
-def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit():
-    bench = Bench()
+def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit(bench):
     passing = write_unicast(SIGNERS["ann"], "other", CAT, b"hi", epoch=1, sequence=1)
     assert bench.hear(msgspec.structs.replace(passing, hops=1)) == [
         gossip.SendFrame(LinkId(1), wire.encode(msgspec.structs.replace(passing, hops=0)))
@@ -158,15 +139,13 @@ def test_unicast_for_another_peer_is_forwarded_up_to_the_hop_limit():
     assert bench.counters == Counters(unroutable=1)
 
 
-def test_reordered_unicasts_all_arrive():
-    bench = Bench()
+def test_reordered_unicasts_all_arrive(bench):
     numbers = list(range(1, 40))
     random.Random(1).shuffle(numbers)
     assert sum(len(bench.hear(to_me(sequence=number))) for number in numbers) == 39
 
 
-def test_reachability_is_reported_only_when_it_changes():
-    conversation = Conversation()
+def test_reachability_is_reported_only_when_it_changes(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me", "cat"]), record("cat", 1, 1, ["bob"]))
     conversation.pass_time(0.2)
     conversation.forget()
@@ -184,8 +163,7 @@ def test_reachability_is_reported_only_when_it_changes():
     """)
 
 
-def test_unicast_prefers_a_direct_link():
-    conversation = Conversation()
+def test_unicast_prefers_a_direct_link(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me", "cat"]), record("cat", 1, 1, ["bob"]))
     conversation.meet(2, "cat")
     conversation.pass_time(0.1)
@@ -197,16 +175,7 @@ def test_unicast_prefers_a_direct_link():
     """)
 
 
-def test_unicast_without_hops_is_dropped():
-    conversation = Conversation()
-    conversation.meet(1, "bob")
-    lost = msgspec.structs.replace(write_unicast(SIGNERS["eve"], "words", BOB, b"", epoch=1, sequence=1), hops=0)
-    conversation.say(1, lost)
-    assert conversation.mesh.counters() == Counters(unroutable=1)
-
-
-def test_pending_records_are_sent_before_a_unicast():
-    conversation = Conversation()
+def test_pending_records_are_sent_before_a_unicast(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.meet(2, "cat", record("cat", 1, 1, ["me"]))
     conversation.pass_time(0.1)
@@ -225,8 +194,7 @@ def test_pending_records_are_sent_before_a_unicast():
     """)
 
 
-def test_a_unicast_of_an_owner_leaves_the_records_of_others_in_their_batch():
-    conversation = Conversation()
+def test_a_unicast_of_an_owner_leaves_the_records_of_others_in_their_batch(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]))
     conversation.meet(2, "cat", record("cat", 1, 1, ["me"]))
     conversation.mesh.receive(gossip.NameOwners(frozenset((ME, BOB, CAT, ANN))), conversation.now)

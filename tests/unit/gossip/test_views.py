@@ -1,20 +1,18 @@
 from gossip import PathReport, Reason, ReportPaths, wire
 from gossip.record import REPORT_CHARACTERS_MAX, REPORTS_MAX, RecordBody, seal
-from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
+from tests.unit.gossip.transcript import NAMES, SIGNERS, record
 
 
-def test_path_reports_of_other_peers_are_visible():
+def test_path_reports_of_other_peers_are_visible(conversation):
     reports = (PathReport(NAMES["cat"], NAMES["ann"], "no answer for 12 s"), PathReport(NAMES["eve"], None, "no route"))
-    conversation = Conversation()
     conversation.meet(1, "bob", seal(SIGNERS["bob"], 1, 1, RecordBody(b"", (NAMES["me"],), reports)))
     bob = conversation.mesh.peer(NAMES["bob"])
     assert bob is not None
     assert bob.reports == reports
 
 
-def test_path_reports_are_limited_and_published_once():
+def test_path_reports_are_limited_and_published_once(conversation):
     reports = (PathReport(NAMES["cat"], None, "x" * REPORT_CHARACTERS_MAX),) * (REPORTS_MAX + 5)
-    conversation = Conversation()
     conversation.pass_time(1.0)
     conversation.feed(ReportPaths(reports))
     version = conversation.mesh.peers()[0].version
@@ -27,8 +25,7 @@ def test_path_reports_are_limited_and_published_once():
     assert conversation.mesh.peers()[0].reports == ()
 
 
-def test_dial_failure_is_shown_until_the_next_record():
-    conversation = Conversation()
+def test_dial_failure_is_shown_until_the_next_record(conversation):
     conversation.meet(1, "bob", record("bob", 1, 1, ["me"]), record("dan", 1, 1, summary=b"dan:1"))
     conversation.pass_time(0.1)
     conversation.fail("dan:1", "no answer within 5 s")
@@ -41,8 +38,7 @@ def test_dial_failure_is_shown_until_the_next_record():
     assert dan.dial_failure is None
 
 
-def test_linked_peer_without_a_record_is_shown():
-    conversation = Conversation()
+def test_linked_peer_without_a_record_is_shown(conversation):
     conversation.meet(1, "bob")
     view = conversation.mesh.peer(NAMES["bob"])
     assert view is not None

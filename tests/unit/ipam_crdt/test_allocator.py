@@ -72,10 +72,11 @@ def test_unusable_owner_universe_or_subnet_is_rejected():
 
 def test_unusable_snapshot_is_rejected():
     snapshot = snapshot_of_a_founder()
-    with pytest.raises(ipam_crdt.SnapshotForeign):
+    with pytest.raises(ipam_crdt.SnapshotForeign, match="belongs to host anne, not to bert"):
         allocator(BERT, snapshot=snapshot)
-    with pytest.raises(ipam_crdt.UniverseMismatch):
-        allocator(ANNE, snapshot=snapshot, universe=IPv4Network("10.9.0.0/24"))
+    for other in ("10.9.0.0/24", "10.0.0.0/25"):
+        with pytest.raises(ipam_crdt.UniverseMismatch):
+            allocator(ANNE, snapshot=snapshot, universe=IPv4Network(other))
     with pytest.raises(ipam_crdt.SnapshotCorrupt):
         allocator(ANNE, snapshot=snapshot[:-1])
 

@@ -29,37 +29,30 @@ def sentence(*votes, reachable=""):
     return f"{reason.sentence}; {reason.remedy}"
 
 
-def test_by_count_peers_with_the_same_number_count():
-    assert counting(counted("a"), counted("b"), counted("c", 4), addressed("d", "a")) == "ab"
-
-
-def test_by_count_no_vote_counts_if_there_is_one_peer_too_many():
-    assert counting(*(counted(name) for name in "abcd")) == ""
-
-
-def test_by_addresses_peers_that_name_each_other_count():
-    assert counting(addressed("a", "bc"), addressed("b", "a"), addressed("c", "b")) == "ab"
-    assert counting(addressed("a", "b"), addressed("b", "a"), addressed("c", "ab")) == "ab"
-
-
-def test_by_addresses_peers_with_another_number_do_not_count():
-    assert counting(addressed("a", "bc"), addressed("b", "a", 1), addressed("c", "a")) == "ac"
-
-
-def test_by_addresses_peers_by_count_do_not_count():
-    assert counting(addressed("a", "bc"), counted("b"), addressed("c", "a")) == "ac"
-
-
-def test_by_addresses_no_vote_counts_if_there_is_one_peer_too_many():
-    assert counting(addressed("a", "bcd"), addressed("b", "a")) == ""
-
-
-def test_no_vote_counts_if_a_named_peer_names_one_too_many():
-    assert counting(addressed("a", "bc"), addressed("b", "a"), addressed("c", "ad")) == ""
-
-
-def test_unnamed_peer_cannot_invalidate_votes():
-    assert counting(addressed("a", "bc"), addressed("b", "a"), addressed("e", "ab")) == "ab"
+@pytest.mark.parametrize(
+    ("votes", "names"),
+    [
+        # By count, peers with the same number count.
+        ([counted("a"), counted("b"), counted("c", 4), addressed("d", "a")], "ab"),
+        # By count, no vote counts if there is one peer too many.
+        ([counted(name) for name in "abcd"], ""),
+        # By addresses, peers that name each other count.
+        ([addressed("a", "bc"), addressed("b", "a"), addressed("c", "b")], "ab"),
+        ([addressed("a", "b"), addressed("b", "a"), addressed("c", "ab")], "ab"),
+        # By addresses, peers with another number do not count.
+        ([addressed("a", "bc"), addressed("b", "a", 1), addressed("c", "a")], "ac"),
+        # By addresses, peers by count do not count.
+        ([addressed("a", "bc"), counted("b"), addressed("c", "a")], "ac"),
+        # By addresses, no vote counts if there is one peer too many.
+        ([addressed("a", "bcd"), addressed("b", "a")], ""),
+        # No vote counts if a named peer names one too many.
+        ([addressed("a", "bc"), addressed("b", "a"), addressed("c", "ad")], ""),
+        # An unnamed peer cannot invalidate votes.
+        ([addressed("a", "bc"), addressed("b", "a"), addressed("e", "ab")], "ab"),
+    ],
+)
+def test_only_votes_of_the_same_electorate_count(votes, names):
+    assert counting(*votes) == names
 
 
 def test_vote_of_a_joining_peer_does_not_count():

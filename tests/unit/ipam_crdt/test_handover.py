@@ -1,12 +1,16 @@
 """A peer that leaves offers its blocks, and the peer that accepts them uses them at once."""
 
+import pytest
+
 from ipam_crdt import Leave, MessageReceived, Publish, Send, StatementReceived, Yield
 from ipam_crdt.handover import ANSWER_S, EXPECTED_S, LEAVING_S
 from ipam_crdt.wire import Accept, encode_message
 from tests.unit.ipam_crdt.peers import ANNE, BERT, CARL, UNIVERSE, Mesh, tell
 
 
-def mesh_of_three():
+@pytest.fixture
+def mesh():
+    """Three peers, each of which owns addresses."""
     mesh = Mesh(ANNE, BERT, CARL)
     mesh.give_space(BERT)
     mesh.give_space(CARL)
@@ -27,8 +31,7 @@ def anne_accepts(mesh):
     return MessageReceived(ANNE, answer)
 
 
-def test_leaving_is_done_only_when_the_receiver_states_the_blocks():
-    mesh = mesh_of_three()
+def test_leaving_is_done_only_when_the_receiver_states_the_blocks(mesh):
     last = payload(tell(mesh[BERT], anne_accepts(mesh), now=mesh.now))
     mesh.tell(BERT, StatementReceived(ANNE, mesh.statements[ANNE]))
     assert mesh[BERT].has_left and not mesh[BERT].has_handed_over
@@ -36,8 +39,7 @@ def test_leaving_is_done_only_when_the_receiver_states_the_blocks():
     assert mesh[BERT].has_handed_over
 
 
-def test_receiver_uses_the_blocks_although_it_was_restarted_meanwhile():
-    mesh = mesh_of_three()
+def test_receiver_uses_the_blocks_although_it_was_restarted_meanwhile(mesh):
     answer = anne_accepts(mesh)
     del mesh.peers[ANNE]
     mesh.tell(BERT, answer)
@@ -45,8 +47,7 @@ def test_receiver_uses_the_blocks_although_it_was_restarted_meanwhile():
     assert mesh.owners(UNIVERSE) == {ANNE, CARL} and mesh[ANNE].usable() == mesh[ANNE].owned(ANNE)
 
 
-def test_receiver_waits_for_the_blocks_before_it_leaves_itself():
-    mesh = mesh_of_three()
+def test_receiver_waits_for_the_blocks_before_it_leaves_itself(mesh):
     answer = anne_accepts(mesh)
     mesh.tell(ANNE, Leave())
     assert not mesh[ANNE].has_left
@@ -54,8 +55,7 @@ def test_receiver_waits_for_the_blocks_before_it_leaves_itself():
     assert mesh[CARL].usable() == (UNIVERSE,) and mesh[ANNE].has_handed_over and mesh[BERT].has_handed_over
 
 
-def test_offer_without_a_transfer_keeps_no_peer_from_leaving():
-    mesh = mesh_of_three()
+def test_offer_without_a_transfer_keeps_no_peer_from_leaving(mesh):
     anne_accepts(mesh)
     mesh.stop(BERT)
     mesh.tell(ANNE, Leave())
@@ -63,8 +63,7 @@ def test_offer_without_a_transfer_keeps_no_peer_from_leaving():
     assert mesh[ANNE].has_handed_over
 
 
-def test_next_peer_gets_the_offer_if_the_donor_does_not_answer():
-    mesh = mesh_of_three()
+def test_next_peer_gets_the_offer_if_the_donor_does_not_answer(mesh):
     del mesh.peers[ANNE]
     mesh.tell(BERT, Leave())
     mesh.wait(ANSWER_S + 0.1)
@@ -83,23 +82,20 @@ def test_successors_reclaim_the_blocks_if_no_peer_accepts_in_time():
     assert mesh[BERT].has_handed_over and anne.owned(ANNE) == (UNIVERSE,) != anne.usable()
 
 
-def test_peer_that_got_no_offer_cannot_accept():
-    mesh = mesh_of_three()
+def test_peer_that_got_no_offer_cannot_accept(mesh):
     accept = MessageReceived(CARL, encode_message(Accept(mesh[BERT].ring_id or b"")))
     tell(mesh[BERT], accept, Leave(), accept, now=mesh.now)
     assert mesh[BERT].owned(BERT) and not mesh[BERT].has_left
 
 
-def test_block_that_the_leaving_peer_could_not_use_is_not_used_at_once():
-    mesh = mesh_of_three()
+def test_block_that_the_leaving_peer_could_not_use_is_not_used_at_once(mesh):
     (unasked,) = mesh[CARL].owned(CARL)
     mesh.tell(CARL, Yield(unasked, BERT))
     mesh.tell(BERT, Leave())
     assert mesh[BERT].has_handed_over and {*mesh[ANNE].usable()} == {*UNIVERSE.address_exclude(unasked)}
 
 
-def test_earlier_statement_of_a_peer_that_has_left_is_no_dispute():
-    mesh = mesh_of_three()
+def test_earlier_statement_of_a_peer_that_has_left_is_no_dispute(mesh):
     earlier = mesh.statements[BERT]
     mesh.tell(BERT, Leave())
     mesh.stop(BERT)

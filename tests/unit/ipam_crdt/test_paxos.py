@@ -56,6 +56,12 @@ def exchange(*elections, now):
                     other.receive(news, now)
 
 
+@pytest.fixture
+def election():
+    """The election of A, one of three initial peers by count."""
+    return an_election()
+
+
 def test_single_initial_peer_decides_at_once():
     for electorate in (Electorate.counted(1), Electorate.addressed(0)):
         election = an_election(electorate=electorate)
@@ -109,8 +115,7 @@ def test_known_names_matter_only_by_addresses():
         assert election.state() == before
 
 
-def test_no_ballot_without_a_reachable_majority():
-    election = an_election()
+def test_no_ballot_without_a_reachable_majority(election):
     election.set_reachable([B, C], 0.0)
     assert election.deadline() is None
     election.receive(says(B), 0.0)
@@ -122,8 +127,7 @@ def test_no_ballot_without_a_reachable_majority():
     assert own(election).promised == NO_BALLOT
 
 
-def test_new_ballot_is_greater_than_all_others():
-    election = an_election()
+def test_new_ballot_is_greater_than_all_others(election):
     election.receive(says(B, promised=Ballot(7, C)), 0.0)
     election.set_reachable([B], 0.0)
     election.take_changed_votes()
@@ -188,8 +192,7 @@ def test_promises_of_another_ballot_do_not_count():
     assert own(late).accepted is None
 
 
-def test_only_greater_ballots_of_their_own_proposers_are_promised():
-    election = an_election()
+def test_only_greater_ballots_of_their_own_proposers_are_promised(election):
     election.receive(says(B, promised=Ballot(3, B)), 0.0)
     election.receive(says(C, promised=Ballot(2, C)), 0.0)
     assert own(election).promised == Ballot(3, B)
@@ -197,8 +200,7 @@ def test_only_greater_ballots_of_their_own_proposers_are_promised():
     assert own(election).promised == Ballot(3, C)
 
 
-def test_proposal_below_the_promise_is_not_accepted():
-    election = an_election()
+def test_proposal_below_the_promise_is_not_accepted(election):
     election.receive(says(B, promised=Ballot(3, B)), 0.0)
     election.receive(says(C, promised=Ballot(2, C), accepted=Accepted(Ballot(2, C), OTHER)), 0.0)
     assert own(election).accepted is None
@@ -209,8 +211,7 @@ def test_proposal_below_the_promise_is_not_accepted():
     assert own(election).accepted == Accepted(Ballot(3, B), DECREE), "never two decrees in one ballot"
 
 
-def test_proposal_of_a_peer_that_does_not_count_is_not_accepted():
-    election = an_election()
+def test_proposal_of_a_peer_that_does_not_count_is_not_accepted(election):
     foreign = Vote(B, 1, Electorate.counted(4), (B,), Ballot(3, B), Accepted(Ballot(3, B), DECREE))
     election.receive(encode_votes([foreign]), 0.0)
     assert own(election).promised == NO_BALLOT
@@ -218,8 +219,7 @@ def test_proposal_of_a_peer_that_does_not_count_is_not_accepted():
     assert "--initial-peers 4" in election.explain().sentence
 
 
-def test_decision_never_changes():
-    election = an_election()
+def test_decision_never_changes(election):
     election.receive(says(B, promised=Ballot(3, B), accepted=Accepted(Ballot(3, B), DECREE)), 0.0)
     assert election.decision == DECREE
     election.receive(says(C, promised=Ballot(4, C)), 0.0)
@@ -275,14 +275,12 @@ def test_joining_peer_withdraws_its_old_vote():
     assert own(election) == Vote(A, 6, votes.JOINING, (A,), Ballot(4, B))
 
 
-def test_greatest_possible_serial_is_ignored():
-    election = an_election()
+def test_greatest_possible_serial_is_ignored(election):
     election.receive(says(A, votes.COUNTER_MAX), 0.0)
     assert own(election).serial == 1
 
 
-def test_known_votes_are_not_sent_again():
-    election = an_election()
+def test_known_votes_are_not_sent_again(election):
     assert election.take_changed_votes() is not None
     assert election.take_changed_votes() is None
     election.receive(says(B), 0.0)
@@ -319,8 +317,7 @@ def test_votes_of_known_initial_peers_are_kept_beyond_the_limit():
     assert election.take_changed_votes() is None
 
 
-def test_invalid_votes_change_nothing():
-    election = an_election()
+def test_invalid_votes_change_nothing(election):
     before = election.state()
     for payload in (b"", b"\x01", before[:-1], before + b"x"):
         with pytest.raises(RemoteViolation):

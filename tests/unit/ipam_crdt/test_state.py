@@ -6,7 +6,6 @@ import pytest
 
 from ipam_crdt import Owner
 from ipam_crdt.block import Block
-from ipam_crdt.errors import SnapshotForeign, UniverseMismatch
 from ipam_crdt.ring import Change, Ownership, Ring
 from ipam_crdt.state import BLOCKS_MAX, TRANSFERS_MAX, AllocatorState
 from ipam_crdt.wire import LEASE_S_MAX, STATEMENT_BLOCKS_MAX, DenyReason, decode_statement
@@ -118,17 +117,6 @@ def test_restored_backup_merges_the_last_statement():
     backup.merge_statement(state.statement, NOW)
     assert (backup.successors, backup.written_at) == ((CARL,), NOW)
     assert [*stated(backup)] == [*stated(state)]
-
-
-def test_unusable_snapshot_is_rejected():
-    state = state_of(ANNE)
-    state.allocate("pod")
-    snapshot = state.take_snapshot()
-    assert snapshot is not None
-    with pytest.raises(SnapshotForeign, match="belongs to host anne, not to bert"):
-        AllocatorState(BERT, UNIVERSE, UNIVERSE, lease_s=1_000).restore(snapshot)
-    with pytest.raises(UniverseMismatch):
-        AllocatorState(ANNE, LOWER, LOWER, lease_s=1_000).restore(snapshot)
 
 
 def test_donation_is_a_free_block_of_ours_or_a_reason():

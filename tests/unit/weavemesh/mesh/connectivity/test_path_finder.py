@@ -34,6 +34,14 @@ def run(paths, *, until):
     return outputs
 
 
+def with_direct_path():
+    """Return a path finder whose check 101, to FIRST, has just been answered."""
+    paths = path_finder(FIRST)
+    run(paths, until=0.0)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+    return paths
+
+
 def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled():
     paths = path_finder(FIRST, SECOND)
     assert run(paths, until=timing.SIGNAL_AFTER_S / 2) == [
@@ -82,9 +90,7 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device():
 
 
 def test_the_endpoint_of_a_first_path_is_set_again_once():
-    paths = path_finder(FIRST)
-    run(paths, until=0.0)
-    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+    paths = with_direct_path()
     paths.outputs()
     outputs = run(paths, until=timing.REFRESH_INTERVAL_S + 1)
     assert outputs == [
@@ -94,9 +100,7 @@ def test_the_endpoint_of_a_first_path_is_set_again_once():
 
 
 def test_the_endpoint_of_a_new_path_is_set_again_several_times():
-    paths = path_finder(FIRST)
-    run(paths, until=0.0)
-    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+    paths = with_direct_path()
     run(paths, until=3.0)
     paths.receive(events.TunnelSilent(PEER), 4.0)
     paths.receive(events.CheckReceived(PEER, ELSEWHERE), 4.0)
@@ -175,9 +179,7 @@ def test_a_relay_is_recognised_by_its_address_and_not_only_by_its_port():
 
 
 def test_a_new_endpoint_of_the_device_is_checked_before_use():
-    paths = path_finder(FIRST)
-    run(paths, until=0.0)
-    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+    paths = with_direct_path()
     run(paths, until=4.0)
     paths.receive(events.DeviceEndpoints({PEER: ELSEWHERE}), 5.0)
     (check,) = (output for output in paths.outputs() if isinstance(output, events.ConnectivityCheck))
@@ -199,9 +201,7 @@ def test_endpoints_from_a_signal_are_checked():
 def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path():
     """Probe responses do not prove the direct path, because they may come through the relay."""
     for is_answered in (True, False):
-        paths = path_finder(FIRST)
-        run(paths, until=0.0)
-        paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+        paths = with_direct_path()
         paths.receive(
             events.SignalReceived(PEER, events.SignalMessage((), (), (LATER,), has_no_path=False, wants_reply=False)),
             5.0,
@@ -217,9 +217,7 @@ def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path():
 
 
 def test_a_silent_direct_path_is_used_again_after_a_direct_answer():
-    paths = path_finder(FIRST)
-    run(paths, until=0.0)
-    paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.02)
+    paths = with_direct_path()
     paths.receive(events.TunnelSilent(PEER), 5.0)
     paths.receive(events.TunnelAnswered(PEER, 0.01), 5.1)
     assert paths.working(PEER) is None

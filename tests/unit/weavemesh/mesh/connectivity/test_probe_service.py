@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from random import Random
 
@@ -22,47 +23,47 @@ ONE, OTHER = (IPv4Address("127.64.0.0") + 2 * os.getpid() + end for end in (0, 1
 PEER = ProbeName("other")
 
 
-def probes(seed, *, on_event, device_mtu=1420):
+def probes(seed, *, on_event=lambda _: None, device_mtu=1420):
     mtus = PathMtus(device_mtu=device_mtu, unproven=min(device_mtu, 1420), adopted={}, rng=Random(seed))
     probes = TunnelProbes(Prober(rng=Random(seed)), mtus)
     probes.news.watch(on_event)
     return probes
 
 
+@asynccontextmanager
+async def running(service, address):
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(service.run(address, interface="lo"))
+        yield
+        task.cancel()
+
+
 async def test_a_peer_that_answers_has_a_round_trip_time():
     answered = asyncio.Event()
     local = probes(1, on_event=lambda _: answered.set())
-    other = probes(2, on_event=lambda _: None)
-    async with asyncio.TaskGroup() as group:
-        tasks = [
-            group.create_task(local.run(ONE, interface="lo")),
-            group.create_task(other.run(OTHER, interface="lo")),
-        ]
+    other = probes(2)
+    async with running(local, ONE), running(other, OTHER):
         local.watch({PEER: OTHER})
         async with asyncio.timeout(10):
             await answered.wait()
         health = local.health(PEER)
         assert health is not None and health.rtt_s is not None and health.rtt_s < 1
         assert local.health("unknown") is None
-        for task in tasks:
-            task.cancel()
 
 
 async def test_a_peer_that_floods_is_named(monkeypatch):
     monkeypatch.setattr(flood_guard, "DATAGRAMS_BURST", 10)
     monkeypatch.setattr(flood_guard, "DATAGRAMS_PER_SECOND", 0.001)
     monkeypatch.setattr(flood_guard, "EXCESS_MAX", 5)
-    local, named = probes(1, on_event=lambda _: None), []
+    local, named = probes(1), []
     local.flooded.watch(named.append)
     local.watch({PEER: OTHER})
-    async with asyncio.TaskGroup() as group, asyncio.timeout(30):
-        running = group.create_task(local.run(ONE, interface="lo"))
+    async with running(local, ONE), asyncio.timeout(30):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
             sender.bind((str(OTHER), 0))
             while not named:
                 sender.sendto(encode_probe(1), (str(ONE), PROBE_PORT))
                 await asyncio.sleep(0.001)
-        running.cancel()
     assert named == [PEER]
 
 
@@ -75,12 +76,8 @@ async def test_the_path_mtu_is_measured():
             mtu_events.append(event)
             enough.set()
 
-    local, other = probes(1, on_event=on_event, device_mtu=9000), probes(2, on_event=lambda _: None)
-    async with asyncio.TaskGroup() as group:
-        tasks = [
-            group.create_task(local.run(ONE, interface="lo")),
-            group.create_task(other.run(OTHER, interface="lo")),
-        ]
+    local, other = probes(1, on_event=on_event, device_mtu=9000), probes(2)
+    async with running(local, ONE), running(other, OTHER):
         local.watch({PEER: OTHER})
         assert local.mtus.mtu(PEER) == 1420
         async with asyncio.timeout(10):
@@ -90,18 +87,15 @@ async def test_the_path_mtu_is_measured():
         assert local.probe_traffic_bytes(PEER) >= counted_bytes(9000) + counted_bytes(41)
         local.path_changed(PEER)
         assert local.mtus.proven(PEER) is None
-        for task in tasks:
-            task.cancel()
 
 
 async def test_garbage_gets_no_answer():
-    other = probes(2, on_event=lambda _: None)
+    other = probes(2)
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
         stranger.setblocking(False)
         stranger.bind((str(ONE), 0))
-        async with asyncio.TaskGroup() as group:
-            task = group.create_task(other.run(OTHER, interface="lo"))
+        async with running(other, OTHER):
             # Give the service time to bind its socket.
             await asyncio.sleep(0.05)
             for garbage in (b"", b"x", b"WMP1", b"\x00" * 13, b"WMP1" + b"\xff" * 9, b"y" * 1400):
@@ -111,27 +105,22 @@ async def test_garbage_gets_no_answer():
             async with asyncio.timeout(5):
                 answer = await loop.sock_recv(stranger, 2048)
             assert answer == b"WMP1\x01" + bytes(8), "only the real probe is answered"
-            task.cancel()
 
 
 async def test_a_taken_port_is_an_error():
-    async def scenario():
-        await probes(1, on_event=lambda _: None).run(ONE, interface="lo")
-
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind((str(ONE), PROBE_PORT))
         with pytest.raises(UserError, match=str(PROBE_PORT)):
-            await scenario()
+            await probes(1).run(ONE, interface="lo")
 
 
 async def test_only_traffic_of_known_peers_is_counted():
-    other = probes(2, on_event=lambda _: None)
+    other = probes(2)
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as local:
         local.setblocking(False)
         local.bind((str(ONE), 0))
-        async with asyncio.TaskGroup() as group:
-            task = group.create_task(other.run(OTHER, interface="lo"))
+        async with running(other, OTHER):
             # Give the service time to bind its socket.
             await asyncio.sleep(0.05)
 
@@ -148,4 +137,3 @@ async def test_only_traffic_of_known_peers_is_counted():
             other.watch({})
             other.watch({PEER: ONE})
             assert other.probe_traffic_bytes(PEER) == 0, "the counter of a removed peer is deleted"
-            task.cancel()

@@ -2,6 +2,8 @@
 
 from ipaddress import IPv4Address, IPv6Address
 
+import pytest
+
 from gossip import NO_ADDRESSES, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import relay as relaying
@@ -20,8 +22,20 @@ def allocate(relay, peer, other, where, *, nonce, now=0.0, uses_relay=False):
     return relay.outputs()
 
 
-def test_two_peers_that_name_each_other_are_forwarded():
+@pytest.fixture
+def relay():
+    return Relay(enabled=True, last_nonces={})
+
+
+def forwarding_relay():
+    """Return a relay that forwards between A at `end(1)` and B at `end(2)`. Both have used nonce 1."""
     relay = Relay(enabled=True, last_nonces={})
+    allocate(relay, A, B, end(1), nonce=1)
+    allocate(relay, B, A, end(2), nonce=1)
+    return relay
+
+
+def test_two_peers_that_name_each_other_are_forwarded(relay):
     assert allocate(relay, A, B, end(1), nonce=1) == [relaying.AllocationAnswer(A, B, end(1), 1, False, False, False)]
     assert relay.forwardings() == ()
     assert allocate(relay, B, A, end(2), nonce=1) == [
@@ -31,8 +45,7 @@ def test_two_peers_that_name_each_other_are_forwarded():
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1), end(2)),)
 
 
-def test_a_peer_that_names_another_one_is_not_forwarded():
-    relay = Relay(enabled=True, last_nonces={})
+def test_a_peer_that_names_another_one_is_not_forwarded(relay):
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, C, A, end(3), nonce=1)
     assert relay.forwardings() == ()
@@ -40,16 +53,13 @@ def test_a_peer_that_names_another_one_is_not_forwarded():
 
 def test_an_end_belongs_to_its_last_allocation():
     """A peer may reuse a relay port for a different peer before its earlier allocation has expired."""
-    relay = Relay(enabled=True, last_nonces={})
-    allocate(relay, A, B, end(1), nonce=1)
-    allocate(relay, B, A, end(2), nonce=1)
+    relay = forwarding_relay()
     allocate(relay, C, A, end(3), nonce=1)
     allocate(relay, A, C, end(1), nonce=2)
     assert relay.forwardings() == (relaying.Forwarding(A, C, end(1), end(3)),)
 
 
-def test_each_end_learns_whether_the_other_uses_the_relay():
-    relay = Relay(enabled=True, last_nonces={})
+def test_each_end_learns_whether_the_other_uses_the_relay(relay):
     allocate(relay, A, B, end(1), nonce=1, uses_relay=True)
     *_, answer = allocate(relay, B, A, end(2), nonce=1)
     assert isinstance(answer, relaying.AllocationAnswer) and answer.both_allocated and answer.other_uses_relay
@@ -59,9 +69,8 @@ def test_each_end_learns_whether_the_other_uses_the_relay():
     )
 
 
-def test_an_old_allocation_that_was_never_used_starts_no_path():
+def test_an_old_allocation_that_was_never_used_starts_no_path(relay):
     """A stale allocation must not make a host leave a working direct path while the other end's agent restarts."""
-    relay = Relay(enabled=True, last_nonces={})
     allocate(relay, A, B, end(1), nonce=1)
     *_, answer = allocate(relay, B, A, end(2), nonce=1, now=10.0)
     assert not answer.both_allocated
@@ -72,9 +81,7 @@ def test_an_old_allocation_that_was_never_used_starts_no_path():
 
 def test_an_end_that_takes_another_port_of_the_relay_keeps_the_earlier_one():
     """Agents of release 0.1.0 move to another relay port whenever the other end restarts."""
-    relay = Relay(enabled=True, last_nonces={})
-    allocate(relay, A, B, end(1), nonce=1)
-    allocate(relay, B, A, end(2), nonce=1)
+    relay = forwarding_relay()
     next_port = Endpoint(LOCAL.address, LOCAL.port + 1)
     for nonce in (2, 3):
         allocate(relay, A, B, End(end(1).source, next_port), nonce=nonce)
@@ -86,17 +93,14 @@ def test_an_end_that_takes_another_port_of_the_relay_keeps_the_earlier_one():
 
 
 def test_a_moved_end_is_followed_and_a_replay_is_ignored():
-    relay = Relay(enabled=True, last_nonces={})
-    allocate(relay, A, B, end(1), nonce=1)
-    allocate(relay, B, A, end(2), nonce=1)
+    relay = forwarding_relay()
     allocate(relay, A, B, end(1, port=7), nonce=2)
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1, port=7), end(2)),)
     assert allocate(relay, A, B, end(9), nonce=2) == []
     assert relay.forwardings() == (relaying.Forwarding(A, B, end(1, port=7), end(2)),)
 
 
-def test_allocations_expire():
-    relay = Relay(enabled=True, last_nonces={})
+def test_allocations_expire(relay):
     allocate(relay, A, B, end(1), nonce=1)
     allocate(relay, B, A, end(2), nonce=1, now=10.0)
     assert relay.deadline() == relaying.ALLOCATION_LIFETIME_S
@@ -137,9 +141,7 @@ def test_a_full_relay_ends_allocations_of_the_largest_group():
 
 
 def test_the_end_of_another_peer_is_refused_while_that_peer_uses_it():
-    relay = Relay(enabled=True, last_nonces={})
-    allocate(relay, A, B, end(1), nonce=1)
-    allocate(relay, B, A, end(2), nonce=1)
+    relay = forwarding_relay()
     other_address = End(end(1).source, Endpoint(IPv4Address("192.0.2.2"), LOCAL.port))
     assert is_refused(allocate(relay, C, B, end(1), nonce=1))
     assert is_refused(allocate(relay, C, B, other_address, nonce=2))
@@ -163,8 +165,7 @@ def test_hosts_that_are_gone_do_not_displace_the_nonce_of_an_owner():
     assert relay.last_nonces()[A] == 5
 
 
-def test_pairs_of_ipv4_and_ipv6_are_recognised():
-    relay = Relay(enabled=True, last_nonces={})
+def test_pairs_of_ipv4_and_ipv6_are_recognised(relay):
     allocate(relay, A, B, end(1), nonce=1)
     six = End(Endpoint(IPv6Address("2001:db8::2"), 6783), Endpoint(IPv6Address("2001:db8::1"), 26783))
     allocate(relay, B, A, six, nonce=1)
@@ -178,8 +179,7 @@ def test_an_allocation_for_oneself_is_refused():
     assert isinstance(answer, relaying.AllocationAnswer) and answer.refused
 
 
-def test_replays_are_ignored_after_an_allocation_has_expired():
-    relay = Relay(enabled=True, last_nonces={})
+def test_replays_are_ignored_after_an_allocation_has_expired(relay):
     allocate(relay, A, B, end(1), nonce=5)
     allocate(relay, B, A, end(2), nonce=7)
     relay.tick(relaying.ALLOCATION_LIFETIME_S)
@@ -202,8 +202,7 @@ def test_replays_are_ignored_after_a_restart():
     assert len(allocate(relay, A, B, end(1), nonce=7)) == 1
 
 
-def test_a_replay_does_not_restore_a_replaced_allocation():
-    relay = Relay(enabled=True, last_nonces={})
+def test_a_replay_does_not_restore_a_replaced_allocation(relay):
     allocate(relay, A, C, end(1), nonce=1)
     allocate(relay, A, B, end(1), nonce=2)
     allocate(relay, B, A, end(2), nonce=1)

@@ -3,7 +3,7 @@
 import asyncio
 import socket
 import struct
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -72,21 +72,20 @@ async def receive(opened):
     return await asyncio.wait_for(asyncio.get_running_loop().sock_recvfrom(opened, 65536), 60)
 
 
-def play(scenario, count=2):
-    async def main():
-        async with asyncio.TaskGroup() as group, AsyncExitStack() as stack:
-            await scenario(stack, *[await Member().start(stack, group) for _ in range(count)])
-        await asyncio.sleep(0.05)
-
-    asyncio.run(main())
+@asynccontextmanager
+async def members(count=2):
+    """Yield an exit stack for further sockets, followed by the running members."""
+    async with asyncio.TaskGroup() as group, AsyncExitStack() as stack:
+        yield stack, *[await Member().start(stack, group) for _ in range(count)]
+    await asyncio.sleep(0.05)
 
 
 def frame(source_port, port, content):
     return struct.pack(">HH", source_port, port) + content
 
 
-def test_datagrams_pass_between_the_devices_but_not_from_other_local_programs():
-    async def scenario(stack, local, other):
+async def test_datagrams_pass_between_the_devices_but_not_from_other_local_programs():
+    async with members() as (stack, local, other):
         near, far = await local.connect(other)
         udp_socket(stack).sendto(b"from a stranger", (str(near.address), DEVICE_PORT))
         local.device.sendto(bytes(60_000), (str(near.address), DEVICE_PORT))
@@ -94,11 +93,9 @@ def test_datagrams_pass_between_the_devices_but_not_from_other_local_programs():
         other.device.sendto(b"back", (str(far.address), DEVICE_PORT))
         assert (await receive(local.device))[0] == b"back"
 
-    play(scenario)
 
-
-def test_a_member_reaches_no_other_port_of_the_host():
-    async def scenario(stack, local, other):
+async def test_a_member_reaches_no_other_port_of_the_host():
+    async with members() as (stack, local, other):
         services = [
             udp_socket(stack),
             udp_socket(stack, "127.0.0.1"),
@@ -114,11 +111,9 @@ def test_a_member_reaches_no_other_port_of_the_host():
             with pytest.raises(BlockingIOError):
                 service.recv(100)
 
-    play(scenario)
 
-
-def test_a_stream_that_is_not_read_drops_packets_and_queues_few():
-    async def scenario(_stack, local, other):
+async def test_a_stream_that_is_not_read_drops_packets_and_queues_few():
+    async with members() as (_stack, local, other):
         near, far = await local.connect(other)
         far.connection._pause_reading("the test")
         full = 0
@@ -128,20 +123,16 @@ def test_a_stream_that_is_not_read_drops_packets_and_queues_few():
             assert near.connection.queued_bytes < QUEUED_BYTES_MAX + 31_000
             full += near.connection.queued_bytes >= QUEUED_BYTES_MAX
 
-    play(scenario)
 
-
-def test_a_stream_pauses_when_it_has_used_up_the_shared_rate():
-    async def scenario(_stack, local, other):
+async def test_a_stream_pauses_when_it_has_used_up_the_shared_rate():
+    async with members() as (_stack, local, other):
         near, _ = await local.connect(other)
         assert near.charge(size=1400, frames=1) == 0
         assert near.charge(size=0, frames=int(5 * streams.PACKETS_PER_SECOND)) > 4
 
-    play(scenario)
 
-
-def test_streams_that_cross_leave_one():
-    async def scenario(_stack, local, other):
+async def test_streams_that_cross_leave_one():
+    async with members() as (_stack, local, other):
         other.dial(local)
         await local.connect(other)
         await until(lambda: not local.streams._dialling and not other.streams._dialling)
@@ -154,13 +145,10 @@ def test_streams_that_cross_leave_one():
         )
         assert all(known[name].connection.ending is None for known, name in ends)
 
-    play(scenario)
 
-
-def test_streams_beyond_the_limit_and_of_unknown_hosts_are_closed(monkeypatch):
+async def test_streams_beyond_the_limit_and_of_unknown_hosts_are_closed(monkeypatch):
     monkeypatch.setattr(streams, "STREAMS_MAX", 1)
-
-    async def scenario(_stack, hub, first, *others):
+    async with members(count=4) as (_stack, hub, first, *others):
         await first.connect(hub)
         for member, allowed in zip(others, (Everybody(), ()), strict=True):
             changes, hub.streams.allowed = [], allowed
@@ -171,21 +159,17 @@ def test_streams_beyond_the_limit_and_of_unknown_hosts_are_closed(monkeypatch):
             )
         assert list(hub.streams.by_peer) == [first.name]
 
-    play(scenario, count=4)
 
-
-def test_a_stream_is_opened_only_to_the_expected_host():
-    async def scenario(_stack, local, other):
+async def test_a_stream_is_opened_only_to_the_expected_host():
+    async with members() as (_stack, local, other):
         local.dial(other, name="somebodyelse")
         await until(lambda: local.streams.failures)
         assert f"another host, {other.name}" in str(local.streams.failures["somebodyelse"])
         assert not other.streams.by_peer
 
-    play(scenario)
 
-
-def test_a_stream_ends_with_the_secret_and_when_it_is_silent(monkeypatch):
-    async def scenario(_stack, local, other, third):
+async def test_a_stream_ends_with_the_secret_and_when_it_is_silent(monkeypatch):
+    async with members(count=3) as (_stack, local, other, third):
         await local.connect(other)
         other.issuer.replace(THEIRS)
         await until(lambda: not local.streams.by_peer and not other.streams.by_peer)
@@ -194,5 +178,3 @@ def test_a_stream_ends_with_the_secret_and_when_it_is_silent(monkeypatch):
         monkeypatch.setattr(stream, "HEARTBEAT_INTERVAL_S", 0.01)
         await until(lambda: not local.streams.by_peer)
         assert "nothing arrives" in str(near.connection.ending)
-
-    play(scenario, count=3)

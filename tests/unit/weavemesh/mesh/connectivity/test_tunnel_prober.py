@@ -34,12 +34,17 @@ def next_probe(machine):
     raise AssertionError("no probe was sent")
 
 
+@pytest.fixture
+def machine():
+    """A prober whose only peer is A, at ADDRESS_A."""
+    return prober(a="10.32.0.1")
+
+
 def test_without_peers_there_is_no_timer():
     assert Prober(rng=Random(1)).deadline() is None
 
 
-def test_a_new_peer_is_first_probed_after_the_settle_time():
-    machine = prober(a="10.32.0.1")
+def test_a_new_peer_is_first_probed_after_the_settle_time(machine):
     assert machine.deadline() == probing.SETTLE_S
     probe, _ = next_probe(machine)
     assert probe.address == ADDRESS_A
@@ -61,8 +66,7 @@ def test_the_next_timer_is_the_next_probe():
         machine.outputs()
 
 
-def test_an_answer_gives_the_round_trip_time():
-    machine = prober(a="10.32.0.1")
+def test_an_answer_gives_the_round_trip_time(machine):
     probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
     (alive,) = machine.outputs()
@@ -87,8 +91,7 @@ def test_an_answer_through_another_tunnel_is_ignored():
     assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelAlive)]
 
 
-def test_forged_and_duplicated_answers_are_ignored():
-    machine = prober(a="10.32.0.1")
+def test_forged_and_duplicated_answers_are_ignored(machine):
     probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce ^ 1, ADDRESS_A), now)
     assert machine.health(A) is not None and machine.outputs() == []
@@ -98,8 +101,7 @@ def test_forged_and_duplicated_answers_are_ignored():
     assert machine.health(A) == first
 
 
-def test_a_silent_tunnel_is_dead_until_it_answers():
-    machine = prober(a="10.32.0.1")
+def test_a_silent_tunnel_is_dead_until_it_answers(machine):
     probe, answered = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
     machine.outputs()
@@ -113,8 +115,7 @@ def test_a_silent_tunnel_is_dead_until_it_answers():
     assert machine.outputs() == [probing.TunnelAlive(A, 0.0, is_first=True)]
 
 
-def test_late_timers_of_this_host_do_not_make_a_tunnel_silent():
-    machine = prober(a="10.32.0.1")
+def test_late_timers_of_this_host_do_not_make_a_tunnel_silent(machine):
     probe, answered = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
     machine.receive(probing.TunnelsInUse(frozenset({A})), answered)
@@ -129,8 +130,7 @@ def test_late_timers_of_this_host_do_not_make_a_tunnel_silent():
     assert health is not None and not health.silent
 
 
-def test_after_a_late_timer_answers_may_come_later():
-    machine = prober(a="10.32.0.1")
+def test_after_a_late_timer_answers_may_come_later(machine):
     probe, answered = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
     sent_at = []
@@ -147,8 +147,7 @@ def test_after_a_late_timer_answers_may_come_later():
     assert isinstance(alive, probing.TunnelAlive)
 
 
-def test_probes_from_before_the_first_answer_distort_neither_loss_nor_round_trip_time():
-    machine = prober(a="10.32.0.1")
+def test_probes_from_before_the_first_answer_distort_neither_loss_nor_round_trip_time(machine):
     for _ in range(12):
         probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.4)
@@ -160,16 +159,14 @@ def test_probes_from_before_the_first_answer_distort_neither_loss_nor_round_trip
     assert health.loss == 0 and abs(health.rtt_s - 0.003) < 1e-9
 
 
-def test_loss_is_computed_over_a_limited_window():
-    machine = prober(a="10.32.0.1")
+def test_loss_is_computed_over_a_limited_window(machine):
     for _ in range(3 * probing.LOSS_WINDOW):
         next_probe(machine)
     health = machine.health(A)
     assert health is not None and health.loss == 1.0
 
 
-def test_removed_and_moved_peers_are_forgotten():
-    machine = prober(a="10.32.0.1")
+def test_removed_and_moved_peers_are_forgotten(machine):
     probe, now = next_probe(machine)
     machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now)
     machine.outputs()
@@ -234,8 +231,7 @@ def answer_all_probes(machine, *, until):
 
 def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely():
     peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(200)}
-    machine = Prober(rng=Random(1))
-    machine.receive(probing.ProbeTargets(peers), 0.0)
+    machine = prober(**peers)
     answer_all_probes(machine, until=300.0)
     machine.receive(probing.TunnelsInUse(frozenset(list(peers)[:10])), 300.0)
     answer_all_probes(machine, until=400.0)
@@ -245,26 +241,20 @@ def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely()
 
 
 def test_probes_of_peers_that_joined_together_are_spread_over_time():
-    peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(100)}
-    machine = Prober(rng=Random(1))
-    machine.receive(probing.ProbeTargets(peers), 0.0)
+    machine = prober(**{f"p{i:04}": f"10.32.0.{i}" for i in range(100)})
     answer_all_probes(machine, until=200.0)
     counts = [answer_all_probes(machine, until=until) for until in range(220, 600, 20)]
     assert max(counts) <= 2 * 20 * probing.IDLE_PROBES_PER_SECOND and min(counts) >= 3
 
 
 def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval():
-    machine = Prober(rng=Random(1))
-    machine.receive(
-        probing.ProbeTargets({ProbeName("a"): IPv4Address("10.32.0.1"), ProbeName("b"): IPv4Address("10.36.0.1")}), 0.0
-    )
+    machine = prober(a="10.32.0.1", b="10.36.0.1")
     answer_all_probes(machine, until=100.0)
     probe_count = answer_all_probes(machine, until=200.0)
     assert 45 <= probe_count <= 55
 
 
-def test_silence_of_a_used_tunnel_is_reported_once_within_two_seconds():
-    machine = prober(a="10.32.0.1")
+def test_silence_of_a_used_tunnel_is_reported_once_within_two_seconds(machine):
     machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
     dead_at = []
@@ -327,8 +317,7 @@ def test_watching_does_not_make_a_rarely_probed_tunnel_dead():
     assert health is not None and health.is_alive(later)
 
 
-def test_silence_on_a_new_path_is_reported_again():
-    machine = prober(a="10.32.0.1")
+def test_silence_on_a_new_path_is_reported_again(machine):
     machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
     dead_at = []
@@ -342,8 +331,7 @@ def test_silence_on_a_new_path_is_reported_again():
     assert len(dead_at) == 2 and 20.0 < dead_at[1] < 26.0
 
 
-def test_one_lost_probe_does_not_make_a_tunnel_silent():
-    machine = prober(a="10.32.0.1")
+def test_one_lost_probe_does_not_make_a_tunnel_silent(machine):
     machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
     answer_all_probes(machine, until=10.0)
     next_probe(machine)
@@ -356,8 +344,7 @@ def test_one_lost_probe_does_not_make_a_tunnel_silent():
     assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
 
 
-def test_a_peer_with_a_new_path_is_probed_at_once():
-    machine = prober(a="10.32.0.1")
+def test_a_peer_with_a_new_path_is_probed_at_once(machine):
     answer_all_probes(machine, until=10.0)
     machine.receive(probing.ProbeNow(A), 10.1)
     assert machine.deadline() == 10.1

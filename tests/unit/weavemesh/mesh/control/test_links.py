@@ -85,18 +85,14 @@ async def test_error_ends_one_link_and_the_peer_is_dialled_again(step, internal_
 async def test_links_that_open_and_close_do_not_fill_the_log(caplog, monkeypatch):
     monkeypatch.setattr("weavemesh.mesh.control.links.LOG_LINES_BURST", 4)
     monkeypatch.setattr("weavemesh.mesh.control.links.LOG_LINES_PER_S", 1e-9)
-
-    async def scenario():
-        network = MemoryNetwork()
-        one = LinkedPeer(network, "one")
-        async with running(one):
-            for _ in range(20):
-                other = LinkedPeer(network, "other")
-                async with running(other):
-                    other.connect("one")
-                    await one.until(lambda other=other: other.identity.name in one.reachable())
-
-    with caplog.at_level("INFO", logger="weavemesh"):
-        await scenario()
+    caplog.set_level("INFO", logger="weavemesh")
+    network = MemoryNetwork()
+    one = LinkedPeer(network, "one")
+    async with running(one):
+        for _ in range(20):
+            other = LinkedPeer(network, "other")
+            async with running(other):
+                other.connect("one")
+                await one.until(lambda other=other: other.identity.name in one.reachable())
     inbound = [it for it in caplog.records if it.msg == "link-opened" and not vars(it)["fields"]["outbound"]]
     assert 4 <= len(inbound) <= 5

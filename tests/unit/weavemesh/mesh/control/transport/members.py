@@ -56,6 +56,17 @@ async def linked(
 
 
 @asynccontextmanager
+async def link_to(listener: ControlListener, *, host: str = "127.0.0.1") -> AsyncIterator[TlsConnection]:
+    """Let a new member dial the listener, and yield the accepting end. The member then closes the link."""
+    near = await TlsTransport(issuer()).dial(host, listener.port)
+    far = await listener.accept()
+    yield far
+    near.close("done")
+    await far.wait_closed()
+    await near.wait_closed()
+
+
+@asynccontextmanager
 async def raw(
     port: int, *, host: str = "127.0.0.1"
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.toolkit.waiting import until
-from tests.unit.weavemesh.mesh.control.transport.members import MONTH_S, OURS, THEIRS, issuer, listening
+from tests.unit.weavemesh.mesh.control.transport.members import MONTH_S, OURS, THEIRS, issuer, link_to, listening
 from weavemesh.mesh.control.transport import connection as connection_module
 from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
@@ -19,11 +19,6 @@ async def failure_of(port, *, host="127.0.0.1", timeout_s=5.0, peer=None):
     with pytest.raises(LinkFailed) as failure:
         await (peer or TlsTransport(issuer())).dial(host, port, timeout_s=timeout_s)
     return failure.value
-
-
-def test_stream_transport_implements_transport():
-    transport = TlsTransport(issuer())
-    assert transport is not None
 
 
 async def test_dialer_learns_of_a_wrong_secret():
@@ -118,20 +113,13 @@ async def test_second_address_is_dialled_if_the_first_fails(monkeypatch):
             return list(found)
 
         monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-        near = await TlsTransport(issuer()).dial("two.example", listener.port)
-        far = await listener.accept()
-        near.close("done")
-        await near.wait_closed()
-        await far.wait_closed()
+        async with link_to(listener, host="two.example") as far:
+            assert far.ending is None
 
 
 async def test_name_of_this_host_is_resolved():
-    async with listening() as listener:
-        near = await TlsTransport(issuer()).dial("localhost", listener.port)
-        far = await listener.accept()
-        near.close("done")
-        await near.wait_closed()
-        await far.wait_closed()
+    async with listening() as listener, link_to(listener, host="localhost") as far:
+        assert far.ending is None
 
 
 async def test_cancelled_dial_leaves_nothing_open():

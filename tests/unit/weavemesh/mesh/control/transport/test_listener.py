@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from tests.toolkit.waiting import until
-from tests.unit.weavemesh.mesh.control.transport.members import THEIRS, issuer, listening, raw
+from tests.unit.weavemesh.mesh.control.transport.members import THEIRS, issuer, link_to, listening, raw
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event
 from weavemesh.mesh.control.transport import connection as connection_module
@@ -27,25 +27,19 @@ def refusals_logged(caplog):
     [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"SSH-2.0-OpenSSH_9.2\r\n", b"\x00" * 5000, b"\x16\x03\x01\x00\x05xxxxx"],
 )
 async def test_garbage_is_refused_at_once_and_logged_once(garbage, caplog):
-    async def scenario():
-        async with listening() as listener:
-            for _ in range(5):
-                async with raw(listener.port) as (reader, writer), asyncio.timeout(1):
-                    writer.write(garbage)
-                    with suppress(ConnectionError):
-                        await reader.read()
-            await until(lambda: listener.half_open == 0)
-            [refusal] = listener.refusals()
-            assert (refusal.host, refusal.code, refusal.times) == ("127.0.0.1", Failure.NOT_WEAVEMESH, 5)
-            # A member can still connect.
-            near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
-            far = await listener.accept()
-            near.close("done")
-            await far.wait_closed()
-            await near.wait_closed()
-
-    with caplog.at_level(logging.INFO):
-        await scenario()
+    caplog.set_level(logging.INFO)
+    async with listening() as listener:
+        for _ in range(5):
+            async with raw(listener.port) as (reader, writer), asyncio.timeout(1):
+                writer.write(garbage)
+                with suppress(ConnectionError):
+                    await reader.read()
+        await until(lambda: listener.half_open == 0)
+        [refusal] = listener.refusals()
+        assert (refusal.host, refusal.code, refusal.times) == ("127.0.0.1", Failure.NOT_WEAVEMESH, 5)
+        # A member can still connect.
+        async with link_to(listener) as far:
+            assert far.ending is None
     assert len(refusals_logged(caplog)) == 1
     assert not [record for record in caplog.records if record.exc_info]
 
@@ -95,15 +89,11 @@ async def test_flood_of_silent_connections_does_not_keep_members_out():
         for _ in range(limits.HALF_OPEN_MAX * 3):
             silent.append(await asyncio.open_connection("127.0.0.1", listener.port))
             assert listener.half_open <= limits.HALF_OPEN_MAX
-        near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
-        far = await listener.accept()
-        assert listener.half_open <= limits.HALF_OPEN_MAX
-        assert listener.refusals()[0].code is Failure.BUSY
-        for _, writer in silent:
-            writer.transport.abort()
-        near.close("done")
-        await far.wait_closed()
-        await near.wait_closed()
+        async with link_to(listener):
+            assert listener.half_open <= limits.HALF_OPEN_MAX
+            assert listener.refusals()[0].code is Failure.BUSY
+            for _, writer in silent:
+                writer.transport.abort()
 
 
 async def crowd(port, count, *, said=b""):
@@ -152,12 +142,8 @@ async def test_ipv4_and_ipv6_use_one_port():
         pytest.skip("this host has no IPv6")
     async with listening(host=None) as listener:
         for host in ("127.0.0.1", "::1"):
-            near = await TlsTransport(issuer()).dial(host, listener.port)
-            far = await listener.accept()
-            assert far.remote_address.startswith("127.0.0.1:" if host == "127.0.0.1" else "[::1]:")
-            near.close("done")
-            await far.wait_closed()
-            await near.wait_closed()
+            async with link_to(listener, host=host) as far:
+                assert far.remote_address.startswith("127.0.0.1:" if host == "127.0.0.1" else "[::1]:")
 
 
 @pytest.mark.parametrize("taken_on", ["0.0.0.0", "127.0.0.1"])
@@ -172,11 +158,8 @@ async def test_second_listener_on_the_port_is_refused():
     async with listening(host=None) as listener:
         with pytest.raises(UserError, match="is taken"):
             await ControlListener.open(listener.port, issuer=issuer())
-        near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
-        far = await listener.accept()
-        near.close("done")
-        await far.wait_closed()
-        await near.wait_closed()
+        async with link_to(listener) as far:
+            assert far.ending is None
 
 
 async def test_address_of_another_host_is_refused():

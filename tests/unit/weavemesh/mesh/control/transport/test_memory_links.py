@@ -23,11 +23,6 @@ async def linked(network):
     yield near, await listener.accept()
 
 
-def test_memory_transport_implements_transport():
-    transport = MemoryNetwork().transport("10.0.0.1", peer=ONE)
-    assert transport is not None
-
-
 async def test_both_ends_know_name_and_address_of_the_other():
     async with linked(MemoryNetwork()) as (near, far):
         assert (near.peer, far.peer) == (OTHER, ONE)

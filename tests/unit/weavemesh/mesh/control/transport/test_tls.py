@@ -10,8 +10,6 @@ from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.control.transport.tls import TlsChannel
 
-Outcome = LinkFailed | TlsChannel
-
 
 def meet(dialer, acceptor):
     """Exchange bytes between two TLS ends until both have completed or failed the handshake."""
@@ -133,8 +131,6 @@ def test_garbage_is_detected_by_its_first_bytes(garbage):
 
 def test_changed_record_ends_the_link():
     near, far = meet(dial(), accept())
-    assert isinstance(near, TlsChannel)
-    assert isinstance(far, TlsChannel)
     near.write(b"hello")
     record = bytearray(near.outgoing())
     record[-1] ^= 1
@@ -146,8 +142,6 @@ def test_changed_record_ends_the_link():
 @pytest.mark.parametrize("step", [1, 1000, 16 * 1024, 1 << 20])
 def test_all_data_is_read_however_it_is_split(step):
     near, far = meet(dial(), accept())
-    assert isinstance(near, TlsChannel)
-    assert isinstance(far, TlsChannel)
     sent = [bytes([number]) * length for number, length in enumerate((1, 40_000, 3, 70_000, 1))]
     for part in sent[: 3 if step == 1 else 5]:
         near.write(part)
@@ -158,8 +152,6 @@ def test_all_data_is_read_however_it_is_split(step):
 
 def test_data_before_the_end_is_read_first():
     near, far = meet(dial(), accept())
-    assert isinstance(near, TlsChannel)
-    assert isinstance(far, TlsChannel)
     near.write(b"farewell")
     near.end()
     assert far.receive(near.outgoing()) == b"farewell"

@@ -15,11 +15,8 @@ async def test_no_packet_is_sent_to_a_test_pod_outside_the_blocks_of_its_peer(tm
     exchange, sender = AsyncMock(), AsyncMock()
     exchange.request_pod.return_value = PodReply(nonce=1, ipv4=int(IPv4Address("192.0.2.9")))
     senders = SimpleNamespace(pod={4: sender}, host={4: sender})
-
-    async def scenario():
-        with lone_host(tmp_path) as host:
-            tested = checker.Checker(host, perform=None, report=None, exchange=exchange, tasks=None)
-            return await tested._probe_peer(sample.peers()[1], senders, bytes_max=1420)
-
-    assert "192.0.2.9" in (await scenario()).failure
+    with lone_host(tmp_path) as host:
+        tested = checker.Checker(host, perform=None, report=None, exchange=exchange, tasks=None)
+        result = await tested._probe_peer(sample.peers()[1], senders, bytes_max=1420)
+    assert "192.0.2.9" in result.failure
     sender.ask.assert_not_called()

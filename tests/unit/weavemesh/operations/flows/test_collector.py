@@ -4,6 +4,7 @@ import asyncio
 import struct
 import time
 from collections import deque
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, ip_address
 
 from tests.unit.weavemesh.sample_directory import SampleDirectory
@@ -52,29 +53,31 @@ class Events:
         return self.dropped
 
 
-def run(monkeypatch, scenario, *, budget_s=1000):
-    """Run a scenario with a collector on a host that has the pod `shop/web`."""
+def new_collector():
+    """Return the collector of a host that has the pod `shop/web`."""
+    directory = SampleDirectory()
+    directory.put("web", WEB)
+    return Collector(directory, SamplePolicies())
+
+
+@asynccontextmanager
+async def running(monkeypatch, *, budget_s=1000):
+    """Yield a running collector that reads from `Events`."""
+    Events.closed = asyncio.Event()
     Events.waiting, Events.dropped, Events.opened = deque(), 0, 0
     monkeypatch.setattr(collector, "ConnectionEvents", Events)
     monkeypatch.setattr(collector, "INTERVAL_S", 0.001)
     monkeypatch.setattr(collector, "BUDGET_S", budget_s)
-
-    async def main():
-        Events.closed = asyncio.Event()
-        directory = SampleDirectory()
-        directory.put("web", WEB)
-        flows = Collector(directory, SamplePolicies())
-        async with asyncio.TaskGroup() as group:
-            running = group.create_task(flows.run())
-            await scenario(flows)
-            running.cancel()
-        assert Events.closed.is_set()
-
-    asyncio.run(main())
+    flows = new_collector()
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(flows.run())
+        yield flows
+        task.cancel()
+    assert Events.closed.is_set()
 
 
-def test_only_connections_of_own_pods_are_reported(monkeypatch):
-    async def scenario(flows):
+async def test_only_connections_of_own_pods_are_reported(monkeypatch):
+    async with running(monkeypatch) as flows:
         first = await flows.poll_events(Poll(known=0, wait_s=0))
         assert first.flows == ()
         Events.waiting += event("192.0.2.1", "192.0.2.2", 22), event("10.32.0.2", "198.51.100.7", 443)
@@ -94,83 +97,63 @@ def test_only_connections_of_own_pods_are_reported(monkeypatch):
         )
         assert (flow.packets, flow.bytes_) == (None, None)
 
-    run(monkeypatch, scenario)
-
 
 async def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch):
     scans = [event(f"10.40.{port % 200}.1", "10.32.0.2", port) for port in range(2 * collector.OPEN_MAX)]
     monkeypatch.setattr(collector, "connections", lambda _: [*scans, event("10.33.0.7", "10.32.0.2", 80)])
-
-    async def scenario(flows):
-        answer = await flows.flows()
-        assert answer.flows[-1].source == "10.33.0.7"
-        assert collector.OPEN_MAX - collector.SHARE_BATCH_FLOWS <= len(answer.flows) <= collector.OPEN_MAX
-        assert answer.missed == len(scans) + 1 - len(answer.flows)
-
-    directory = SampleDirectory()
-    directory.put("web", WEB)
-    await scenario(Collector(directory, SamplePolicies()))
+    flows = new_collector()
+    answer = await flows.flows()
+    assert answer.flows[-1].source == "10.33.0.7"
+    assert collector.OPEN_MAX - collector.SHARE_BATCH_FLOWS <= len(answer.flows) <= collector.OPEN_MAX
+    assert answer.missed == len(scans) + 1 - len(answer.flows)
 
 
 async def test_counters_are_forgotten_when_nobody_asks(monkeypatch):
     monkeypatch.setattr(collector, "connections", lambda _: [event("10.33.0.7", "10.32.0.2", 80)])
     monkeypatch.setattr(Connection, "counters", lambda _: Counters(1, 1, 60, False, 100))
     monkeypatch.setattr(rates, "SPAN_S_MIN", 0)
+    flows = new_collector()
 
-    async def scenario(flows):
-        async def rate():
-            return (await flows.flows()).flows[0].bytes_per_s
+    async def rate():
+        return (await flows.flows()).flows[0].bytes_per_s
 
-        assert await rate() is None
-        monkeypatch.setattr(collector, "REMEMBERED_S", 0)
-        assert await rate() == 0
-        await asyncio.sleep(0.01)
-        assert await rate() is None
-
-    directory = SampleDirectory()
-    directory.put("web", WEB)
-    await scenario(Collector(directory, SamplePolicies()))
+    assert await rate() is None
+    monkeypatch.setattr(collector, "REMEMBERED_S", 0)
+    assert await rate() == 0
+    await asyncio.sleep(0.01)
+    assert await rate() is None
 
 
-def test_what_the_kernel_drops_is_counted(monkeypatch):
-    async def scenario(flows):
+async def test_what_the_kernel_drops_is_counted(monkeypatch):
+    async with running(monkeypatch) as flows:
         first = await flows.poll_events(Poll(known=0, wait_s=0))
         Events.dropped = 1000
         answer = await flows.poll_events(Poll(known=first.known, wait_s=60))
         assert (answer.flows, answer.missed) == ((), 1000)
         assert (await flows.poll_events(Poll(known=answer.known, wait_s=0))).missed == 0
 
-    run(monkeypatch, scenario)
 
-
-def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch):
+async def test_what_a_slow_client_does_not_fetch_is_counted(monkeypatch):
     monkeypatch.setattr(collector, "KEPT_MAX", 10)
-
-    async def scenario(flows):
+    async with running(monkeypatch) as flows:
         first = await flows.poll_events(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 25)
         answer = await flows.poll_events(Poll(known=first.known, wait_s=60))
         assert (len(answer.flows), answer.missed) == (10, 15)
 
-    run(monkeypatch, scenario)
 
-
-def test_no_interval_takes_more_than_its_budget(monkeypatch):
+async def test_no_interval_takes_more_than_its_budget(monkeypatch):
     clock = iter(range(10**9))
     monkeypatch.setattr(time, "thread_time", lambda: next(clock))
-
-    async def scenario(flows):
+    async with running(monkeypatch, budget_s=5) as flows:
         first = await flows.poll_events(Poll(known=0, wait_s=0))
         Events.waiting.extend([event("10.32.0.2", "198.51.100.7", 443)] * 10)
         assert len((await flows.poll_events(Poll(known=first.known, wait_s=60))).flows) == 4
 
-    run(monkeypatch, scenario, budget_s=5)
 
-
-def test_nothing_is_read_when_nobody_watches(monkeypatch):
+async def test_nothing_is_read_when_nobody_watches(monkeypatch):
     monkeypatch.setattr(collector, "WATCHED_S", 0)
-
-    async def scenario(flows):
+    async with running(monkeypatch) as flows:
         assert Events.opened == 0
         first = await flows.poll_events(Poll(known=0, wait_s=0))
         assert Events.opened == 1
@@ -179,14 +162,10 @@ def test_nothing_is_read_when_nobody_watches(monkeypatch):
             "the client must know that there is a gap"
         )
 
-    run(monkeypatch, scenario)
 
-
-def test_a_client_follows_an_agent_that_was_restarted(monkeypatch):
-    async def scenario(flows):
+async def test_a_client_follows_an_agent_that_was_restarted(monkeypatch):
+    async with running(monkeypatch) as flows:
         answer = await flows.poll_events(Poll(known=1000, wait_s=0))
         assert (answer.flows, answer.missed) == ((), 0)
         Events.waiting.append(event("10.32.0.2", "198.51.100.7", 443))
         assert len((await flows.poll_events(Poll(known=answer.known, wait_s=60))).flows) == 1
-
-    run(monkeypatch, scenario)

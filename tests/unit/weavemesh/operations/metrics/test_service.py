@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
@@ -41,22 +42,19 @@ def service_at(address, agent=None):
     )
 
 
-def served(scenario):
-    """Start a metrics server, and run the scenario with its port and its fake agent."""
-
-    async def run():
-        agent, port = FakeAgent(), free_port()
-        metrics = service_at(f"127.0.0.1:{port}", agent)
-        await metrics.open()
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(metrics.run())
-                await scenario(port, agent)
-                serving.cancel()
-        finally:
-            await metrics.close()
-
-    asyncio.run(run())
+@asynccontextmanager
+async def serving():
+    """Start a metrics server, and yield its port and its fake agent."""
+    agent, port = FakeAgent(), free_port()
+    metrics = service_at(f"127.0.0.1:{port}", agent)
+    await metrics.open()
+    try:
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(metrics.run())
+            yield port, agent
+            task.cancel()
+    finally:
+        await metrics.close()
 
 
 async def ask(port, raw):
@@ -72,14 +70,12 @@ async def ask(port, raw):
         writer.close()
 
 
-def test_metrics_are_served_in_the_format_of_prometheus():
-    async def scenario(port, _):
+async def test_metrics_are_served_in_the_format_of_prometheus():
+    async with serving() as (port, _):
         head, _blank, body = (await ask(port, GET)).partition(b"\r\n\r\n")
         assert head.startswith(b"HTTP/1.1 200 ")
         assert b"Content-Type: text/plain; version=" in head
         assert b"\nweave_max_ips 1.048576e+06\n" in body
-
-    served(scenario)
 
 
 @pytest.mark.parametrize(
@@ -94,41 +90,33 @@ def test_metrics_are_served_in_the_format_of_prometheus():
         (b"GET /metrics HTTP/1.1\r\nHost: x\r\nX: " + b"x" * (HEAD_BYTES_MAX + 1), b"431"),
     ],
 )
-def test_other_requests_are_refused_without_asking_the_agent(raw, code):
-    async def scenario(port, agent):
+async def test_other_requests_are_refused_without_asking_the_agent(raw, code):
+    async with serving() as (port, agent):
         assert (await ask(port, raw)).split(b" ")[1] == code
         assert agent.times == 0
 
-    served(scenario)
 
-
-def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors):
-    async def scenario(port, agent):
+async def test_a_bug_in_one_answer_does_not_end_the_agent(internal_errors):
+    async with serving() as (port, agent):
         healthy, agent.make_report = agent.make_report, Mock(side_effect=KeyError)
         assert b" 500 " in await ask(port, GET)
         assert internal_errors.count == 1
         agent.make_report = healthy
         assert b" 200 " in await ask(port, GET)
 
-    served(scenario)
 
-
-def test_flood_of_requests_asks_the_agent_once(monkeypatch):
+async def test_flood_of_requests_asks_the_agent_once(monkeypatch):
     monkeypatch.setattr(service, "CACHE_TTL_S", 3600.0)
-
-    async def scenario(port, agent):
+    async with serving() as (port, agent):
         for _ in range(5):
             answers = await asyncio.gather(*(ask(port, GET) for _ in range(CONNECTIONS_MAX)))
             assert all(answer.startswith(b"HTTP/1.1 200 ") for answer in answers)
         assert agent.times == 1
 
-    served(scenario)
 
-
-def test_silent_clients_do_not_keep_others_out(monkeypatch):
+async def test_silent_clients_do_not_keep_others_out(monkeypatch):
     monkeypatch.setattr(http_server, "RECEIVE_S", 2.0)
-
-    async def scenario(port, _):
+    async with serving() as (port, _):
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CONNECTIONS_MAX * 2)]
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 200 ")
         for reader, writer in silent:
@@ -137,13 +125,10 @@ def test_silent_clients_do_not_keep_others_out(monkeypatch):
             writer.close()
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 200 ")
 
-    served(scenario)
 
-
-def test_silent_clients_do_not_displace_a_slow_client_from_another_address(monkeypatch):
+async def test_silent_clients_do_not_displace_a_slow_client_from_another_address(monkeypatch):
     monkeypatch.setattr(http_server, "RECEIVE_S", 600.0)
-
-    async def scenario(port, _):
+    async with serving() as (port, _):
         reader, slow = await asyncio.open_connection("127.0.0.1", port, local_addr=("127.0.0.2", 0))
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CONNECTIONS_MAX * 2)]
         assert await silent[0][0].read() == b""
@@ -152,11 +137,9 @@ def test_silent_clients_do_not_displace_a_slow_client_from_another_address(monke
         for writer in (slow, *(writer for _, writer in silent)):
             writer.close()
 
-    served(scenario)
 
-
-def test_clients_that_do_not_read_do_not_keep_others_out():
-    async def scenario(port, _):
+async def test_clients_that_do_not_read_do_not_keep_others_out():
+    async with serving() as (port, _):
         loop = asyncio.get_running_loop()
         stuck = [socket.socket() for _ in range(CONNECTIONS_MAX)]
         for client in stuck:
@@ -169,14 +152,11 @@ def test_clients_that_do_not_read_do_not_keep_others_out():
         for client in stuck:
             client.close()
 
-    served(scenario)
 
-
-def test_client_that_does_not_read_is_disconnected(monkeypatch):
+async def test_client_that_does_not_read_is_disconnected(monkeypatch):
     monkeypatch.setattr(http_server, "SEND_S", 0.2)
     monkeypatch.setattr(service, "CACHE_TTL_S", 3600.0)
-
-    async def scenario(port, agent):
+    async with serving() as (port, agent):
         stuck = socket.socket()
         stuck.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         stuck.connect(("127.0.0.1", port))
@@ -186,18 +166,14 @@ def test_client_that_does_not_read_is_disconnected(monkeypatch):
         assert all(answer.startswith(b"HTTP/1.1 200 ") for answer in answers)
         assert agent.times == 1
 
-    served(scenario)
 
-
-def test_client_can_disconnect_at_any_time():
-    async def scenario(port, _):
+async def test_client_can_disconnect_at_any_time():
+    async with serving() as (port, _):
         for part in (b"", b"GET /met", GET):
             _reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(part)
             writer.close()
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 200 ")
-
-    served(scenario)
 
 
 async def test_taken_metrics_port_is_reported():

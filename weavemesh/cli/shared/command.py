@@ -1,11 +1,14 @@
 """Subclasses of click's commands and groups. They add the common options, and show an example in each help text."""
 
+import gc
 import importlib
 import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from functools import cache
 from itertools import pairwise, takewhile
+from types import ModuleType
 from typing import Any, Final
 
 import click
@@ -221,7 +224,7 @@ class LazyGroup(Group):
                 return click.Command(cmd_name)
             raise click.NoSuchCommand(cmd_name, possibilities=self._summaries, ctx=ctx)
         name = cmd_name.replace("-", "_")
-        module = importlib.import_module(f"{self._package}.{self._modules.get(cmd_name, name)}")
+        module = _import_command(f"{self._package}.{self._modules.get(cmd_name, name)}")
         command: click.Command = getattr(module, name)
         return command
 
@@ -236,3 +239,18 @@ class LazyGroup(Group):
         names = [name for name in self._summaries if name.startswith(incomplete)]
         options = click.Command.shell_complete(self, ctx, incomplete)
         return [*(CompletionItem(name, help=self._summaries[name]) for name in names), *options]
+
+
+@cache
+def _import_command(name: str) -> ModuleType:
+    """Import a command's module, and exempt all that is loaded from garbage collection.
+
+    Modules live as long as the process. Scanning them during the import and at exit takes a quarter of the CPU time
+    that `weavemesh up` needs to start.
+    """
+    gc.disable()
+    try:
+        return importlib.import_module(name)
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -113,7 +113,7 @@ test-histories: setup-system
 test-platforms: setup
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git gpg:gnupg $(if $(PLATFORMS),,qemu-aarch64:qemu-user)
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/platforms/requirements.txt
-	@$(BIN)/pytest -q tests/platforms -k '$(PLATFORMS)'
+	@$(BIN)/pytest -q $(call shard,tests/platforms) -k '$(PLATFORMS)'
 
 test-guests: setup-system
 	@$(BIN)/python -m tests.vm kernel
@@ -143,7 +143,8 @@ test-helm: setup
 	@$(BIN)/pytest -q tests/helm
 
 # These need root, Debian's apt and micromamba.
-test-kubernetes-smoke: setup image
+test-kubernetes-smoke: setup-system image
+	@WEAVEMESH_TEST_IMAGES=dist $(BIN)/pytest -q -m 'not long' tests/image
 	@$(BIN)/python -m tests.kubernetes install
 	@timeout --verbose --kill-after=30 20m $(BIN)/pytest -q -x tests/kubernetes/test_smoke.py
 

@@ -64,7 +64,7 @@ def test_no_module_imports_itself_through_others():
     TopologicalSorter({module: graph.find_modules_directly_imported_by(module) for module in graph.modules}).prepare()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("breach", BREACHES)
 def test_each_forbidden_import_is_found(tree, breach):
     file, line = BREACHES[breach]

@@ -1,6 +1,7 @@
 """No test passes by omission: `make test-all` runs every file, counts what happened, and refuses unexpected skips."""
 
 import os
+import re
 import subprocess
 import sys
 
@@ -21,6 +22,14 @@ def test_each_part_runs_nightly():
     jobs = yaml.safe_load((PROJECT / ".github/workflows/nightly.yml").read_text())["jobs"]
     prefixes = tuple(" ".join(jobs["all"]["strategy"]["matrix"]["parts"]).split())
     assert not [name for name in PARTS if not name.startswith(prefixes)]
+
+
+def test_ci_keeps_a_test_of_each_law_and_capability():
+    section = (PROJECT / "CONTRIBUTING.md").read_text().split("### What CI must keep")[1].partition("##")[0]
+    for name in re.findall(r"`(\w+)`(?:,| \|)", section.partition("|")[2]):
+        text = min(PROJECT.glob(f"tests/*/test_{name}.py")).read_text()
+        assert text.count("def test_") > text.count("@pytest.mark.long"), name
+        assert not re.search(r"pytestmark = [^@(]*mark.long", text), name
 
 
 def test_a_run_resumes_with_its_seed_and_counts_retries(tmp_path, capsys, monkeypatch):

@@ -13,12 +13,11 @@ from tests.toolkit.login import install, ssh_server
 from tests.toolkit.mesh_file import DATABASE, KEY_FILE, anchor_of, apply, assert_protected, found_mesh, policies_of
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 SIGNED = [("database", "mesh file")]
 
 
-@pytest.mark.long
 def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_packet(lab):
     *hosts, laptop = machines = lab.lan("one", "two", "three", "laptop")
     one, two, three = hosts

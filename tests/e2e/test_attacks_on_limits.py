@@ -30,6 +30,7 @@ def test_a_weak_secret_needs_force(pair):
     assert one.add_pod("pod1").answers(str(other.add_pod("pod1").ipv4))
 
 
+@pytest.mark.long
 def test_random_bytes_are_a_valid_secret(pair):
     one, other = pair
     one.run("sh", "-c", f"head -c 32 /dev/urandom | base64 >{SECRET_FILE}")
@@ -62,6 +63,7 @@ def test_probes_are_answered_only_through_the_tunnel(trio):
     assert "answer" not in one.add_pod("pod1").run(*asked).stdout, "a pod on the same host has no tunnel"
 
 
+@pytest.mark.long
 def test_probes_work_after_the_tunnel_device_was_replaced(pair):
     one, other = pair
     start_mesh(one, other)
@@ -91,6 +93,7 @@ def first_200_pings_answered(client, server):
     assert {number for _, number in flow.answers()} >= set(range(1, 201))
 
 
+@pytest.mark.long
 def test_a_distant_host_joins_while_strangers_open_many_connections(trio):
     one, distant, stranger = trio
     one.ip("address", "add", "2001:db8:1::1/64", "dev", "eth0", "nodad")
@@ -114,6 +117,7 @@ def test_a_distant_host_joins_while_strangers_open_many_connections(trio):
 SCRAPE = "import urllib.request, sys; print(urllib.request.urlopen(sys.argv[1], timeout=20).read().decode())"
 
 
+@pytest.mark.long
 def test_silent_connections_do_not_block_the_metrics(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
@@ -124,6 +128,7 @@ def test_silent_connections_do_not_block_the_metrics(pair):
             )
 
 
+@pytest.mark.long
 def test_status_reports_a_full_connection_tracking_table(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
@@ -142,7 +147,6 @@ def test_status_reports_a_full_connection_tracking_table(pair):
     assert "\nweavemesh_conntrack_entries " in metrics and "\nweavemesh_conntrack_entries_limit " in metrics
 
 
-@pytest.mark.long
 def test_replayed_allocation_requests_are_ignored(lab, trio):
     relay, two, three = trio
     stranger = lab.machine("stranger")

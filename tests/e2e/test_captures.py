@@ -152,6 +152,7 @@ def test_commands_that_follow_something_end_with_their_session(one, way):
             command.wait(timeout=60)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", ["capture idle", "flows --follow"])
 def test_a_command_that_cannot_notice_the_end_of_kubectl_exec_has_a_time_limit(one, words):
     program = (
@@ -192,6 +193,7 @@ def udp_packets(pod):
     return int(received)
 
 
+@pytest.mark.long
 def test_copies_are_never_copied_again(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)
@@ -220,6 +222,7 @@ def test_copies_are_never_copied_again(pair):
     )
 
 
+@pytest.mark.long
 def test_a_mirror_survives_a_restart_and_shows_what_denies_its_copies(pair):
     one, other = pair
     mine, _ = bring_up(one, other)

@@ -68,6 +68,7 @@ def test_check_names_the_place_where_packets_stop(pair):
     assert "its agent does not answer" in checked(one)["lines"]["other"]["sentence"]
 
 
+@pytest.mark.long
 def test_check_leaves_nothing_when_agents_are_killed(pair):
     one, other = pair
     start_mesh(one, other)
@@ -80,6 +81,7 @@ def test_check_leaves_nothing_when_agents_are_killed(pair):
     wait_until(lambda: all(len(m.status()["ipam"]["active"]) == 1 for m in pair), what="their addresses to be free")
 
 
+@pytest.mark.long
 def test_status_reports_a_full_disk(pair):
     one, _ = pair
     one.run("mkdir", "-p", "/var/lib/weavemesh")
@@ -96,6 +98,7 @@ def test_status_reports_a_full_disk(pair):
     assert checked(one)["ok"]
 
 
+@pytest.mark.long
 def test_status_reports_a_setting_that_the_agent_cannot_change(pair):
     one, other = pair
     start_mesh(one, other)

@@ -8,7 +8,7 @@ from tests.toolkit.agent import bring_up, pings, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 FIRST, SECOND = "10.32.1.1", "10.32.2.1"
 
@@ -101,7 +101,6 @@ def published(machine):
     return machine.weavemesh("ps", "--all", "web").stdout
 
 
-@pytest.mark.long
 def test_a_restarted_docker_container_is_attached_again(pair):
     one, _ = pair
     _, far = bring_up(*pair)

@@ -44,6 +44,7 @@ def close_a_database(machine):
     return address
 
 
+@pytest.mark.long
 def test_each_damage_of_each_file_loses_nothing(pair):
     one, other = pair
     near, far = bring_up(one, other)
@@ -74,7 +75,6 @@ def test_each_damage_of_each_file_loses_nothing(pair):
     assert not state(one).exists()
 
 
-@pytest.mark.long
 def test_the_first_host_gets_its_ring_from_the_others(pair):
     one, other = pair
     one.weavemesh("up")

@@ -117,6 +117,7 @@ def test_its_file_can_leave_out_ipv6_and_networks_and_always_leaves_out_its_endp
     assert "leaves 172.20.0.2 out" in " ".join(added.stderr.split())
 
 
+@pytest.mark.long
 def test_it_reaches_the_published_ports_of_its_gateway(site):
     widen_tunnel(site.laptop)
     site.one.ip("address", "add", "172.21.0.1/24", "dev", "eth0")
@@ -140,6 +141,7 @@ def test_policies_select_it_in_both_directions(site):
     assert not site.web.reaches(site.addresses[0], 80, seconds=0.5)
 
 
+@pytest.mark.long
 def test_a_connection_survives_a_restart_a_new_key_and_a_new_secret(shared):
     with (
         shared.web.call(lambda: socket.create_server(("", 8000))) as server,
@@ -162,6 +164,7 @@ def test_a_connection_survives_a_restart_a_new_key_and_a_new_secret(shared):
         assert client.recv(1) == b"!"
 
 
+@pytest.mark.long
 def test_it_returns_from_a_backup(shared):
     shared.one.weavemesh("down")
     assert not is_port_open(shared.one) and "wmdevices" not in str(leftovers(shared.one))

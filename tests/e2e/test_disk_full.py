@@ -44,6 +44,7 @@ def assert_refused(machine, *arguments):
     assert "`weavemesh help disk-full`" in result.stderr, result.stderr
 
 
+@pytest.mark.long
 def test_a_host_with_a_full_disk(trio):
     one, two, three = trio
     mount_small_disks(two)
@@ -143,6 +144,7 @@ def test_access_is_taken_away_at_once_and_stored_later(lab):
     assert not resolve(tool, "printer") and not resolve(tool, "scanner")
 
 
+@pytest.mark.long
 def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
     one, bad = lab.lan("one", "bad")
     mount_small_disks(one)

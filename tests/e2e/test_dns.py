@@ -175,6 +175,7 @@ def test_295_large_answer(mesh, client):
     assert dig(client, "+noedns", "many.mesh.internal") == sorted(addresses), "over TCP"
 
 
+@pytest.mark.long
 def test_205_220_225_other_domain_or_none(pair):
     one, other = pair
     one.weavemesh("up", "--dns-domain", "foo.bar")
@@ -192,6 +193,7 @@ def test_205_220_225_other_domain_or_none(pair):
     assert without.run("dig", "+tries=1", "+time=1", f"@{SERVER}", "pod.foo.bar", check=False).returncode != 0
 
 
+@pytest.mark.long
 def test_215_late_news_does_not_bring_a_name_back(trio):
     """The first host is stopped and its container ends, while the third host hears nothing."""
     one, two, three = trio
@@ -208,6 +210,7 @@ def test_215_late_news_does_not_bring_a_name_back(trio):
     finds(three, "late.mesh.internal")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
 def test_pods_may_ask_a_host_that_drops_what_it_gets(pair, variant):
     one, _ = pair
@@ -222,6 +225,7 @@ def test_pods_may_ask_a_host_that_drops_what_it_gets(pair, variant):
     assert one.run(program, "-S", "INPUT").stdout == "-P INPUT DROP\n"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="needs dnsmasq: apt-get install dnsmasq-base")
 def test_another_name_server_starts_before_or_after_the_agent(pair):
     one, other = pair
@@ -246,6 +250,7 @@ def test_another_name_server_starts_before_or_after_the_agent(pair):
             assert dig(pod, transport, "nas.lan") == ["192.0.2.9"], "an agent of an older release listens there"
 
 
+@pytest.mark.long
 def test_status_names_the_program_that_has_the_port(pair):
     """On a kernel that refuses the table, here because another program owns one of this name."""
     one, _ = pair

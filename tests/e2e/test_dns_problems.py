@@ -89,6 +89,7 @@ def test_chain_that_drops_questions_is_named_with_a_remedy_that_works(host, clie
     assert finds(client) and finds(client, "one.mesh.internal", "+tcp")
 
 
+@pytest.mark.long
 def test_chains_that_accept_what_pods_need_are_no_problem(host, client):
     add_chain(host, "inet filter input", "input", f'policy drop; {USUAL}; iifname "wm*" accept')
     add_chain(host, "inet filter forward", "forward", 'policy drop; iifname "wm*" accept; ct state established accept')
@@ -116,6 +117,7 @@ def test_check_finds_a_rule_that_drops_only_queries(host):
     assert checked(host)[0][0] is False
 
 
+@pytest.mark.long
 def test_forward_chain_of_iptables_that_jumps_to_a_final_drop_is_reported(host):
     rules = ["-N closed", "-A closed -j REJECT", "-A FORWARD -m state --state ESTABLISHED -j ACCEPT"]
     host.run("iptables-nft-restore", stdin="\n".join(("*filter", *rules, "-A FORWARD -j closed", "COMMIT", "")))
@@ -180,6 +182,7 @@ def test_dnsmasq_that_passes_all_questions_back(host, client):
         assert finds(client, "example.com")
 
 
+@pytest.mark.long
 def test_programs_of_a_host_with_systemd_resolved_find_names(pair, tmp_path):
     one, _ = pair
     strict = ("DNSOverTLS=yes", "DNSSEC=yes")

@@ -115,6 +115,7 @@ def test_resolver_of_the_host_answers_until_the_agent_is_back(pair, address, end
     assert "weavemesh" not in host.nft("list tables")
 
 
+@pytest.mark.long
 def test_rules_follow_the_resolver_that_answers(lab, tmp_path):
     host, other = lab.lan("one", "other")
     share_secret(host)

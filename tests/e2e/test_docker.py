@@ -73,6 +73,7 @@ def test_containers_reach_each_other_and_the_outside(dockers):
     wait_until_well(here.machine)
 
 
+@pytest.mark.long
 def test_containers_and_the_network_survive_restarts(dockers):
     here, there = dockers
     host = here.machine
@@ -116,6 +117,7 @@ def test_network_policies_select_containers_by_their_labels(dockers):
     assert there("exec", "guest", "ping", "-c1", "-W2", db["IPAddress"], check=False).returncode != 0
 
 
+@pytest.mark.long
 def test_containers_work_on_a_kernel_without_fib(pair, tmp_path):
     one, _ = pair
     leave_out(one, tmp_path, "fib")

@@ -9,7 +9,7 @@ from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import every_ping_answered
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
 
 
 def test_the_network_comes_back_with_its_stopped_containers(pair):
@@ -31,7 +31,6 @@ def test_the_network_comes_back_with_its_stopped_containers(pair):
         wait_until_well(host)
 
 
-@pytest.mark.long
 def test_containers_start_after_docker_has_stopped_waiting_for_the_agent(pair):
     host, _ = pair
     with dockerd(host) as docker:
@@ -68,7 +67,6 @@ def test_status_names_address_pools_in_the_range_of_the_mesh(pair):
         wait_until_well(host)
 
 
-@pytest.mark.long
 def test_with_live_restore_containers_stay_connected_while_docker_restarts(pair):
     host, other = pair
     other.weavemesh("up")

@@ -129,6 +129,7 @@ def test_a_replica_leaves_while_it_is_paused_or_stopping_but_not_when_it_reloads
     other("rm", "-f", "pool1", "pool2")
 
 
+@pytest.mark.long
 def test_names_follow_health_also_after_a_restart_of_the_agent(dockers):
     one, other = dockers
     check = ("--health-cmd=cat /tmp/well", "--health-interval=1s", "--health-retries=1")
@@ -150,6 +151,7 @@ def test_names_follow_health_also_after_a_restart_of_the_agent(dockers):
     other("rm", "-f", "worker2")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("resolver", ["musl", "glibc", "go"])
 def test_replicas_share_the_load(dockers, clients, resolver):
     """With even chances, a count below these bounds has a probability of less than one in a million."""

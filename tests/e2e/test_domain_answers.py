@@ -214,6 +214,7 @@ def test_answers_to_other_pods_are_not_held_but_count_for_a_later_policy(site):
     assert is_denied(late, number + 1)
 
 
+@pytest.mark.long
 def test_the_first_connection_works_through_the_embedded_dns_of_docker(pair, tmp_path):
     host, internet = pair
     clients, servers = build_clients(tmp_path), dns.connect_to_internet(internet, host)
@@ -325,6 +326,7 @@ def test_dns_and_known_addresses_survive_the_agent(site):
     assert works_at_once(site.pay, OUTSIDE, tcp=True)
 
 
+@pytest.mark.long
 def test_a_node_local_cache_works_on_a_kernel_without_fib(site, tmp_path):
     site.host.weavemesh("stop")
     leave_out(site.host, tmp_path, "fib")
@@ -339,6 +341,7 @@ def test_a_node_local_cache_works_on_a_kernel_without_fib(site, tmp_path):
         site.host.restart_agent()
 
 
+@pytest.mark.long
 def test_the_status_says_if_another_program_has_the_queue(site):
     site.host.weavemesh("stop")
     with site.host.call(lambda: PacketQueue(6783)):

@@ -121,6 +121,7 @@ def test_policy_that_denies_dns_is_reported_with_a_rule_that_helps(host):
     wait_until_well(host)
 
 
+@pytest.mark.long
 def test_container_keeps_its_resolver_when_the_host_gets_another(host, module_lab):
     internet, former = module_lab.machines[1], "192.0.2.98"
     usual = host.run("cat", "/etc/resolv.conf").stdout.split()[1::2]

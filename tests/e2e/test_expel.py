@@ -114,6 +114,7 @@ def test_the_new_secret_never_goes_to_the_expelled_host(mesh):
     wait_until(lambda: not bad.answers(addresses_of(two)[0], seconds=1), what="the end of its tunnel")
 
 
+@pytest.mark.long
 def test_a_host_that_was_off_during_a_rotation_does_not_let_the_expelled_one_back_in(mesh):
     one, invited, copied, bad = machines = mesh("one", "invited", "copied", "bad")
     one.weavemesh("admin", "create")

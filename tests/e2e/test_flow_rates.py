@@ -11,7 +11,7 @@ from weavemesh.linux.netlink.conntrack import connections
 from weavemesh.operations.flows.rates import SPAN_S_MIN
 from weavemesh.operations.flows.requests import FLOWS
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 PORT = 5432
 CHUNK = bytes(10_000)

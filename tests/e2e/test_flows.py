@@ -93,6 +93,7 @@ def test_flows_have_names_and_verdicts(pair):
     assert (denied["source_name"], denied["verdict"], denied["policies"]) == ("tool", "denied", ["database"])
 
 
+@pytest.mark.long
 def test_the_next_pod_with_an_address_does_not_inherit_its_connections(pair):
     one, other = pair
     start_mesh(one, other)
@@ -119,6 +120,7 @@ def test_the_next_pod_with_an_address_does_not_inherit_its_connections(pair):
     assert "first" not in one.weavemesh("flows", "--pod", "second").stdout
 
 
+@pytest.mark.long
 def test_a_host_that_cannot_count_bytes_is_well_and_says_so_with_its_flows(pair):
     machine, _ = pair
     setting = "/proc/sys/net/netfilter/nf_conntrack_acct"

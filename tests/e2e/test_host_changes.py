@@ -48,6 +48,7 @@ def test_changes_by_other_programs_are_repaired(pair, tmp_path):
     wait_until_well(one)
 
 
+@pytest.mark.long
 def test_the_agent_replaces_a_wireguard_process_that_has_ended(pair):
     """On Kubernetes, wireguard-go runs in a pod of its own, which may be deleted and created again."""
     if asyncio.run(kernel_has_wireguard()):

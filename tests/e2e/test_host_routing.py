@@ -51,6 +51,7 @@ def wait_for_endpoint(machine, other, address):
     wait_until(lambda: endpoint_of(machine, other) == f"{address}:6783", what=what)
 
 
+@pytest.mark.long
 def test_a_host_without_a_default_route_joins(routed):
     one, _, other = routed
     one.ip("route", "add", "192.0.2.0/24", "via", "198.51.100.1")
@@ -62,6 +63,7 @@ def test_a_host_without_a_default_route_joins(routed):
     assert not one.ip("route", "show", "default")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("client", VPN_ROUTES)
 def test_pods_stay_connected_when_a_vpn_takes_all_packets_of_the_host(lab, routed, client, tmp_path):
     one, router, other = routed
@@ -126,6 +128,7 @@ def test_the_second_uplink_is_used_while_the_first_one_is_down(lab, routed):
     wait_until_well(one, other)
 
 
+@pytest.mark.long
 def test_a_virtual_address_moves_to_another_host(trio):
     """As with keepalived. The client has joined through that address, and its tunnel uses it."""
     active, standby, client = trio
@@ -151,6 +154,7 @@ def test_a_virtual_address_moves_to_another_host(trio):
     wait_until_well(*trio)
 
 
+@pytest.mark.long
 def test_status_names_what_drops_the_packets_of_pods(routed):
     one, _, other = routed
     one.ip("route", "add", "default", "via", "198.51.100.1")

@@ -74,6 +74,7 @@ def test_a_copied_wireguard_key_does_not_break_a_tunnel(trio, mesh):
         assert [live_tunnels(machine) for machine in mesh] == [1, 1]
 
 
+@pytest.mark.long
 def test_an_endpoint_inside_the_mesh_causes_no_loop(trio, mesh):
     one, other = mesh
     liar = trio[2]
@@ -91,7 +92,6 @@ def test_an_endpoint_inside_the_mesh_causes_no_loop(trio, mesh):
             assert sum(peer["tx_bytes"] for peer in machine.status()["peers"]) < 1_000_000
 
 
-@pytest.mark.long
 def test_a_false_claim_of_all_addresses_has_no_effect(trio, mesh):
     one, other = mesh
     mine, theirs = one.add_pod("pod"), other.add_pod("pod")
@@ -131,6 +131,7 @@ def test_an_agent_starts_with_a_damaged_mesh_file(mesh):
             wait_until_well(one, other)
 
 
+@pytest.mark.long
 def test_a_host_with_only_the_old_secret_is_excluded(trio, mesh):
     one, other = mesh
     stolen = trio[2]

@@ -68,6 +68,7 @@ def test_a_host_restored_from_a_backup_learns_its_present_blocks(pair):
     assert one.add_pod("pod2").answers(str(far.ipv4))
 
 
+@pytest.mark.long
 def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair):
     def peers():
         return {peer["nickname"]: (peer["name"], peer["owned"]) for peer in other.status()["peers"]}
@@ -86,6 +87,7 @@ def test_a_renamed_host_is_the_same_peer_under_its_new_name(pair):
     wait_until_well(*pair)
 
 
+@pytest.mark.long
 def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair):
     one, other = pair
     db = one.add_netns("db")
@@ -108,6 +110,7 @@ def test_a_host_needs_neither_ip_nor_nft_nor_iptables(pair):
     assert not leftovers(one) and not one.nft("list ruleset")
 
 
+@pytest.mark.long
 def test_hosts_with_many_addresses_equal_names_and_no_ipv6(pair):
     one, other = pair
     addresses = [f"10.96.{high}.{low}/32 dev services" for high in range(20) for low in range(250)]

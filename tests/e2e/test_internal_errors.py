@@ -6,6 +6,7 @@ from tests.toolkit.agent import bring_up, logged_internal_errors
 from tests.toolkit.lab import wait_until
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("internal_errors")
 def test_agent_without_file_descriptors_continues_when_it_has_some(trio):
     one, two, three = trio

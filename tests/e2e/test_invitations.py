@@ -108,6 +108,7 @@ def test_of_two_hosts_that_race_for_one_use_exactly_one_joins(hosts):
     assert len(one.status()["peers"]) == 2
 
 
+@pytest.mark.long
 def test_uses_are_counted_and_a_host_that_lost_the_answer_may_ask_again(hosts):
     one, two, three = hosts
     arguments = invite(one, "--uses=2")
@@ -158,6 +159,7 @@ def test_enable_without_systemd_uses_no_invitation(hosts):
     assert "is open for 1 more" in one.weavemesh("status").stdout
 
 
+@pytest.mark.long
 def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
     one, two, three = lab.lan("one", "two", "three")
     office_behind(lab, one)
@@ -183,6 +185,7 @@ def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
     assert not policies_of(three) and route_of(three) is None
 
 
+@pytest.mark.long
 def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_routes_are_ordinary(lab):
     with systemd_machine("host") as host:
         first = lab.machine("first")
@@ -198,6 +201,7 @@ def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_r
         assert host.status()["dns"]["domain"] == "mesh.internal"
 
 
+@pytest.mark.long
 def test_the_install_line_fits_the_signature_and_the_url_of_the_release(lab):
     host = lab.machine("host")
     host.weavemesh("up", "--init")

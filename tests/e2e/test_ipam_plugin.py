@@ -90,6 +90,7 @@ def test_several_networks_work_while_the_blocks_of_the_host_change(host, pair):
     host.restart_agent()
 
 
+@pytest.mark.long
 def test_addresses_of_ended_containers_are_released_without_del_or_gc(host):
     add(host, "ptp", PTP)
     pods = {name: add(host, name, bridge("wmbr0")) for name in ("renamed", "first", "second")}
@@ -120,6 +121,7 @@ def test_what_cannot_work_is_refused_with_a_remedy(host):
     assert containers(host) == set()
 
 
+@pytest.mark.long
 def test_a_host_without_ipv6_gives_only_ipv4(host):
     host.run("sysctl", "-w", "net.ipv6.conf.default.disable_ipv6=1")
     for name, plugin in (("bridge", bridge("wmbr0", isDefaultGateway=True)), ("ptp", PTP)):
@@ -128,6 +130,7 @@ def test_a_host_without_ipv6_gives_only_ipv4(host):
         wait_until(partial(pod.answers, address["gateway"], seconds=1), what="the gateway")
 
 
+@pytest.mark.long
 def test_without_fib_they_are_connected_and_cannot_send_as_other_pods(host, tmp_path):
     early = add(host, "early", bridge("wmbr0"))
     host.weavemesh("stop")

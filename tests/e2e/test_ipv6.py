@@ -8,6 +8,7 @@ from tests.toolkit.lab import wait_until
 pytestmark = pytest.mark.timeout(600)
 
 
+@pytest.mark.long
 def test_pods_have_ipv4_and_ipv6_over_an_ipv6_only_network(lab):
     one, other = lab.machine("one"), lab.machine("other")
     lab.wire(one, "eth0=2001:db8:1::1/64", other, "eth0=2001:db8:1::2/64")

@@ -6,7 +6,7 @@ import pytest
 
 from tests.toolkit.agent import leftovers, wait_until_well
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 CHOSEN = "fd00:10:32::/64"
 

@@ -36,6 +36,7 @@ def assert_connected(one, other):
     assert other.answers(str(one.ipv6))
 
 
+@pytest.mark.long
 def test_two_meshes_merge_unless_both_have_pods(trio):
     one, two, three = trio
     for machine in trio:
@@ -60,6 +61,7 @@ def test_two_meshes_merge_unless_both_have_pods(trio):
     assert_connected(near, three.add_pod("pod2"))
 
 
+@pytest.mark.long
 def test_an_observer_that_starts_without_a_network_joins_later(trio):
     one, two, three = trio
     three.ip("link", "set", "eth0", "down")
@@ -142,6 +144,7 @@ def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
     assert_connected(near, copy.add_pod("pod1"))
 
 
+@pytest.mark.long
 def test_the_old_name_of_a_reset_host_can_be_removed(pair):
     one, other = pair
     start_mesh(one, other)

@@ -65,6 +65,7 @@ def test_other_ports_and_nodes_that_are_reached_directly_are_left_alone(cluster)
     assert seen_source(hub, near, addresses[near][0], KUBELET) == addresses[hub][0]
 
 
+@pytest.mark.long
 def test_a_kubelet_stays_reachable_while_either_agent_restarts(cluster):
     hub, far, address = cluster.hub, cluster.far, cluster.addresses[cluster.far][0]
     stop_node(far)
@@ -85,6 +86,7 @@ def test_a_node_cannot_take_the_address_of_another_one(cluster):
     assert seen_source(hub, far, addresses[far][0], KUBELET)
 
 
+@pytest.mark.long
 def test_the_option_removes_the_rules(cluster):
     stop_node(cluster.hub)
     start_node(cluster.hub, WEAVEMESH_NO_KUBELET_FORWARDING="yes")

@@ -54,6 +54,7 @@ def test_a_start_removes_only_what_a_later_release_has_left(pair):
     wait_until_well(one)
 
 
+@pytest.mark.long
 def test_down_removes_it_too(pair):
     one, _ = pair
     one.weavemesh("up")

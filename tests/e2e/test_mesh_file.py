@@ -41,6 +41,7 @@ def refused_container(machine, name):
     return result.stderr
 
 
+@pytest.mark.long
 @pytest.mark.kernel_smoke
 def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
     one, two, three, four = lab.lan("one", "two", "three", "four")
@@ -86,6 +87,7 @@ def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
     assert one.run("cat", KEY_FILE).stdout.strip() not in "".join(log_lines(one)) + one.weavemesh("report").stdout
 
 
+@pytest.mark.long
 def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     one, two = lab.lan("one", "two")
     office.office_behind(lab, two)
@@ -136,7 +138,6 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     )
 
 
-@pytest.mark.long
 def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed(lab):
     one, two = lab.lan("one", "two")
     office.office_behind(lab, one)
@@ -217,6 +218,7 @@ def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab
     assert policies_of(new) == SIGNED
 
 
+@pytest.mark.long
 def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab):
     one, two = lab.lan("one", "two")
     found_mesh(one, two)
@@ -232,6 +234,7 @@ def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab):
     wait_until_well(one, two)
 
 
+@pytest.mark.long
 def test_a_mesh_that_is_reset_starts_again_as_released(lab):
     one, two = machines = lab.lan("one", "two")
     found_mesh(one, two)

@@ -9,7 +9,7 @@ from tests.toolkit.agent import addresses_of, share_secret, start_mesh, without_
 from tests.toolkit.lab import wait_until
 from weavemesh.operations.status.connecting import LINK_S
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

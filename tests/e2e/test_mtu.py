@@ -98,6 +98,7 @@ def test_a_transfer_continues_when_the_path_mtu_falls_without_icmp(nats):
     assert mtu_of(one, nats.hub) == (1420, True), "the MTU of the other path must not change"
 
 
+@pytest.mark.long
 def test_a_transfer_continues_on_a_path_that_passes_fragments(nats):
     """Only the kernel's WireGuard lets routers fragment its packets."""
     one, other = pair(nats)
@@ -109,6 +110,7 @@ def test_a_transfer_continues_on_a_path_that_passes_fragments(nats):
     wait_for_mtu(one, other, 1420 if one.status()["encryption"]["datapath"] == "kernel" else PASSES)
 
 
+@pytest.mark.long
 def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab):
     """The MTU of clouds whose networks are made with VXLAN."""
     one, other = lab.lan("one", "other")
@@ -148,6 +150,7 @@ def changed_routes(machine):
     return machine.run("cat", "/run/weavemesh/agent.log").stdout.count("changing the route")
 
 
+@pytest.mark.long
 def test_jumbo_frames_are_used_where_they_pass(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     for machine in (one, other):
@@ -186,6 +189,7 @@ def test_each_path_has_its_own_mtu(nats):
     wait_for_mtu(one, other, 1420)
 
 
+@pytest.mark.long
 def test_the_option_mtu_sets_the_upper_limit(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     nats.up(nats.hub)

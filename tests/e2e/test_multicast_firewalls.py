@@ -8,7 +8,7 @@ from tests.toolkit.agent import bring_up, wait_until_well
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.multicast import Member, wait_until_served
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 GROUPS = ("239.1.1.1", "ff05::1234")
 ALL_BUT_GROUPS = (

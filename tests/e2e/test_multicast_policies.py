@@ -94,6 +94,7 @@ def test_teams_with_the_same_group_do_not_hear_each_other(pair):
             assert "weavemesh-multicast-copies" in host.nft("list ruleset")
 
 
+@pytest.mark.long
 def test_observed_policies_show_what_they_would_deny(pair):
     one = pair[0]
     one.weavemesh("up", "--policy", "observe")

@@ -11,7 +11,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, every_datagram_once, listed, send, wait_until_served
 from weavemesh.containers.multicast.own_members import QUERY_INTERVAL_S
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 GROUPS = "239.1.1.1", "ff05::1234"
 POLICIES = """policies:

@@ -12,7 +12,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import PORT, Member, send, wait_until_served
 from tests.toolkit.systemd import systemd_machine
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 GROUPS = ("239.1.1.1", "ff05::1234", "ff02::fb")
 OTHER_NETWORK = """
@@ -109,7 +109,6 @@ def test_only_containers_of_an_earlier_agent_need_a_tun_device(pair):
     assert problem["code"] == "multicast-route-failed"
 
 
-@pytest.mark.long
 def test_containers_of_docker(pair):
     one, other = pair
     with dockerd(one) as docker:

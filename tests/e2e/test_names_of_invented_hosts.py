@@ -10,7 +10,7 @@ from tests.toolkit.inventor import Remote, inventor
 from tests.toolkit.lab import Machine, Pod, resident_mib, wait_until
 from weavemesh.mesh.directory.lookup import UNPROVEN_ADDRESSES_MAX
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 HOSTS = 40
 OUTSIDE = "198.51.100.9"

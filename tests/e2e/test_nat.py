@@ -71,6 +71,7 @@ def test_two_nats_in_a_row_allow_a_direct_path(nats):
     wait_for_path(one, other, via="direct")
 
 
+@pytest.mark.long
 def test_two_hosts_behind_one_nat_use_their_inside_addresses(nats):
     site = nats.internet.site("nat", "symmetric")
     one, other = nats.internet.host("one", site), nats.internet.host("other", site)
@@ -98,6 +99,7 @@ def test_a_path_blocked_in_one_direction_is_relayed(nats):
     assert "WHY NOT DIRECT" in shown and nats.internet.address(other) in shown
 
 
+@pytest.mark.long
 def test_a_host_that_reaches_only_one_peer_uses_it_as_relay(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     nats.internet.isolate(nats.internet.address(one), allowed=[nats.internet.address(nats.hub)])
@@ -105,6 +107,7 @@ def test_a_host_that_reaches_only_one_peer_uses_it_as_relay(nats):
     wait_for_path(one, other, via="hub")
 
 
+@pytest.mark.long
 def test_a_host_whose_kernel_lacks_fib_relays(nats, tmp_path):
     leave_out(nats.hub, tmp_path, "fib")
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
@@ -140,6 +143,7 @@ def tracked_ports(machine):
     return sum("26783" in line for line in machine.run("conntrack", "-L").stdout.splitlines())
 
 
+@pytest.mark.long
 def test_a_host_with_the_option_no_relay_does_not_forward(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     relay = nats.equip(nats.internet.public("relay"))
@@ -166,7 +170,6 @@ def test_a_cut_path_is_replaced_and_restored_without_loss(nats):
     assert flow.lost_since_mark() == 0
 
 
-@pytest.mark.long
 def test_a_dead_relay_is_replaced(nats):
     one, other = nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric")
     second = nats.internet.public("second")
@@ -179,6 +182,7 @@ def test_a_dead_relay_is_replaced(nats):
     assert one.answers(nats.overlay_address(other), seconds=3)
 
 
+@pytest.mark.long
 def test_a_peer_with_a_new_address_is_found(nats):
     one, other = nats.internet.public("one"), nats.internet.public("other")
     join(nats, one, other)

@@ -10,6 +10,7 @@ from tests.toolkit.lab import running, wait_until
 NETWORKD = Path("/lib/systemd/systemd-networkd")
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.root,
     pytest.mark.timeout(600),
     pytest.mark.skipif(not NETWORKD.exists(), reason="needs systemd-networkd: apt-get install systemd"),

@@ -19,6 +19,7 @@ def connects(source, destination):
     return "refused" in source.run("busybox", "nc", "-w1", str(destination.ipv4), "9", check=False).stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("variant", ["nft", "legacy"])
 def test_pods_are_connected_despite_iptables_rules_in_forward(pair, variant):
     one, other = pair
@@ -76,6 +77,7 @@ def test_docker_and_ufw_let_pods_pass_and_keep_their_own_rules(pair):
         wait_until(lambda: not mine.answers(str(theirs.ipv4), seconds=1), what="the rule in DOCKER-USER to hold")
 
 
+@pytest.mark.long
 def test_firewalld_lets_pods_pass_after_a_reload(pair):
     require("firewalld", "dbus-daemon")
     one, other = pair
@@ -96,6 +98,7 @@ def test_firewalld_lets_pods_pass_after_a_reload(pair):
         assert one.run("firewall-cmd", "--zone=trusted", "--list-interfaces").stdout.strip() == ""
 
 
+@pytest.mark.long
 def test_status_names_a_chain_that_drops_packets_and_the_remedy(pair):
     one, other = pair
     mine, theirs = bring_up(one, other)

@@ -74,6 +74,7 @@ def test_both_ends_of_a_denied_connection_are_asked(machines, web_and_db):
         laptop.weavemesh("--on", "one,two", "policy", "delete", "closed")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["kill", "closed pipe"])
 def test_a_capture_ends_on_its_host_with_the_client(machines, web_and_db, end):
     (laptop, _, _), (web, db) = machines, web_and_db
@@ -89,6 +90,7 @@ def test_a_capture_ends_on_its_host_with_the_client(machines, web_and_db, end):
     capture.stdout.close()
 
 
+@pytest.mark.long
 def test_an_agent_that_is_started_over_ssh_outlives_the_login(machines):
     laptop, one, two = machines
     laptop.weavemesh("--on", "two", "stop")

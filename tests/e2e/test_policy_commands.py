@@ -50,6 +50,7 @@ def test_policies_are_applied_explained_and_deleted(pair):
     assert "ingress is allowed" in one.weavemesh("why", "guest", "db", "tcp/5433").stdout
 
 
+@pytest.mark.long
 def test_policies_that_powershell_has_saved_from_kubectl_are_enforced(pair):
     one = pair[0]
     one.weavemesh("up")

@@ -12,7 +12,7 @@ from tests.toolkit.lab import running, wait_until
 from weavemesh.policy.enforce.denials import KEPT_MAX
 from weavemesh.policy.requests import DENIALS
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 PORT = 5432
 FLOOD = """
@@ -45,7 +45,6 @@ def elements(machine, name):
     return len(listed["nftables"][1]["set"].get("elem", ()))
 
 
-@pytest.mark.long
 def test_labels_that_match_a_thousand_selectors_are_limited_and_honest_ones_come_through(trio):
     one, two, three = trio
     selectors = [f"app notin (web, tool, x{number})" for number in range(1000)]
@@ -68,7 +67,6 @@ def test_labels_that_match_a_thousand_selectors_are_limited_and_honest_ones_come
     assert not logged_internal_errors(one)
 
 
-@pytest.mark.long
 def test_pods_that_come_and_go_elsewhere_do_not_make_a_host_replace_its_table(trio):
     one, two, three = trio
     start(one, two, {"all": {"for": "app=db", "in": [{"from": "app"}]}})

@@ -9,7 +9,7 @@ from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.nat import Internet, block_udp
 from tests.toolkit.proxy import PORT, start_proxy
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 PASSWORD = "correct-horse-battery"
 PASSWORD_FILE = "/etc/weavemesh/proxy-password"
@@ -45,7 +45,6 @@ def company(lab):
     return ProxiedOffice(lab)
 
 
-@pytest.mark.long
 def test_a_host_joins_through_the_proxy_and_keeps_it(company):
     office = company.office
     joined = company.join("--proxy", company.url)

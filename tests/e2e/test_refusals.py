@@ -70,6 +70,7 @@ def test_a_second_agent_on_the_same_state_folder(pair):
     assert "wm1" not in one.ip("-o", "link")
 
 
+@pytest.mark.long
 def test_a_changed_range(pair):
     one, _ = pair
     one.weavemesh("up")
@@ -78,6 +79,7 @@ def test_a_changed_range(pair):
     assert "weavemesh reset" in line
 
 
+@pytest.mark.long
 def test_a_user_who_cannot_read_the_folders(pair):
     one, _ = pair
     one.run("install", "-d", "-m", "700", "/var/lib/weavemesh", "/run/bin")
@@ -91,6 +93,7 @@ def test_a_user_who_cannot_read_the_folders(pair):
         assert result.stderr.endswith("; run it as root\n")
 
 
+@pytest.mark.long
 def test_a_torn_identity_without_a_copy(pair):
     one, _ = pair
     one.weavemesh("up")

@@ -18,6 +18,7 @@ def settings(machine):
     return set(machine.run("sysctl", "net.ipv4", "net.ipv6", ACCOUNTING, TIMESTAMPS, check=False).stdout.splitlines())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "chosen"),
     [
@@ -65,6 +66,7 @@ def test_what_the_operator_has_chosen_meanwhile_stays(pair):
     assert FORWARDS not in settings(one)
 
 
+@pytest.mark.long
 def test_containers_of_a_docker_that_started_later_still_reach_the_outside(pair):
     one, _ = pair
     one.weavemesh("up")

@@ -161,6 +161,7 @@ def test_a_peer_that_leaves_gives_its_blocks_to_another(pair):
     assert one.add_pod("pod2").answers(str(other.add_pod("pod2").ipv4))
 
 
+@pytest.mark.long
 def test_a_host_that_gives_away_its_block_gets_another_one(pair):
     one, other = pair
     near, far = bring_up(one, other)

@@ -57,6 +57,7 @@ def test_capabilities_are_idle_until_they_are_used_and_then_import_nothing(host)
     assert imported(host) == at_start
 
 
+@pytest.mark.long
 def test_rules_and_interfaces_of_an_earlier_agent_are_removed(host):
     host.weavemesh("policy", "apply", "/etc/closed.yaml")
     host.weavemesh("policy", "delete", "closed")
@@ -90,6 +91,7 @@ def libraries():
     }
 
 
+@pytest.mark.long
 def test_an_agent_works_after_an_upgrade_has_replaced_the_files(pair, tmp_path):
     host, other = pair
     for package in ("weavemesh", "gossip", "ipam_crdt", *libraries()):

@@ -127,6 +127,7 @@ def test_a_host_port_is_reached_from_outside(one, runtime, outside):
     assert pods(one) == []
 
 
+@pytest.mark.long
 def test_podman_with_its_cni_backend(one, outside):
     require("podman")
     one.write_file(

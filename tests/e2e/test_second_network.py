@@ -5,7 +5,7 @@ import pytest
 from tests.toolkit.agent import bring_up, endpoint_of, wait_until_connected
 from tests.toolkit.lab import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 def test_tunnel_returns_to_the_first_network_after_a_cut(lab, pair):

@@ -33,6 +33,7 @@ def full_limits(machine):
     return set(found[1].split(", ")) if found else set()
 
 
+@pytest.mark.long
 def test_announcements_of_documents_that_do_not_exist_keep_no_name_out(trio):
     one, two, three = trio
     start_mesh(one, two)

@@ -6,7 +6,7 @@ from tests.toolkit.agent import SECRET_FILE, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 NAME = "mesh.example.com"
 
@@ -43,7 +43,6 @@ def test_hosts_create_one_mesh_although_an_address_is_dead(hosts):
     assert_one_mesh(*hosts)
 
 
-@pytest.mark.long
 def test_hosts_that_saw_different_addresses_agree_later(hosts):
     one, two, *_ = hosts
     name_leads_to(one, 1, 2)
@@ -56,7 +55,6 @@ def test_hosts_that_saw_different_addresses_agree_later(hosts):
         start.wait()
 
 
-@pytest.mark.long
 def test_hosts_that_saw_only_themselves_find_each_other_and_later_ones_join(hosts):
     one, two, three, _ = hosts
     for number, host in enumerate((one, two), start=1):

@@ -58,6 +58,7 @@ def test_a_kernel_without_all_that_is_optional_has_pods_names_and_policies(pair,
     assert "nf_conntrack_netlink" in one.weavemesh("flows", check=False).stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("feature", "problem"),
     [("dup", ("kernel-feature-missing", "nft_dup_netdev")), ("vxlan", ("multicast-failed", ""))],
@@ -75,6 +76,7 @@ def test_a_join_is_a_problem_without_multicast_but_delays_nothing(pair, tmp_path
     assert not refused_tables(one), "new pods would wait for them"
 
 
+@pytest.mark.long
 def test_without_masquerading_pods_reach_only_the_mesh(pair, tmp_path):
     one, other = pair
     leave_out(one, tmp_path, "masq")

@@ -50,6 +50,7 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
     assert "no tunnel to two " in one.weavemesh("rotate-key").stdout
 
 
+@pytest.mark.long
 def test_its_multicast_does_not_reach_the_successor_of_a_member(pair):
     one, two = pair
     start_mesh(one, two)

@@ -66,6 +66,7 @@ def test_all_commands_that_start_or_end_the_agent(host, peer):
     assert_stopped(host)
 
 
+@pytest.mark.long
 def test_the_service_replaces_an_agent_that_was_started_by_hand(host):
     host.weavemesh("up", "--policy=observe", "--port=7000")
     assert shown(host, "ActiveState") == "inactive", "it is only installed"
@@ -93,6 +94,7 @@ def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host):
     assert "still runs with --policy=observe" in host.weavemesh("up").stderr
 
 
+@pytest.mark.long
 def test_the_service_gets_its_options_however_they_were_saved(host):
     path, secret = file_of(host, OPTIONS_FILE), file_of(host, SECRET_FILE)
     secret.write_bytes(WAYS["powershell"](secret.read_text()))
@@ -108,6 +110,7 @@ def test_the_service_gets_its_options_however_they_were_saved(host):
     assert f"{OPTIONS_FILE} is not text" in host.run("cat", LOG).stdout
 
 
+@pytest.mark.long
 def test_up_tells_why_the_service_fails_and_keeps_nothing(host, peer):
     del peer
     host.run("systemctl", "enable", "weavemesh")
@@ -118,6 +121,7 @@ def test_up_tells_why_the_service_fails_and_keeps_nothing(host, peer):
     assert host.status()["agent"]["options"] == []
 
 
+@pytest.mark.long
 def test_systemd_tries_again_as_long_as_that_can_help(host):
     host.run("mv", SECRET_FILE, "/etc/elsewhere")
     host.run("systemctl", "start", "weavemesh", check=False)
@@ -133,6 +137,7 @@ def test_systemd_tries_again_as_long_as_that_can_help(host):
     host.weavemesh("secret", "fingerprint")
 
 
+@pytest.mark.long
 def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host):
     host.run("systemctl", "start", "weavemesh")
     host.write_file(f"{OPTIONS_FILE}.shared", ClusterSecret.generate().text(), mode=0o644)
@@ -175,6 +180,7 @@ def test_docker_starts_after_the_agent_but_does_not_wait_for_ever(host):
     assert_service_runs_the_agent(host)
 
 
+@pytest.mark.long
 def test_up_without_waiting_accepts_a_service_that_starts_slowly(host):
     host.write_file("/etc/systemd/system/weavemesh.service.d/slow.conf", "[Service]\nExecStartPre=/bin/sleep 11\n")
     host.run("systemctl", "enable", "weavemesh")
@@ -182,6 +188,7 @@ def test_up_without_waiting_accepts_a_service_that_starts_slowly(host):
     assert_service_runs_the_agent(host)
 
 
+@pytest.mark.long
 def test_a_unit_that_the_operator_has_written(host):
     commands = f"ExecStart={BIN}/weavemesh up --foreground --nickname mine\nExecStop={BIN}/weavemesh stop\n"
     host.write_file("/etc/systemd/system/mesh.service", f"[Service]\nType=notify\nRestart=always\n{commands}")
@@ -192,6 +199,7 @@ def test_a_unit_that_the_operator_has_written(host):
     assert_service_runs_the_agent(host, unit="mesh")
 
 
+@pytest.mark.long
 def test_enable_keeps_the_options_of_a_running_agent_and_the_lines_of_the_file(host, peer):
     host.write_file(OPTIONS_FILE, '# mine\nWEAVEMESH_TARGETS="192.0.2.2:6783"\nWEAVEMESH_LEASE=7d\n')
     assert "after a reboot" in host.weavemesh("up", PEER, "--nickname=a$b\\c").stderr

@@ -86,6 +86,7 @@ def test_tunnels_move_to_tcp_and_back_and_the_stream_closes(lab):
     wait_until_well(mesh.hub, mesh.home, mesh.office)
 
 
+@pytest.mark.long
 def test_a_flood_closes_no_link_and_a_new_secret_ends_the_stream(lab):
     mesh = Company(lab)
     hub, office = mesh.hub, mesh.office

@@ -5,7 +5,7 @@ import pytest
 from tests.toolkit.agent import addresses_of, start_mesh, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
 
 
 def holdings(machine):
@@ -22,7 +22,6 @@ def holdings(machine):
     }
 
 
-@pytest.mark.long
 def test_twenty_hosts_that_join_and_leave_change_nothing(trio):
     one, two, three = trio
     start_mesh(one, two)

@@ -122,6 +122,7 @@ def test_all_hosts_show_who_talks_with_whom_and_what_is_denied(hosts):
         wait_until(lambda host=host: not host.processes("weavemesh stdio"), what="the end of all sessions")
 
 
+@pytest.mark.long
 def test_one_host_shows_its_own_view_and_a_broken_tunnel(hosts):
     fourth = ".host[title^=host4]"
     with page_of(hosts[0]) as page:

@@ -8,7 +8,7 @@ from tests.toolkit.agent import wait_until_connected, wait_until_well, without_i
 from tests.toolkit.lab import wait_until
 from tests.toolkit.wall_clock import WallClock
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(300)]
 
 
 def says(machine, text):

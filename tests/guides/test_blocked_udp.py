@@ -13,6 +13,7 @@ from tests.toolkit.proxy import start_proxy
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
+@pytest.mark.long
 @follows("docs/guides/blocked-udp.md", "Where UDP is blocked")
 @pytest.mark.parametrize("service_host", ["host3"], indirect=True)
 def test_accepting_tcp(guide, lab, service_host):

@@ -14,7 +14,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.nginx import nginx
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @follows("docs/guides/docker.md", "Single containers", "Create another network")
@@ -78,7 +78,6 @@ def test_compose(guide, hosts):
             machine.run("sh", "-c", "docker rm -f $(docker ps -q)")
 
 
-@pytest.mark.long
 @follows("docs/reference/compose.md", "Without the command")
 def test_the_block_for_compose(guide, dockers, mesh):
     install_compose(mesh[0])

@@ -17,7 +17,7 @@ from tests.toolkit.multicast import Member, wait_until_served
 from tests.toolkit.pages import blocks
 from tests.toolkit.skips import require
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 PAGE = "docs/guides/multicast.md"
 SYSTEM_PYTHON = "/usr/bin/python3"

@@ -29,6 +29,7 @@ def fetch(machine, url):
     return machine.run("busybox", "wget", "-qO-", url, check=False).stdout
 
 
+@pytest.mark.long
 @follows("docs/guides/cluster-secret.md", "Hosts without Kubernetes")
 def test_changing_the_secret(guide, mesh):
     host1, host2 = mesh
@@ -44,6 +45,7 @@ def test_changing_the_secret(guide, mesh):
     assert host1.run("cat", SECRET_FILE).stdout == host2.run("cat", SECRET_FILE).stdout != old
 
 
+@pytest.mark.long
 @follows("docs/guides/compromised-host.md", "Hosts without Kubernetes")
 def test_excluding_a_compromised_host(guide, hosts):
     host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
@@ -56,6 +58,7 @@ def test_excluding_a_compromised_host(guide, hosts):
     wait_until_well(host1, host2)
 
 
+@pytest.mark.long
 @follows("docs/guides/removing-a-host.md", "Remove a dead host", "Hosts that come and go")
 def test_removing_dead_hosts(guide, hosts):
     require("jq")
@@ -83,6 +86,7 @@ def test_the_map(guide, host1, hosts):
     wait_until(lambda: not host1.processes("weavemesh ui"), what="the end of the command")
 
 
+@pytest.mark.long
 @follows("docs/guides/monitoring.md", "Prometheus on plain hosts", "Large meshes")
 @pytest.mark.parametrize("service_host", ["host1"], indirect=True)
 def test_prometheus(guide, lab, service_host):

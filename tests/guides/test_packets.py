@@ -51,6 +51,7 @@ def test_captures(guide, host1, hosts):
         wait_until(lambda: not host1.processes("tcpdump"), what="the end of all captures")
 
 
+@pytest.mark.long
 @follows("docs/guides/captures.md", "Copy packets to a collector")
 def test_mirroring(guide, mesh):
     host1, host2 = mesh
@@ -64,6 +65,7 @@ def test_mirroring(guide, mesh):
     assert json.loads(host1.weavemesh("mirror", "--json").stdout) == []
 
 
+@pytest.mark.long
 @follows("docs/guides/firewalls.md", "Restrict containers")
 def test_firewalls(guide, hosts):
     require("ufw")
@@ -100,6 +102,7 @@ def test_policies_in_the_short_form_and_from_kubectl(guide, host1):
     assert not tool.reaches(cache, 6379, seconds=1)
 
 
+@pytest.mark.long
 @follows("docs/guides/network-policy.md", "Protect the hosts")
 def test_only_the_firewall_table_closes_the_ports_of_a_host(guide, mesh):
     host1, host2 = mesh

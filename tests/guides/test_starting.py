@@ -33,6 +33,7 @@ def assert_shows_the_map(terminal, machine):
     assert "<title>" in machine.run("busybox", "wget", "-qO-", url).stdout
 
 
+@pytest.mark.long
 @follows("docs/getting-started.md", "Connect containers", "Check the mesh", "Add a policy", "Open the map")
 def test_getting_started(guide, three_hosts, hosts):
     _, host2, host3 = three_hosts
@@ -59,12 +60,14 @@ def test_readme(guide, three_hosts):
     guide.repeat("status", varying=[VERSION])
 
 
+@pytest.mark.long
 @follows("docs/guides/adding-a-host.md", "Add a host")
 @pytest.mark.usefixtures("host1")
 def test_adding_a_host(guide):
     assert "with 1 other host" in guide.run()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("lab")
 def test_the_demo_of_the_readme():
     demo, _ = blocks("README.md", "weavemesh")[0].commands()

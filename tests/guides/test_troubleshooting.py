@@ -15,7 +15,7 @@ from tests.toolkit.login import install
 from tests.toolkit.mesh_file import found_mesh, invite
 from tests.toolkit.nat import Internet
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 PATHS = (r"host[12]", r"\d+ %", r"no answer from .+")
 """What varies in a path: which of the public hosts relays, the loss, and the addresses that were tried."""

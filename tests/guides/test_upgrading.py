@@ -8,7 +8,7 @@ from tests.toolkit.agent import addresses_of, file_of, resolve, undisturbed, wai
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 BACKUP = f"{HOME}/weavemesh-backup.tar.gz"
 CLOSED = "policies: {closed: {for: app=db, in: none}}"

@@ -1,4 +1,4 @@
-"""The fixed histories of continuous integration. `make test-histories` runs random ones."""
+"""The fixed histories. `make test-histories` runs random ones."""
 
 import pytest
 
@@ -17,9 +17,10 @@ HISTORIES = {
     "blocked UDP": """route office host2,host3; device laptop host1; policy app=db both 7; block-udp host1
         rotate-key host1; stop host2; up host2; allow-udp host1""",
 }
+IN_CI = "gateways and devices"
 
 
-@pytest.mark.parametrize("name", HISTORIES)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.long] * (name != IN_CI)) for name in HISTORIES])
 def test_packets_why_and_status_agree_with_the_model(lab, name):
     with history_in(lab, seed=1) as history:
         for text in HISTORIES[name].replace("\n", ";").split(";"):

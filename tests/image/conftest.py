@@ -88,7 +88,9 @@ def images(built):
         yield {image.architecture: image for image in found}
 
 
-@pytest.fixture(scope="session", params=MACHINES)
+@pytest.fixture(
+    scope="session", params=[pytest.param(name, marks=[pytest.mark.long] * bool(_emulator(name))) for name in MACHINES]
+)
 def image(request, images):
     if not _can_run(request.param):
         pytest.skip("needs the package qemu-user")

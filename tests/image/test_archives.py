@@ -48,6 +48,7 @@ def test_docker_loads_it_and_shows_its_id(machine, own):
         assert run("run", "--rm", "--network=none", own.name, "version").stdout == f"weavemesh {own.version}\n"
 
 
+@pytest.mark.long
 @needs("podman")
 def test_podman_loads_it_and_shows_its_digest(machine, own):
     machine.run("podman", "load", "-i", str(own.archive), timeout_s=600)
@@ -63,6 +64,7 @@ def test_containerd_imports_it_and_shows_its_digest(machine, own):
         assert {row[0]: row[2] for row in rows} == dict.fromkeys([own.name, *own.names], own.digest)
 
 
+@pytest.mark.long
 @needs("docker-registry", "podman", "skopeo")
 def test_the_commands_that_push_keep_the_digests(machine, images, built):
     """They are in the README of the image. The registry has no certificate."""

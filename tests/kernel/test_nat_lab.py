@@ -107,6 +107,7 @@ FILTERING: dict[NatKind, tuple[bool, bool, bool]] = {
 """Whether packets pass from an unknown host; from another port of a contacted host; from a contacted port."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", FILTERING)
 def test_each_kind_filters_by_its_rules(internet, kind):
     contacted, unknown_host = internet.public("contacted"), internet.public("unknown")
@@ -179,6 +180,7 @@ HARD = [pair for pair in ALL if not {"none", "full-cone"} & set(pair)]
 PAIRS = ALL if os.environ.get("WEAVEMESH_NAT_MATRIX") == "all" else HARD
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("one", "other"), PAIRS, ids=[f"{one}+{other}" for one, other in PAIRS])
 def test_hole_punching_works_for_exactly_the_expected_pairs(internet, one, other):
     """Both hosts send to the address at which a third host sees the other, and to each source of received packets."""

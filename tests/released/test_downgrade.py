@@ -8,8 +8,8 @@ from tests.toolkit.lab import PROJECT
 from tests.toolkit.office import NETWORK, NETWORK6, office_behind, wait_for_answer
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.root,
-    pytest.mark.slow,
     pytest.mark.timeout(600),
     pytest.mark.parametrize("old_source", ["0.2.0"], indirect=True),
 ]

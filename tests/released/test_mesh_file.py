@@ -6,7 +6,7 @@ from tests.toolkit.agent import notes_of, restart_from, wait_for_code, wait_for_
 from tests.toolkit.lab import BIN, PROJECT
 from tests.toolkit.mesh_file import DATABASE, apply, found_mesh, invite, policies_of
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("old_source", ["0.3.0"], indirect=True)

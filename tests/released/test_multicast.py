@@ -6,7 +6,7 @@ from tests.toolkit.agent import codes_of, start_mesh, wait_until_connected, wait
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("old_source", ["0.1.0"], indirect=True)

@@ -13,7 +13,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.login import install, ssh_server
 from weavemesh.base.state_directory import seal, unseal
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.long, pytest.mark.root]
 
 
 def _newer_seal(content):

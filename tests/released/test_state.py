@@ -24,7 +24,7 @@ def test_each_stored_file_is_read(release):
 
 @pytest.mark.parametrize(
     "release",
-    [pytest.param(name, marks=pytest.mark.smoke if name == neighbour() else pytest.mark.slow) for name in releases()],
+    [pytest.param(name, marks=pytest.mark.smoke if name == neighbour() else pytest.mark.long) for name in releases()],
 )
 def test_agents_continue_with_the_state_of_a_release(lab, release):
     folder = FOLDER / release / "state"
@@ -36,7 +36,7 @@ def test_agents_continue_with_the_state_of_a_release(lab, release):
         assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("release", [name for name in releases() if (FOLDER / name / "state/laptop.conf").exists()])
 def test_the_device_files_and_invitations_of_a_release_still_work(lab, release):
     folder = FOLDER / release / "state"
@@ -54,7 +54,7 @@ def test_the_device_files_and_invitations_of_a_release_still_work(lab, release):
     wait_for_answer(guest, addresses_of(one)[0])
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("old_source", releases()[:-1], indirect=True)
 def test_an_older_release_is_upgraded_directly(pair, old_source):
     first, second = pair
@@ -78,7 +78,7 @@ def test_an_older_release_is_upgraded_directly(pair, old_source):
     assert not differences(before, {machine.name: state.view(machine) for machine in pair})
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_source", [neighbour()], indirect=True)
 def test_groups_and_addresses_of_domains_outlast_an_upgrade_and_a_downgrade(lab, old_source):
@@ -108,7 +108,7 @@ def test_commands_print_the_json_of_all_releases(lab):
     assert offers.unlike_the_reference(outputs) == []
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_source", [neighbour()], indirect=True)
 def test_old_and_new_agents_take_over_the_blocks_of_each_other(trio, old_source):

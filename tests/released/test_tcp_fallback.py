@@ -6,7 +6,7 @@ from tests.toolkit.agent import log_lines, path_of, wait_for_only, wait_until_co
 from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import NatLab, block_udp
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("old_source", ["0.3.0"], indirect=True)

@@ -8,7 +8,9 @@ from tests.released import state
 from tests.toolkit.agent import codes_of, wait_until_well
 from tests.toolkit.lab import PROJECT, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.long,
+]
 
 
 def source_called(version, folder):

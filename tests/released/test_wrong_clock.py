@@ -10,7 +10,7 @@ RANGE = "--ipalloc-range", "10.32.0.0/26"
 
 
 @pytest.mark.root
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("old_source", ["0.1.0"], indirect=True)
 def test_upgrade_of_the_donor_brings_the_blocks_back(trio, old_source, tmp_path):

@@ -240,7 +240,6 @@ WRITE = Election._write
 CHOOSE = Election._choose
 
 
-@pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("place", "mutation", "run"),

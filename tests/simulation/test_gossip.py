@@ -216,7 +216,7 @@ def test_busy_hosts_are_not_taken_for_dead():
             assert len(host.core.reachable()) == 19, "a running host is taken for dead"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_hub_ends_up_with_as_few_links_as_any_peer():
     sim = GossipSimulator(seed=9, host_count=70, delay_s=(0.05, 0.05))
     sim.start_all()
@@ -245,7 +245,7 @@ def bytes_in(sim, seconds):
     return sum(host.bytes_sent for host in sim.hosts) - before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @each_seed(2, at_least=2)
 def test_invented_peers_cost_little_and_keep_no_new_peer_out(seed):
     sim = GossipSimulator(seed=seed, host_count=9, delay_s=(0.01, 0.05))
@@ -441,7 +441,6 @@ def test_fifty_peers_need_few_links_and_little_traffic():
     assert sim.links_opened() == opened
 
 
-@pytest.mark.slow
 @pytest.mark.long
 def test_hundred_peers_connect_within_seconds():
     """`tests/bench/gossip_scale.py` does the same with a thousand."""
@@ -512,7 +511,6 @@ def never_repairs_documents(patch):
     patch.setattr(document_sync.DocumentSync, "hash_received", lambda *_args: None)
 
 
-@pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.parametrize(
     "put_in",

@@ -229,7 +229,7 @@ def unicasts_count_for_the_stated_source(patch):
     patch.setattr(gossip.router.Router, "_admits", admits)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("put_in", "attack"),
     [

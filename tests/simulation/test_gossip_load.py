@@ -39,7 +39,7 @@ def through_first(names):
     return {first: (first,)} | {name: (first, name) for name in others}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_too_many_documents_wait_and_nothing_else_is_lost(monkeypatch):
     monkeypatch.setattr(shares, "WORK_BURST_US", 300_000)
     sim, rng = Busy(12), random.Random(1)

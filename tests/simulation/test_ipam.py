@@ -54,7 +54,6 @@ def test_sixteen_peers_can_use_all_addresses():
     assert sum(len(host.told) for host in sim.hosts) == sim.universe.num_addresses - 2
 
 
-@pytest.mark.slow
 @pytest.mark.long
 def test_each_peer_that_joins_a_new_mesh_owns_one_range():
     sim = IpamSimulator(host_count=30, universe="10.32.0.0/12")
@@ -68,7 +67,6 @@ def test_each_peer_that_joins_a_new_mesh_owns_one_range():
     assert [len(sim.hosts[0].core.owned(host.name)) for host in sim.hosts] == [(256 - 29).bit_count()] + [1] * 29
 
 
-@pytest.mark.slow
 @pytest.mark.long
 def test_thousand_peers_agree_on_one_ring():
     crowd = Crowd(1_000)
@@ -82,7 +80,6 @@ def test_thousand_peers_agree_on_one_ring():
     print(cost)  # noqa: T201  # with `pytest -s`
 
 
-@pytest.mark.slow
 @pytest.mark.long
 def test_thousand_peers_can_join_through_the_first_one():
     star = Star(1_001)

@@ -117,7 +117,7 @@ def test_packet_loss_reduces_the_mtu_only_for_a_moment(loss):
     assert wrong <= 12, "2 % of the time"
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_probes_to_200_peers_are_less_than_30_packets_a_second():
     """Ten of the tunnels are in use. Jumbo frames do not pass, so the MTU of each path has to be searched."""
     sim = MtuSimulator(host_count=201, device_mtu=8921, capacity=1440)

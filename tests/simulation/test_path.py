@@ -310,7 +310,7 @@ def test_hosts_do_not_try_one_relay_after_the_other_for_an_overloaded_peer(is_ne
     assert_best_paths(sim)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("agent_runs", [False, True], ids=["paused", "disconnected"])
 @pytest.mark.parametrize("index", range(3), ids=["relay", "controlling end", "other end"])
 @pytest.mark.parametrize("seconds", [5, 15, 26, 31, 38, 62, 200])

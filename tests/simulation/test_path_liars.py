@@ -123,7 +123,6 @@ BUGS: dict[str, tuple[str, Bug]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_the_simulation_finds_a_limit_that_is_not_fair(name, monkeypatch):

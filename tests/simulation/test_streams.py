@@ -161,7 +161,7 @@ def test_streams_return_soon_after_a_restart(index):
     assert all_pass(sim)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("index", [1, 19], ids=["controlling end", "other end"])
 def test_the_only_relay_of_a_blocked_host_is_found_among_many(index):
     kinds = ["none", *["full-cone"] * 19]

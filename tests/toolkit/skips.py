@@ -27,7 +27,7 @@ EXPECTED_IN_GUEST = {"needs a kernel without WireGuard"}
 def require(*programs):
     for program in programs:
         if shutil.which(program) is None:
-            pytest.skip(f"needs {program}: see `make setup-system` in CONTRIBUTING.md")
+            pytest.skip(f"needs {program}: see CONTRIBUTING.md")
 
 
 def fail_unexpected_skip(report):

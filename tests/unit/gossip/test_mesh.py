@@ -358,7 +358,7 @@ def test_without_discovery_only_targets_are_dialled():
         conversation.say(1, wire.Ping(1))
     conversation.connect("h:1")
     conversation.pass_time(0.5)
-    conversation.forget()
+    assert "h:1" in conversation.page() and "dan:1" not in conversation.page()
     assert [view.target for view in conversation.mesh.targets()] == ["h:1"]
 
 

@@ -78,7 +78,7 @@ def test_block_from_a_peer_that_we_were_told_to_join_is_used():
     assert state.space.blocks == (UPPER,)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_statement_length_is_limited():
     """A liar transfers every second block to a peer, and the peer transfers others itself."""
     state = state_of(BERT)

@@ -127,7 +127,7 @@ def test_an_agent_that_starts_is_not_waited_for(tmp_path, monkeypatch):
     assert len(looks) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_in_a_real_shell(tmp_path, shell):
     program, loading = SHELLS[shell]

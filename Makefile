@@ -134,8 +134,8 @@ test-kernel: setup-long
 
 test-kernel-smoke: setup
 	@timeout 1800 $(BIN)/python -m tests.vm kernel
-	@WEAVEMESH_STRICT_SKIPS=1 $(BIN)/python -m tests.vm pytest -m 1024 -t 1200 -- -q --kernel-wireguard -m kernel_smoke \
-		$$(grep -l mark.kernel_smoke tests/e2e/*.py)
+	@WEAVEMESH_STRICT_SKIPS=1 $(BIN)/python -m tests.vm pytest -m 1024 -t 1200 -- -q --color=no --kernel-wireguard \
+		-m kernel_smoke $$(grep -l mark.kernel_smoke tests/e2e/*.py)
 
 # Helm's code has about 75 MB, and exists only for x86-64.
 test-helm: setup

@@ -18,6 +18,11 @@ from weavemesh.mesh.tunnel.plan import plan
 pytestmark = pytest.mark.root
 
 
+@pytest.fixture
+def host(ends):
+    return ends[0]
+
+
 def observed(host):
     async def observe(kernel):
         return await kernel.observe()

@@ -9,6 +9,11 @@ from weavemesh.base.errors import UserError
 pytestmark = pytest.mark.root
 
 
+@pytest.fixture
+def host(ends):
+    return ends[0]
+
+
 def test_the_name_of_another_interface_is_refused(host):
     host.run("ip", "link", "add", host.interface, "type", "veth", "peer", "name", "p")
     with pytest.raises(UserError, match="is a veth, not a WireGuard device; remove it"):

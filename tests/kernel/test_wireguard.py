@@ -17,6 +17,11 @@ from weavemesh.mesh.tunnel.diff import NO_PRESHARED_KEY
 pytestmark = [pytest.mark.root, pytest.mark.parametrize("datapath", ["kernel"], indirect=True)]
 
 
+@pytest.fixture
+def host(ends):
+    return ends[0]
+
+
 def play(host, scenario):
     async def main():
         device = KernelWireGuard(host.interface)

@@ -1,0 +1,202 @@
+"""Passes a packet through our nftables tables without a kernel, by interpreting their expressions.
+
+The test says what routing and conntrack make of the packet. Packets are never fragments, and dynamic sets stay empty.
+The numeric constants come from linux/netfilter/nf_tables.h.
+"""
+
+import operator
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+
+from weavemesh.linux.nftables.elements import keys_of, packed
+from weavemesh.linux.nftables.expressions import number
+
+_PROTOCOLS = {"icmp": 1, "tcp": 6, "udp": 17, "icmpv6": 58, "sctp": 132}
+_STATES = {"invalid": 1, "related": 4, "untracked": 64, "established": 2, "reply": 2}
+_COMPARISONS = operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge
+_VERDICTS = {0: "drop", 1: "accept", -3: "jump", -4: "goto", -5: "return"}
+
+
+@dataclass
+class Packet:
+    """The interface "-" is the host itself. `port` is the destination port, or the ICMPv6 type."""
+
+    iif: str
+    source: str
+    oif: str
+    destination: str
+    protocol: str = "tcp"
+    port: int = 80
+    sport: int = 40000
+    flags: tuple[str, ...] = ()
+    """A conntrack state other than `new`; `forged` fails the reverse path check, and `flood` exceeds rate limits."""
+    target: str | None = None
+    """The destination before destination NAT."""
+    client: str | None = None
+    """The client of the connection to which an ICMP error refers."""
+    ttl: int = 64
+    payload: bytes = b""
+    ethernet: bytes = bytes(12)
+    marks: dict = field(default_factory=lambda: {"meta": bytes(4), "ct": bytes(4)})
+    copies: list = field(default_factory=list)
+    """The packed interface index and the MAC addresses of each copy that `dup` has made."""
+
+
+def verdict(packet, *tables):
+    """Return `accept`, `drop`, `reject`, `masquerade`, or `nat:ADDRESS`."""
+    hooks = ["output"] if packet.iif == "-" else ["ingress", "prerouting", "input" if packet.oif == "-" else "forward"]
+    hooks += [] if packet.oif == "-" else ["postrouting"]
+    chains = [(chain, table) for table in tables if table for chain in table.chains if chain.hook in hooks]
+    result, machine = "accept", _Machine(packet)
+    for chain, table in sorted(chains, key=lambda pair: (hooks.index(pair[0].hook), pair[0].priority)):
+        if chain.device in (None, packet.iif) and (chain.type != "nat" or _STATES.keys().isdisjoint(packet.flags)):
+            if (outcome := machine.run(table, chain.name)) in ("drop", "reject"):
+                return outcome
+            result = result if outcome in ("accept", "return") else outcome
+    return result
+
+
+def assert_verdicts(rows, *tables, addresses):
+    """Check lines of the form `VERDICT IIF SOURCE > OIF DESTINATION [PROTOCOL/PORT] [FLAG] [FIELD=VALUE]`.
+
+    `addresses` maps names to pairs of an IPv4 and an IPv6 address. A line whose ends are names is checked with both.
+    """
+    for row in rows.strip().splitlines():
+        expected, iif, source, _, oif, destination, *words = row.split()
+        literal = {source, destination} - addresses.keys()
+        for is_ipv6 in {":" in end for end in literal} or (False, True):
+            named = {name: str(pair[is_ipv6]) for name, pair in addresses.items()}
+            packet = Packet(iif, named.get(source, source), oif, named.get(destination, destination), flags=words)
+            for protocol, port in (word.split("/") for word in words if "/" in word):
+                packet.protocol, packet.port = protocol, int(port)
+            for name, value in (word.split("=") for word in words if "=" in word):
+                setattr(packet, name, int(value) if value.isdigit() else named.get(value, value))
+            actual, wanted = verdict(packet, *tables), ":".join(named.get(part, part) for part in expected.split(":"))
+            assert actual == wanted, f"{actual} from {packet.source} instead of: {row.strip()}"
+
+
+class _Machine:
+    """Has a method for each expression. It returns False to end the rule, a verdict, or None to continue."""
+
+    def __init__(self, packet):
+        self.packet, self.registers = packet, bytearray(128)
+        source, destination = ip_address(packet.source).packed, ip_address(packet.destination).packed
+        is_ipv6, is_reply = len(source) == 16, "reply" in packet.flags
+        ttl, sport, port = bytes([packet.ttl]), packet.sport.to_bytes(2), packet.port.to_bytes(2)
+        network = (bytes(7) + ttl if is_ipv6 else bytes(8) + ttl + bytes(3)) + source + destination
+        transport = (port[1:] if packet.protocol == "icmpv6" else sport + port).ljust(8, b"\0") + packet.payload
+        self.headers = [bytearray(header) for header in (packet.ethernet, network, transport)]
+        meta = {0: bytes(4), 1: b"\x86\xdd" if is_ipv6 else b"\x08\0", 15: b"\x0a" if is_ipv6 else b"\2"}
+        meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
+        meta |= {16: bytes([_PROTOCOLS[packet.protocol]]), 19: bytes([2 * ip_address(destination).is_multicast])}
+        ct = {0: number(next((bit for name, bit in _STATES.items() if name in packet.flags), 8))}
+        if not {"invalid", "untracked"} & {*packet.flags}:
+            client, server, port = (destination, source, sport) if is_reply else (source, destination, port)
+            saddr = 21 if is_ipv6 else 19
+            ct |= {1: bytes([is_reply]), 2: number(0x20 * bool(packet.target)), (11, 1): port, (12, 0): port}
+            ct |= {(saddr, 0): ip_address(packet.client or client).packed, (saddr, 1): server}
+            ct[saddr + 1, 0] = ip_address(packet.target or server).packed
+        self.keys = {"meta": meta, "ct": ct}
+
+    def run(self, table, name):
+        self.table = table
+        for rule in next(chain for chain in table.chains if chain.name == name).rules:
+            results = (getattr(self, step.name)(step.attributes) for part in rule for step in part)
+            outcome, *chain = next((result for result in results if result is not None), None) or [None]
+            if outcome:
+                final = self.run(table, *chain) if chain else outcome
+                if (outcome, final) != ("jump", "return"):
+                    return final
+        return "return"
+
+    def _read(self, register, size):
+        return bytes(self.registers[4 * register :][:size])
+
+    def _load(self, fields, value):
+        if not value:
+            return False
+        start, value = 4 * fields["DREG"], _padded(value)
+        self.registers[start : start + len(value)] = value
+        return None
+
+    def meta(self, fields, kind="meta"):
+        key = (fields["KEY"], fields["DIRECTION"]) if "DIRECTION" in fields else fields["KEY"]
+        values, key = (self.packet.marks, kind) if key == 3 else (self.keys[kind], key)
+        if "SREG" in fields:
+            return values.update({key: self._read(fields["SREG"], 4)})
+        return self._load(fields, values.get(key))
+
+    def ct(self, fields):
+        return self.meta(fields, "ct")
+
+    def payload(self, fields):
+        header, place = self.headers[fields["BASE"]], slice(fields["OFFSET"], fields["OFFSET"] + fields["LEN"])
+        if "SREG" in fields:
+            return operator.setitem(header, place, self._read(fields["SREG"], fields["LEN"]))
+        return self._load(fields, header[place])
+
+    def fib(self, fields):
+        address_type, has_reverse_path = 2 if self.packet.oif == "-" else 1, "forged" not in self.packet.flags
+        return self._load(
+            fields, number({(3, 2): address_type, (1, 41): has_reverse_path}[fields["RESULT"], fields["FLAGS"]])
+        )
+
+    def exthdr(self, fields):
+        return self._load(fields, b"\0" if "FLAGS" in fields else None)
+
+    def immediate(self, fields):
+        if fields["DREG"]:
+            return self._load(fields, _data(fields["DATA"]))
+        code, *chain = (value for _, value in _data(fields["DATA"])["attrs"])
+        return _VERDICTS[code], *chain
+
+    def bitwise(self, fields):
+        columns = zip(
+            self._read(fields["SREG"], fields["LEN"]), _data(fields["MASK"]), _data(fields["XOR"]), strict=True
+        )
+        return self._load(fields, bytes(byte & mask ^ xor for byte, mask, xor in columns))
+
+    def cmp(self, fields):
+        wanted = _data(fields["DATA"])
+        return _COMPARISONS[fields["OP"]](self._read(fields["SREG"], len(wanted)), wanted) and None
+
+    def lookup(self, fields):
+        (named,) = (named for named in (*self.table.maps, *self.table.sets) if named.name == fields["SET"])
+        if hasattr(named, "elements"):
+            elements = {b"".join(map(_padded, key, named.key)): value for key, value in named.elements.items()}
+        else:
+            keys = packed(keys_of(self.table.groups, [named.number])[named.number], has_port=len(named.key) > 1)
+            elements = {named.prefix + key for key in keys}
+        key = self._read(fields["SREG"], sum(kind.size + -kind.size % 4 for kind in named.key))
+        if "DREG" not in fields or key not in elements:
+            return (key in elements) != ("FLAGS" in fields) and None
+        value = elements[key]
+        return (
+            self._load(fields, _padded(value, named.value)) if fields["DREG"] else self.immediate(value[0].attributes)
+        )
+
+    def limit(self, fields):
+        return ("flood" in self.packet.flags) == fields["FLAGS"] and None
+
+    def dup(self, fields):
+        self.packet.copies.append((self._read(fields["SREG_DEV"], 4), bytes(self.headers[0])))
+
+    def nat(self, fields):
+        return [f"nat:{ip_address(self._read(fields['REG_ADDR_MIN'], 4 if fields['FAMILY'] == 2 else 16))}"]
+
+    def masq(self, _):
+        return ["masquerade"]
+
+    def reject(self, _):
+        return ["reject"]
+
+    byteorder = comment = counter = dynset = log = notrack = lambda *_: None
+
+
+def _data(attribute):
+    return attribute["attrs"][0][1]
+
+
+def _padded(value, kind=None):
+    content = value.to_bytes(kind.size, kind.order) if isinstance(value, int) else getattr(value, "packed", value)
+    return content + bytes(-len(content) % 4)

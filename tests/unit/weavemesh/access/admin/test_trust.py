@@ -86,6 +86,29 @@ def test_the_key_outlasts_damage_to_the_file_and_its_copy(files, damage):
     assert files.read().anchor == (OLD.public, 5)
 
 
+@pytest.mark.parametrize(
+    ("offered", "is_adopted"),
+    [
+        (revision(5), True),
+        (revision(4), False),
+        (revision(5, key=NEW), False),
+        (revision(5).signed(NEW), False),
+        (replace(revision(5), ring_id="other").signed(OLD), False),
+        *(
+            (replace(revision(5), **forged), False)
+            for forged in ({"body": b""}, {"ring_id": ""}, {"ancestors": ("a",)})
+        ),
+    ],
+)
+def test_a_revision_needs_the_key_the_mesh_and_the_number_of_the_anchor(offered, is_adopted):
+    assert adopts(replica(None, TrustAnchor(OLD.public, 5)), offered) == is_adopted
+    assert not adopts(replica(None, None), offered)
+    assert not adopts(replica(revision(6), TrustAnchor(OLD.public)), offered)
+    joining = Replica(None, anchor=TrustAnchor(OLD.public, 5))
+    assert not adopts(joining, offered) and not joining.set_ring(None)
+    assert (joining.set_ring("ring"), joining.revision) == (is_adopted, offered if is_adopted else None)
+
+
 def test_the_number_of_a_retired_key_does_not_count_and_its_revision_stays_meanwhile():
     host = replica(stored := revision(2**62), TrustAnchor(NEW.public))
     assert (host.revision, host.current, host.state()) == (stored, None, b"")

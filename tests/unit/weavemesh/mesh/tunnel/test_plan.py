@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh.mesh.tunnel import overlay_sample as sample
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network, ula_prefix
+from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.mesh.tunnel import plan as module
 from weavemesh.mesh.tunnel import state
 from weavemesh.mesh.tunnel.plan import plan
@@ -31,6 +32,16 @@ def test_blocks_are_allowed_ips_and_routes_in_ipv4_and_ipv6():
         Route(IPv6Network("fd00:77::a20:0/108"), "unreachable", None),
     )
     assert [str(address) for address in desired.addresses] == ["10.32.0.1/32", "fd00:77::a20:1/128"]
+
+
+def test_a_routed_network_belongs_only_to_its_gateway_and_is_unreachable_without_one():
+    office, cache = IPv4Network("172.20.0.0/16"), {}
+    for gateway, allowed in ((2, [(office,), ()]), (3, [(), (office,)]), (None, [(), ()]), (4, [(), ()])):
+        routed = RoutedNetwork(office, "client", gateway and sample.name(gateway), (office,))
+        desired = plan(replace(sample.plan_input({}, sample.peer(2), sample.peer(3)), routed=(routed,)), cache)
+        assert [peer.allowed_ips for peer in desired.peers] == allowed
+        kinds = [route.kind for route in desired.routes if route.destination == office]
+        assert kinds == (["device", "unreachable"] if any(allowed) else ["unreachable"])
 
 
 def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer():

@@ -15,6 +15,7 @@ from weavemesh.config.options import Options
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.limits import pace
+from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.mesh.tunnel import service
 from weavemesh.mesh.tunnel.service import TunnelService
@@ -60,6 +61,9 @@ async def test_host_has_tunnels_only_while_it_has_an_address():
         assert (desired.interface, desired.mtu, desired.listen_port) == ("wm0", 1420, 6783)
         assert [peer.public_key for peer in desired.peers] == [theirs.identity.wireguard_public_key]
         assert {route.mtu for route in desired.routes if route.kind == "device"} == {1232}
+        office = IPv4Network("172.20.0.0/16")
+        table.routes.set((RoutedNetwork(office, "client", None, (office,)),))
+        assert [route.kind for route in planner.plan().routes if route.destination == office] == ["unreachable"]
         table.has_left = True
         removed = planner.plan()
         assert removed is not None and (removed.peers, removed.addresses) == ((), ())

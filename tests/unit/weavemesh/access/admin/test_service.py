@@ -1,0 +1,98 @@
+"""A host enforces only what its admin key has signed, and closes its containers if it cannot."""
+
+import zlib
+
+import pytest
+from msgspec.structs import replace
+
+from tests.unit.weavemesh.sample_agent import running_agent
+from weavemesh.access.admin import saved
+from weavemesh.access.admin.requests import SUBMIT, TRUST
+from weavemesh.access.admin.revision import Content, Revision
+from weavemesh.base.errors import UserError
+from weavemesh.containers.dns.requests import REPLICAS
+from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
+from weavemesh.policy.enforce.enforcer import NotEnforced
+
+KEY, OTHER_KEY = AdminKey.generate(), AdminKey.generate()
+CONTENT = Content(
+    policies={"closed": {"policies": {"closed": {"for": "any", "in": "none"}}}},
+    routes={"172.20.0.0/16": (("office", "b" * 16),)},
+    names={"wiki.example.com": ("172.20.0.7",)},
+)
+ROUTED = "drop - lan > eth0 172.20.0.7"
+ENFORCED = f"drop wm0 far > wmv1 pod \n accept wmv1 pod > wm0 far \n {ROUTED}"
+CLOSED = "drop wm0 far > wmv1 pod \n drop wmv1 pod > wm0 far"
+
+
+async def submit(agent, number, *, key=KEY, parent=None, **changes):
+    revision = Revision.sign(
+        key, CONTENT, number=number, ring_id=agent.host.pool.allocator.ring_id.hex(), parent=parent
+    )
+    revision = replace(revision, **changes).signed(key)
+    await agent.ask(SUBMIT, signed=revision.encode())
+    return revision
+
+
+async def test_no_container_starts_before_the_required_revision_is_enforced(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        with pytest.raises(NotEnforced):
+            await agent.add_pod()
+        agent.fill_disk()
+        await submit(agent, 2)
+        agent.assert_verdicts(ENFORCED)
+        assert (await agent.ask(REPLICAS, name="wiki.example.com")).addresses == ("172.20.0.7",)
+        await agent.services["Enforcer"].wait_for_pod("net/pod/eth0")
+
+
+async def test_a_revision_of_another_key_mesh_or_parent_changes_nothing(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        parent = await submit(agent, 3)
+        for wrong in ({"key": OTHER_KEY}, {"ring_id": "other"}, {"parent": None}, {"number": 2}):
+            with pytest.raises(UserError):
+                await submit(agent, **{"number": 4, "parent": parent, "body": b""} | wrong)
+    async with running_agent(tmp_path) as agent:
+        await agent.services["AdminService"].serving()
+        await agent.add_pod()
+        agent.assert_verdicts(ENFORCED)
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+@pytest.mark.parametrize("is_backup", [False, True])
+async def test_a_host_that_has_lost_its_mesh_file_denies_everything(tmp_path, is_backup, is_trusted):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        empty = await submit(agent, 2, body=b"")
+        await submit(agent, 3, parent=empty)
+        await agent.ask(TRUST, anchor=KEY.public if is_trusted else None)
+        saved.write(agent.host.folder, saved.Saved(empty if is_backup else None))
+    for _restart in range(2):
+        async with running_agent(tmp_path) as agent:
+            with pytest.raises(UserError):
+                await submit(agent, 2, body=b"")
+            with pytest.raises(NotEnforced):
+                await agent.add_pod()
+            await agent.services["Enforcer"].wait_applied()
+            agent.assert_verdicts(f"{CLOSED} \n {ROUTED}")
+
+
+@pytest.mark.parametrize("body", [b"damaged", zlib.compress(b'{"policies": {"later": {"kind": "Unknown"}}}')], ids=len)
+async def test_policies_that_cannot_be_read_deny_everything(tmp_path, body):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        await submit(agent, 2, body=body)
+        await agent.add_pod()
+        agent.assert_verdicts(CLOSED)
+
+
+@pytest.mark.parametrize("anchor", [None, OTHER_KEY.public], ids=["removed", "replaced"])
+async def test_a_retired_key_signs_nothing_more_but_its_policies_stay(tmp_path, anchor):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        parent = await submit(agent, 2)
+        await agent.add_pod()
+        await agent.ask(TRUST, anchor=anchor)
+        with pytest.raises(UserError):
+            await submit(agent, 3, parent=parent, body=b"")
+        await agent.services["Enforcer"].wait_applied()
+        agent.assert_verdicts(ENFORCED)
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        with pytest.raises(UserError):
+            await submit(agent, 3, parent=parent)

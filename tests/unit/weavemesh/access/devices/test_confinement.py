@@ -1,0 +1,108 @@
+"""A device reaches only containers and routed networks, and connects only while the rules for that are applied."""
+
+import secrets
+from ipaddress import ip_network
+from unittest.mock import Mock
+
+import pytest
+
+from tests.toolkit.waiting import until
+from tests.unit.weavemesh.directory_host import OTHER
+from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
+from weavemesh.access.devices.requests import ADD_DEVICE, LIST_DEVICES, REMOVE_DEVICE
+from weavemesh.base.errors import UserError
+from weavemesh.base.types import PublicKey
+from weavemesh.credentials.admin_key import TrustAnchor
+from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
+from weavemesh.policy.requests import APPLY
+
+
+async def add(agent, name, **request):
+    request.setdefault("public_key", PublicKey(secrets.token_bytes(32)).text())
+    await agent.ask(ADD_DEVICE, name=name, **request)
+
+
+@pytest.mark.parametrize("has_internet", [False, True])
+async def test_a_device_reaches_neither_hosts_nor_their_lans(tmp_path, has_internet):
+    office, bridge = ip_network("172.20.0.0/16"), LocalPrefix(ip_network("172.20.9.0/24"), "docker0")
+    served = RoutedNetwork(office, "gateway", paths=(LocalPrefix(office, "eth1"),), exceptions=(bridge,))
+    used = RoutedNetwork(
+        ip_network("172.21.0.0/16"), "client", exceptions=(LocalPrefix(ip_network("172.21.9.0/24"), None),)
+    )
+    async with running_agent(tmp_path) as agent:
+        await agent.add_pod()
+        agent.host.peers.routes.set((served, used, RoutedNetwork(ip_network("192.0.2.0/24"), "skipped")))
+        await add(agent, "laptop", has_internet=has_internet)
+        await add(agent, "phone")
+        agent.assert_verdicts(f"""
+            accept     wmdevices laptop > wmv1    pod
+            drop       wmdevices laptop > -       host
+            drop       wmdevices laptop > -       host established
+            accept     wmdevices laptop > -       host reply
+            accept     wmdevices laptop > -       169.254.1.1 udp/53
+            drop       wmdevices laptop > -       169.254.1.1 tcp/22
+            drop       wmdevices laptop > -       internet
+            drop       wmdevices laptop > wm0     host
+            drop       wmdevices laptop > wm0     far
+            drop       wmdevices laptop > wm0     far invalid
+            drop       wmdevices laptop > eth0    lan
+            drop       wmdevices laptop > eth0    lan established
+            drop       wmdevices laptop > eth0    public-lan
+            drop       wmdevices laptop > docker0 internet target=public-lan
+            drop       wmdevices phone  > eth0    internet
+            masquerade wmdevices laptop > eth1    172.20.0.7
+            drop       wmdevices laptop > docker0 172.20.0.7
+            drop       wmdevices laptop > -       172.20.9.1
+            accept     wmdevices laptop > wm0     172.21.0.7
+            drop       wmdevices laptop > eth0    172.21.9.7
+            drop       wmdevices laptop > -       172.21.9.1
+            drop       wmdevices laptop > eth0    192.0.2.7
+            {"masquerade" if has_internet else "drop"} wmdevices laptop > eth0 internet
+        """)
+        private = "10.255.0.1", "100.127.0.1", "168.63.129.16", "169.254.9.9", "172.31.0.1", "198.19.0.1", "64:ff9b::1"
+        agent.assert_verdicts("\n".join(f"drop wmdevices laptop > eth0 {address}" for address in private))
+        agent.patch.setattr("weavemesh.linux.internet.RouteSocket", Mock(side_effect=OSError))
+        agent.host.directory.withdraw("net/pod/eth0")
+        before = agent.tables["devices"]
+        await until(lambda: agent.tables["devices"].groups != before.groups)
+        agent.assert_verdicts("drop wmdevices laptop > eth0 public-lan \n drop wmdevices laptop > wmv1 pod")
+
+
+async def test_a_device_has_its_own_name_key_addresses_and_policies(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        await agent.add_pod()
+        await agent.ask(APPLY, documents=[{"policies": {"guests": {"for": "role=guest", "out": "none"}}}])
+        await add(agent, "laptop", labels={"role": "guest"})
+        agent.assert_verdicts("drop wmdevices laptop > wmv1 pod")
+        (peer,) = agent.devices
+        assert peer.preshared_key and peer.allowed_ips == tuple(map(ip_network, ADDRESSES["laptop"]))
+        for taken in ({"name": "laptop"}, {"name": "pod"}, {"name": "phone", "public_key": peer.public_key.text()}):
+            with pytest.raises(UserError):
+                await add(agent, **taken)
+        agent.host.peers.set_ranges({OTHER: (ip_network("10.32.0.0/24"),)})
+        agent.patch.setattr(agent.host.pool, "allocate", Mock(side_effect=UserError("not ours", remedy="")))
+        await until(lambda: not agent.devices)
+
+
+@pytest.mark.parametrize("missing", ["firewall", "mesh file", "disk"])
+async def test_no_device_connects_without_its_rules_or_its_record(tmp_path, missing):
+    async with running_agent(tmp_path, admin=TrustAnchor("key") if missing == "mesh file" else None) as agent:
+        agent.rejected = {"devices"} if missing == "firewall" else set()
+        if missing == "disk":
+            agent.fill_disk()
+        with pytest.raises(UserError):
+            await add(agent, "laptop")
+        assert not agent.had_devices and not await agent.ask(LIST_DEVICES)
+
+
+async def test_a_removed_device_is_disconnected_even_on_a_full_disk(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        for name in "abc":
+            await add(agent, name)
+        await agent.ask(REMOVE_DEVICE, name="a")
+    async with running_agent(tmp_path) as agent:
+        await until(lambda: agent.devices)
+        agent.fill_disk()
+        for name, left in (("b", 1), ("c", 0)):
+            await agent.ask(REMOVE_DEVICE, name=name)
+            assert len(agent.devices) == left

@@ -1,0 +1,96 @@
+"""An invitation hands out the cluster secret only as often, and for as long, as the operator has said."""
+
+import asyncio
+import time
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from tests.toolkit.waiting import until
+from tests.unit.weavemesh.mesh.control.transport.members import issuer
+from tests.unit.weavemesh.sample_agent import running_agent
+from weavemesh.access.invitations import guest, service
+from weavemesh.access.invitations.requests import INVITE, REVOKE
+from weavemesh.access.invitations.token import SEALED_FEATURE, Grant, Invitation, decode_answer
+from weavemesh.base.errors import UserError
+from weavemesh.credentials.accepted_secrets import begin_rotation
+from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
+from weavemesh.mesh.control.transport.listener import ControlListener
+
+
+async def invite(agent, *, uses=1, **request):
+    return Invitation.parse((await agent.ask(INVITE, uses=uses, expires_s=3600, **request)).invitation)
+
+
+async def redeem(agent, invitation, peer="anne"):
+    """Return "granted" or the refusal that a guest gets after its TLS handshake."""
+    answers, tls = asyncio.Queue(), Mock()
+    agent.guests.select_context(tls, invitation.name, None)
+    connection = Mock(peer=peer, remote_address="192.0.2.7:1", features={SEALED_FEATURE}, send=answers.put_nowait)
+    agent.guests.add(connection, tls.context)
+    sealed = await answers.get()
+    assert replace(invitation, key=bytes(32)).unseal(sealed) is None
+    answer = decode_answer(invitation.unseal(sealed))
+    return "granted" if isinstance(answer, Grant) else answer
+
+
+@pytest.mark.parametrize("uses", [1, 2])
+async def test_an_invitation_admits_only_as_many_hosts_as_it_has_uses(tmp_path, uses):
+    async with running_agent(tmp_path) as agent:
+        invitation = await invite(agent, uses=uses)
+        answers = await asyncio.gather(*(redeem(agent, invitation, peer) for peer in "abc"))
+        assert answers == ["granted"] * uses + ["used"] * (3 - uses)
+        agent.fill_disk()
+    async with running_agent(tmp_path) as agent:
+        assert [await redeem(agent, invitation, peer) for peer in "cac"] == ["used", "granted", "used"]
+
+
+@pytest.mark.parametrize("refusal", ["expired", "revoked", "secret-changed"])
+async def test_an_ended_invitation_admits_nobody_even_after_a_restart(tmp_path, monkeypatch, refusal):
+    async with running_agent(tmp_path) as agent:
+        used, unused = await invite(agent), await invite(agent)
+        assert await redeem(agent, used) == "granted"
+        if refusal == "expired":
+            monkeypatch.setattr(service, "time", Mock(time=lambda: time.time() + 3600))
+        elif refusal == "revoked":
+            await agent.ask(REVOKE)
+        else:
+            begin_rotation(tmp_path / "secret")
+            await agent.host.mesh.secrets.reload()
+            assert await redeem(agent, unused) == refusal
+            agent.host.peers.watch((noticed := asyncio.Event()).set)
+            agent.host.mesh.publish()
+            with pytest.raises(UserError):
+                await invite(agent)
+            await noticed.wait()
+            (tmp_path / "secret.next").unlink()
+            await agent.host.mesh.secrets.reload()
+        assert await redeem(agent, used) == await redeem(agent, unused) == refusal
+    async with running_agent(tmp_path) as agent:
+        assert await redeem(agent, used) == await redeem(agent, unused) == refusal
+
+
+async def test_a_full_disk_stops_a_use_but_not_a_revocation(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        revoked, other = await invite(agent), await invite(agent)
+        agent.fill_disk()
+        await agent.ask(REVOKE, id=revoked.name)
+        assert [await redeem(agent, revoked), await redeem(agent, other)] == ["revoked", "not-stored"]
+
+
+async def test_a_guest_needs_the_key_and_gets_the_secret_with_the_trust_anchor(tmp_path, monkeypatch):
+    anchor = TrustAnchor(AdminKey.generate().public, 7)
+    async with running_agent(tmp_path, admin=anchor) as agent:
+        listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1", guests=agent.guests)
+        invited = await agent.ask(INVITE, uses=2, expires_s=3600)
+        invitation = replace(Invitation.parse(invited.invitation), targets=(f"127.0.0.1:{listener.port}",))
+        _, grant = await asyncio.to_thread(guest.redeem, invitation, run_dir=tmp_path)
+        assert (grant.secret, grant.admin) == (agent.host.mesh.secrets.newest.text(), str(anchor))
+        assert str(anchor) in " ".join(invited.options)
+        assert listener._accepted.empty(), "a guest's connection must not become a control link"
+        monkeypatch.setattr(Invitation, "name", invitation.name)
+        with pytest.raises(UserError, match="does not know"):
+            await asyncio.to_thread(guest.redeem, replace(invitation, key=bytes(32)), run_dir=tmp_path)
+        listener.close()
+        await until(lambda: listener.half_open == 0)

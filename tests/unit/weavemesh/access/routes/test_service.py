@@ -1,0 +1,52 @@
+"""Only the operator decides which networks are routed, and which hosts are their gateways."""
+
+import pytest
+
+from tests.unit.weavemesh.directory_host import LIAR, OTHER
+from tests.unit.weavemesh.sample_agent import running_agent
+from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
+from weavemesh.base.errors import UserError
+
+LAN, OFFICE = "192.168.1.0/24", "172.20.0.0/16"
+CLOSED, OPEN = "drop wm0 far > eth0 192.168.1.7", "masquerade wm0 far > eth0 192.168.1.7"
+
+
+async def test_a_host_opens_its_lan_only_while_it_is_named_as_the_gateway(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        own, routes = agent.host.identity.name, agent.services["RouteService"]
+        for signed, verdict in (({LAN: {"gateway": own}}, OPEN), ({}, CLOSED)):
+            await routes.set_signed(signed)
+            agent.assert_verdicts(verdict)
+        for gateway, verdict in ((OTHER, CLOSED), (own, OPEN)):
+            await agent.ask(ADD_ROUTE, network=LAN, gateways=(gateway,))
+            agent.assert_verdicts(verdict)
+        for network in (LAN, "192.168.0.0/16"):
+            await routes.set_signed({network: {"gateway": OTHER}})
+            with pytest.raises(UserError, match="mesh file"):
+                await agent.ask(ADD_ROUTE, network=LAN, gateways=(own,))
+            agent.assert_verdicts(CLOSED)
+        await routes.set_signed({})
+        agent.fill_disk()
+        await agent.ask(REMOVE_ROUTE, network=LAN)
+        agent.assert_verdicts(CLOSED)
+        with pytest.raises(UserError):
+            await agent.ask(ADD_ROUTE, network="192.168.1.0/25", gateways=(own,))
+        assert not [*agent.host.peers.routes]
+
+
+async def test_no_host_becomes_a_gateway_by_taking_its_name_or_announcing_its_network(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        called, directory = {OTHER: "office", LIAR: "office"}, agent.host.directory
+        agent.patch.setattr(directory.host_names, "find", lambda _: called)
+        agent.patch.setattr(directory, "attachment", lambda *_: f"{OFFICE} 10.32.0.0/25".encode())
+        with pytest.raises(UserError, match="several"):
+            await agent.ask(ADD_ROUTE, network=OFFICE, gateways=("office",))
+        called = {OTHER: "office"}
+        await agent.ask(ADD_ROUTE, network=OFFICE, gateways=("office",))
+        called = {LIAR: "office"}
+        assert agent.services["RouteService"].find_gateway("office") is None, "it owns no addresses"
+        await agent.services["RouteService"].set_signed({"10.32.0.0/25": {"office": LIAR}})
+        assert [route.gateway for route in agent.host.peers.routes] == [OTHER, None]
+    async with running_agent(tmp_path) as agent:
+        assert agent.services["RouteService"].statuses()[0].peers == (OTHER,)
+        agent.assert_verdicts("drop wmv1 pod > eth0 172.20.0.7")

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from gossip import Delivered, GossipNews
 from weavemesh.access.admin import codes, requests, saved
+from weavemesh.access.admin.decision import DENY_ALL, decide, is_lost
 from weavemesh.access.admin.replica import CHANNEL, Replica
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.trust import Trust, TrustFiles
@@ -30,12 +31,10 @@ from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.policy.service import PolicyService
-from weavemesh.policy.sources import CLOSING_RULES, MESH_FILE, PolicySources
+from weavemesh.policy.sources import MESH_FILE, PolicySources
 
 LAG_CHECK_INTERVAL_S: Final = 2.0
 """Interval between checks for hosts that have not received the current revision through gossip."""
-_DENY_ALL: Final = {"policies": {"mesh-file-unavailable": CLOSING_RULES}}
-"""A deny-all policy that is enforced in place of policies that this host has lost or cannot parse."""
 
 
 class AdminService(Service):
@@ -112,8 +111,7 @@ class AdminService(Service):
         return None if ring_id is None else ring_id.hex()
 
     def _is_lost(self) -> bool:
-        revision, tag = self._replica.revision, self._trust.protected_by
-        return bool(tag) and self._replica.current is None and (revision is None or revision.tag != tag)
+        return is_lost(self._replica, protected_by=self._trust.protected_by)
 
     def _missing_revision_problem(self) -> Problem | None:
         """Return a problem if this host lacks a required revision and must not start containers, otherwise None."""
@@ -216,14 +214,9 @@ class AdminService(Service):
 
         If the stored mesh file has gone missing or cannot be parsed, install a deny-all policy and return None.
         """
-        revision, content, unknown = self._replica.revision, None, list[str]()
-        try:
-            if not self._is_lost():
-                content, unknown = (revision.content(), revision.unknown_sections()) if revision else (Content(), [])
-        except UserError as error:
-            unknown = [error.sentence]
-        documents = [_DENY_ALL] if content is None else [*content.policies.values()]
-        self._sources.set_signed(documents, if_invalid=_DENY_ALL)
+        revision = self._replica.revision
+        content, policies, unknown = decide(self._replica, protected_by=self._trust.protected_by)
+        self._sources.set_signed(policies, if_invalid=DENY_ALL)
         sentence = f"a part of the mesh file has no effect on this host: {', '.join(unknown)}"
         self._unsupported = codes.REVISION_UNSUPPORTED(sentence, remedy="upgrade weavemesh here") if unknown else None
         if content is not None:

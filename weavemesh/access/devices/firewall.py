@@ -1,34 +1,21 @@
-"""Maintains the nftables table that confines devices, regardless of their own configuration.
-
-A device may reach containers, routed networks, Kubernetes Services and this host's DNS server, subject to network
-policies. It cannot reach hosts, except at their addresses in a routed network, and it can never reach this host's local
-networks that are not routed. With `--internet`, it may also reach public addresses that are not on the host's own
-links.
-
-Phones may not route the link-local DNS address that pods use, so devices query the host's mesh address instead. The
-`queries` chain translates the mesh address to the link-local address before any other chain runs, and the `responses`
-chain translates it back after all other chains. Firewalls, policies and `containers.dns.fallback` therefore treat a
-device like a container.
-"""
+"""Keeps the nftables table that confines devices up to date. `weavemesh.access.devices.rules` builds its chains."""
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection
 from contextlib import closing
 from functools import partial
-from ipaddress import IPv4Address, IPv4Network, ip_network
+from ipaddress import IPv4Address
 from typing import Final
 
 from gossip import PeerName
+from weavemesh.access.devices.rules import DeviceFilter
 from weavemesh.base import supervision
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import DEVICE_IDENT, HOST_IDENT, IPNetwork
-from weavemesh.containers.dns.sockets import PORT
-from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.internet import non_public_networks
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.netlink.host_monitor import HostWatch
@@ -36,14 +23,9 @@ from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.elements import Group, element, group_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.host import Host
-from weavemesh.mesh.peers.routes import RoutedNetwork
 
 NAME: Final = f"{nft.PREFIX}devices"
 INTERVAL_S: Final = 0.05
-
-_FROM_DEVICE: Final = nft.iifname(DEVICES_INTERFACE)
-_DNS_PROTOCOLS: Final = (nft.l4proto("udp"), nft.l4proto("tcp"))
-_FIRST, _LAST = -1000, 1000
 
 
 class DeviceFirewall:
@@ -124,49 +106,24 @@ class DeviceFirewall:
         )
         problems: tuple[Problem, ...] = ()
         try:
-            internet = self._internet(await asyncio.to_thread(non_public_networks)) if self._with_internet else ()
+            non_public = await asyncio.to_thread(non_public_networks) if self._with_internet else None
         except OSError as error:
-            internet, problems = (), (problem_of(TUNNEL_DEVICE_FAILED, "listing this host's networks", error),)
-        chains = (
-            *self._filter(has_internet=bool(internet)),
-            *internet,
-            *(_dns_translation(address) if address else ()),
-        )
+            non_public, problems = None, (problem_of(TUNNEL_DEVICE_FAILED, "listing this host's networks", error),)
+        chains = DeviceFilter(
+            mesh=self._host.pool.networks(),
+            tunnel=self._host.config.interface,
+            address=address,
+            is_node=self._host.config.node is not None,
+            routes=tuple(self._host.peers.routes),
+            with_internet=self._with_internet,
+            non_public=non_public,
+        ).chains()
         allocations = self._host.pool.allocator.allocations().items()
         devices = {int(ipv4) for ident, ipv4 in allocations if ident.startswith(DEVICE_IDENT)}
         hosts = {address for _, addresses in self._containers.values() for address in addresses}
         is_forbidden = partial(_is_between, clients=devices, servers=hosts, mesh=self._host.pool.networks())
         self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups), is_stale=is_forbidden)
         return problems
-
-    def _filter(self, *, has_internet: bool) -> Iterator[nft.Chain]:
-        anywhere: list[nft.Rule] = [(nft.CT_DIRECTION_REPLY,)]
-        anywhere += ((protocol, nft.ct_target(GATEWAY_IPV4, PORT)) for protocol in _DNS_PROTOCOLS)
-        if self._host.config.node is not None:
-            anywhere.append((nft.CT_STATUS_DNAT,))
-        forwarded: list[nft.Rule] = []
-        for mesh in self._host.pool.networks():
-            # Accept established connections without checking the set of container addresses, because that set may be
-            # incomplete just after the agent starts.
-            forwarded.append((nft.daddr(mesh), nft.no(nft.CT_STATE_NEW), nft.no(nft.CT_STATE_INVALID_OR_UNTRACKED)))
-            forwarded.append((nft.is_in(nft.DADDR[mesh.version], f"containers{mesh.version}"),))
-        allowed: dict[nft.Hook, list[nft.Rule]] = {"input": anywhere, "forward": forwarded + anywhere}
-        tunnel = self._host.config.interface
-        for hook, matches in allowed.items():
-            routed = (rule for route in self._host.peers.routes for rule in _routed(route, hook=hook, tunnel=tunnel))
-            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *((*match, nft.ACCEPT) for match in matches), *routed)
-            last = nft.goto("not-in-mesh") if has_internet and hook == "forward" else nft.DROP
-            yield nft.Chain(hook, (*rules, (last,)), hook, nft.FILTER - 20)
-
-    def _internet(self, closed: Iterable[IPNetwork]) -> tuple[nft.Chain, ...]:
-        mesh, routed = self._host.pool.networks(), (route.network for route in self._host.peers.routes)
-        refusing = ((nft.daddr(network), nft.DROP) for network in (*closed, *mesh, *routed))
-        sources = (
-            ip_network(network[0].packed[:-4] + device.packed) for device in self._with_internet for network in mesh
-        )
-        allowing = ((nft.saddr(source), nft.ACCEPT) for source in sources)
-        # Drop DNAT traffic, which would let a device reach a published port through this host's public address.
-        return (nft.Chain("not-in-mesh", ((nft.CT_STATUS_DNAT, nft.DROP), *refusing, *allowing, (nft.DROP,))),)
 
 
 def _is_between(connection: Connection, *, clients: set[int], servers: set[int], mesh: tuple[IPNetwork, ...]) -> bool:
@@ -177,30 +134,3 @@ def _is_between(connection: Connection, *, clients: set[int], servers: set[int],
     """
     client, server = (int.from_bytes(address[-4:]) for address in (connection.client, connection.target))
     return client in clients and server in servers and all(connection.ends_in(mesh))
-
-
-def _routed(route: RoutedNetwork, *, hook: nft.Hook, tunnel: str) -> Iterator[nft.Rule]:
-    """Yield the nftables rules that let connected laptops and phones reach a routed network, except for the parts that
-    overlap this host's own local networks.
-    """
-    to_network = nft.daddr(route.network)
-    if route.role == "client" and hook == "forward":
-        yield to_network, nft.oifname(tunnel), nft.ACCEPT
-    elif route.role in ("gateway", "inside"):
-        yield from ((nft.ct_target_in(exception.prefix), nft.DROP) for exception in route.exceptions)
-        # If this host has an address in the routed network, allow connections to container ports that are published on
-        # that address.
-        yield nft.ct_target_in(route.network), nft.CT_STATUS_DNAT, nft.ACCEPT
-        if hook == "forward" and route.interfaces:
-            yield from ((to_network, nft.oifname(name), nft.ACCEPT) for name in route.interfaces)
-        else:
-            yield to_network, nft.ACCEPT
-
-
-def _dns_translation(address: IPv4Address) -> Iterator[nft.Chain]:
-    host, server = IPv4Network(address), IPv4Network(GATEWAY_IPV4)
-    query = nft.match("th dport", PORT), nft.move("ip daddr", host, server)
-    response = nft.match("th sport", PORT), nft.move("ip saddr", server, host)
-    to_device = nft.oifname(DEVICES_INTERFACE)
-    yield nft.Chain("queries", tuple((_FROM_DEVICE, kind, *query) for kind in _DNS_PROTOCOLS), "prerouting", _FIRST)
-    yield nft.Chain("responses", tuple((to_device, kind, *response) for kind in _DNS_PROTOCOLS), "postrouting", _LAST)

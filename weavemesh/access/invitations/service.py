@@ -9,11 +9,11 @@ from logging import INFO
 from typing import Final
 
 import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.access.admin.service import AdminService
 from weavemesh.access.invitations import requests
+from weavemesh.access.invitations.record import Record
 from weavemesh.access.invitations.token import SEALED_FEATURE, TARGETS_MAX, Grant, Invitation, Refusal
 from weavemesh.access.routes.service import RouteService
 from weavemesh.base import supervision
@@ -42,26 +42,7 @@ is refused.
 """
 LISTED_MAX: Final = 10
 """Maximum number of invitations in the text status, and of hosts listed under one invitation. JSON has no limit."""
-
-
-class _Record(Struct, frozen=True, kw_only=True):
-    invitation: Invitation
-    uses: int
-    expires_at: float
-    """The expiry time, as a Unix timestamp."""
-    guests: Mapping[str, str] = {}
-    """Maps the peer name of each host that has redeemed the invitation to its IP address. Such a host may repeat its
-    request, in case the response was lost.
-    """
-    is_revoked: bool = False
-    is_outdated: bool = False
-    """True if the cluster secret has changed since the invitation was created.
-
-    `is_revoked` is then set too, because release 0.3.0 understands only that field.
-    """
-
-
-_STORED: Final = StateFile(FILE, msgspec.msgpack.Decoder(dict[str, _Record]).decode, "remove it, and invite again")
+_STORED: Final = StateFile(FILE, msgspec.msgpack.Decoder(dict[str, Record]).decode, "remove it, and invite again")
 
 
 class InvitationService(Service):
@@ -154,22 +135,16 @@ class InvitationService(Service):
         }
         return msgspec.msgpack.encode(self._records | ended)
 
-    def _refusal(self, record: _Record) -> Refusal | None:
-        if record.is_outdated or record.invitation.name in self._outdated:
+    def _refusal(self, record: Record, *, guest: str | None = None) -> Refusal | None:
+        if record.invitation.name in self._outdated:
             return "secret-changed"
-        if record.is_revoked:
-            return "revoked"
-        if time.time() >= record.expires_at:
-            return "expired"
-        if self._secrets.fingerprints() != (record.invitation.fingerprint,):
-            return "secret-changed"
-        return "used" if len(record.guests) >= record.uses else None
+        return record.refusal(guest, now=time.time(), fingerprints=self._secrets.fingerprints())
 
     async def _redeem(self, name: str, guest: str, address: str) -> Grant | Refusal:
         async with self._changing:
             if (record := self._records.get(name)) is None:
                 return "expired"
-            if (refusal := self._refusal(record)) and not (refusal == "used" and guest in record.guests):
+            if refusal := self._refusal(record, guest=guest):
                 return refusal
             # Read the secret before writing this use of the invitation to disk, because the secret may be rotated while
             # the write is in progress.
@@ -205,7 +180,7 @@ class InvitationService(Service):
             if len(self._records) - len(ended) >= OPEN_MAX:
                 raise UserError(f"{OPEN_MAX} invitations are open", remedy="end them with `weavemesh invite --revoke`")
             kept = {name: record for name, record in self._records.items() if name not in ended[:-ENDED_MAX]}
-            new = _Record(invitation=invitation, uses=request.uses, expires_at=time.time() + request.expires_s)
+            new = Record(invitation=invitation, uses=request.uses, expires_at=time.time() + request.expires_s)
             await self._store(kept | {invitation.name: new})
         notes = () if request.endpoint or own.advertised_endpoints() else tuple(self._notes(invitation))
         notes += tuple(self._warnings())
@@ -274,14 +249,14 @@ class InvitationService(Service):
         done = [f"the invitation {name} is revoked" for name in revoked] or ["none was open"]
         return Changed(sentences=(*done, *warnings(await self.problems())))
 
-    async def _store(self, records: dict[str, _Record]) -> None:
+    async def _store(self, records: dict[str, Record]) -> None:
         """Replace the invitation records and store them. Raises UserError, after rolling back, if that fails."""
         undo = partial(self._set, self._records)
         self._set(records)
         self._file.changed()
         await self._file.save_or_undo(undo)
 
-    def _set(self, records: dict[str, _Record]) -> None:
+    def _set(self, records: dict[str, Record]) -> None:
         self._records, known = records, self._guests.issuers
         self._guests.issuers = {
             name: known.get(name) or record.invitation.issuer(self._host.identity) for name, record in records.items()

@@ -139,6 +139,7 @@ async def running_agent(path, *, tables=(), **config):
                 await pool.allocate(HOST_IDENT, host.peers.own_address, deadline_s=60)
                 await agent.services["LostFiles"].open()
                 tasks = [group.create_task(agent.services[name].run()) for name in _RUNNING]
+                agent.start = lambda service: tasks.append(group.create_task(service.run()))
                 await agent.services["PodService"].update_filter()
                 yield agent
                 for task in tasks:

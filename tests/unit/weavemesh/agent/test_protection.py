@@ -5,10 +5,15 @@ from ipaddress import ip_address
 import pytest
 
 from gossip import Mesh
-from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
+from tests.toolkit.waiting import until
+from tests.unit.weavemesh.sample_agent import ADDRESSES, returning, running_agent
+from weavemesh.containers.pods.model import host_ifname
 from weavemesh.containers.pods.requests import EXPOSE, HIDE
+from weavemesh.linux.netlink.veths import Veth
 from weavemesh.mesh.directory import document
+from weavemesh.mesh.directory.model import DockerDetails
 from weavemesh.policy.enforce.enforcer import NotEnforced
+from weavemesh.policy.requests import APPLY
 from weavemesh.policy.sources import FILE
 
 
@@ -42,3 +47,23 @@ async def test_outsiders_reach_pods_and_dns_only_while_the_host_is_exposed(tmp_p
             await agent.ask(request)
             agent.assert_verdicts(f"{verdict} eth0 lan > wmv1 pod \n drop wmdevices laptop > wmv1 pod")
             assert serves(ADDRESSES["far"][0]) and serves(ip_address("192.168.1.7")) == (request is EXPOSE)
+
+
+async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are_known(tmp_path, monkeypatch):
+    async with running_agent(tmp_path) as agent:
+        docker, ident, ends = agent.services["DockerService"], "_docker/0123456789ab/eth", {}
+        monkeypatch.setattr("weavemesh.containers.docker.bridge_ports.veths", lambda: ends)
+        monkeypatch.setattr(agent.services["PodService"].wiring, "attach_host_end", returning())
+        agent.start(docker.ports)
+        await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])
+        await docker._network._plugin._attach(ident, mac="", wanted="10.32.0.2")
+        agent.assert_verdicts("drop wmv1 pod > wm0 far")
+        await docker._before_start(ident, str(tmp_path / "netns"))
+        agent.assert_verdicts("drop veth1 lan > - internet")
+        for name in ("veth1", host_ifname(ident)):
+            ends[name] = Veth(index=1, peer_index=2, peer_netns=3, is_bridge_port=name == "veth1")
+        held = agent.tables["bridge-ports"]
+        agent.services["PodService"].addresses.publish(ident, "db", {"app": "db"})
+        agent.host.directory.set_docker(ident, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        await until(lambda: agent.tables["bridge-ports"] != held)
+        agent.assert_verdicts("drop veth1 lan > - internet \n drop veth1 public-lan > - internet")

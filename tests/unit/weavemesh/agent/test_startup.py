@@ -3,6 +3,7 @@
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -23,7 +24,7 @@ from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
-from weavemesh.credentials.identity import Identity
+from weavemesh.credentials.identity import Identity, verify
 from weavemesh.mesh.connectivity.relay import AllocationRequested, End
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.limits.lineages import unrelated
@@ -111,6 +112,13 @@ def test_unusable_mesh_file_is_ignored(tmp_path, content):
         assert [peer.name for peer in mesh.peers()] == [IDENTITY.name]
         folder.write(MESH_FILE, mesh.snapshot())
         assert folder.read(MESH_FILE) == mesh.snapshot(), "it is replaced"
+
+
+def test_gossip_checks_real_signatures_and_proofs_of_the_secret(monkeypatch):
+    monkeypatch.setattr(startup, "Mesh", dict)
+    secrets = AcceptedSecrets(ClusterSecret.generate())
+    arguments = startup.open_mesh(config(), IDENTITY, secrets, Mock(), (), epoch=1, now=0.0)
+    assert (arguments["verify"], arguments["is_member"]) == (verify, secrets.is_member)
 
 
 async def test_relay_state_is_restored_unless_it_is_damaged(tmp_path):

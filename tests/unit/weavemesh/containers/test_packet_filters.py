@@ -1,11 +1,13 @@
 """The verdicts of the nftables tables that stop spoofing, connections from outside, and packets in clear text."""
 
-from ipaddress import ip_interface, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 
 from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.sample_agent import ADDRESSES
+from weavemesh.access.kubelets import table as kubelets
+from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.containers.docker import bridge_ports
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
@@ -119,3 +121,17 @@ def test_bridge_ports_pass_neither_forged_sources_nor_containers_without_their_r
     for known in (None, {"veth1", "veth2"}):
         assert_verdicts(rows, bridge_ports.table(restricted, known=known), addresses=ADDRESSES)
     assert_verdicts("drop veth3 lan > - internet", bridge_ports.table({}, known=()), addresses=ADDRESSES)
+
+
+def test_only_the_kubelets_port_is_forwarded_and_not_for_outsiders():
+    far = ForwardedKubelet(node="far", address="203.0.113.7", mesh_address="10.32.0.200")
+    rows = """
+        nat:far wmv1 pod > wm0  203.0.113.7 tcp/10250
+        accept  wmv1 pod > eth0 203.0.113.7 tcp/22
+        accept  eth0 lan > eth0 203.0.113.7 tcp/10250
+        nat:lan wm0  far > -    10.32.0.1   tcp/10250
+        accept  wm0  far > -    10.32.0.1   tcp/22
+        accept  eth0 lan > -    10.32.0.1   tcp/10250
+    """
+    table = kubelets.table([far], own={MESH[0][1]: ip_address("192.168.1.7")}, tunnel="wm0")
+    assert_verdicts(rows, table, addresses=ADDRESSES)

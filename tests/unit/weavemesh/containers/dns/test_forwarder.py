@@ -12,6 +12,7 @@ from dns.message import from_wire, make_query, make_response
 
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.resolvers import Resolvers
+from weavemesh.containers.dns.signed import SignedDns
 
 FIRST, SECOND, CLOSED = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 ADDRESS = "example.com. 300 IN A 192.0.2.80"
@@ -216,3 +217,14 @@ def test_truncated_response_is_completed_over_tcp_or_else_passed_on(tmp_path):
         assert not response.flags & dns.flags.TC and len(response.answer[0]) == len(lines)
 
     run_scenario(tmp_path, scenario, lambda query: reply(query, ADDRESS, flags=dns.flags.TC))
+
+
+def test_a_domain_of_the_mesh_file_never_goes_to_the_hosts_resolver(tmp_path):
+    async def scenario(harness):
+        await harness.ask("db.example.com")
+        harness.forwarder.set_signed(SignedDns(resolvers={"example.com": (f"{CLOSED}:{harness.port}",)}))
+        for name in ("db.example.com", "Example.COM"):
+            assert (await harness.ask(name)).rcode() == dns.rcode.SERVFAIL
+        assert len(harness.first.asked) == 1
+
+    run_scenario(tmp_path, scenario, answers)

@@ -18,8 +18,10 @@ from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.multicast.plan import Facts, Planner
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.expressions import number
 from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.policy.domains.table import TableSpec
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
@@ -160,3 +162,18 @@ def test_multicast_is_admitted_only_from_the_host_that_owns_its_source(header, p
     wrong = {"payload": foreign, "source": "10.33.0.7", "iif": "wmv1", "ttl": 254, "sport": 1024, "flags": ["flood"]}
     for name, value in wrong.items():
         assert verdict(replace(packet, **{name: value}), table) == "drop", name
+
+
+def test_only_real_responses_of_resolvers_can_add_addresses_to_a_domain():
+    addresses = {"pod": POD_ADDRESSES[0], "dns": POD_ADDRESSES[1], "other": POD_ADDRESSES[2]}
+    held, resolvers = (frozenset(pod.address.all()) for pod in PODS[:2])
+    # The verdict `drop` stands for the agent's queue, and the element of `alive` for its heartbeat.
+    table = TableSpec(mesh=MESH, tunnel="wm0", resolvers=resolvers, held=held, queue=nft.DROP, has_fib=False).table()
+    table = nft.Table(table.name, table.chains, (nft.set_of("alive", nft.INET_SERVICE, [53]), *table.maps[1:]))
+    rows = """
+        drop   wm0 dns   > wmv1 pod udp/999 sport=53 reply
+        accept wm0 dns   > wmv1 pod udp/999 sport=53
+        accept wm0 dns   > wmv1 pod udp/999 sport=53 untracked
+        accept wm0 other > wmv1 pod udp/999 sport=53 reply
+    """
+    assert_verdicts(rows, table, addresses=addresses)

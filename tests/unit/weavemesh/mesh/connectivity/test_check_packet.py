@@ -1,6 +1,7 @@
 """Encoding of connectivity checks: decoding returns the message, and forged or changed messages are rejected."""
 
 from ipaddress import IPv4Address, IPv6Address
+from unittest.mock import Mock
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,6 +9,7 @@ from hypothesis import strategies as st
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, PresharedKey
 from weavemesh.mesh.connectivity.check_packet import CHECK_BYTES, MAGIC, CheckKey, CheckMessage, decode, sender_of
+from weavemesh.mesh.connectivity.service import ConnectivityService
 
 KEY, OTHER_KEY = (CheckKey.of(PresharedKey(bytes([number] * 32))) for number in (1, 2))
 NAMES = st.text("abcdefghijklmnopqrstuvwxyz234567", min_size=16, max_size=16).map(PeerName)
@@ -70,3 +72,13 @@ def test_a_check_is_no_wireguard_message():
 
 def test_repr_hides_the_key():
     assert KEY.raw.hex() not in repr(KEY) and "redacted" in repr(KEY)
+
+
+async def test_a_relay_hears_only_authentic_requests_that_are_meant_for_it():
+    source, local, other = Endpoint.parse("192.0.2.1:6783"), Endpoint.parse("192.0.2.2:26783"), "c" * 16
+    request = CheckMessage(sender=CHECK.sender, receiver=CHECK.receiver, nonce=7, allocate_for=other).encode(KEY)
+    wrong = {"_name": other}, {"_check_key": {}.get}, {"_check_key": lambda _: OTHER_KEY}, {"streams": Mock()}
+    for changes in ({}, *wrong):
+        right = {"_name": CHECK.receiver, "_check_key": {CHECK.sender: KEY}.get, "streams": Mock(at={}.get)}
+        ConnectivityService._receive_check(service := Mock(**right | changes), request, source, local)
+        assert service._relay_runner.feed.called == (not changes), changes

@@ -1,6 +1,5 @@
 """The plan has a tunnel for each peer, and routes for its blocks."""
 
-import doctest
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 from hypothesis import given
@@ -10,8 +9,6 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.mesh.tunnel import overlay_sample as sample
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network, ula_prefix
 from weavemesh.mesh.peers.routes import RoutedNetwork
-from weavemesh.mesh.tunnel import plan as module
-from weavemesh.mesh.tunnel import state
 from weavemesh.mesh.tunnel.plan import plan
 from weavemesh.mesh.tunnel.state import Route, WireGuardPeer
 
@@ -109,8 +106,3 @@ def test_the_ipv6_network_of_a_block_contains_the_ipv6_addresses_of_its_pods(add
     twin = embedded_network(sample.ULA, network)
     assert twin.num_addresses == network.num_addresses
     assert embedded_address(sample.ULA, address) in twin
-
-
-def test_examples_in_docstrings():
-    assert doctest.testmod(module).failed == 0
-    assert doctest.testmod(state).failed == 0

@@ -375,7 +375,7 @@ def stored(folder: StateDirectory) -> dict[str, Any]:
         ),
         "devices": _stored_devices(folder),
         "invitations": plain(
-            msgspec.msgpack.decode(folder.read(invitations.FILE) or b"\x80", type=dict[str, invitations._Record])
+            msgspec.msgpack.decode(folder.read(invitations.FILE) or b"\x80", type=dict[str, invitations.Record])
         ),
     }
 

@@ -132,6 +132,15 @@ def test_newer_document_that_was_announced_meanwhile_is_requested_next():
     assert "<< 1: request documents eve" in conversation.page()
 
 
+def test_old_document_in_place_of_the_requested_one_is_ignored():
+    conversation = conversation_with("ann")
+    receive(conversation, 1, document("eve", 2))
+    conversation.say(1, announced(document("eve", 3)))
+    conversation.pass_time(REQUEST_INTERVAL_S)
+    conversation.say(1, Documents((document("eve", 1, b"former labels"),)))
+    assert conversation.mesh.document(NAMES["eve"]) == b"pods"
+
+
 def test_document_of_a_new_peer_waits_until_it_owns_addresses():
     conversation = conversation_with("ann")
     conversation.feed(NameOwners(frozenset({NAMES["me"], NAMES["ann"]})))

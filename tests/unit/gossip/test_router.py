@@ -124,6 +124,11 @@ def test_forged_unicast_does_not_block_the_real_one(bench):
     assert len(bench.hear(to_me())) == 1
 
 
+def test_unicast_is_dropped_if_there_is_no_cpu_time_to_verify_it(bench, monkeypatch):
+    monkeypatch.setattr(type(bench.router._shares), "has_budget", lambda *_, **__: False)
+    assert bench.hear(to_me()) == []
+
+
 def test_unicasts_of_non_members_and_unknown_channels_are_counted(bench):
     assert bench.hear(to_me("eve")) == bench.hear(to_me(channel="other")) == []
     assert bench.counters == Counters(strangers=1, unregistered=1)

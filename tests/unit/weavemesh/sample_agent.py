@@ -71,6 +71,8 @@ class Agent:
 
     def _stand_ins(self):
         async def apply_table(guard, table):
+            # The delay exposes callers that do not wait for the kernel.
+            await asyncio.sleep(0.002)
             if (name := guard._name.removeprefix("weavemesh-")) in self.rejected:
                 raise OSError(errno.EINVAL, "refused")
             self.tables[name] = table
@@ -83,8 +85,9 @@ class Agent:
 
         idle = SimpleNamespace(run=forever, changed=forever, close=list, begin=returning(), check_host=list)
         device_kernel = SimpleNamespace(apply=apply_devices, close=returning(), observe=returning())
-        links = [SimpleNamespace(address=ip_interface(text)) for text in ("203.0.113.1/24", "2001:db8:1::1/64")]
-        netlink = SimpleNamespace(others_routes=list, addresses=lambda: links)
+        link = SimpleNamespace(address=ip_interface("203.0.113.1/24"))
+        route = SimpleNamespace(destination=ip_network("2001:db8:1::/64"), kind="unicast", gateway=None)
+        netlink = SimpleNamespace(others_routes=lambda: [route], addresses=lambda: [link])
         lan = HostNetworks((HostRoute(ip_network("192.168.1.0/24"), "eth0"),))
         return {
             "access.devices.service.udp_port_is_taken": lambda _: False,

@@ -1,6 +1,6 @@
 """The agent's services keep pods closed until the operator opens them, even if rules or files are missing."""
 
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 
@@ -29,6 +29,7 @@ async def test_lost_policies_close_all_containers(tmp_path, monkeypatch, evidenc
         async with running_agent(tmp_path, tables=tables) as agent:
             await agent.add_pod()
             agent.assert_verdicts(f"{verdict} wm0 far > wmv1 pod \n {verdict} wmv1 pod > wm0 far")
+            agent.fill_disk()
 
 
 async def test_no_pod_starts_while_the_kernel_refuses_the_packet_filter(tmp_path):
@@ -38,6 +39,13 @@ async def test_no_pod_starts_while_the_kernel_refuses_the_packet_filter(tmp_path
         await agent.ask(EXPOSE, address="10.32.0.9")
         with pytest.raises(NotEnforced):
             await agent.add_pod()
+
+
+async def test_a_new_pod_waits_for_a_filter_that_covers_a_new_range(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.patch.setattr(agent.services["PodService"].addresses, "mesh", lambda: (ip_network("fd58::/96"),))
+        await agent.add_pod()
+        agent.assert_verdicts("drop - lan > eth0 fd58::7")
 
 
 async def test_outsiders_reach_pods_and_dns_only_while_the_host_is_exposed(tmp_path):
@@ -58,6 +66,7 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
         await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])
         await docker._network._plugin._attach(ident, mac="", wanted="10.32.0.2")
         agent.assert_verdicts("drop wmv1 pod > wm0 far")
+        agent.services["PodService"].addresses.expect(ident, "recovered", ADDRESSES["pod"][0])
         await docker._before_start(ident, str(tmp_path / "netns"))
         agent.assert_verdicts("drop veth1 lan > - internet")
         for name in ("veth1", host_ifname(ident)):
@@ -65,5 +74,9 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
         held = agent.tables["bridge-ports"]
         agent.services["PodService"].addresses.publish(ident, "db", {"app": "db"})
         agent.host.directory.set_docker(ident, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
+        agent.rejected.add("policy")
+        assert await docker.ports._reconciler.wait_attempted() and agent.tables["bridge-ports"] == held
+        agent.rejected.clear()
         await until(lambda: agent.tables["bridge-ports"] != held)
         agent.assert_verdicts("drop veth1 lan > - internet \n drop veth1 public-lan > - internet")

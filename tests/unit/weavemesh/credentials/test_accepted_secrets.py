@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,7 +10,7 @@ from tests.toolkit.waiting import until
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.types import PublicKey
-from weavemesh.credentials.accepted_secrets import AcceptedSecrets, begin_rotation, beside, end_rotation
+from weavemesh.credentials.accepted_secrets import AcceptedSecrets, begin_rotation, beside, drop_leftover, end_rotation
 from weavemesh.credentials.cluster_secret import NEXT, ClusterSecret
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.control.transport.dialer import TlsTransport
@@ -49,6 +50,19 @@ def test_unusable_new_secret_does_not_replace_the_old_one(path):
 def test_rotation_uses_a_second_secret_copied_from_another_host(path):
     NEW.write(beside(path, NEXT))
     assert begin_rotation(path)[1] == NEW
+
+
+async def test_replacing_the_secret_also_ends_the_secret_of_an_abandoned_rotation(path, monkeypatch):
+    monkeypatch.setattr("weavemesh.credentials.accepted_secrets.POLL_INTERVAL_S", 0)
+    begin_rotation(path)
+    secrets = AcceptedSecrets.load(path, force=False, state_dir=path.parent)
+    assert len(secrets.fingerprints()) == 2
+    write_private(path, NEW.text().encode(), overwrite=True)
+    with pytest.raises(InterruptedError):
+        await asyncio.wait_for(secrets.follow(Mock(side_effect=InterruptedError)), 60)
+    assert secrets.fingerprints() == (NEW.fingerprint(),)
+    drop_leftover(path, state_dir=path.parent)
+    assert not beside(path, NEXT).exists()
 
 
 def test_rotation_without_a_secret_is_refused(path):

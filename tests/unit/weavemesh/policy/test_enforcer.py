@@ -438,6 +438,9 @@ def test_nickname_of_two_hosts_lets_none_of_them_in(host):
         await asyncio.sleep(0.2)
         assert (agent.sources.hosts, agent.sources.policies.policies) == ({}, ())
         assert await agent.problems() == [("policy-host-ambiguous", "admin")]
+        member, excluded = views = host.documents.core.peers()
+        excluded.is_member, host.documents.core.peers = False, lambda: views
+        assert agent.sources._peers_called("admin") == [member.name]
 
     play(host, scenario, policy_from=["admin"])
 

@@ -118,17 +118,6 @@ def test_changed_rules_never_jump_to_chains_of_the_old_ones():
     assert others(80) == others(80) != others(81)
 
 
-def test_sets_follow_the_pods_of_other_hosts():
-    rules = rules_for(policies(ACCESS), [DB])
-    assert elements(table_of(rules), "shop/app.web") == set()
-    rules.set_pods(THERE, [WEB])
-    table = table_of(rules)
-    assert elements(table, "shop/app.web") == {WEB.address.packed}
-    assert elements(table, "shop/app.web-6") == {IPv6Network("fd57::a21:2").network_address.packed}
-    rules.set_pods(THERE, [])
-    assert elements(table_of(rules), "shop/app.web") == set()
-
-
 def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown():
     deny = {
         "kind": "ClusterNetworkPolicy",

@@ -24,8 +24,7 @@ from weavemesh.mesh.directory.model import DockerDetails, Entry
 from weavemesh.policy.domains.table import TableSpec
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.rules import PolicyRules
-from weavemesh.policy.formats.read import read
-from weavemesh.policy.model import Policies
+from weavemesh.policy.model import Pods, Policies, Policy, PortRange, Rule
 
 MESH = ip_network("10.32.0.0/12"), ip_network("fd32::a20:0/108")
 GROUPS = "239.1.1.1", "ff05::1"
@@ -97,7 +96,8 @@ def test_random_policies_are_enforced():
 def test_egress_rules_also_hold_for_bridges_dns_and_neighbour_discovery():
     docker = DockerDetails("id", bridged=("172.18.0.2/16", "fd18::2/64"))
     container = Entry(PODS[0].address.ipv4, "db", "container", docker=docker)
-    policies = Policies(read({"policies": {"closed": {"for": "any", "in": "none", "out": "none"}}}, is_local=True))
+    egress = Rule(ports=(PortRange("tcp", 53, 53),)), Rule(peers=())
+    policies = Policies((Policy("dns-over-tcp", Pods(namespace=""), ingress=(), egress=egress),))
     addresses = {"db": POD_ADDRESSES[0], "bridged": ("172.18.0.2", "fd18::2"), "out": ("192.0.2.7", "2001:db8::7")}
     rows = """
         drop   br0  bridged > eth0 out
@@ -106,11 +106,16 @@ def test_egress_rules_also_hold_for_bridges_dns_and_neighbour_discovery():
         accept br0  bridged > br0  172.18.0.3
         drop   wmv1 db      > -    out
         drop   wmv1 db      > -    169.254.1.1 udp/53
-        drop   wmv1 db      > eth0 out udp/53 untracked
+        drop   wmv1 db      > eth0 out tcp/53 untracked
+        drop   wmv1 db      > -    out udp/53 untracked
+        accept wmv1 db      > -    out tcp/53 untracked
+        drop   eth0 out     > wmv1 db
         drop   wmv1 db      > eth0 2001:db8::7 icmpv6/135 untracked
         drop   eth0 out     > wmv1 db reply
     """
     rules = compiled(policies, {container.address: container})
+    # The next generation is 0, which an unmarked connection must not seem to have.
+    rules._generation = -1
     for noisy in ((), MESH[:1]):
         rules.set_noisy(noisy)
         for flood in ("", " flood"):

@@ -1,14 +1,16 @@
 """A host enforces only what its admin key has signed, and closes its containers if it cannot."""
 
 import zlib
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from msgspec.structs import replace
 
-from tests.unit.weavemesh.sample_agent import running_agent
+from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.admin import saved
 from weavemesh.access.admin.requests import SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
+from weavemesh.access.admin.service import AdminService
 from weavemesh.base.errors import UserError
 from weavemesh.containers.dns.requests import REPLICAS
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
@@ -96,3 +98,26 @@ async def test_a_retired_key_signs_nothing_more_but_its_policies_stay(tmp_path, 
     async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
         with pytest.raises(UserError):
             await submit(agent, 3, parent=parent)
+
+
+@pytest.mark.parametrize("ring_id", [b"\1", None])
+async def test_a_gossiped_revision_is_passed_on_but_starts_no_container_if_the_kernel_refuses_it(tmp_path, ring_id):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        mesh, pool, sources = Mock(own=agent.host.mesh.own), Mock(allocator=Mock(ring_id=ring_id)), MagicMock()
+        policy, routes = Mock(wait_applied=Mock(side_effect=UserError("no", remedy=""))), Mock(set_signed=returning())
+        host = replace(agent.host, mesh=mesh, pool=pool)
+        admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=Mock())
+        signed = Revision.sign(KEY, CONTENT, number=2, ring_id="01", parent=None).encode()
+        mesh.listen.call_args.args[1](Mock(payload=signed, source="peer"))
+        if ring_id is None:
+            pool.allocator.ring_id = b"\1"
+            pool.changed.watch.call_args.args[0]()
+        assert mesh.feed.called and sources.set_signed.call_args.args == ([*CONTENT.policies.values()],)
+        assert await admin._reconcile() and sources.set_incomplete.call_args.args[0]
+
+
+async def test_a_kubernetes_node_trusts_no_admin_key(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public), node="uid/n1") as agent:
+        with pytest.raises(UserError):
+            await agent.ask(TRUST, anchor=KEY.public)
+        assert agent.services["AdminService"].anchor is None

@@ -71,9 +71,9 @@ def test_an_option_raises_the_anchor_and_replaces_the_key_but_brings_no_retired_
 def test_the_restore_of_an_old_state_directory_brings_no_old_key_back(files, tmp_path):
     files.write(Trust(anchor=TrustAnchor(OLD.public, 4)))
     shutil.copytree(files.state_dir, tmp_path / "backup")
-    files.write(Trust(anchor=TrustAnchor(NEW.public, 2)))
+    files.write(Trust(anchor=TrustAnchor(NEW.public, 1)))
     shutil.copytree(tmp_path / "backup", files.state_dir, dirs_exist_ok=True)
-    assert files.read().anchor == (NEW.public, 2)
+    assert files.read().anchor == (NEW.public, 1)
 
 
 @pytest.mark.parametrize("damage", DAMAGES)

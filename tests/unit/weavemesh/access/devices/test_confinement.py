@@ -13,6 +13,7 @@ from weavemesh.access.devices.requests import ADD_DEVICE, LIST_DEVICES, REMOVE_D
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import PublicKey
 from weavemesh.credentials.admin_key import TrustAnchor
+from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 from weavemesh.policy.requests import APPLY
 
@@ -106,3 +107,15 @@ async def test_a_removed_device_is_disconnected_even_on_a_full_disk(tmp_path):
         for name, left in (("b", 1), ("c", 0)):
             await agent.ask(REMOVE_DEVICE, name=name)
             assert len(agent.devices) == left
+
+
+async def test_connections_outlast_neither_a_missing_firewall_nor_their_device(tmp_path):
+    laptop, host, pod = (ADDRESSES[name][0].packed for name in ("laptop", "host", "pod"))
+    connections = [Connection(laptop, server, 22, server, 22, 6, None) for server in (host, pod)]
+    async with running_agent(tmp_path) as agent:
+        await agent.add_pod()
+        await add(agent, "laptop")
+        assert [*map(agent.services["DeviceService"]._tunnel._firewall._guard._is_stale, connections)] == [True, False]
+        agent.patch.setattr("weavemesh.linux.netlink.conntrack.delete", delete := Mock())
+        await agent.ask(REMOVE_DEVICE, name="laptop")
+        assert all(map(delete.call_args.args[0], connections))

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from ipaddress import ip_network
 from unittest.mock import Mock
 
 import pytest
@@ -55,6 +56,7 @@ async def test_an_ended_invitation_admits_nobody_even_after_a_restart(tmp_path, 
             monkeypatch.setattr(service, "time", Mock(time=lambda: time.time() + 3600))
         elif refusal == "revoked":
             await agent.ask(REVOKE)
+            agent.fill_disk()
         else:
             begin_rotation(tmp_path / "secret")
             await agent.host.mesh.secrets.reload()
@@ -81,13 +83,14 @@ async def test_a_full_disk_stops_a_use_but_not_a_revocation(tmp_path):
 
 async def test_a_guest_needs_the_key_and_gets_the_secret_with_the_trust_anchor(tmp_path, monkeypatch):
     anchor = TrustAnchor(AdminKey.generate().public, 7)
-    async with running_agent(tmp_path, admin=anchor) as agent:
+    monkeypatch.setattr("weavemesh.access.routes.gateways.Gateways.find", lambda *_, **__: "b" * 16)
+    async with running_agent(tmp_path, admin=anchor, routes={ip_network("172.20.0.0/16"): ("office",)}) as agent:
         listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1", guests=agent.guests)
         invited = await agent.ask(INVITE, uses=2, expires_s=3600)
         invitation = replace(Invitation.parse(invited.invitation), targets=(f"127.0.0.1:{listener.port}",))
         _, grant = await asyncio.to_thread(guest.redeem, invitation, run_dir=tmp_path)
         assert (grant.secret, grant.admin) == (agent.host.mesh.secrets.newest.text(), str(anchor))
-        assert str(anchor) in " ".join(invited.options)
+        assert all(text in " ".join(invited.options) for text in (str(anchor), f"172.20.0.0/16={'b' * 16}"))
         assert listener._accepted.empty(), "a guest's connection must not become a control link"
         monkeypatch.setattr(Invitation, "name", invitation.name)
         with pytest.raises(UserError, match="does not know"):

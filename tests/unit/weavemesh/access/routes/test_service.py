@@ -1,11 +1,17 @@
 """Only the operator decides which networks are routed, and which hosts are their gateways."""
 
+from ipaddress import ip_network
+from unittest.mock import Mock
+
 import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import running_agent
+from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
 from weavemesh.base.errors import UserError
+from weavemesh.mesh.directory.host_names import HostNames
+from weavemesh.mesh.directory.nodes import NodePeer
 
 LAN, OFFICE = "192.168.1.0/24", "172.20.0.0/16"
 CLOSED, OPEN = "drop wm0 far > eth0 192.168.1.7", "masquerade wm0 far > eth0 192.168.1.7"
@@ -50,3 +56,19 @@ async def test_no_host_becomes_a_gateway_by_taking_its_name_or_announcing_its_ne
     async with running_agent(tmp_path) as agent:
         assert agent.services["RouteService"].statuses()[0].peers == (OTHER,)
         agent.assert_verdicts("drop wmv1 pod > eth0 172.20.0.7")
+
+
+async def test_the_route_of_an_option_keeps_its_gateway_and_ends_with_the_option(tmp_path, monkeypatch):
+    option = {ip_network(OFFICE): ("office",)}
+    for routes, holder, peers in ((option, OTHER, [(OTHER,)]), (option, LIAR, [(OTHER,)]), ({}, OTHER, [])):
+        monkeypatch.setattr(HostNames, "find", Mock(return_value={holder: "office"}))
+        async with running_agent(tmp_path, routes=routes) as agent:
+            assert [route.peers for route in agent.services["RouteService"].statuses()] == peers
+            await agent.services["RouteService"]._router._local_file.autosave.save_now()
+
+
+@pytest.mark.parametrize(("nodes", "gateway"), [(None, None), ({"n2": Mock()}, OTHER)])
+def test_on_kubernetes_only_the_node_object_says_who_a_gateway_is(nodes, gateway):
+    host = Mock(nodes=Mock(nodes=nodes, confirmed=lambda _: {"n2": NodePeer(OTHER, "10.32.0.65", None)}))
+    host.directory.host_names.find.return_value = {LIAR: "n2"}
+    assert Gateways(host, probes=None).find("n2") == gateway

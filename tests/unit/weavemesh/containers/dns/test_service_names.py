@@ -14,7 +14,7 @@ CONTAINERS = {
     SHOP: ("shop-1", DockerDetails("shop", "shop", ("web", "api", "pay.shop"))),
     BLOG: ("blog-1", DockerDetails("blog", "blog", ("web", "db", "cache", "feed", "wiki"))),
     PLAIN: ("queue", DockerDetails("plain")),
-    STARTING: ("new", None),
+    STARTING: ("new", DockerDetails("new")),
 }
 STOPPED = "mesh.internal."
 """The alias that keeps a client from asking Docker for the name."""
@@ -26,6 +26,7 @@ RESPONSES = [
     (SHOP, "db.mesh.internal", [STOPPED]),
     (SHOP, "queue.mesh.internal", [STOPPED]),
     (SHOP, "db", []),
+    (SHOP, "feed", [BLOG]),
     (SHOP, "db.example.com", []),
     (SHOP, "db.one.mesh.internal", [STOPPED]),
     (BLOG, "db.one.mesh.internal", [BLOG]),
@@ -45,13 +46,14 @@ async def test_a_name_resolves_only_to_its_owner_even_while_that_is_stopped(tmp_
         directory = agent.host.directory
         agent.host.mesh.publish()
         await until(lambda: directory.is_host("one"))
-        services = ServiceNames(directory)
-        client = DockerClient(private=({"cache"},), projects={"web": ["blog"]}, declared={"db.example.com"})
-        services.set_clients(dict.fromkeys(("shop", "blog", "plain"), client))
         directory.set_projects({"shop": frozenset({"db", "queue", "db.example.com"})})
         for address, (name, docker) in CONTAINERS.items():
-            await agent.host.pool.allocate(f"_docker/{name}", address, deadline_s=60)
-            directory.put(f"_docker/{name}", Entry(address, name, "container", docker=docker))
+            directory.put(name, Entry(address, name, "container", docker=docker))
+        services = ServiceNames(directory)
+        client = DockerClient(
+            private=[{"cache"}], siblings=[()], projects={"web": ["blog"]}, declared={"db.example.com"}
+        )
+        services.set_clients(dict.fromkeys(("shop", "blog", "plain"), client))
         zone = Zone(directory, services=services, domain="mesh.internal", mesh=lambda: (UNIVERSE,))
         names = dict.fromkeys(("api", "wiki", "pay.shop.mesh.internal", "git.example.com"), (str(SIGNED),))
         zone.signed = SignedDns(names=names | {"gone.example.com": ("gone",)}).within("mesh.internal")
@@ -60,3 +62,5 @@ async def test_a_name_resolves_only_to_its_owner_even_while_that_is_stopped(tmp_
             assert zone.must_wait(query, source) == (source == STARTING)
             records = [str(record) for rrset in zone.answer(query, source).answer for record in rrset]
             assert records == [*map(str, expected)], (source, name)
+        directory.put("_docker/joining", Entry(OUTSIDER, "joining", "container"))
+        assert services.awaits(OUTSIDER) and not services.resolve("db", OUTSIDER).entries

@@ -70,6 +70,7 @@ def east(tmp_path):
 def test_the_cluster_of_a_pod_follows_from_its_host(east, monkeypatch, cluster, is_listed, wanted):
     async def scenario(directory):
         assert seen(directory) == UNKNOWN, "its host has not said anything yet"
+        claim(east, Cluster("former", "north"))
         claim(east, cluster)
         await list_nodes(east, n2=OTHER if is_listed else "")
         assert seen(directory) == wanted

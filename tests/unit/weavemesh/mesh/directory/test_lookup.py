@@ -68,6 +68,19 @@ def play(tmp_path, monkeypatch):
     return run
 
 
+def test_a_custom_name_has_no_labels_and_an_excluded_host_no_name(play):
+    def scenario(mesh):
+        mesh.directory.put("db", Entry(IPv4Address("10.32.0.2"), "db", "container"))
+        mesh.say(LIAR, Entry(LIARS, "alias", "custom", labels={"app": "web"}))
+        assert not mesh.directory.users(LIAR) and not mesh.directory.user(LIARS)
+        assert mesh.directory.is_host("liar")
+        excluded = mesh.host.documents.core.peer(LIAR)
+        excluded.is_member, mesh.host.documents.core.peer = False, {LIAR: excluded}.get
+        assert not mesh.directory.is_host("liar")
+
+    play(scenario)
+
+
 def test_names_on_one_host(play):
     def scenario(mesh):
         mesh.say(OTHER, Entry(FAR, "DB", "container"), Entry(FAR + 1, "Host2.example.com", "host"))

@@ -8,6 +8,7 @@ from gossip import PeerName, PublishAddresses
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from weavemesh.base.types import Endpoint
+from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.mesh.peers import table as table_module
 from weavemesh.mesh.peers.peer import ProbeName
 from weavemesh.mesh.peers.table import PeerTable
@@ -15,7 +16,7 @@ from weavemesh.mesh.peers.table import PeerTable
 EVERYTHING = (IPv4Network("0.0.0.0/0"),)
 
 
-async def test_entry_of_a_peer_follows_its_changes(tmp_path):
+async def test_entry_of_a_peer_follows_its_changes(tmp_path, monkeypatch):
     network = MemoryNetwork()
     ours, theirs = LinkedPeer(network, "192.0.2.1"), LinkedPeer(network, "192.0.2.2")
     name = theirs.identity.name
@@ -63,6 +64,8 @@ async def test_entry_of_a_peer_follows_its_changes(tmp_path):
         ours.identity.renew_wireguard_key(tmp_path)
         (rekeyed,) = table.known()
         assert rekeyed.preshared_key != planned.preshared_key
+        monkeypatch.setattr(SECRETS, "_accepted", (ClusterSecret.generate(),))
+        assert table.known() == (), "its secret is no longer accepted"
 
 
 async def test_peer_without_blocks_loses_its_entry_when_room_becomes_short(monkeypatch):

@@ -48,15 +48,11 @@ def test_both_sides_derive_the_same_preshared_key():
     assert theirs.preshared_key == SECRET.preshared_key(THEIRS.wireguard_public_key, OURS.wireguard_public_key)
 
 
-def test_peer_without_an_accepted_secret_gets_no_tunnel():
-    new = ClusterSecret.generate()
-    said = summary()
-    assert (
-        planned_peer(
-            view(said.encode()), said, own_key=OURS.wireguard_public_key, secrets=AcceptedSecrets(new), chosen=None
-        )
-        is None
-    )
+def test_peer_without_an_accepted_secret_or_its_own_key_gets_no_tunnel():
+    borrowed = replace(summary(), wireguard_proof=OURS.wireguard_proof)
+    for secret, said in ((ClusterSecret.generate(), summary()), (SECRET, borrowed)):
+        own_key, secrets = OURS.wireguard_public_key, AcceptedSecrets(secret)
+        assert planned_peer(view(said.encode()), said, own_key=own_key, secrets=secrets, chosen=None) is None
 
 
 def test_missing_and_invalid_summaries_are_none():

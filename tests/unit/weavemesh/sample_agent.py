@@ -99,6 +99,7 @@ class Agent:
             "access.routes.router.GATEWAY_WAIT_S": 0,
             "containers.multicast.service.MulticastService.wait_applied": returning(),
             "containers.pods.service.exposed_address": SimpleNamespace(expose=id, hide=id),
+            "containers.pods.service.FILTER_DEADLINE_S": 60,
             "containers.pods.service.Ipv6Presence": lambda *_, **__: idle,
             "containers.pods.service.PodRecovery": lambda *_: idle,
             "containers.pods.wiring.PodWiring.repair": returning(),
@@ -112,6 +113,7 @@ class Agent:
             "linux.nftables.table_guard.NftTableGuard._apply": apply_table,
             "policy.domains.service.DomainService.wait_applied": returning(),
             "policy.enforce.denials.Denials.run": forever,
+            "policy.enforce.enforcer.APPLY_S": 60,
             "policy.enforce.enforcer.MESH_FILE_S": 0,
             "policy.enforce.kernel_table.is_present": lambda: "policy" in self.tables,
         }

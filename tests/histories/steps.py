@@ -9,7 +9,7 @@ import re
 from dataclasses import replace
 from itertools import product
 
-from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, PORT, WIDE_OFFICE, Device, Policy
+from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, WIDE_OFFICE, Device, Policy
 from tests.histories.world import DEVICES, PODS
 from tests.toolkit import disks
 from tests.toolkit.agent import SECRET_FILE, codes_of, file_of, kill_agent, wait_for_code
@@ -24,10 +24,9 @@ _NETWORKS = {"office": OFFICE, "wide": WIDE_OFFICE, "partner": (PARTNER,)}
 _STATE = ("etc/weavemesh", "var/lib/weavemesh", "var/lib/weavemesh-admin")
 _FIREWALLS = {
     "forward": "",
-    # If a changed route deletes a flow's conntrack entry while a reply is under way, the flow is tracked in reverse.
-    "input": f"""iifname lo accept; meta l4proto {{ icmp, ipv6-icmp }} accept; ip daddr 169.254.1.1 accept
-        tcp dport 6783 accept; udp dport {{ 6783-6785, 26783-26910 }} accept
-        udp dport 6787 drop; ct direction reply accept; udp sport {PORT} ct state established accept""",
+    "input": """iifname lo accept; meta l4proto { icmp, ipv6-icmp } accept; ip daddr 169.254.1.1 accept
+        tcp dport 6783 accept; udp dport { 6783-6785, 26783-26910 } accept
+        udp dport 6787 drop; ct direction reply accept""",
 }
 _PARTITION = """table inet wm_partition {
     chain in { type filter hook prerouting priority -500; th sport 6783 drop; th dport 6783 drop; }

@@ -39,7 +39,7 @@ class RouteService(Service):
         self._pool, self._gateways, self._tunnels, self._pods = host.pool, gateways, tunnels, pods
         self._router = Router(host, gateways=gateways, kernel=tunnels.kernel, firewalls=pods.other_filters)
         self._changing = asyncio.Lock()
-        self._peers = host.peers
+        self._peers, self._mesh = host.peers, pods.addresses.mesh
 
     async def run(self) -> None:
         await supervision.supervise(self._router.run, self._restart_moved_flows)
@@ -57,7 +57,7 @@ class RouteService(Service):
                 await self._wait_applied()
             # Ignore errors, because some kernels cannot delete conntrack entries.
             with suppress(OSError):
-                await asyncio.to_thread(conntrack.delete, partial(_has_moved, before=before, now=now))
+                await asyncio.to_thread(conntrack.delete, partial(_is_stale, before=before, now=now, mesh=self._mesh()))
             before = now
 
     def answers(self) -> Answers:
@@ -161,12 +161,20 @@ def _tunnelled(routes: Iterable[RoutedNetwork]) -> frozenset[IPNetwork]:
     return frozenset(prefix for route in routes for prefix in route.prefixes)
 
 
-def _has_moved(connection: conntrack.Connection, *, before: Iterable[IPNetwork], now: Iterable[IPNetwork]) -> bool:
-    """Return whether a flow was routed through the mesh before a route change and is not now, or vice versa.
+def _is_stale(
+    connection: conntrack.Connection,
+    *,
+    before: Iterable[IPNetwork],
+    now: Iterable[IPNetwork],
+    mesh: Iterable[IPNetwork],
+) -> bool:
+    """Return whether a route change has moved a flow into or out of the mesh, and its source address no longer fits.
 
-    TCP flows always yield False. The new route changes a flow's source address, which a TCP server would reject anyway.
+    A flow that began on the new route must keep its entry. Otherwise a late reply would recreate it in reverse, and a
+    firewall could drop all further replies. TCP flows are never stale, because a server rejects a new source address.
     """
     if connection.protocol == socket.IPPROTO_TCP:
         return False
-    server = ip_address(connection.server)
-    return any(server in prefix for prefix in before) != any(server in prefix for prefix in now)
+    server, source = ip_address(connection.server), ip_address(connection.source)
+    was_tunnelled, is_tunnelled = (any(server in prefix for prefix in prefixes) for prefixes in (before, now))
+    return was_tunnelled != is_tunnelled and is_tunnelled != any(source in network for network in mesh)

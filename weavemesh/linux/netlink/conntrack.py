@@ -115,6 +115,13 @@ class Connection(Struct, frozen=True):
         return bool(self._number(_STATUS) & _SRC_NAT)
 
     @property
+    def source(self) -> bytes:
+        """The client's address after source NAT, to which the server replies."""
+        content = self.message.content
+        (length,) = struct.unpack_from("=H", content, _HEADER_BYTES)
+        return bytes(_TUPLES[content[0]].unpack_from(content, _HEADER_BYTES + length)[1])
+
+    @property
     def zone(self) -> int:
         """The connection's conntrack zone, which is 0 unless a rule has assigned another."""
         return self._number(_ZONE)

@@ -1,6 +1,6 @@
 """Only the operator decides which networks are routed, and which hosts are their gateways."""
 
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from unittest.mock import Mock
 
 import pytest
@@ -9,6 +9,7 @@ from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import running_agent
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
+from weavemesh.access.routes.service import _is_stale
 from weavemesh.base.errors import UserError
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.nodes import NodePeer
@@ -72,3 +73,12 @@ def test_on_kubernetes_only_the_node_object_says_who_a_gateway_is(nodes, gateway
     host = Mock(nodes=Mock(nodes=nodes, confirmed=lambda _: {"n2": NodePeer(OTHER, "10.32.0.65", None)}))
     host.directory.host_names.find.return_value = {LIAR: "n2"}
     assert Gateways(host, probes=None).find("n2") == gateway
+
+
+@pytest.mark.parametrize(("source", "is_in_mesh"), [("10.32.0.1", True), ("172.20.0.2", False)])
+def test_a_route_change_restarts_only_flows_with_the_source_of_the_old_route(source, is_in_mesh):
+    flow = Mock(server=ip_address("172.20.0.9").packed, source=ip_address(source).packed)
+    office, mesh = [ip_network(OFFICE)], [ip_network("10.32.0.0/12")]
+    assert _is_stale(flow, before=office, now=[], mesh=mesh) == is_in_mesh
+    assert _is_stale(flow, before=[], now=office, mesh=mesh) != is_in_mesh
+    assert not _is_stale(flow, before=[], now=[], mesh=mesh)

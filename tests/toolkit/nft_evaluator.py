@@ -1,7 +1,7 @@
 """Passes a packet through our nftables tables without a kernel, by interpreting their expressions.
 
-The test says what routing and conntrack make of the packet. Packets are never fragments, and dynamic sets stay empty.
-The numeric constants come from linux/netfilter/nf_tables.h.
+The test says what routing and conntrack make of the packet. Packets are never fragments, no socket listens, and
+dynamic sets stay empty. The numeric constants come from linux/netfilter/nf_tables.h.
 """
 
 import operator
@@ -140,6 +140,9 @@ class _Machine:
         return self._load(
             fields, number({(3, 2): address_type, (1, 41): has_reverse_path}[fields["RESULT"], fields["FLAGS"]])
         )
+
+    def socket(self, _):
+        return False
 
     def exthdr(self, fields):
         return self._load(fields, b"\0" if "FLAGS" in fields else None)

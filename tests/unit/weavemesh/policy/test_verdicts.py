@@ -18,6 +18,7 @@ from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.multicast.plan import Facts, Planner
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.linux.nftables import messages
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.expressions import number
 from weavemesh.mesh.directory.model import DockerDetails, Entry
@@ -91,6 +92,18 @@ def test_random_policies_are_enforced():
         table = compiled(policies_of(cluster), pods_of(cluster)).table()
         for connection in Random(seed).sample(CONNECTIONS, 40):
             assert passes(table, connection) == is_allowed(cluster, connection), (seed, connection)
+
+
+def test_connections_are_marked_as_allowed_by_new_rules_only_when_those_are_complete():
+    closed = Policies((Policy("closed", Pods(namespace=""), ingress=(), egress=()),))
+    table = compiled(closed, {PODS[0].address.ipv4: Entry(PODS[0].address.ipv4, "db", "container")}).table()
+    last = {chain.name for chain in table.chains if chain.changes_last}
+    assert last >= {"ingress", "egress", "allowed-in", "allowed-out"}
+    old, new = (
+        nft.Table(table.name, (nft.Chain("last", ((end,),), changes_last=True),)) for end in (nft.DROP, nft.ACCEPT)
+    )
+    assert [*messages.additions(old, new)] == [*messages.additions(old, old)]
+    assert [*messages.removals(old, new)] != [*messages.removals(old, old)]
 
 
 def test_egress_rules_also_hold_for_bridges_dns_and_neighbour_discovery():

@@ -73,6 +73,17 @@ async def test_an_ended_invitation_admits_nobody_even_after_a_restart(tmp_path, 
         assert await redeem(agent, used) == await redeem(agent, unused) == refusal
 
 
+async def test_a_rotation_that_began_without_an_agent_ends_an_invitation_for_good(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        invitation = await invite(agent)
+    for change in (lambda: begin_rotation(tmp_path / "secret"), (tmp_path / "secret.next").unlink):
+        change()
+        async with running_agent(tmp_path) as agent:
+            assert await redeem(agent, invitation) == "secret-changed"
+            (record,) = service._STORED.read(agent.host.folder).values()
+    assert record.is_revoked, "release 0.3.0 reads only this field"
+
+
 async def test_a_full_disk_stops_a_use_but_not_a_revocation(tmp_path):
     async with running_agent(tmp_path) as agent:
         revoked, other = await invite(agent), await invite(agent)

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
-from tests.unit.weavemesh.sample_agent import running_agent
+from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
 from weavemesh.access.routes.service import _is_stale
@@ -66,6 +66,16 @@ async def test_the_route_of_an_option_keeps_its_gateway_and_ends_with_the_option
         async with running_agent(tmp_path, routes=routes) as agent:
             assert [route.peers for route in agent.services["RouteService"].statuses()] == peers
             await agent.services["RouteService"]._router._local_file.autosave.save_now()
+
+
+async def test_a_route_leaves_out_only_the_addresses_in_it_that_the_host_needs(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        needed = dict.fromkeys(map(ip_address, ("192.168.2.53", "192.168.1.1", "198.51.100.53")), "a resolver")
+        agent.patch.setattr("weavemesh.access.routes.dependencies.find", returning(needed))
+        routes = agent.services["RouteService"]
+        await routes.set_signed({"192.168.0.0/16": {"office": OTHER}})
+        assert [[*route.kept] for route in routes._router.routes.values()] == [["192.168.2.53"]]
+        agent.assert_verdicts("accept - lan > eth0 192.168.2.53 \n drop - lan > eth0 192.168.2.54")
 
 
 @pytest.mark.parametrize(("nodes", "gateway"), [(None, None), ({"n2": Mock()}, OTHER)])

@@ -17,6 +17,7 @@ from tests.released.record import neighbour
 from tests.toolkit.agent import path_of, resolve, share_secret, wait_until_well
 from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
 from tests.toolkit.pings import Pings
+from weavemesh.containers.pods.model import CHECK_NETWORK
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(1200)]
 
@@ -194,6 +195,10 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
         wait_until_all_know(machines, "pod2")
         one.weavemesh("check", "two")
         two.weavemesh("check", "one")
+        wait_until(
+            lambda: not any(CHECK_NETWORK in pod["ident"] for host in (one, two) for pod in host.status()["pods"]),
+            what="the removal of the test pods",
+        )
         replace_agent(one, PROJECT)
         replace_agent(three, PROJECT)
 

@@ -11,7 +11,7 @@ from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

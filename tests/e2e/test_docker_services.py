@@ -11,7 +11,7 @@ from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.resolvers import build_clients, build_go_client
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(900)]
 
 DNS = ("--dns=169.254.1.1", "--dns-search=mesh.internal", "--dns-option=ndots:2")
 
@@ -129,7 +129,6 @@ def test_a_replica_leaves_while_it_is_paused_or_stopping_but_not_when_it_reloads
     other("rm", "-f", "pool1", "pool2")
 
 
-@pytest.mark.long
 def test_names_follow_health_also_after_a_restart_of_the_agent(dockers):
     one, other = dockers
     check = ("--health-cmd=cat /tmp/well", "--health-interval=1s", "--health-retries=1")
@@ -151,7 +150,6 @@ def test_names_follow_health_also_after_a_restart_of_the_agent(dockers):
     other("rm", "-f", "worker2")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("resolver", ["musl", "glibc", "go"])
 def test_replicas_share_the_load(dockers, clients, resolver):
     """With even chances, a count below these bounds has a probability of less than one in a million."""

@@ -16,7 +16,7 @@ from tests.toolkit.agent import kill_agent, logged_internal_errors, share_secret
 from tests.toolkit.changing_dns import address, first_packet_passes, look_up
 from tests.toolkit.lab import Lab, Machine, Pod, wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 PORT = 8443
 

@@ -63,6 +63,7 @@ def test_a_host_behind_a_nat_joins_with_the_ranges_and_the_options_of_the_mesh(l
     assert "already a member" in new.weavemesh(*arguments).stderr
 
 
+@pytest.mark.long
 def test_each_bad_invitation_has_its_own_error_and_changes_nothing(hosts):
     one, two, three = hosts
     used, expired, revoked, spare = invite(one), invite(one, "--expires=1s"), invite(one), invite(one)

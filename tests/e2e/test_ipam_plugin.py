@@ -58,6 +58,7 @@ def containers(host):
     return {entry["ident"].split("/")[1] for entry in json.loads(host.weavemesh("ps", "--json").stdout)}
 
 
+@pytest.mark.long
 def test_several_networks_work_while_the_blocks_of_the_host_change(host, pair):
     pods = [add(host, "alone", bridge("wmbr0", isDefaultGateway=True)), add(host, "alone-ptp", PTP)]
     assert "default via" in pods[0].run("ip", "-6", "route").stdout

@@ -14,7 +14,7 @@ from weavemesh.config import options_file
 from weavemesh.config.options import Options, merge
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 KEPT = Options(
     targets=("127.0.0.1",),
@@ -88,7 +88,6 @@ def kernel(machine):
     return sorted([*shown.splitlines(), *re.findall(r"mtu \d+", machine.ip("link")), *ports])
 
 
-@pytest.mark.long
 def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     # A trusted key outlasts its option on purpose. The options for a proxy need one, as in test_proxy.py.
     covered = {*merge(KEPT, OTHERS).given(), "admin", "proxy", "proxy_password_file"}
@@ -110,7 +109,6 @@ def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     assert re.search("Kept: .*--port=7000", machine.weavemesh("status", "--details", check=False).stdout)
 
 
-@pytest.mark.long
 def test_a_start_that_fails_keeps_nothing(pair):
     one, _ = pair
     wrong = msgspec.structs.replace(KEPT, targets=("192.0.2.9",), secret_file=None).arguments()
@@ -144,7 +142,6 @@ def test_kept_options_can_be_changed(pair):
     assert leftovers(other) == []
 
 
-@pytest.mark.long
 def test_the_state_folder_is_kept_until_a_reset(pair):
     one, _ = pair
     one.weavemesh("up", "--state-dir=/var/lib/wm-other")

@@ -47,6 +47,7 @@ def wait_until_nothing_is_left(machines):
     wait_until(lambda: not any(machine.processes(pattern) for machine in machines), what="the end of all processes")
 
 
+@pytest.mark.long
 def test_a_host_whose_nickname_does_not_resolve_is_reached_by_its_address(machines):
     _, one, two = machines
     admit(two, client=one, name="192.0.2.3")

@@ -24,6 +24,7 @@ def refused(machine, *arguments, says, leaves=False):
     return lines[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("preparation", "says", "remedy"),
     [
@@ -38,6 +39,7 @@ def test_a_host_that_is_not_prepared(pair, preparation, says, remedy):
     assert remedy in refused(pair[0], "up", says=says).partition(";")[2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["tcp", "udp"])
 def test_a_taken_port(pair, kind):
     with pair[0].call(lambda: socket.socket(type=kind)) as taken:

@@ -176,6 +176,7 @@ def test_a_host_that_gives_away_its_block_gets_another_one(pair):
     assert near.answers(str(far.ipv4)) and one.answers(addresses_of(other)[0])
 
 
+@pytest.mark.long
 def test_addresses_can_be_allocated_claimed_and_released(pair):
     one, other = pair
     one.weavemesh("up", "--ipalloc-default-subnet", "10.40.0.0/16")

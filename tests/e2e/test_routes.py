@@ -64,6 +64,7 @@ def test_policies_decide_which_pods_use_it(site):
     site.one.weavemesh("policy", "delete", "web")
 
 
+@pytest.mark.long
 def test_restarts_of_agents_lose_no_packet_and_are_no_failover(site):
     active, _ = gateways(site)
     with every_ping_answered(site.pod, PRINTER, PRINTER6):

@@ -37,6 +37,7 @@ def refused_tables(host):
     return [line for line in agent.log_lines(host) if "cannot be applied" in line]
 
 
+@pytest.mark.long
 def test_a_kernel_without_all_that_is_optional_has_pods_names_and_policies(pair, tmp_path):
     one, other = pair
     leave_out(one, tmp_path, "fib", "dup", "fwd", "socket", "log", "limit", "reject", "queue", "vxlan", "ctnetlink")

@@ -9,7 +9,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
 from weavemesh.mesh.connectivity.stopped_agents import DOWN_AFTER_S
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 GROUP = "239.1.1.1"
 
@@ -50,7 +50,6 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
     assert "no tunnel to two " in one.weavemesh("rotate-key").stdout
 
 
-@pytest.mark.long
 def test_its_multicast_does_not_reach_the_successor_of_a_member(pair):
     one, two = pair
     start_mesh(one, two)

@@ -39,6 +39,7 @@ def assert_stopped(host, *, unit="weavemesh"):
     assert host.weavemesh("status", check=False).returncode == 3
 
 
+@pytest.mark.long
 def test_all_commands_that_start_or_end_the_agent(host, peer):
     host.run("systemctl", "enable", "weavemesh")
     host.weavemesh("up", PEER)

@@ -76,6 +76,7 @@ def test_the_mouse_leads_from_the_whole_mesh_to_the_sentences_of_why(page):
         wait_until(lambda: page.texts("#path a")[-1] == "node4", what="the way back")
 
 
+@pytest.mark.long
 def test_the_keyboard_does_the_same(page):
     with showing(page, shop().hosts()):
         page.press(4 * TAB)  # the path, what is denied, the search, the graph
@@ -93,6 +94,7 @@ def test_the_keyboard_does_the_same(page):
         wait_until(lambda: page.text(".top h2") == "database-0", what="the pod that was searched for")
 
 
+@pytest.mark.long
 def test_the_focus_and_the_boxes_stay_while_rates_change(page):
     mesh = shop()
     with showing(page, mesh.hosts()):
@@ -105,6 +107,7 @@ def test_the_focus_and_the_boxes_stay_while_rates_change(page):
         assert page.script(RECTANGLES, ".box") == places
 
 
+@pytest.mark.long
 def test_the_page_says_when_the_selected_pod_is_gone_and_keeps_the_focus(page):
     mesh = shop()
     with showing(page, mesh.hosts()):
@@ -116,6 +119,7 @@ def test_the_page_says_when_the_selected_pod_is_gone_and_keeps_the_focus(page):
         assert page.texts("#path a") == ["Whole mesh", "web"] and page.text(":focus strong") == "web-2"
 
 
+@pytest.mark.long
 def test_applications_keep_their_colours_when_one_is_added(page):
     mesh = shop()
     script = "return [...document.querySelectorAll('.host .app')].map((app) => [app.innerText, app.className])"
@@ -128,6 +132,7 @@ def test_applications_keep_their_colours_when_one_is_added(page):
         assert after == before
 
 
+@pytest.mark.long
 def test_the_pods_of_a_silent_host_are_counted_apart(page):
     mesh = shop()
     mesh.silent = {1}
@@ -185,6 +190,7 @@ def test_routes_show_their_gateways_and_their_connections(page, monkeypatch):
         assert page.script("return document.images.length") == 1
 
 
+@pytest.mark.long
 def test_a_narrow_window_scrolls_to_what_is_selected(page):
     with showing(page, shop().hosts(), width=800, height=650):
         page.click(".label.denied")
@@ -203,6 +209,7 @@ def test_what_only_would_be_denied_is_counted_apart(page):
         assert page.script("const it = document.querySelector('.inner'); return it.scrollWidth <= it.clientWidth")
 
 
+@pytest.mark.long
 def test_many_denied_lines_leave_room_for_those_that_work(page):
     mesh = shop()
     for number in range(20):
@@ -211,6 +218,7 @@ def test_many_denied_lines_leave_room_for_those_that_work(page):
         assert page.texts(".label.denied") and {"web", "api"} <= set(page.texts(".box strong"))
 
 
+@pytest.mark.long
 def test_pods_say_the_end_of_a_long_host_name(page):
     mesh = shop()
     mesh.peers[3] = replace(mesh.peers[3], nickname="gke-prod-default-pool-1a2b3c4d-x7k2.c.shop.internal")
@@ -219,6 +227,7 @@ def test_pods_say_the_end_of_a_long_host_name(page):
         assert page.text(".box.inside small") == "on …ol-1a2b3c4d-x7k2"
 
 
+@pytest.mark.long
 def test_questions_to_dns_servers_are_shown_on_request(page):
     with showing(page, shop().hosts()):
         assert "udp/53" not in page.text("#graph")
@@ -226,6 +235,7 @@ def test_questions_to_dns_servers_are_shown_on_request(page):
         wait_until(lambda: "udp/53" in page.text("#graph"), what="DNS")
 
 
+@pytest.mark.long
 def test_on_kubernetes_probes_of_the_kubelet_are_shown_on_request(page):
     mesh = shop()
     mesh.peers = [replace(peer, node=f"cluster/{peer.nickname}") for peer in mesh.peers]
@@ -259,6 +269,7 @@ def test_an_empty_mesh_says_what_to_do_next(page):
         wait_until(lambda: page.texts(".empty .box strong") == ["web"], what="the first container")
 
 
+@pytest.mark.long
 def test_the_page_says_when_it_is_out_of_date(page):
     with served(shop().hosts()) as address:
         page.open(address)
@@ -286,6 +297,7 @@ def tangle():
 MESHES = {"shop": shop, "company": lambda: made_up_mesh.company(300, pods=1000, connections=3000), "tangle": tangle}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["shop", "company", pytest.param("tangle", marks=pytest.mark.long)])
 def test_nothing_overlaps_and_what_is_denied_is_drawn_in_each_window(page, name):
     mesh = MESHES[name]()
@@ -324,6 +336,7 @@ RANDOM_GRAPHS = """return import("./layout.js").then(({ layers, place }) => {
 })"""
 
 
+@pytest.mark.long
 def test_any_graph_is_placed_whole_and_without_overlaps(page):
     with showing(page, shop().hosts()):
         for graph in page.script(RANDOM_GRAPHS):

@@ -115,6 +115,7 @@ def test_names_and_domains_resolve_and_the_rest_stays(home):
     assert not leaks(home)
 
 
+@pytest.mark.long
 def test_why_flows_and_domain_policies_understand_both(home):
     rule = "policies:\n  web: {for: app=web, out: [{to: [domain:grafana.example.com, domain:nas.office.lan]}]}\n"
     apply(home.host1, home.text + rule)
@@ -184,6 +185,7 @@ def test_a_host_with_systemd_resolved(home, tmp_path):
     assert not leaks(home)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [["--internet"], []])
 def test_only_a_device_with_internet_reaches_public_addresses(home, options):
     host1, phone, router = home.host1, home.phone, home.router

@@ -9,7 +9,7 @@ from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.mesh_file import KEY_FILE, anchor_of
 from tests.toolkit.office import PRINTER, office_behind
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @follows("docs/guides/mesh-file.md", "Apply a file", "Keep the key off the mesh")

@@ -7,7 +7,7 @@ from tests.guides.hosts import wait_for_name
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, admit, ssh_server
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @follows(

@@ -143,6 +143,7 @@ def run_attack(seed, attack):
     return sim
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @each_seed(2)
 @pytest.mark.parametrize("attack", ATTACKS)

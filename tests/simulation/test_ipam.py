@@ -15,6 +15,7 @@ def test_no_address_has_two_owners_whatever_members_state(seed):
     run_chaos(seed)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @each_seed(30)
 def test_absent_peers_keep_addresses_and_those_of_gone_peers_are_reclaimed(seed):
@@ -87,6 +88,7 @@ def test_thousand_peers_can_join_through_the_first_one():
     assert len(next(iter(star.peers.values())).owners()) == 1_001
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_addresses_suffice_while_nodes_are_replaced():
     """Each node lives for two hours. Together the nodes need a sixth of the range."""

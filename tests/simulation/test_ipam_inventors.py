@@ -6,6 +6,7 @@ from tests.simulation.ipam_inventors import ATTACKS, run_attack
 from tests.toolkit.simulator import each_seed
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
 @each_seed(1)

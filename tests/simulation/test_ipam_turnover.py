@@ -8,6 +8,7 @@ from tests.simulation.ipam_turnover import LEASE_S, Turnover
 from tests.toolkit.simulator import each_seed
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(("universe", "rounds"), [("10.32.0.0/12", 1_000), ("10.32.0.0/24", 50), ("10.32.0.0/29", 50)])
 def test_hosts_that_join_and_leave_change_nothing(universe, rounds):
@@ -73,6 +74,7 @@ def test_host_stays_removed_if_the_host_that_removed_it_leaves():
     mesh.assert_nothing_is_lost()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(("universe", "count"), [("10.32.0.0/12", 200), ("10.32.0.0/16", 2 * GONE_MAX)])
 def test_many_hosts_can_vanish_and_be_removed_at_once(universe, count):

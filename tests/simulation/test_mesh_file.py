@@ -169,6 +169,7 @@ BUGS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_simulation_finds_a_deliberate_bug(bug, monkeypatch):

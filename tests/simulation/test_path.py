@@ -127,6 +127,7 @@ def test_after_any_disturbance_each_pair_has_its_best_path(seed):
     run_chaos(seed)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",

@@ -67,6 +67,7 @@ def run(attack, seed, bug=lambda _: None):
         assert (sim.via(old, new) == hub.name) == (attack.kind == "symmetric" or attack.is_cut)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("attack", ATTACKS)
 @each_seed(1)

@@ -152,6 +152,7 @@ def test_all_commands_are_tried():
     assert {line.split()[0] for line in LINES} | {"ui"} == set(PLUGIN_COMMANDS)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("line", LINES)
 def test_command_runs(programs, tmp_path, line):

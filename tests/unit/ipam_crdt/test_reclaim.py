@@ -222,6 +222,7 @@ def test_peer_that_missed_a_new_secret_learns_what_others_have_reclaimed():
     assert mesh.owners(network) == heirs and mesh[BERT].usable() == ()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_liar_takes_nothing_from_running_peers():
     mesh, network = mesh_of_three()
@@ -254,6 +255,7 @@ def test_blocks_of_a_non_member_are_free_after_one_lease():
     assert BERT not in mesh.owners(network)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_blocks_of_all_non_members_can_be_reclaimed_together():
     mesh = Mesh(ANNE, BERT, CARL, universe=IPv4Network("10.0.0.0/21"))

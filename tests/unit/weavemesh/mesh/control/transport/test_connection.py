@@ -95,6 +95,7 @@ async def test_link_to_a_peer_that_does_not_read_is_closed():
         assert 0 < len(await received(far)) < 60
 
 
+@pytest.mark.long
 @pytest.mark.slow
 async def test_slow_reader_slows_the_sender_and_loses_nothing():
     async with linked() as (near, far):

@@ -1,20 +1,22 @@
 """The agent's services keep pods closed until the operator opens them, even if rules or files are missing."""
 
 from ipaddress import ip_address, ip_network
+from types import SimpleNamespace
 
 import pytest
 
 from gossip import Mesh
 from tests.toolkit.waiting import until
-from tests.unit.weavemesh.sample_agent import ADDRESSES, returning, running_agent
+from tests.unit.weavemesh.sample_agent import ADDRESSES, forever, returning, running_agent
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.containers.pods.requests import EXPOSE, HIDE
 from weavemesh.linux.netlink.veths import Veth
+from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import DockerDetails
 from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.requests import APPLY
-from weavemesh.policy.sources import FILE
+from weavemesh.policy.sources import FILE, PolicySources
 
 
 @pytest.mark.parametrize(
@@ -30,6 +32,23 @@ async def test_lost_policies_close_all_containers(tmp_path, monkeypatch, evidenc
             await agent.add_pod()
             agent.assert_verdicts(f"{verdict} wm0 far > wmv1 pod \n {verdict} wmv1 pod > wm0 far")
             agent.fill_disk()
+
+
+async def test_the_replacement_of_lost_policies_is_stored_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(PolicySources, "run", forever)
+    async with running_agent(tmp_path, tables={"policy": None}):
+        assert b"policies-were-lost" in (tmp_path / FILE).read_bytes()
+
+
+async def test_without_reverse_path_lookups_a_pod_sends_only_from_its_own_address(tmp_path, monkeypatch):
+    links = []
+    monkeypatch.setattr(kernel_features, "has", lambda *features: kernel_features.FIB not in features)
+    monkeypatch.setattr("weavemesh.containers.pods.wiring.PodWiring.list_pod_links", returning(links))
+    async with running_agent(tmp_path) as agent:
+        for own, other in (("pod", "exposed"), ("exposed", "pod")):
+            links[:] = [SimpleNamespace(host_ifname="wmv1", ipv4=ADDRESSES[own][0])]
+            await agent.services["PodService"].finish_pod(None, None)
+            agent.assert_verdicts(f"accept wmv1 {own} > wm0 far \n drop wmv1 {other} > wm0 far")
 
 
 async def test_no_pod_starts_while_the_kernel_refuses_the_packet_filter(tmp_path):

@@ -175,3 +175,15 @@ def test_an_own_pod_leaves_when_it_is_unready_deleted_or_ended(east):
         assert find(directory, "db.shop.svc") == []
 
     play(east, scenario)
+
+
+def test_a_false_claim_is_noticed_before_the_watchers_of_the_peers_have_run(east):
+    async def scenario(directory):
+        await list_nodes(east)
+        claim(east, Cluster("other", "west"))
+        assert not directory.clusters.is_unconfirmed(OTHER)
+        east.documents.clusters[OTHER] = Cluster("other", "east")
+        east.table.changed(OTHER)
+        assert directory.clusters.is_unconfirmed(OTHER)
+
+    play(east, scenario)

@@ -4,7 +4,6 @@ import asyncio
 import socket
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from ipaddress import ip_address, ip_network
 from math import inf
 from typing import Final
@@ -24,6 +23,7 @@ from weavemesh.base.types import HOST_IDENT, IPNetwork, overlap
 from weavemesh.config.routes import check_addition, parse_gateways, parse_network
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.mesh.tunnel.service import TunnelService
@@ -57,7 +57,7 @@ class RouteService(Service):
                 await self._wait_applied()
             # Ignore errors, because some kernels cannot delete conntrack entries.
             with suppress(OSError):
-                await asyncio.to_thread(conntrack.delete, partial(_is_stale, before=before, now=now, mesh=self._mesh()))
+                await asyncio.to_thread(_delete_stale, before=before, now=now, mesh=self._mesh())
             before = now
 
     def answers(self) -> Answers:
@@ -159,6 +159,14 @@ class RouteService(Service):
 
 def _tunnelled(routes: Iterable[RoutedNetwork]) -> frozenset[IPNetwork]:
     return frozenset(prefix for route in routes for prefix in route.prefixes)
+
+
+def _delete_stale(*, before: Iterable[IPNetwork], now: Iterable[IPNetwork], mesh: Iterable[IPNetwork]) -> None:
+    """Delete the conntrack entries that a route change has made stale. This call blocks."""
+    # A tunnelled prefix may contain addresses of this host, but flows to those take no route.
+    with RouteSocket() as netlink:
+        own = {entry.address.ip.packed for entry in netlink.addresses()}
+    conntrack.delete(lambda flow: flow.server not in own and _is_stale(flow, before=before, now=now, mesh=mesh))
 
 
 def _is_stale(

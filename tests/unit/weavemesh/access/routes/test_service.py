@@ -9,7 +9,7 @@ from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
-from weavemesh.access.routes.service import _is_stale
+from weavemesh.access.routes.service import _delete_stale, _is_stale
 from weavemesh.base.errors import UserError
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.nodes import NodePeer
@@ -92,3 +92,11 @@ def test_a_route_change_restarts_only_flows_with_the_source_of_the_old_route(sou
     assert _is_stale(flow, before=office, now=[], mesh=mesh) == is_in_mesh
     assert _is_stale(flow, before=[], now=office, mesh=mesh) != is_in_mesh
     assert not _is_stale(flow, before=[], now=[], mesh=mesh)
+
+
+@pytest.mark.parametrize(("server", "is_deleted"), [("127.0.0.1", False), ("198.51.100.99", True)])
+def test_a_route_change_keeps_flows_to_the_addresses_of_this_host(monkeypatch, server, is_deleted):
+    monkeypatch.setattr("weavemesh.linux.netlink.conntrack.delete", delete := Mock())
+    _delete_stale(before=[ip_network(server)], now=[], mesh=[ip_network("10.32.0.0/12")])
+    (selects,) = delete.call_args.args
+    assert selects(Mock(server=ip_address(server).packed, source=ip_address("10.32.0.2").packed)) == is_deleted

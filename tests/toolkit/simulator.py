@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
@@ -26,6 +26,9 @@ TICKS_AT_ONE_TIME_MAX = 100
 """A core whose deadline never moves on would be called without end."""
 LATE_S = 10.0
 """A network that loses messages also delays some by up to this time."""
+QUEUE_MAX = 256
+"""Number of datagrams that fit into a socket's buffer."""
+READ_BATCH_MAX = 64
 
 
 class Core(Protocol):
@@ -71,6 +74,12 @@ class Host(Generic[CoreT]):
     """Grows with each start and each crash."""
     frozen_until: float = 0.0
     """The process gets no processor time before this time, and events wait."""
+    cpu_share: float | None = None
+    """The fraction of a core that the process gets. With None, its work takes no time."""
+    queues: dict[str, deque[tuple[float, Callable[[], object]]]] = field(default_factory=dict)
+    """The unread input of each socket, with its cost in CPU seconds."""
+    dropped: int = 0
+    """Number of datagrams that met a full queue."""
     wakes_at: float | None = None
     ticked_at: float = -1.0
     ticks_at_one_time: int = 0
@@ -218,11 +227,46 @@ class Simulator(ABC, Generic[HostT]):
         """Stop a host at once. Only its persisted state is left."""
         host.running = None
         host.life += 1
+        host.queues.clear()
         self.note(host, "crash")
 
     def freeze(self, host: HostT, seconds: float) -> None:
         """Give a host no processor time for a while."""
         host.frozen_until = max(host.frozen_until, self.now + seconds)
+
+    def charge(self, host: HostT, cost_s: float) -> None:
+        """Use CPU time of a host. Its timers and queues wait meanwhile."""
+        if host.cpu_share is not None:
+            host.frozen_until = max(host.frozen_until, self.now) + cost_s / host.cpu_share
+
+    def submit(
+        self, host: HostT, cost_s: float, action: Callable[[], object], *, droppable: bool, socket: str = ""
+    ) -> None:
+        """Let a host handle input when it has CPU time. Droppable input is lost if the socket's queue is full."""
+        if not host.is_up:
+            return
+        if not host.queues:
+            if host.frozen_until <= self.now:
+                self.charge(host, cost_s)
+                action()
+                return
+            self.at(self.now, partial(self._read_queues, host), host=host)
+        queue = host.queues.setdefault(socket, deque())
+        if droppable and len(queue) >= QUEUE_MAX:
+            host.dropped += 1
+        else:
+            queue.append((cost_s, action))
+
+    def _read_queues(self, host: HostT) -> None:
+        """Run one turn of the event loop, which reads a batch from each socket."""
+        batch = [queue.popleft() for queue in host.queues.values() for _ in range(min(len(queue), READ_BATCH_MAX))]
+        host.queues = {socket: queue for socket, queue in host.queues.items() if queue}
+        if host.queues:
+            self.at(self.now, partial(self._read_queues, host), host=host)
+        for cost_s, action in batch:
+            if host.is_up:
+                self.charge(host, cost_s)
+                action()
 
     def feed(self, host: HostT, event: object) -> None:
         """Pass an event to the core of a host, if it runs."""

@@ -5,7 +5,7 @@ The agent translates socket events and local commands into inputs, and performs 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from msgspec import Struct
 
@@ -26,6 +26,10 @@ class LinkOpened(Struct, frozen=True):
     """True if we dialled the peer, False if the peer dialled us."""
     target: Target | None
     """The address that we dialled, or None if the peer dialled us."""
+    tcp_silence_s: Callable[[], float] | None = None
+    """Returns the seconds since the connection last received a TCP acknowledgement, which tells a slow peer from a dead
+    one. None if that is unknown, or if we dialled through a proxy, which would acknowledge for a dead peer too.
+    """
 
 
 class LinkClosed(Struct, frozen=True):

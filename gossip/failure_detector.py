@@ -1,6 +1,6 @@
 """Detects dead neighbours with indirect pings, as in SWIM (Das, Gupta, Motivala 2002).
 
-A neighbour may be silent because it is dead, because the connection to it is broken, or because this host is slow.
+A neighbour may be silent because it is dead, because the connection to it is broken, or because either end is slow.
 
     silent for SUSPECT_S         The peer becomes suspect. It is pinged more often, and unicasts avoid its link. Up to
                                  HELPERS of its other neighbours are sent an `IndirectPing`.
@@ -10,12 +10,16 @@ A neighbour may be silent because it is dead, because the connection to it is br
                                  links, every peer knows that it is dead.
     silent for SILENCE_ACKED_S   The link is closed despite an ack: the peer is alive, but the connection is broken.
 
-All three timeouts are extended while this host is overloaded (`adaptive_timeout.py`). The messages are signed unicasts
-on MESH_CHANNEL.
+A slow peer sends no frames, but its kernel still acknowledges our pings. Each TCP acknowledgement restarts these three
+timeouts, for up to SILENCE_SLOW_S. Unicasts to other peers avoid a slow peer, and nothing else is done about it.
+
+All timeouts are extended while this host is overloaded (`adaptive_timeout.py`). The messages are signed unicasts on
+MESH_CHANNEL.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import assert_never
 
 import msgspec
@@ -41,6 +45,11 @@ SILENCE_ACKED_S = 8.0
 
 It replaces the usual timeout if another peer confirms that the neighbour is alive, or if the neighbour's Hello has not
 arrived yet. In both cases the neighbour is probably just slow, and a new link would not help.
+"""
+
+SILENCE_SLOW_S = 30.0
+"""How long a neighbour may be silent while TCP acknowledges our pings. New links would only give a slow peer more work,
+but one that hangs must become unreachable eventually.
 """
 
 HELPERS = 3
@@ -96,40 +105,56 @@ class FailureDetector:
         self._number = 0
         self._to_ask: list[Link] = []
 
-    def suspect_at(self, link: Link) -> float:
-        """Return when the peer on `link` becomes suspect if it stays silent."""
-        return link.heard_at + self._timeouts.extend(SUSPECT_S)
+    def review_at(self, link: Link) -> float:
+        """Return when `review` is next due for an established link if its peer stays silent."""
+        if not link.is_silent:
+            return link.heard_at + self._timeouts.extend(SUSPECT_S)
+        suspect_at = inf if link.suspicion else link.host_heard_at + self._timeouts.extend(SUSPECT_S)
+        return min(suspect_at, self.times_out_at(link))
 
     def times_out_at(self, link: Link) -> float:
         """Return when `link` will be closed if its peer stays silent."""
         limit_s = SILENCE_MAX_S if link.is_established and link.acked_by is None else SILENCE_ACKED_S
-        return link.heard_at + self._timeouts.extend(limit_s)
+        extend = self._timeouts.extend
+        return min(link.host_heard_at + extend(limit_s), link.heard_at + extend(SILENCE_SLOW_S))
 
     def close_reason(self, link: Link, now: float) -> str:
         """Return the human-readable reason for closing a silent link."""
         silence = f"nothing heard for {now - link.heard_at:.1f} s"
+        if link.is_silent and not link.suspicion:
+            return f"{silence}, although its host is up"
         if link.acked_by is None:
             return silence
         return f"{silence}, but {link.acked_by} hears it: the connection between us is broken"
 
-    def suspect(self, link: Link, now: float) -> None:
-        """Mark the peer on `link` as possibly dead.
+    def review(self, link: Link, now: float) -> None:
+        """Route around the peer on `link` if it is silent, and mark it as possibly dead if its kernel is silent too.
 
         `send_indirect_pings` later asks other peers to ping it. That has to wait until the gossip routes have been
         recomputed, so that the requests do not travel over `link`.
         """
-        if link.suspicion:
-            return
-        self._number += 1
-        link.suspicion = self._number
-        link.ping_at = now
-        self._to_ask.append(link)
-        self._router.avoid(self._suspects())
+        limit_s = self._timeouts.extend(SUSPECT_S)
+        if not link.is_silent:
+            if now < link.heard_at + limit_s:
+                return
+            link.is_silent = True
+            self._router.avoid(self._silent_peers())
+        if link.tcp_silence_s is not None:
+            link.tcp_heard_at = max(link.tcp_heard_at, now - link.tcp_silence_s())
+        if now < link.tcp_heard_at + SUSPECT_S:
+            link.suspicion, link.acked_by = 0, None
+        elif not link.suspicion and now >= link.host_heard_at + limit_s:
+            self._number += 1
+            link.suspicion = self._number
+            link.ping_at = now
+            self._to_ask.append(link)
 
     def send_indirect_pings(self) -> None:
         """Send indirect pings for the neighbours that have become suspect since the last call."""
         to_ask, self._to_ask = self._to_ask, []
         for link in to_ask:
+            if self._links.get(link.ident) is None:
+                continue
             known = self._store.get(link.peer)
             helpers = [peer for peer in (known.links if known else ()) if self._can_help(peer)]
             question = _encoder.encode(IndirectPing(link.peer, link.suspicion))
@@ -141,9 +166,9 @@ class FailureDetector:
         peers that asked us whether it is alive.
         """
         link.heard_at = now
-        if link.suspicion:
-            link.suspicion, link.acked_by = 0, None
-            self._router.avoid(self._suspects())
+        if link.is_silent:
+            link.is_silent, link.suspicion, link.acked_by = False, 0, None
+            self._router.avoid(self._silent_peers())
         if link.requesters:
             requesters, link.requesters = link.requesters, {}
             for requester, number in requesters.items():
@@ -153,7 +178,7 @@ class FailureDetector:
         """Refresh the set of silent links that gossip messages are routed around. Call this after such a link has
         ended.
         """
-        self._router.avoid(self._suspects())
+        self._router.avoid(self._silent_peers())
 
     def message_received(self, source: PeerName, payload: bytes, now: float) -> Link | None:
         """Process a request to confirm that a neighbour is alive, or the reply to such a request.
@@ -187,10 +212,10 @@ class FailureDetector:
 
     def _can_help(self, peer: PeerName) -> bool:
         link = self._links.current(peer)
-        return self._router.is_reachable(peer) and peer != self._me and not (link and link.suspicion)
+        return self._router.is_reachable(peer) and peer != self._me and not (link and link.is_silent)
 
-    def _suspects(self) -> tuple[PeerName, ...]:
-        return tuple(link.peer for link in self._links.currents() if link.suspicion)
+    def _silent_peers(self) -> tuple[PeerName, ...]:
+        return tuple(link.peer for link in self._links.currents() if link.is_silent)
 
 
-assert HEARTBEAT_INTERVAL_S + 1 <= SUSPECT_S < SILENCE_MAX_S < SILENCE_ACKED_S
+assert HEARTBEAT_INTERVAL_S + 1 <= SUSPECT_S < SILENCE_MAX_S < SILENCE_ACKED_S < SILENCE_SLOW_S

@@ -61,7 +61,7 @@ class FrameHandler:
         if link is None:
             self._self_link_received(ident, encoded, now)
             return True
-        was_healthy = link.is_confirmed and not link.suspicion
+        was_healthy = link.is_confirmed and not link.is_silent
         self._failure_detector.heard(link, now)
         if link.is_confirmed and not self._has_budget(link, encoded, now):
             self._counters.hurried += 1

@@ -14,7 +14,7 @@ then the remote end has made the same choice, so neither end ever considers the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from ipaddress import IPv6Address
 from math import inf
@@ -38,6 +38,9 @@ HEARTBEAT_INTERVAL_S = 1.75
 """Interval between heartbeats. The peer that dialled sends a ping and the other replies, so both ends receive a frame
 in each interval.
 """
+
+OVERDUE_S = HEARTBEAT_INTERVAL_S + 0.5
+"""Silence after which the end that did not dial sends pings too, so that TCP has something to acknowledge."""
 
 SUSPECT_PING_INTERVAL_S = 0.5
 """Interval between pings to a neighbour that we suspect is dead. Unlike ordinary heartbeats, these pings are also sent
@@ -82,7 +85,7 @@ RTT_US_MAX = 2**32
 """Upper bound on the round-trip time that is reported in a Ping, in microseconds (over an hour)."""
 
 PINGS_MAX = 8
-"""Maximum number of unanswered pings to remember. A silent link normally times out before the limit is reached."""
+"""Maximum number of unanswered pings to remember."""
 
 
 @lru_cache(maxsize=1024)
@@ -107,6 +110,10 @@ class Link(Struct, eq=False, kw_only=True):
     is_dialled_by_smaller: bool
     opened_at: float
     heard_at: float
+    tcp_silence_s: Callable[[], float] | None = None
+    """As in `LinkOpened`. None if a TCP acknowledgement would not prove that the peer's host is up."""
+    tcp_heard_at: float = -inf
+    """When TCP last received an acknowledgement. It is updated only while the peer is silent."""
     peer_epoch: int = -1
     is_established: bool = False
     is_confirmed: bool = False
@@ -162,6 +169,8 @@ class Link(Struct, eq=False, kw_only=True):
     """True if the link is being closed only because one of its ends has enough links."""
     is_redirected: bool = False
     """True if the remote end closed the link and suggested other peers to dial."""
+    is_silent: bool = False
+    """True while the peer's heartbeat is missing, whether the peer is slow or dead. Unicasts avoid such a peer."""
     suspicion: int = 0
     """Nonzero while we suspect that the peer is dead. The number is sent along when we ask other peers to ping it, so
     that replies about an earlier suspicion can be ignored.
@@ -179,6 +188,11 @@ class Link(Struct, eq=False, kw_only=True):
     def rank(self) -> tuple[int, bool, int]:
         """The key that orders duplicate links to a peer. Both ends send on the link with the highest rank."""
         return (self.peer_epoch, self.is_dialled_by_smaller, self.serial)
+
+    @property
+    def host_heard_at(self) -> float:
+        """When the peer or its kernel last showed that the host is up."""
+        return max(self.heard_at, self.tcp_heard_at)
 
     def may_answer(self, kind: str, now: float) -> bool:
         """Return whether enough time has passed to answer another request of type `kind` on this link. If so, start a
@@ -204,7 +218,9 @@ class Link(Struct, eq=False, kw_only=True):
 
     def ping_due_at(self) -> float:
         """Return when our next ping is due, or infinity if the remote end is responsible for sending pings."""
-        return self.ping_at if self.outbound or self.suspicion else inf
+        if self.outbound or self.suspicion:
+            return self.ping_at
+        return inf if self.tcp_silence_s is None else max(self.ping_at, self.heard_at + OVERDUE_S)
 
     def next_ping(self, now: float) -> int:
         """Record that a ping is being sent now, and schedule the next one. Return the sequence number to put in the
@@ -243,7 +259,7 @@ class Link(Struct, eq=False, kw_only=True):
             established=self.is_established,
             wire=self.wire,
             features=tuple(sorted(self.features)),
-            is_suspect=bool(self.suspicion),
+            is_suspect=self.is_silent,
             rtt_s=self.rtt_s,
             opened_at=self.opened_at,
             last_heard=self.heard_at,

@@ -29,7 +29,19 @@ from gossip.link_trimmer import LinkTrimmer
 from gossip.record_sync import RecordSync
 from gossip.router import Router
 from gossip.types import LinkId, Reason
-from gossip.wire import FEATURES, WIRE_NEWEST, WIRE_OLDEST, Bye, ByeCode, Hello, Ping, Pong, Records, bye
+from gossip.wire import (
+    DIRECT_FEATURE,
+    FEATURES,
+    WIRE_NEWEST,
+    WIRE_OLDEST,
+    Bye,
+    ByeCode,
+    Hello,
+    Ping,
+    Pong,
+    Records,
+    bye,
+)
 
 SURPLUS_REASON = "there are enough links"
 OURSELVES_REASON = "this is the peer itself"
@@ -96,6 +108,7 @@ class LinkManager:
             is_dialled_by_smaller=event.outbound == (self._me < event.peer),
             opened_at=now,
             heard_at=now,
+            tcp_silence_s=event.tcp_silence_s,
         )
         if (reason := self._make_room(link, now)) is not None:
             self._refuse(event, reason, now)
@@ -103,7 +116,7 @@ class LinkManager:
         self._serial += event.outbound
         self._links.add(link)
         self._dialer.found(event.target, event.peer, now)
-        self._outbox.send(link.ident, self._hello(link.serial))
+        self._outbox.send(link.ident, self._hello(link.serial, is_direct=link.tcp_silence_s is not None))
 
     def hello_received(self, link: Link, hello: Hello, now: float) -> None:
         """Establish the link, or close it if we have enough links and its peer is already reachable.
@@ -123,6 +136,8 @@ class LinkManager:
             return
         link.wire = min(hello.wire_newest, WIRE_NEWEST)
         link.features = frozenset(hello.features) & frozenset(FEATURES)
+        if not link.outbound and DIRECT_FEATURE not in hello.features:
+            link.tcp_silence_s = None
         self._links.establish(link, peer_epoch=hello.epoch, serial=hello.serial)
         # The ping is sent first, because it also tells the remote end that its Hello has arrived.
         self._outbox.send(link.ident, Ping(link.next_ping(now)))
@@ -168,7 +183,7 @@ class LinkManager:
     def gone(self, link: Link, reason: Reason, now: float) -> None:
         """Remove a link that has ended, and update the dialer, the routes and our record."""
         self._links.remove(link)
-        if link.suspicion:
+        if link.is_silent:
             self.failure_detector.gone()
         self._dialer.unlinked(link, reason, is_reachable=self._router.is_reachable(link.peer), now=now)
         self._publish_neighbours(is_urgent=not link.is_surplus, now=now)
@@ -177,14 +192,13 @@ class LinkManager:
         """Send the pings that are due, mark silent peers as suspect, and close dead and surplus links."""
         is_ping_due = any(link.is_established and now >= link.ping_due_at() for link in self._links)
         for link in self._links:
+            if link.is_established:
+                self.failure_detector.review(link, now)
             if now >= self.failure_detector.times_out_at(link):
                 self.close(link, self.failure_detector.close_reason(link, now), now)
                 continue
-            if not link.is_established:
-                continue
-            if now >= self.failure_detector.suspect_at(link):
-                self.failure_detector.suspect(link, now)
-            if now >= link.ping_due_at() - (PING_EARLY_S if is_ping_due and not link.suspicion else 0.0):
+            early_s = PING_EARLY_S if is_ping_due and link.outbound and not link.suspicion else 0.0
+            if link.is_established and now >= link.ping_due_at() - early_s:
                 self.ping(link, now)
         for ident, (_, opened_at) in list(self._self_links.items()):
             if now >= opened_at + SILENCE_MAX_S:
@@ -203,6 +217,7 @@ class LinkManager:
         """
         for link in self._links:
             link.heard_at += stalled_s
+            link.tcp_heard_at += stalled_s
             link.pings.clear()
 
     def deadline(self) -> float | None:
@@ -217,7 +232,7 @@ class LinkManager:
         detector, due = self.failure_detector, [inf]
         for link in self._links:
             if link.is_established:
-                due += link.ping_due_at(), detector.times_out_at(link) if link.suspicion else detector.suspect_at(link)
+                due += link.ping_due_at(), detector.review_at(link)
             else:
                 due.append(detector.times_out_at(link))
         return min(due)
@@ -270,8 +285,9 @@ class LinkManager:
         del self._self_links[ident]
         self._outbox.close(ident, reason)
 
-    def _hello(self, serial: int) -> Hello:
-        return Hello(WIRE_OLDEST, WIRE_NEWEST, self._own_record.epoch, serial, FEATURES)
+    def _hello(self, serial: int, *, is_direct: bool = False) -> Hello:
+        features = (*FEATURES, DIRECT_FEATURE) if is_direct else FEATURES
+        return Hello(WIRE_OLDEST, WIRE_NEWEST, self._own_record.epoch, serial, features)
 
     def _refuse(self, event: LinkOpened, reason: str, now: float) -> None:
         others = self._dialer.addresses_of_others(event.peer, self._router.is_reachable)

@@ -30,7 +30,7 @@ from gossip.wire import MESH_CHANNEL, PAYLOAD_BYTES_MAX, Unicast
 
 ROUTES_INTERVAL_S = 0.1
 """Minimum interval between full route computations. A full computation visits the whole mesh, and is needed to route
-around suspect links.
+around silent neighbours.
 """
 
 STEPS_BURST, STEPS_PER_SECOND = 4_000_000, 150_000
@@ -110,7 +110,7 @@ class Router:
                 self._lost.update(dict.fromkeys(self._routes.lost(peer, neighbour)))
 
     def avoid(self, neighbours: tuple[PeerName, ...]) -> None:
-        """Route around the links to `neighbours`, except for peers that cannot be reached any other way."""
+        """Route around `neighbours`, except for peers that cannot be reached any other way."""
         if neighbours != self._avoided:
             self._avoided = neighbours
             self._is_stale = True

@@ -131,19 +131,24 @@ class RoutingTable:
     def search(self, avoided: tuple[PeerName, ...] = ()) -> list[PeerName]:
         """Recompute all routes, and return the peers that have become unreachable.
 
-        `avoided` lists neighbours to route around. Our links to them are used only for peers that cannot be reached any
-        other way.
+        `avoided` lists neighbours to route around. A route uses our links to them, or passes through them, only if
+        there is no other way.
         """
         was_reached = self._hops
         self._hops, self._before, self._next_hops = {self._start: 0}, {}, {}
         neighbours = self._topology.neighbours(self._start)
         for first in ([peer for peer in neighbours if peer not in avoided], avoided):
-            queue: deque[PeerName] = deque()
             for neighbour in first:
                 if neighbour in neighbours and neighbour not in self._hops:
                     self._hops[neighbour], self._before[neighbour] = 1, self._start
-                    queue.append(neighbour)
-            self._extend(queue)
+            queue = deque(peer for peer in first if peer in self._hops)
+            while queue:
+                peer = queue.popleft()
+                for neighbour in self._visit(peer):
+                    if neighbour not in self._hops:
+                        self._hops[neighbour], self._before[neighbour] = self._hops[peer] + 1, peer
+                        if first is avoided or neighbour not in avoided:
+                            queue.append(neighbour)
         return [peer for peer in was_reached if peer not in self._hops]
 
     def gained(self, first: PeerName, second: PeerName) -> list[PeerName]:

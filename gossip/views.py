@@ -42,7 +42,7 @@ class LinkView(Struct, frozen=True, kw_only=True):
     features: tuple[str, ...]
     """The optional features that both ends support, sorted by name."""
     is_suspect: bool
-    """True while the peer has been silent for so long that we have asked other peers whether it is alive."""
+    """True while the peer has been silent for so long that it must be slow, dead or cut off."""
     rtt_s: float | None
     """The smoothed round-trip time in seconds, or None until it has been measured."""
     opened_at: float

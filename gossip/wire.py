@@ -69,6 +69,11 @@ DOCUMENTS_FEATURE = "documents"
 FEATURES: tuple[str, ...] = (DOCUMENTS_FEATURE,)
 """The optional protocol features that this release supports and offers in its Hello."""
 
+DIRECT_FEATURE = "direct"
+"""Listed with the features in a Hello if the sender uses no proxy on this link, so that TCP acknowledgements come from
+its own kernel. Releases before 0.5 never list it.
+"""
+
 Feature = Annotated[str, msgspec.Meta(max_length=32)]
 Address = Annotated[Target, msgspec.Meta(min_length=1, max_length=ADDRESS_CHARACTERS_MAX)]
 Channel = Annotated[str, msgspec.Meta(min_length=1, max_length=32)]

@@ -9,6 +9,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 
 import gossip
 from gossip import LinkId, Mesh, MeshOptions, PeerName, Reason, Target
@@ -52,6 +53,10 @@ class Pipe:
     life: int
     """The run of the receiver. After a crash, nothing arrives any more."""
     arrives_at: float = 0.0
+    acked_at: float = -inf
+    """When TCP last acknowledged a frame. That needs no CPU time of the receiver."""
+    is_proxied: bool = False
+    """A proxy acknowledges all frames."""
     held: list[gossip.Input] = field(default_factory=list)
     """Frames that wait for the end of a cut."""
 
@@ -78,6 +83,8 @@ class GossipHost(Host[Mesh]):
     seen_documents: dict[PeerName, int] = field(default_factory=dict)
     """The number of the newest document that it has seen of each origin in this run."""
     unicasts: list[tuple[PeerName, bytes]] = field(default_factory=list)
+    uses_proxy: bool = False
+    dials: int = 0
     links_opened: int = 0
     frames_sent: int = 0
     bytes_sent: int = 0
@@ -294,6 +301,7 @@ class GossipSimulator(Simulator[GossipHost]):
                     self._send(host, pipe, event)
 
     def _dial(self, host: GossipHost, target: Target) -> None:
+        host.dials += 1
         callee = self._by_target.get(target)
         if callee is not None and callee.is_up and self.is_parted(host, callee):
             when, action = DIAL_TIMEOUT_S, partial(self.feed, host, gossip.DialFailed(target, Reason("timed out")))
@@ -307,19 +315,26 @@ class GossipSimulator(Simulator[GossipHost]):
             return
         here, there = LinkId(self._link_count + 1), LinkId(self._link_count + 2)
         self._link_count += 2
-        caller.pipes[here] = outward = Pipe(there, callee, callee.life)
-        callee.pipes[there] = inward = Pipe(here, caller, caller.life)
+        caller.pipes[here] = outward = Pipe(there, callee, callee.life, is_proxied=caller.uses_proxy)
+        callee.pipes[there] = inward = Pipe(here, caller, caller.life, is_proxied=caller.uses_proxy)
         caller.links_opened += 1
         callee.links_opened += 1
+        callers_silence_s = None if caller.uses_proxy else lambda: self.now - outward.acked_at
+        dialled = gossip.LinkOpened(here, callee.name, f"{callee.name}:1", True, target, callers_silence_s)
+        accepted = gossip.LinkOpened(
+            there, caller.name, f"{caller.name}:2", False, None, lambda: self.now - inward.acked_at
+        )
         # The handshake is complete, so both ends get this in spite of a later cut.
-        self._arrive(inward, gossip.LinkOpened(here, callee.name, f"{callee.name}:1", outbound=True, target=target))
-        self._arrive(outward, gossip.LinkOpened(there, caller.name, f"{caller.name}:2", outbound=False, target=None))
+        self._arrive(inward, dialled)
+        self._arrive(outward, accepted)
 
     def _send(self, sender: GossipHost, pipe: Pipe, event: gossip.Input) -> None:
         if pipe.held or self.is_parted(sender, pipe.receiver):
             pipe.held.append(event)
         else:
             self._arrive(pipe, event)
+        if pipe.is_proxied or (not pipe.held and pipe.ident in pipe.receiver.pipes):
+            pipe.acked_at = self.now
 
     def _arrive(self, pipe: Pipe, event: gossip.Input) -> None:
         """Deliver this to the other end after everything that was sent before."""

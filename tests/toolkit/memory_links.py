@@ -9,6 +9,7 @@ directly. The real counterpart is `weavemesh.mesh.control.transport.dialer`.
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Final, Self
 
 from gossip import PeerName
@@ -93,6 +94,13 @@ class MemoryConnection:
     def join(self, other: Self) -> None:
         """Connect the two ends of a link."""
         self._other, other._other = other, self
+
+    def is_connected_to(self, host: str, port: int) -> bool:
+        return self.remote_address == join_address(host, port)
+
+    def tcp_silence_s(self) -> float:
+        """There is no kernel that could acknowledge a frame."""
+        return inf
 
     def send(self, frame: bytes) -> None:
         assert len(frame) <= FRAME_BYTES_MAX, f"a frame of {len(frame)} bytes"

@@ -103,7 +103,10 @@ class KeyService(Service):
         """
         if not self._readiness.ready:
             raise UserError("the agent is not ready, so the key was not changed", remedy="try again later")
-        cut_off = await self._without_gossip()
+        # A paused agent stays reachable for a while, but it would not learn the new key.
+        links = self._mesh.core.links()
+        silent = self._peers.lineages.answered & {link.peer for link in links if link.is_suspect}
+        cut_off = sorted({*silent, *await self._without_gossip()})
         if cut_off and not request.force:
             raise UserError(
                 f"the key was not changed, because that would cut the tunnel to {self._display_names(cut_off)}, "

@@ -173,7 +173,8 @@ class ControlLinks:
             log(INFO, Event.LINK_OPENED, link=link, peer=peer, address=address, outbound=outbound)
         try:
             with supervision.contained(_PART):
-                self._feed(gossip.LinkOpened(link, peer, address, outbound, target))
+                tcp_silence_s = None if _is_proxied(connection, target) else connection.tcp_silence_s
+                self._feed(gossip.LinkOpened(link, peer, address, outbound, target, tcp_silence_s))
                 connection.watch_congestion(partial(self._congestion_changed, link))
                 await connection.read(partial(self._receive, link))
             reason = connection.ending.reason if connection.ending else _INTERNAL_ERROR
@@ -186,3 +187,11 @@ class ControlLinks:
             self._dialled.pop(link, None)
             self.terminations += 1
             connection.close("the agent stops")
+
+
+def _is_proxied(connection: Connection, target: Target | None) -> bool:
+    """Return whether this host dialled `target` through a proxy. For an inbound link, only the peer knows that."""
+    if target is None:
+        return False
+    host, port = split_address(target)
+    return not connection.is_connected_to(host, port or CONTROL_PORT)

@@ -21,13 +21,14 @@ import ssl
 from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from typing import Final, Protocol, cast
 
 from gossip import PeerName
 from gossip.link import network_of
 from weavemesh.base.host_port import join_address
 from weavemesh.credentials.certificates import TlsContexts
-from weavemesh.mesh.control.transport import framing
+from weavemesh.mesh.control.transport import framing, tcp
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.control.transport.interface import Inbox
 from weavemesh.mesh.control.transport.tls import TlsChannel
@@ -156,6 +157,13 @@ class TlsConnection(asyncio.BufferedProtocol):
     @property
     def queued_bytes(self) -> int:
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
+
+    def is_connected_to(self, host: str, port: int) -> bool:
+        remote = self._transport.get_extra_info("peername") if self._transport is not None else None
+        return remote is not None and tcp.matches(remote, host=host, port=port)
+
+    def tcp_silence_s(self) -> float:
+        return inf if self._transport is None else tcp.silence_s(self._transport.get_extra_info("socket"))
 
     def send(self, frame: bytes) -> None:
         if self._state is not _State.OPEN:

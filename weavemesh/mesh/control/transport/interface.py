@@ -17,6 +17,10 @@ INBOX_FRAMES_MAX: Final = 1024
 """Number of undelivered frames above which reading from a link pauses. A limit on bytes is not enough, because even a
 tiny frame has a fixed memory overhead.
 """
+FRAMES_PER_TURN: Final = 32
+"""Maximum number of frames that a link delivers in one event loop iteration. Iterations are slow on a starved host, so
+with one frame in each, a heartbeat would wait for seconds behind the other frames.
+"""
 
 
 class Connection(Protocol):
@@ -50,6 +54,14 @@ class Connection(Protocol):
     @property
     def queued_bytes(self) -> int:
         """Number of outgoing bytes that are still buffered in this process."""
+        ...
+
+    def is_connected_to(self, host: str, port: int) -> bool:
+        """Return whether the socket leads to this address, and not to a proxy. For a name, only the port counts."""
+        ...
+
+    def tcp_silence_s(self) -> float:
+        """Return the seconds since the socket last received a TCP acknowledgement, or infinity if that is unknown."""
         ...
 
     def send(self, frame: bytes) -> None:
@@ -113,7 +125,7 @@ class Inbox:
     """Queue of received frames that have not been delivered yet. It calls `hold` when full and `release` when drained.
 
     If the queue is empty, a frame is delivered immediately. Most frames are heartbeats, and waiting for the next event
-    loop iteration would double their cost. Frames that arrive together are delivered one per iteration, so that a busy
+    loop iteration would double their cost. Frames that arrive together are delivered in batches, so that a busy
     link cannot starve the other links.
     """
 
@@ -128,7 +140,7 @@ class Inbox:
         self._ended = False
         self._on_frame: Callable[[bytes], None] | None = None
         self._next_delivery: asyncio.Handle | None = None
-        """The scheduled callback that delivers the next frame, if any."""
+        """The scheduled callback that delivers the next frames, if any."""
         self._reading: asyncio.Future[None] | None = None
 
     @property
@@ -147,9 +159,9 @@ class Inbox:
             self._hold()
 
     def deliver(self) -> None:
-        """Deliver the next frame to the reader, unless a delivery is already scheduled."""
+        """Deliver the next frames to the reader, unless a delivery is already scheduled."""
         if self._next_delivery is None:
-            self._deliver_one()
+            self._deliver_batch()
 
     def end(self, *, discard: bool) -> None:
         """Make `read` return after the remaining frames have been delivered, or immediately if `discard` is set."""
@@ -166,7 +178,7 @@ class Inbox:
         An exception from `on_frame` propagates to the caller.
         """
         self._on_frame, self._reading = on_frame, asyncio.get_running_loop().create_future()
-        self._deliver_one()
+        self._deliver_batch()
         try:
             await self._reading
         finally:
@@ -175,12 +187,15 @@ class Inbox:
                 self._next_delivery.cancel()
                 self._next_delivery = None
 
-    def _deliver_one(self) -> None:
-        """Deliver one frame to the reader, and schedule the delivery of the next frame."""
+    def _deliver_batch(self) -> None:
+        """Deliver up to FRAMES_PER_TURN frames to the reader, and schedule the delivery of the rest."""
         self._next_delivery = None
         if self._on_frame is None or (self.is_paused and self._frames):
             return
-        if self._frames:
+        for _ in range(FRAMES_PER_TURN):
+            # The reader may have closed the link, which discards the remaining frames.
+            if not self._frames:
+                break
             frame = self._frames.popleft()
             self._bytes -= len(frame)
             try:
@@ -189,7 +204,7 @@ class Inbox:
                 self._finish(error)
                 return
         if self._frames:
-            self._next_delivery = asyncio.get_running_loop().call_soon(self._deliver_one)
+            self._next_delivery = asyncio.get_running_loop().call_soon(self._deliver_batch)
         elif self._ended:
             self._finish(None)
         # Resume reading from the link only at the end of this method, because the `release` callback may add frames to

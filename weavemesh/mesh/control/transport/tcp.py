@@ -5,8 +5,10 @@ import errno
 import ipaddress
 import os
 import socket
+import struct
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
+from math import inf
 from typing import Final, TypeVar, cast
 
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
@@ -18,6 +20,11 @@ SEGMENT_BYTES_MAX: Final = 1220
 """TCP maximum segment size for both directions. Segments of this size fit a path MTU of 1280, so links work even where
 routers drop the ICMP messages that path MTU discovery needs.
 """
+
+_TCP_INFO: Final = 11
+"""The socket option from <linux/tcp.h>. Some builds of Python lack such constants."""
+_LAST_ACK_MS: Final = struct.Struct("=56xI")
+"""The start of `struct tcp_info`, up to `tcpi_last_ack_recv`."""
 
 T = TypeVar("T")
 
@@ -102,6 +109,21 @@ def is_ip_address(host: str) -> bool:
         ipaddress.ip_address(host)
         return True
     return False
+
+
+def matches(sockaddr: tuple[str, int], *, host: str, port: int) -> bool:
+    """Return whether a socket address has this port and, unless `host` is a name, this IP address."""
+    is_same_host = not is_ip_address(host) or ipaddress.ip_address(host) == ipaddress.ip_address(sockaddr[0])
+    return is_same_host and sockaddr[1] == port
+
+
+def silence_s(plain: socket.socket) -> float:
+    """Return the seconds since a socket last received an acknowledgement, or infinity if the kernel does not say."""
+    try:
+        (age_ms,) = _LAST_ACK_MS.unpack(plain.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _LAST_ACK_MS.size))
+    except (OSError, struct.error):
+        return inf
+    return float(age_ms) / 1000
 
 
 def connect_failure(error: OSError) -> LinkFailed:

@@ -5,6 +5,7 @@ import os
 import socket
 import ssl
 from contextlib import suppress
+from math import inf
 
 import pytest
 
@@ -31,6 +32,26 @@ async def test_both_ends_know_name_and_address_of_the_other():
         assert near.remote_address.startswith("127.0.0.1:")
         assert near.ending is None
         assert far.features == frozenset()
+
+
+async def test_link_knows_whether_it_leads_to_the_dialled_address():
+    async with linked() as (near, _):
+        port = int(near.remote_address.rpartition(":")[2])
+        assert near.is_connected_to("127.0.0.1", port) and near.is_connected_to("localhost", port)
+        assert not near.is_connected_to("192.0.2.1", port)
+        assert not near.is_connected_to("localhost", port + 1)
+
+
+async def test_tcp_acknowledges_a_frame_that_gets_no_response():
+    clock = asyncio.get_running_loop().time
+    async with linked() as (near, _):
+        await until(lambda: 0.3 < near.tcp_silence_s() < inf)
+        sent_at = clock()
+        near.send(b"ping")
+        await until(lambda: near.tcp_silence_s() < clock() - sent_at + 0.1)
+        near.abort()
+        await near.wait_closed()
+        assert near.tcp_silence_s() == inf
 
 
 async def test_frames_of_any_size_arrive_in_order():

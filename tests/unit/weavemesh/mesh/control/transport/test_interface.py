@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from weavemesh.mesh.control.transport.interface import INBOX_BYTES_MAX, INBOX_FRAMES_MAX, Inbox
+from weavemesh.mesh.control.transport.interface import FRAMES_PER_TURN, INBOX_BYTES_MAX, INBOX_FRAMES_MAX, Inbox
 
 
 class Sender:
@@ -55,10 +55,9 @@ async def test_full_inbox_stops_the_sender_until_half_is_read(size, count):
         left -= 1
         assert sender.calls == ["hold"] or left < count // 2 + 1
         if not left:
-            raise EOFError
+            asyncio.get_running_loop().call_soon(lambda: sender.inbox.end(discard=False))
 
-    with pytest.raises(EOFError):
-        await sender.inbox.read(on_frame)
+    await sender.inbox.read(on_frame)
     assert sender.calls == ["hold", "release"]
 
 
@@ -74,22 +73,36 @@ async def test_waiting_reader_gets_a_frame_at_once():
         inbox.end(discard=False)
 
 
-async def test_each_of_several_frames_takes_its_own_turn():
+async def test_each_batch_of_frames_takes_its_own_turn():
     inbox = Sender().inbox
     frames = []
     async with asyncio.TaskGroup() as group:
         group.create_task(inbox.read(frames.append))
         await asyncio.sleep(0)
-        for frame in (b"one", b"two", b"three"):
+        sent = [b"%d" % number for number in range(3 * FRAMES_PER_TURN)]
+        for frame in sent:
             inbox.put(frame)
         inbox.deliver()
-        inbox.put(b"four")
+        inbox.put(b"last")
         inbox.deliver()
-        assert frames == [b"one"]
+        assert frames == sent[:FRAMES_PER_TURN]
         await asyncio.sleep(0)
-        assert frames == [b"one", b"two"]
+        assert frames == sent[: 2 * FRAMES_PER_TURN]
         inbox.end(discard=False)
-    assert frames == [b"one", b"two", b"three", b"four"]
+    assert frames == [*sent, b"last"]
+
+
+async def test_reader_that_closes_the_link_gets_no_more_of_the_batch():
+    inbox, frames = Sender().inbox, []
+
+    def on_frame(frame):
+        frames.append(frame)
+        inbox.end(discard=True)
+
+    inbox.put(b"one")
+    inbox.put(b"two")
+    await inbox.read(on_frame)
+    assert frames == [b"one"]
 
 
 async def test_error_of_a_reader_ends_reading_and_loses_no_other_frame():

@@ -222,6 +222,8 @@ bench: setup
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.mesh_file
 	@$(BIN)/python -m tests.bench.growing_mesh
+	@$(BIN)/python -m tests.bench.slow_agent
+	@$(BIN)/python -m tests.bench.light_peers
 	@$(BIN)/python -m tests.bench.devices idle
 	@$(BIN)/python -m tests.bench.other_hosts
 	@sh scripts/packages.sh chromium:chromium chromedriver:chromium-driver

@@ -246,11 +246,11 @@ class Inventor:
             self._send(wire.Records((record,)))
             await self._drain()
 
-    def _record(self, host: Host) -> Record:
-        ring, own, padding = self._ring()[0], host.own(), int(self._is_padded and host is not self._me)
+    def _summary(self, host: Host, padding: int) -> Summary:
+        own = host.own()
         port = 1024 + next(self._versions) % 60_000
         endpoints = tuple(f"198.51.100.{number + 1}:{port if padding else PORT}" for number in range(3 * ENDPOINTS_MAX))
-        summary = Summary(
+        return Summary(
             nickname=host.identity.nickname,
             version="0.1.0",
             wireguard_proof=host.identity.wireguard_proof,
@@ -262,11 +262,14 @@ class Inventor:
             datapath="kernel",
             mtu=1420,
             started_at=time.time(),
-            ring=ring,
+            ring=self._ring()[0],
         )
+
+    def _record(self, host: Host) -> Record:
+        ring, padding = self._ring()[0], int(self._is_padded and host is not self._me)
         others = [self._hosts[number % len(self._hosts)].name for number in range(padding * RECORD_LINKS_MAX)]
         body = RecordBody(
-            summary.encode(),
+            self._summary(host, padding).encode(),
             tuple(host.links + others)[:RECORD_LINKS_MAX],
             tuple(PathReport(other, None, "x" * 120) for other in others[:REPORTS_MAX]),
             encode_statement(Statement(ring.ring_id, host.blocks, int(time.time()), 86_400, (), ())),

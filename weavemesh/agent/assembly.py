@@ -75,7 +75,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     secrets = AcceptedSecrets.load(
         config.secret_file or DEFAULT_FILE, force=config.force_weak_secret, state_dir=config.state_dir
     )
-    proxy = ProxyClient.of(config.proxy, os.environ)
+    proxy = ProxyClient.of(config.proxy, os.environ, run_dir=config.run_dir)
     kernel = await _open_kernel(config, stack)
     # Probe the kernel's features in a thread now. The result is cached, so later calls do not block.
     await asyncio.to_thread(kernel_features.missing)

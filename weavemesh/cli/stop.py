@@ -1,5 +1,6 @@
 """`weavemesh stop` stops the agent, while tunnels and pods keep working."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -9,6 +10,7 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Result, sentences
+from weavemesh.config.proxy import REJECTION_FILE
 
 
 @click.command(cls=Command, example="stop && weavemesh up")
@@ -27,4 +29,7 @@ def stop_agent(run: Path) -> list[str]:
     done = [agent.end() if agent else "no agent was running"]
     if service is not None:
         done.append(service.stopped_sentence)
+    # The operator may have unlocked the account, so the next start tries a rejected proxy password again.
+    with suppress(OSError):
+        (run / REJECTION_FILE).unlink()
     return done

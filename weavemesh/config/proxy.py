@@ -16,6 +16,8 @@ from weavemesh.base.private_file import read_private
 PASSWORD_FILE: Final = Path("/etc/weavemesh/proxy-password")
 PASSWORD_VARIABLE: Final = "WEAVEMESH_PROXY_PASSWORD"
 PASSWORD_BYTES_MAX: Final = 4096
+REJECTION_FILE: Final = "proxy-rejection"
+"""File in the run directory that records when the proxy rejected the password."""
 
 _URL: Final = re.compile(r"(?i)(?:(?P<scheme>[a-z0-9]+)://)?(?:(?P<user>.*)@)?(?P<address>[][a-z0-9_.:-]+)/?")
 _EXAMPLE: Final = "write it like http://proxy.example.com:3128 or http://USER@proxy.example.com:3128, or none"

@@ -19,7 +19,7 @@ from weavemesh.base.private_file import make_directory, read_private, write_priv
 from weavemesh.base.types import KEY_BYTES
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.control.transport import framing, tcp
-from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
+from weavemesh.mesh.control.transport.failure import EXEMPTION, Failure, LinkFailed
 from weavemesh.mesh.control.transport.proxy import ProxyClient
 from weavemesh.mesh.control.transport.tls import TlsChannel
 from weavemesh.mesh.peers.routes import RouteTable
@@ -65,7 +65,8 @@ def redeem(invitation: Invitation, *, run_dir: Path, proxy: ProxyClient | None =
         if isinstance(failure, LinkFailed) and failure.kind is Failure.WRONG_SECRET:
             sentence = f"{target} does not know the invitation, which was made for another mesh or has ended long ago"
             sentence += "" if proxy is None else ", or the proxy intercepts TLS"
-            raise UserError(sentence, remedy=_INVITE_AGAIN, code=INVITATION_REFUSED)
+            remedy = _INVITE_AGAIN if proxy is None else f"{_INVITE_AGAIN}, or {EXEMPTION}"
+            raise UserError(sentence, remedy=remedy, code=INVITATION_REFUSED)
     reasons = ", ".join(f"{target}: {_sentence(error)}" for target, error in failures.items())
     proxy_remedies = (
         error.reason.remedy
@@ -104,6 +105,9 @@ def _request_grant(
     connection, is_proxied = asyncio.run(proxy.connect(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
     try:
         return _exchange_messages(connection, channel, invitation)
+    except ConnectionError as error:
+        lost = LinkFailed(_sentence(error), Failure.LOST)
+        raise (proxy.explain(lost) if is_proxied else lost) from None
     except LinkFailed as failure:
         raise (proxy.explain(failure) if is_proxied else failure) from None
 

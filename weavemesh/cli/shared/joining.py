@@ -64,7 +64,8 @@ class Join(NamedTuple):
             trust = TrustFiles.of(config).read()
             self._persist(None if config.admin is None or trust.anchor or trust.retired else config.admin)
             return written
-        target, grant = redeem(invitation, run_dir=config.run_dir, proxy=ProxyClient.of(config.proxy, dict(os.environ)))
+        proxy = ProxyClient.of(config.proxy, dict(os.environ), run_dir=config.run_dir)
+        target, grant = redeem(invitation, run_dir=config.run_dir, proxy=proxy)
         secret = existing or ClusterSecret.parse(grant.secret, force=config.force_weak_secret)
         # Write the secret last, because it makes this host a member. An interruption then cannot leave the host a
         # member that lacks its admin key and options.

@@ -25,6 +25,7 @@ from weavemesh.cli.stop import stop_agent
 from weavemesh.config.folders import forget_state_dir
 from weavemesh.config.kept import last_options
 from weavemesh.config.options import OPTIONS_FILE, environment_options
+from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.docker import driver as docker
 
@@ -40,6 +41,7 @@ STATE_SUBDIRECTORIES = ("cni", fresh_start.FORMER_FOLDER)
 RUN_FILES = (
     guest.KEY_FILE,
     trust.FILE,
+    REJECTION_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
 )

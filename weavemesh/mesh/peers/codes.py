@@ -41,7 +41,8 @@ PROXY_INTERCEPTS = Code(
     meaning="The HTTP proxy answers the TLS handshake itself, or another program listens at the other host's port.",
     cause="`openssl s_client -proxy PROXY:PORT -connect HOST:PORT` shows who has issued the certificate. That of an "
     "agent names weavemesh as its issuer.",
-    remedy="Have the host exempted from the proxy's TLS inspection. Trusting the proxy's certificate cannot help, "
+    remedy="Have the host exempted from the proxy's TLS inspection, by the destination of CONNECT and not by the TLS "
+    "server name: in Squid, with `dstdomain` or `dst`. Trusting the proxy's certificate cannot help, "
     "because both agents must see each other's certificates.",
 )
 WRONG_VERSION = Code(

@@ -12,6 +12,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name, duration, printable, round_trip
 from weavemesh.base.host_port import split_address
 from weavemesh.mesh.directory.names import host_names, relative
+from weavemesh.mesh.peers.codes import PROXY_FAILED, PROXY_INTERCEPTS
 from weavemesh.operations.status.diagnose import removed_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
@@ -57,6 +58,7 @@ def netcheck(report: StatusReport) -> list[str]:
         sentences.append(
             _conclusion(own, [sighting.endpoint for sighting in seen], peers=len(others), reached=len(reached))
         )
+    sentences += _proxy_failure(report, others)
     direct = sum(via == "direct" for via in reached.values())
     if others:
         rest = f", {len(others) - len(reached)} not at all" if len(reached) < len(others) else ""
@@ -76,6 +78,17 @@ def netcheck(report: StatusReport) -> list[str]:
             f"{pair.packets} packets, {pair.octets} bytes"
         )
     return [printable(sentence) for sentence in sentences]
+
+
+def _proxy_failure(report: StatusReport, peers: Sequence[PeerStatus]) -> list[str]:
+    """Return a sentence if the HTTP proxy keeps this host from the whole mesh, or from one of `peers`."""
+    is_alone = not any(peer.reachable for peer in report.peers if not peer.ourselves)
+    lost = {peer.name: peer.dial_problem for peer in peers if not peer.reachable}
+    problems = [target.problem for target in report.router.targets if is_alone or target.peer in lost]
+    for problem in (*problems, *lost.values()):
+        if problem and problem.code in (PROXY_FAILED.name, PROXY_INTERCEPTS.name):
+            return [printable(str(problem))]
+    return []
 
 
 def _conclusion(own: Sequence[str], seen: Sequence[str], *, peers: int, reached: int) -> str:
@@ -135,6 +148,7 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
         sentences.append("the tunnel does not answer, so packets are lost")
     if not peer.reachable:
         sentences.append("its agent is unreachable, so it cannot help to find a path")
+        sentences += _proxy_failure(report, [peer])
     return sentences
 
 

@@ -47,15 +47,18 @@ class Failure(Enum):
     """This host closed the link."""
 
 
+EXEMPTION: Final = (
+    "have that host exempted from TLS inspection by the destination of CONNECT, not by the TLS server name "
+    "(in Squid: dstdomain or dst, not ssl::server_name)"
+)
+"""Advice for proxies that inspect TLS. A joining host sends its invitation's ID as the server name."""
+
 _REMEDIES: Final = {
     Failure.UNREACHABLE: (codes.NO_ROUTE_TO_HOST, "check that this host has a route there"),
     Failure.DNS: (codes.UNKNOWN_HOST_NAME, "check the name, and that the name server knows it"),
     Failure.NOT_WEAVEMESH: (codes.NOT_WEAVEMESH, "check the address and the port"),
     Failure.PROXY: (codes.PROXY_FAILED, "check --proxy"),
-    Failure.INTERCEPTED: (
-        codes.PROXY_INTERCEPTS,
-        "have that host exempted from TLS inspection, which cannot work because both ends show certificates",
-    ),
+    Failure.INTERCEPTED: (codes.PROXY_INTERCEPTS, EXEMPTION),
     Failure.WRONG_VERSION: (codes.WRONG_VERSION, "run the same release of weavemesh on both hosts"),
     Failure.EXPIRED: (codes.WRONG_CLOCK, "correct the clocks of both hosts"),
     Failure.WRONG_SECRET: (codes.WRONG_SECRET, "compare `weavemesh secret fingerprint` on both hosts"),

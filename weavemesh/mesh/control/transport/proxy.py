@@ -2,27 +2,35 @@
 
 import asyncio
 import socket
+import time
 from base64 import b64encode
 from collections.abc import MutableMapping
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
+from pathlib import Path
 from typing import Final, Self
 
 import h11
 
+from gossip import Reason
 from weavemesh.base.formatting import printable
 from weavemesh.base.host_port import join_address
 from weavemesh.config.proxy import Proxy
 from weavemesh.mesh.control.transport import tcp
-from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
+from weavemesh.mesh.control.transport.failure import EXEMPTION, Failure, LinkFailed
+from weavemesh.mesh.control.transport.proxy_login import LoginRejected, ProxyLogin
 from weavemesh.mesh.peers.routes import RouteTable
 
 PRIVATE_NETWORKS: Final = tuple(
     map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )
 """Networks for which a direct connection is tried first, because they are usually reachable without the proxy."""
+REFUSAL_PAUSE_S: Final = 120.0
+"""Pause before the proxy is asked again for a target that its rules forbid."""
 
+_UNAUTHORIZED: Final = (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED)
+_PERMANENT: Final = (*_UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.METHOD_NOT_ALLOWED)
 _RESPONSE_BYTES: Final = 4096
 _REASON_CHARACTERS_MAX: Final = 60
 
@@ -30,16 +38,20 @@ _REASON_CHARACTERS_MAX: Final = 60
 class ProxyClient:
     """Connects to hosts through an HTTP proxy. The proxy password never appears in messages."""
 
-    def __init__(self, proxy: Proxy, *, password: str | None) -> None:
+    def __init__(self, proxy: Proxy, *, password: str | None, run_dir: Path) -> None:
         self._proxy, self._display_name = proxy, f"the proxy {proxy.address}"
         self._headers: list[tuple[bytes, bytes]] = []
+        self._refusals: dict[str, tuple[float, Reason]] = {}
+        """Maps each forbidden target to the end of its pause and the reason."""
+        self._login: ProxyLogin | None = None
         if password is not None:
+            self._login = ProxyLogin(f"{proxy.user}:{password}@{proxy.address}", run_dir=run_dir)
             self._headers.append((b"Proxy-Authorization", b"Basic " + b64encode(f"{proxy.user}:{password}".encode())))
 
     @classmethod
-    def of(cls, proxy: Proxy | None, environment: MutableMapping[str, str]) -> Self | None:
+    def of(cls, proxy: Proxy | None, environment: MutableMapping[str, str], *, run_dir: Path) -> Self | None:
         """Return a client for the configured proxy, or None. Raises UserError if the proxy's password is missing."""
-        return None if proxy is None else cls(proxy, password=proxy.password(environment))
+        return None if proxy is None else cls(proxy, password=proxy.password(environment), run_dir=run_dir)
 
     async def connect(
         self, host: str, port: int, *, routes: RouteTable, timeout_s: float
@@ -56,7 +68,11 @@ class ProxyClient:
             try:
                 return await self._tunnel(join_address(host, port), routes, timeout_s / 2), True
             except LinkFailed as proxied:
-                raise LinkFailed(f"{direct.reason.sentence}, and {proxied.reason.sentence}", direct.kind) from None
+                sentence = f"{direct.reason.sentence}, and {proxied.reason.sentence}"
+                # Proxies commonly forbid private addresses, so such a refusal is not the proxy's fault.
+                is_forbidden = join_address(host, port) in self._refusals
+                cause = proxied if proxied.kind is Failure.PROXY and not is_forbidden else direct
+                raise LinkFailed(sentence, cause.kind, remedy=cause.reason.remedy) from None
 
     def explain(self, failure: LinkFailed) -> LinkFailed:
         """Reword the failure of a proxied TLS handshake to mention that the proxy may be intercepting TLS."""
@@ -66,11 +82,18 @@ class ProxyClient:
             return LinkFailed(sentence, Failure.INTERCEPTED)
         if failure.kind in (Failure.WRONG_SECRET, Failure.LOST):
             usual = failure.reason.remedy or "check that weavemesh runs there"
-            remedy = f"{usual}, and have that host exempted if the proxy inspects TLS"
+            remedy = f"{usual}; if the proxy inspects TLS, {EXEMPTION}"
             return LinkFailed(f"{sentence}, or {self._display_name} intercepts TLS", failure.kind, remedy=remedy)
         return failure
 
     async def _tunnel(self, target: str, routes: RouteTable, timeout_s: float) -> socket.socket:
+        now = time.monotonic()
+        self._refusals = {name: (until, reason) for name, (until, reason) in self._refusals.items() if now < until}
+        if target in self._refusals:
+            _, refusal = self._refusals[target]
+            raise LinkFailed(refusal.sentence, Failure.PROXY, remedy=refusal.remedy)
+        if self._login:
+            self._login.check(target)
         try:
             plain = await tcp.connect_to_host(self._proxy.host, self._proxy.port, routes=routes, timeout_s=timeout_s)
         except LinkFailed as failure:
@@ -79,16 +102,14 @@ class ProxyClient:
         with ExitStack() as stack:
             stack.enter_context(plain)
             try:
-                async with asyncio.timeout(timeout_s):
-                    response = await self._request(plain, target)
+                async with self._login.attempt(target) if self._login else nullcontext(), asyncio.timeout(timeout_s):
+                    self._check_response(await self._request(plain, target), target)
             except TimeoutError:
                 raise LinkFailed(
                     f"no answer through {self._display_name} within {timeout_s:.1f} s", Failure.TIMEOUT
                 ) from None
             except (OSError, h11.ProtocolError):
                 raise LinkFailed(f"{self._display_name} does not answer in HTTP", Failure.PROXY) from None
-            if not HTTPStatus.OK <= response.status_code < HTTPStatus.MULTIPLE_CHOICES:
-                raise self._refusal(response, target)
             stack.pop_all()
         return plain
 
@@ -104,13 +125,24 @@ class ProxyClient:
                 raise ConnectionError
         return event
 
+    def _check_response(self, response: h11.Response, target: str) -> None:
+        """Raise LinkFailed if the proxy has refused the request, and remember a permanent refusal."""
+        if HTTPStatus.OK <= response.status_code < HTTPStatus.MULTIPLE_CHOICES:
+            return
+        failure = self._refusal(response, target)
+        if self._login and response.status_code in _UNAUTHORIZED:
+            raise LoginRejected(failure.reason.sentence, failure.kind, remedy=failure.reason.remedy)
+        if response.status_code in _PERMANENT:
+            self._refusals[target] = time.monotonic() + REFUSAL_PAUSE_S, failure.reason
+        raise failure
+
     def _refusal(self, response: h11.Response, target: str) -> LinkFailed:
         code = response.status_code
         status = f"{code} {printable(response.reason[:_REASON_CHARACTERS_MAX].decode('latin-1'))}".strip()
         if code >= HTTPStatus.INTERNAL_SERVER_ERROR:
             return LinkFailed(f"{self._display_name} cannot reach it ({status})", Failure.REFUSED)
         schemes = [value.lower() for name, value in response.headers if name == b"proxy-authenticate"]
-        if code not in (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED):
+        if code not in _UNAUTHORIZED:
             sentence = f"refuses to connect to {target}"
             remedy = "have the proxy allow CONNECT to it"
             if not target.endswith(":443"):
@@ -120,7 +152,10 @@ class ProxyClient:
             remedy = "for NTLM or Kerberos, run a local proxy such as cntlm, and name that in --proxy"
         elif self._headers:
             sentence = f"rejects the password of {self._proxy.user}"
-            remedy = "correct the password or the user in --proxy, and restart the agent if it runs"
+            remedy = (
+                "correct the password or the user in --proxy, and restart the agent if it runs; to protect the "
+                "account, the same password is not sent again for up to an hour, or until `weavemesh stop`"
+            )
         else:
             sentence = "requires a user and a password"
             remedy = (

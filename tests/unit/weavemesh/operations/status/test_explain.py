@@ -5,6 +5,7 @@ import pytest
 
 from tests.unit.weavemesh.sample import A, B, C, peers, sound_report
 from weavemesh.base.errors import UserError
+from weavemesh.mesh.peers.codes import PROXY_FAILED
 from weavemesh.operations.status.explain import _conclusion, netcheck, why
 from weavemesh.operations.status.report import PathStatus, SeenStatus
 
@@ -40,6 +41,13 @@ def test_missing_path():
     assert sentences[0] == f"no path to n2 ({B}) has been found yet"
     assert any("packets are lost" in sentence for sentence in sentences)
     assert any("its agent is unreachable" in sentence for sentence in sentences)
+
+
+def test_a_dead_proxy_is_named():
+    problem = PROXY_FAILED("no connection to the proxy", remedy="check --proxy")
+    report = changed(via=None, tunnel="silent", reachable=False, dial_problem=problem)
+    assert str(problem) in why(report, "n1", "n2") and str(problem) in netcheck(report)
+    assert str(problem) not in netcheck(changed(dial_problem=problem))
 
 
 def test_pod_is_explained_by_its_host():

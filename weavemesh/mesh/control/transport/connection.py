@@ -51,6 +51,9 @@ quarter of this size.
 RECEIVED_BYTES_MAX: Final = 64 * 1024
 """Maximum size of one read from the socket, which is enough for four full TLS records."""
 
+_TCP_NOTSENT_LOWAT: Final = 25
+"""The socket option from linux/tcp.h. conda-forge's Python does not define it."""
+
 STREAM_UNSENT_BYTES_MAX: Final = 32 * 1024
 """Maximum amount of a stream's unsent data that the kernel may buffer. By default the kernel buffers megabytes, which
 delays the tunnelled packets by seconds.
@@ -281,7 +284,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         self.is_stream, self._decoder.frame_bytes_max = True, framing.STREAM_FRAME_BYTES_MAX
         plain = self._transport.get_extra_info("socket")
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, STREAM_UNSENT_BYTES_MAX)
+        plain.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, STREAM_UNSENT_BYTES_MAX)
 
     def _handle_plaintext(self, plaintext: bytes) -> None:
         if not plaintext:

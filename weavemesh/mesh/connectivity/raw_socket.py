@@ -15,7 +15,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Final, Self
 
 from weavemesh.base.errors import UserError
-from weavemesh.base.ip_packet import IpPacket
+from weavemesh.base.ip_packet import IpPacket, checksum
 from weavemesh.base.types import Endpoint
 from weavemesh.linux import bpf, codes
 from weavemesh.mesh.limits.flood_guard import FloodGuard
@@ -87,10 +87,14 @@ class RawPort:
             self.lost += 1
             return
         source = self._port if local is None else local.port
-        # Leave the checksum at zero, because it depends on a source address that only routing determines. IPv4 allows
-        # this (RFC 768), and for IPv6 the kernel fills it in.
         datagram = _UDP.pack(source, to.port, _UDP.size + len(content), 0) + content
         try:
+            # NAT64 gateways drop datagrams without a checksum, and the kernel computes it only for IPv6.
+            if to.address.version == 4:
+                local = local or Endpoint(_source_address(to), source)
+                pseudo_header = local.address.packed + to.address.packed + struct.pack(">HH", raw.proto, len(datagram))
+                value = checksum(pseudo_header + datagram + bytes(len(datagram) % 2))
+                datagram = datagram[:6] + (value if any(value) else b"\xff\xff") + content
             raw.sendmsg([datagram], _from(local), 0, (str(to.address), 0))
         except OSError:
             self.lost += 1
@@ -186,6 +190,13 @@ def _filter(version: int, port: int, others: range, magic: bytes) -> list[bpf.In
         (0x25, 0, 1, high),
         bpf.DROP,
     ]
+
+
+def _source_address(to: Endpoint) -> IPv4Address:
+    """Return the source address that routing chooses for `to`. Raises OSError if there is no route."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as plain:
+        plain.connect((str(to.address), to.port))
+        return IPv4Address(plain.getsockname()[0])
 
 
 def _from(local: Endpoint | None) -> list[tuple[int, int, bytes]]:

@@ -119,3 +119,16 @@ async def test_the_kernel_drops_a_flood_but_not_other_senders_at_its_address(add
                 while b"anne" not in (await anext(arrived))[0]:
                     pass
         raw.close()
+
+
+@pytest.mark.parametrize("content", [MAGIC, MAGIC + b"odd"])
+async def test_datagrams_over_ipv4_have_a_checksum(content):
+    with udp("127.0.0.1") as listener, socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_UDP) as capture:
+        port = listener.getsockname()[1]
+        raw = RawPort.open(port=port, others=range(0), magic=MAGIC)
+        raw.send(content, Endpoint(ip_address("127.0.0.1"), port))
+        raw.close()
+        # The kernel would drop a datagram with a wrong checksum.
+        assert listener.recv(100) == content
+        packet = next(packet for packet in iter(lambda: capture.recv(100), b"") if packet[22:24] == port.to_bytes(2))
+        assert any(packet[26:28])

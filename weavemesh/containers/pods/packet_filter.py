@@ -14,6 +14,8 @@
   a peer could advertise a mesh address as its endpoint, and this host would encrypt each packet in an endless loop.
 - `forward`: clamps the maximum segment size of tunnelled TCP connections to what the routes in both directions allow
   (RFC 879, RFC 6691; RFC 4459 §3.2 on tunnels).
+- `unrouted`: resets connections that leave the mesh if the host has no route for them, as for IPv4 on an IPv6-only
+  host. The kernel's own ICMP errors are rate-limited, so clients would hang instead of trying the other address family.
 - `postrouting`: masquerades packets that leave the mesh. Packets between pods and hosts keep their source address. The
   chain runs after the source NAT rules of other software, so those rules take precedence. The chain neither reads nor
   sets packet marks, which belong to kube-proxy and others.
@@ -114,6 +116,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     """True if the kernel supports NAT."""
     can_reject: bool = True
     """True if the kernel has the `reject` statement. Without it, packets are dropped instead of rejected."""
+    resets_unrouted: bool = False
+    """True if the kernel can look up a route and reject a packet in the prerouting hook."""
 
     def table(self) -> Table:
         """Build the nftables table."""
@@ -132,6 +136,9 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             Chain("forward", (*first["forward"], *self._forward()), "forward", nft.MANGLE),
         ]
         chains += (Chain(name, tuple(first[name])) for name in route_rules.CHAINS if first[name])
+        if self.resets_unrouted:
+            # The chain runs after destination NAT, because the address of a Service needs no route.
+            chains.append(Chain("unrouted", tuple(self._unrouted()), "prerouting", nft.SRCNAT))
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
             chains.append(Chain("postrouting", source_nat, "postrouting", nft.SRCNAT + 10, "nat"))
@@ -170,6 +177,23 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         # Docker containers use neighbour discovery to resolve their gateway.
         yield from_pod, nft.saddr(_LINK_LOCAL), nft.match("icmpv6 type", _NEIGHBOR_SOLICITATION), nft.ACCEPT
         yield from_pod, nft.DROP
+
+    def _unrouted(self) -> Iterator[Rule]:
+        yield nft.no(nft.CT_STATE_NEW), nft.ACCEPT
+        # A missing tunnel or gateway may return before the client gives up.
+        for route in self.routes:
+            yield nft.daddr(route.network), nft.ACCEPT
+        for network in self.mesh:
+            yield (
+                nft.saddr(network),
+                nft.no(nft.daddr(network)),
+                nft.TCP_FLAGS_SYN,
+                # Other software may route marked packets by its own tables.
+                nft.META_MARK_0,
+                nft.FIB_DADDR_OIF_MISSING,
+                nft.no(nft.FIB_DADDR_TYPE_LOCAL),
+                nft.REJECT_WITH_TCP_RESET,
+            )
 
     def _reject_or_drop(self, reject: nft.Part) -> nft.Part:
         return reject if self.can_reject else nft.DROP

@@ -298,6 +298,7 @@ class PodService(Service):
             has_nat=self._nat_problem is None,
             sources=sources,
             can_reject=features.has(features.REJECT),
+            resets_unrouted=self._has_fib and features.rejects_before_routing(),
         )
         self._table.declare(wanted.table(), is_stale=wanted.missed_nat)
         self._filtered = mesh

@@ -6,6 +6,8 @@ NFQUEUE are not covered: the modules that need them simply try to use them and r
 """
 
 import errno
+import os
+import re
 from collections.abc import Collection
 from functools import cache
 from ipaddress import IPv4Address
@@ -107,6 +109,14 @@ def missing() -> tuple[Feature, ...]:
 def has(*features: Feature) -> bool:
     """Return whether the kernel has all of the given features."""
     return not any(feature in missing() for feature in features)
+
+
+def rejects_before_routing() -> bool:
+    """Return whether `reject` works in the prerouting hook.
+
+    The version decides, because older kernels do not validate hooks in a dry run.
+    """
+    return has(REJECT) and tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (5, 11)
 
 
 def problem_without(*features: Feature, effect: str) -> Problem | None:

@@ -629,6 +629,11 @@ FIB_SADDR_TYPE_LOCAL: Final = (
     Expression("fib", {"DREG": expr.REGISTER, "RESULT": 3, "FLAGS": 1}),
     expr.compare(expr.number(2)),
 )
+FIB_DADDR_OIF_MISSING: Final = (
+    Expression("fib", {"DREG": expr.REGISTER, "RESULT": 1, "FLAGS": 2 | 32}),
+    expr.compare(expr.number(0)),
+)
+"""Matches packets whose destination has no route, or is a local address."""
 FIB_SADDR_IIF_OIF_MISSING: Final = (
     Expression("fib", {"DREG": expr.REGISTER, "RESULT": 1, "FLAGS": 1 | 8 | 32}),
     expr.compare(expr.number(0)),
@@ -642,6 +647,7 @@ MAXSEG_SIZE_SET_RT_MTU: Final = (
     Expression("byteorder", {"SREG": expr.REGISTER, "DREG": expr.REGISTER, "OP": 1, "LEN": 2, "SIZE": 2}),
     Expression("exthdr", {"SREG": expr.REGISTER, "TYPE": 2, "OFFSET": 2, "LEN": 2, "OP": 1}),
 )
+META_MARK_0: Final = (expr.load("meta", Meta.NFT_META_MARK), expr.compare(expr.number(0)))
 REJECT_ADMIN_PROHIBITED: Final[Part] = (Expression("reject", {"TYPE": 2, "ICMP_CODE": 3}),)
 REJECT_WITH_TCP_RESET: Final[Part] = (Expression("reject", {"TYPE": 1, "ICMP_CODE": 0}),)
 SOCKET_TRANSPARENT_0: Final = (expr.load("socket", 0), expr.compare(b"\0"))

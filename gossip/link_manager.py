@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from math import inf
 
+from gossip import wire
 from gossip.context import Context
 from gossip.dialer import Dialer
 from gossip.document_sync import DocumentSync
@@ -29,19 +30,7 @@ from gossip.link_trimmer import LinkTrimmer
 from gossip.record_sync import RecordSync
 from gossip.router import Router
 from gossip.types import LinkId, Reason
-from gossip.wire import (
-    DIRECT_FEATURE,
-    FEATURES,
-    WIRE_NEWEST,
-    WIRE_OLDEST,
-    Bye,
-    ByeCode,
-    Hello,
-    Ping,
-    Pong,
-    Records,
-    bye,
-)
+from gossip.wire import Bye, ByeCode, Hello, Ping, Pong, Records, bye
 
 SURPLUS_REASON = "there are enough links"
 OURSELVES_REASON = "this is the peer itself"
@@ -125,18 +114,19 @@ class LinkManager:
         """
         if link.is_established:
             raise RemoteViolation("a second hello")
-        if hello.wire_newest < WIRE_OLDEST or hello.wire_oldest > WIRE_NEWEST:
+        if hello.wire_newest < wire.WIRE_OLDEST or hello.wire_oldest > wire.WIRE_NEWEST:
             raise RemoteViolation(
                 "no common wire version",
-                f"the peer has {hello.wire_oldest} to {hello.wire_newest}, we have {WIRE_OLDEST} to {WIRE_NEWEST}",
+                f"the peer has {hello.wire_oldest} to {hello.wire_newest}, "
+                f"we have {wire.WIRE_OLDEST} to {wire.WIRE_NEWEST}",
             )
         if self._link_trimmer.is_full() and self._router.is_reachable(link.peer) and not self._links.current(link.peer):
             link.is_surplus = True
             self.close(link, SURPLUS_REASON, now, ByeCode.SURPLUS)
             return
-        link.wire = min(hello.wire_newest, WIRE_NEWEST)
-        link.features = frozenset(hello.features) & frozenset(FEATURES)
-        if not link.outbound and DIRECT_FEATURE not in hello.features:
+        link.wire = min(hello.wire_newest, wire.WIRE_NEWEST)
+        link.features = frozenset(hello.features) & frozenset(wire.FEATURES)
+        if not link.outbound and wire.DIRECT_FEATURE not in hello.features:
             link.tcp_silence_s = None
         self._links.establish(link, peer_epoch=hello.epoch, serial=hello.serial)
         # The ping is sent first, because it also tells the remote end that its Hello has arrived.
@@ -286,8 +276,8 @@ class LinkManager:
         self._outbox.close(ident, reason)
 
     def _hello(self, serial: int, *, is_direct: bool = False) -> Hello:
-        features = (*FEATURES, DIRECT_FEATURE) if is_direct else FEATURES
-        return Hello(WIRE_OLDEST, WIRE_NEWEST, self._own_record.epoch, serial, features)
+        features = (*wire.FEATURES, wire.DIRECT_FEATURE) if is_direct else wire.FEATURES
+        return Hello(wire.WIRE_OLDEST, wire.WIRE_NEWEST, self._own_record.epoch, serial, features)
 
     def _refuse(self, event: LinkOpened, reason: str, now: float) -> None:
         others = self._dialer.addresses_of_others(event.peer, self._router.is_reachable)

@@ -22,6 +22,8 @@ DIAL_TIMEOUT_S = 3.0
 SMALL_MESH_MAX = 12
 """In larger meshes, checks of all peers are made less often, and snapshots are taken only when needed."""
 RECORDS_CHECKED_EVERY = 50
+EVENT_CPU_S, SIGNATURE_CPU_S, HANDSHAKE_CPU_S = 0.0002, 0.0008, 0.005
+"""Estimates of what input costs a host that has a `cpu_share`."""
 
 
 class Words:
@@ -214,7 +216,7 @@ class GossipSimulator(Simulator[GossipHost]):
         host.words = self.channel(host)
         mesh = Mesh(
             signer=host.signer,
-            verify=self._verify,
+            verify=partial(self._verify_on, host),
             is_member=lambda _name, _proofs: True,
             epoch=host.epoch,
             options=MeshOptions(dial_addresses=_address_in_summary, discovery=self.has_discovery),
@@ -224,6 +226,10 @@ class GossipSimulator(Simulator[GossipHost]):
         )
         mesh.register(CHANNEL, host.words)
         return mesh
+
+    def _verify_on(self, host: GossipHost, *signed: bytes) -> bool:
+        self.charge(host, SIGNATURE_CPU_S)
+        return self._verify(*signed)
 
     def channel(self, _: GossipHost) -> Words:
         """Return the state of the channel of a host that starts."""
@@ -344,9 +350,14 @@ class GossipSimulator(Simulator[GossipHost]):
                 pipe.receiver.pipes.pop(pipe.ident, None)
             self.feed(pipe.receiver, event)
 
+        def enqueue() -> None:
+            if pipe.receiver.life == pipe.life:
+                cost_s = HANDSHAKE_CPU_S if isinstance(event, gossip.LinkOpened) else EVENT_CPU_S
+                self.submit(pipe.receiver, cost_s, arrive, droppable=False, socket=str(pipe.ident))
+
         if pipe.receiver.life == pipe.life:
             pipe.arrives_at = max(pipe.arrives_at, self.now + self._delay())
-            self.at(pipe.arrives_at, arrive, host=pipe.receiver)
+            self.at(pipe.arrives_at, enqueue)
 
     def _delay(self) -> float:
         return self.rng.uniform(*self.delay_s)

@@ -7,7 +7,7 @@ import pytest
 from gossip import SendFrame, wire
 from gossip.failure_detector import SILENCE_SLOW_S
 from tests.simulation.gossip_simulator import GossipSimulator
-from tests.toolkit.simulator import each_seed
+from tests.toolkit.simulator import each_seed, first_seed
 
 NOTICED_S = 5
 
@@ -35,6 +35,9 @@ class CountingMesh(GossipSimulator):
             "records": sum(host.core.peer(host.name).version for host in self.hosts),
             "unicast frames": self._unicast_frames,
         }
+
+    def work_since(self, before):
+        return {kind: count - before[kind] for kind, count in self.work().items()}
 
     def settle(self):
         for _ in range(20):
@@ -101,3 +104,54 @@ def test_hosts_behind_a_paused_agent_stay_reachable():
     sim.freeze(sim.hosts[0], 20)
     sim.run(19)
     assert sim.all_reach_all()
+
+
+@pytest.fixture(scope="module")
+def large_mesh():
+    """150 hosts, of which one has 1 % of a core. Each test leaves them settled."""
+    sim = CountingMesh(first_seed(), 150)
+    for host in sim.others:
+        host.cpu_share = 0.5
+    sim.victim.cpu_share = 0.01
+    return sim
+
+
+@pytest.mark.long
+def test_a_slow_host_among_150_keeps_its_links_while_all_publish(large_mesh):
+    sim, before = large_mesh, large_mesh.work()
+    sim.freeze(sim.victim, 4)
+    for host in sim.others:
+        sim.describe(host, b"an update")
+    sim.run(1)
+    sim.run_until(sim.agrees, at_most_s=120)
+    sim.settle()
+    assert sim.work_since(before) == {"dials": 0, "records": len(sim.others), "unicast frames": 0}
+
+
+@pytest.mark.long
+def test_a_slow_host_that_returns_to_150_recovers(large_mesh):
+    sim = large_mesh
+    sim.part([sim.victim], sim.others)
+    sim.run(NOTICED_S)
+    assert sim.count_reaching_victim() == 0
+    sim.run(20)
+    work = heal(sim)
+    assert work["dials"] < 50 and work["records"] < 50, work
+
+
+@pytest.mark.long
+def test_a_partition_of_150_heals_with_little_work_for_each_host(large_mesh):
+    sim = large_mesh
+    sim.part(sim.hosts[:75], sim.hosts[75:])
+    sim.run(30)
+    work = heal(sim)
+    assert work["dials"] < 2 * len(sim.hosts) and work["records"] < 2 * len(sim.hosts), work
+
+
+def heal(sim):
+    """End all cuts, and return the work until the mesh has settled."""
+    before = sim.work()
+    sim.heal()
+    sim.run_until(sim.agrees, at_most_s=120)
+    sim.settle()
+    return sim.work_since(before)

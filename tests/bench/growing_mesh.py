@@ -1,12 +1,13 @@
 """Grows one mesh of real agents in waves: python -m tests.bench.growing_mesh [HOSTS …], by default 25, 75 and 150.
 
-At each size it measures an idle agent, the time until all notice a failed host, and what happens when one more host
-joins: the time from its `up` until it has exchanged a ping with all others, and the CPU time that this costs each of
-them. The hosts are those of `many_agents`. `gossip_scale --growth` simulates the gossip of larger meshes.
+At each size it measures an idle agent, and what happens when one more host joins: the time from its `up` until it has
+exchanged a ping with all others, and the CPU time that this costs each of them. Then it cuts hosts off, and measures
+the time until all notice, and until each has recovered after its return. If a step fails, the missing figures read
+"failed", and the exit status is 1. The hosts are those of `many_agents`. `gossip_scale --growth` simulates the gossip
+of larger meshes.
 
-All hosts share this machine's CPUs. A joining agent needs seconds of CPU time, and in a mesh of more than 100 its equal
-share is so small that its links time out. It then gets a higher priority until the mesh has settled. A host that
-returns after a failure starves in the same way, so failed hosts return only if the mesh is to grow further.
+All hosts share this machine's CPUs. A joining agent needs seconds of CPU time, so in a mesh of more than 100 it gets a
+higher priority until the mesh has settled. A returning host gets no such help.
 """
 
 import os
@@ -19,7 +20,7 @@ from statistics import mean, median
 from tabulate import tabulate
 
 from tests.bench.agent_logs import lab_keeping_logs
-from tests.bench.many_agents import READY_S_MAX, Scene, count_problems, measure_failure
+from tests.bench.many_agents import CONNECT_S_MAX, READY_S_MAX, Scene, count_problems, measure_failure
 from tests.bench.pair_pings import PairPings
 
 WAVE_HOSTS_MAX, WAVE_PAIRS_MAX = 15, 300
@@ -33,6 +34,16 @@ SETTLE_S, IDLE_S = 20, 20
 JOINS = 3
 JOIN_TAIL_S = 6
 """After the last ping, a newcomer still measures MTUs and publishes its links. That counts as its cost."""
+ROWS = {
+    "join": "one more host reaches all, median, s",
+    "worst join": "the same at worst, s",
+    "join cost": "CPU time that this costs each other agent, ms",
+    "idle": "CPU time of an idle agent, % of a core",
+    "memory": "memory of an idle agent, MiB",
+    "failure": "all notice a failed host, s",
+    "recovery": "a returning host has recovered, median, s",
+    "worst recovery": "the same at worst, s",
+}
 
 
 class GrowingMesh:
@@ -67,7 +78,8 @@ class GrowingMesh:
             print(f"  {len(self.scene.sites)} hosts after a wave of {took_s:.1f} s", flush=True)
             settle(self.scene.sites[-count:])
 
-    def measure(self):
+    def measure(self, figures):
+        """Add each of ROWS to `figures` as soon as it is known."""
         sites = self.scene.sites
         time.sleep(SETTLE_S)
         before = mean_cpu_s(sites)
@@ -75,18 +87,31 @@ class GrowingMesh:
         idle = (mean_cpu_s(sites) - before) / IDLE_S
         memory = mean(site.memory_mib() for site in sites)
         print(f"  an idle agent needs {100 * idle:.2f} % of a core and {memory:.1f} MiB", flush=True)
+        figures |= {"idle": 100 * idle, "memory": memory}
         times, costs = zip(*(self._measure_join(idle) for _ in range(JOINS)), strict=True)
+        figures |= {"join": median(times), "worst join": max(times), "join cost": 1000 * median(costs)}
         count_problems(sites)
         settle()
-        failure_s = measure_failure(self.scene, reconnect=bool(self._waiting))
-        return {
-            "one more host reaches all, median, s": median(times),
-            "the same at worst, s": max(times),
-            "CPU time that this costs each other agent, ms": 1000 * median(costs),
-            "CPU time of an idle agent, % of a core": 100 * idle,
-            "memory of an idle agent, MiB": memory,
-            "all notice a failed host, s": failure_s,
-        }
+        recoveries = []
+        figures["failure"] = measure_failure(self.scene, on_return=lambda site: recoveries.append(self._recover(site)))
+        figures |= {"recovery": median(recoveries), "worst recovery": max(recoveries)}
+
+    def _recover(self, returned):
+        """Return the seconds until a host has exchanged a ping with all others, gossip reaches all, and all its paths
+        are direct.
+        """
+        begin, others = time.monotonic(), [site.machine for site in self.scene.sites if site is not returned]
+        self._pings.expect_all([returned.machine], and_with=others)
+        self.scene.wait_until(
+            lambda: self._pings.send_round() and self.scene.all_reachable() and has_direct_paths(returned),
+            at_most_s=CONNECT_S_MAX,
+            what=f"host{returned.number} has recovered",
+            pause_s=1,
+        )
+        took_s = time.monotonic() - begin
+        print(f"  host{returned.number} has recovered {took_s:.1f} s after its return", flush=True)
+        settle()
+        return took_s
 
     def _measure_join(self, idle):
         others = list(self.scene.sites)
@@ -99,6 +124,11 @@ class GrowingMesh:
         )
         settle(self.scene.sites[-1:])
         return took_s, cost_s
+
+
+def has_direct_paths(site):
+    report = site.status()
+    return report is not None and all(peer.ourselves or peer.via == "direct" for peer in report.peers)
 
 
 def settle(newcomers=()):
@@ -124,16 +154,18 @@ def mean_cpu_s(sites):
 
 def main():
     sizes = sorted(map(int, sys.argv[1:])) or [25, 75, 150]
-    results = []
-    with lab_keeping_logs() as lab:
-        scene = Scene(lab, sizes[-1] + JOINS)
-        with closing(PairPings([site.machine for site in scene.sites])) as pings:
-            mesh = GrowingMesh(scene, pings)
-            for size in sizes:
-                mesh.grow_to(size)
-                results.append(mesh.measure())
-    rows = [(name, *(result[name] for result in results)) for name in results[0]]
-    print(tabulate(rows, headers=("hosts", *map(str, sizes)), floatfmt=".2f"))
+    results = {size: {} for size in sizes}
+    try:
+        with lab_keeping_logs() as lab:
+            scene = Scene(lab, sizes[-1] + JOINS * len(sizes))
+            with closing(PairPings([site.machine for site in scene.sites])) as pings:
+                mesh = GrowingMesh(scene, pings)
+                for size, figures in results.items():
+                    mesh.grow_to(size)
+                    mesh.measure(figures)
+    finally:
+        rows = [(label, *(figures.get(row) for figures in results.values())) for row, label in ROWS.items()]
+        print(tabulate(rows, headers=("hosts", *map(str, results)), floatfmt=".2f", missingval="failed"))
 
 
 if __name__ == "__main__":

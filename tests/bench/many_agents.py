@@ -47,6 +47,8 @@ CONNECT_S_MAX = 300.0
 READY_S_MAX = 900.0
 """On two processors, a hundred agents wait seconds for their turn."""
 AGREE_S_MAX = 180.0
+ABSENT_S = 5.0
+"""A failed host stays away for this time after all have noticed, so that they give up its tunnels too."""
 SETTLE_S = 120.0
 """After all agents have started, until the searches for paths and the path MTU discovery have ended. With 50 agents,
 idle tunnels are probed every 98 s.
@@ -282,12 +284,11 @@ def measure_steady(scene: Scene, steady_s: float) -> None:
     print(f"  control links per agent                           {min(links)} to {max(links)}", flush=True)
 
 
-def measure_failure(scene: Scene, *, reconnect: bool = True) -> float:
-    """Return the median of the seconds until all notice a failed host. Without `reconnect`, it stays cut off."""
-    took, failed = [], set()
+def measure_failure(scene: Scene, *, on_return: Callable[[AgentHost], None] = lambda _: None) -> float:
+    """Return the median of the seconds until all notice a failed host. `on_return` is called as each is reconnected."""
+    took = []
     for victim in random.Random(1).sample(scene.sites[1:], 3):
-        failed.add(victim)
-        others = [site for site in scene.sites if site not in failed]
+        others = [site for site in scene.sites if site is not victim]
         begin = time.time()
         scene.cut(victim, is_cut=True)
         scene.wait_until(
@@ -298,11 +299,10 @@ def measure_failure(scene: Scene, *, reconnect: bool = True) -> float:
         seen = [max(when for name, when in site.lost if name == victim.name) for site in others]
         took.append(max(seen) - begin)
         print(f"  all notice that host{victim.number} has failed after {took[-1]:.1f} s", flush=True)
-        if reconnect:
-            failed.remove(victim)
-            scene.cut(victim, is_cut=False)
-            restore_route(victim)
-            scene.wait_until(scene.all_reachable, at_most_s=CONNECT_S_MAX, what="all reach the host that returned")
+        time.sleep(ABSENT_S)
+        repair(scene, victim, "cut")
+        on_return(victim)
+        scene.wait_until(scene.all_reachable, at_most_s=CONNECT_S_MAX, what="all reach the host that returned")
         time.sleep(10.0)
     print(
         f"  a failed host is noticed by all after             {median(took):.1f} s median, {max(took):.1f} s at worst",

@@ -10,13 +10,10 @@ from functools import partial
 from ipaddress import IPv4Address
 
 from tests.simulation.mtu_simulator import MtuSimulator
-from tests.simulation.path_simulator import PORT, Packet, PathHost, PathsAndProbes, PathSimulator, Tunnel
+from tests.simulation.path_simulator import PORT, Packet, PathHost, PathSimulator, Tunnel
 from tests.toolkit.nat import NatKind
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.events import AddressesChanged, PathPeers
-from weavemesh.mesh.connectivity.path_finder import PathFinder
-from weavemesh.mesh.connectivity.relay import Relay
-from weavemesh.mesh.connectivity.tunnel_prober import Prober
 from weavemesh.mesh.peers.peer import PathPeer
 
 PEERS, USED = 200, 10
@@ -56,9 +53,7 @@ class _CheckCounter(PathSimulator):
         }
         for host in self.hosts:
             host.life = 1
-            host.running = PathsAndProbes(
-                PathFinder(name=host.name, nonce=1), Prober(rng=self.rng), Relay(enabled=False, last_nonces={})
-            )
+            host.running = self.build(host)
             self.feed(host, AddressesChanged((host.nat.inside,)))
             for name in peers:
                 host.device.setdefault(name, Tunnel())

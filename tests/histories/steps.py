@@ -283,6 +283,13 @@ def block_udp(history, host):
     history.model.hosts[host].is_udp_blocked = True
 
 
+@step(hosts(lambda host: not host.is_udp_blocked, whole=True))
+def lose_udp(history, host):
+    """Heavy loss must have the same result as a block."""
+    history.world.machines[host].nft(_NO_UDP.replace("drop", "numgen random mod 100 < 40 drop"))
+    history.model.hosts[host].is_udp_blocked = True
+
+
 @step(hosts(lambda host: host.is_udp_blocked), weight=3)
 def allow_udp(history, host):
     history.world.machines[host].nft("delete table inet wm_no_udp")

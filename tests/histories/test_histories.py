@@ -16,6 +16,7 @@ HISTORIES = {
         flush host2; policy role=guest out 0; remove-policy 0; fill-disk host2; remove-device phone""",
     "blocked UDP": """route office host2,host3; device laptop host1; policy app=db both 7; block-udp host1
         rotate-key host1; stop host2; up host2; allow-udp host1""",
+    "lossy UDP": "route office host2,host3; lose-udp host2; rotate-key host2; stop host1; up host1; allow-udp host2",
 }
 IN_CI = "gateways and devices"
 

@@ -3,35 +3,21 @@
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 
-from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
+from gossip import PeerName
+from tests.toolkit.simulator import Host, Simulator
 from weavemesh.mesh.connectivity import path_mtu
-from weavemesh.mesh.connectivity.tunnel_prober import ProbeAnswered, Prober, ProbeTargets, SendProbe, TunnelsInUse
-from weavemesh.mesh.peers.peer import ProbeName
+from weavemesh.mesh.connectivity.events import TunnelsInUse
+from weavemesh.mesh.connectivity.tunnel_prober import ProbeAnswered, Prober, ProbeTargets
 from weavemesh.mesh.tunnel.mtu import unproven_mtu
 
 SHORT_BYTES = 41
 
 
-class ProberAndMtus(CoreSet):
-    """The cores of one agent. The size of the probes depends on the assumed MTU."""
-
-    def __init__(self, prober: Prober, mtus: path_mtu.PathMtus) -> None:
-        self.prober, self.mtus = prober, mtus
-
-    def cores(self) -> tuple[Core, ...]:
-        return (self.prober, self.mtus)
-
-    def receive(self, event: ProbeTargets | TunnelsInUse | ProbeAnswered | path_mtu.PathChanged, now: float) -> None:
-        self.mtus.receive(event, now)
-        if not isinstance(event, path_mtu.PathChanged):
-            self.prober.receive(event, now)
-
-
 @dataclass(eq=False, kw_only=True)
-class MtuHost(Host[ProberAndMtus]):
+class MtuHost(Host[Prober]):
     """One agent, and the packets that it has sent."""
 
-    name: ProbeName
+    name: PeerName
     device_mtu: int
     used: frozenset[int] = frozenset()
     """The hosts to which this one uses tunnels."""
@@ -39,7 +25,7 @@ class MtuHost(Host[ProberAndMtus]):
     """The MTUs of the routes, which stay in the kernel when the agent ends."""
     sent: list[float] = field(default_factory=list)
     """When probes and answers were sent."""
-    changes: list[tuple[float, ProbeName, int]] = field(default_factory=list)
+    changes: list[tuple[float, PeerName, int]] = field(default_factory=list)
     """Time, peer and new MTU of each change."""
 
     @property
@@ -72,7 +58,7 @@ class MtuSimulator(Simulator[MtuHost]):
         delay_s: tuple[float, float] = (0.01, 0.01),
     ) -> None:
         numbers = range(host_count)
-        hosts = [MtuHost(index=index, name=ProbeName(f"p{index:03}"), device_mtu=device_mtu) for index in numbers]
+        hosts = [MtuHost(index=index, name=PeerName(f"p{index:03}"), device_mtu=device_mtu) for index in numbers]
         super().__init__(seed=seed, hosts=hosts, delay_s=delay_s)
         self.capacity = {(one, other): capacity for one in numbers for other in numbers if one != other}
         """The largest packet in bytes that passes inside the tunnel from the first host to the second, padding
@@ -100,10 +86,10 @@ class MtuSimulator(Simulator[MtuHost]):
 
     # -- hosts ---------------------------------------------------------------------------------------------------------
 
-    def build(self, host: MtuHost) -> ProberAndMtus:
+    def build(self, host: MtuHost) -> Prober:
         unproven = unproven_mtu(host.device_mtu)
         mtus = path_mtu.PathMtus(device_mtu=host.device_mtu, unproven=unproven, adopted=host.routes, rng=self.rng)
-        core = ProberAndMtus(Prober(rng=self.rng), mtus)
+        core = Prober(mtus, rng=self.rng)
         core.receive(ProbeTargets({other.name: other.address for other in self.hosts if other is not host}), self.now)
         core.receive(self._in_use(host), self.now)
         return core
@@ -117,12 +103,7 @@ class MtuSimulator(Simulator[MtuHost]):
 
     def perform(self, host: MtuHost, output: object) -> None:
         match output:
-            case SendProbe(peer=peer, address=address, nonce=nonce, is_short=is_short):
-                # The same as `weavemesh.mesh.connectivity.probe_service` does.
-                packet_bytes = 0 if is_short else host.core.mtus.probe_bytes(peer)
-                host.core.mtus.receive(path_mtu.ProbeSent(peer, nonce, packet_bytes), self.now)
-                self._send(host, self._by_address[address], packet_bytes, Probe(host, nonce))
-            case path_mtu.SendSizedProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
+            case path_mtu.SendProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
                 self._send(host, self._by_address[address], packet_bytes, Probe(host, nonce))
             case path_mtu.MtuChanged(peer=peer, packet_bytes=packet_bytes):
                 assert path_mtu.common_sizes(host.device_mtu)[-1] <= packet_bytes <= host.device_mtu
@@ -134,7 +115,7 @@ class MtuSimulator(Simulator[MtuHost]):
         if not isinstance(event, Probe):
             super().feed(host, event)
         elif host.is_up:
-            self._send(host, event.sender, SHORT_BYTES, ProbeAnswered(event.nonce, host.address))
+            self._send(host, event.sender, SHORT_BYTES, ProbeAnswered(host.name, event.nonce))
 
     def _send(self, host: MtuHost, other: MtuHost, packet_bytes: int, event: object) -> None:
         host.sent.append(self.now)

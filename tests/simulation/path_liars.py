@@ -11,12 +11,13 @@ from tests.simulation.path_simulator import PORT, RELAY_PORTS, PathHost, PathsAn
 from tests.toolkit.nat import NatKind
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events
-from weavemesh.mesh.connectivity.path_finder import PathFinder
-from weavemesh.mesh.connectivity.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End, Relay
-from weavemesh.mesh.connectivity.tunnel_prober import ProbeAnswered, ProbeNow, Prober, SendProbe
-from weavemesh.mesh.peers.peer import PathPeer, ProbeName
+from weavemesh.mesh.connectivity.path_mtu import SendProbe
+from weavemesh.mesh.connectivity.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End
+from weavemesh.mesh.connectivity.tunnel_prober import PathSet, ProbeAnswered
+from weavemesh.mesh.peers.peer import PathPeer
 
 MALLORY = IPv4Address("203.0.113.1")
+FIRST_GHOST = IPv4Address("10.40.0.1")
 
 
 @dataclass(frozen=True)
@@ -54,17 +55,16 @@ class LiarSimulator(PathSimulator):
         self, *, seed: int, kinds: Sequence[NatKind], lies: Lies, bug: Callable[[PathsAndProbes], None]
     ) -> None:
         super().__init__(seed=seed, kinds=kinds)
+        self.lineage_of = lineage_of
         self._lies, self._bug, self._numbers = lies, bug, count(1)
         self._ghosts = [PeerName(f"q{number:04}") for number in range(lies.hosts)]
         ports = RELAY_PORTS if lies.offer_relays else range(0)
         for number, ghost in enumerate(self._ghosts):
             peer = PathPeer((Endpoint(MALLORY + number, PORT),), ports, reachable=True)
-            self.invented[ghost] = peer, IPv4Address("10.40.0.1") + number
+            self.invented[ghost] = peer, FIRST_GHOST + number
 
     def build(self, host: PathHost) -> PathsAndProbes:
-        paths = PathFinder(name=host.name, nonce=host.life << 40, lineage_of=lineage_of)
-        relay = Relay(enabled=True, last_nonces={}, lineage_of=lineage_of)
-        cores = PathsAndProbes(paths, Prober(rng=self.rng, lineage_of=lineage_of), relay)
+        cores = super().build(host)
         self._bug(cores)
         return cores
 
@@ -86,14 +86,15 @@ class LiarSimulator(PathSimulator):
             case events.ConnectivityCheck(allocate_for=str(ghost)) if is_ghost(ghost) and self._lies.use_relay:
                 super().perform(host, output)
                 self._allocate(ghost, host.name, Endpoint(MALLORY + 10_000 + host.index, int(ghost[1:]) + 1), 0)
-            case SendProbe(peer=name, address=address, nonce=nonce) if is_ghost(name):
+            case SendProbe(address=address, nonce=nonce) if address >= FIRST_GHOST:
+                name = self._ghosts[int(address) - int(FIRST_GHOST)]
                 if self._lies.answer_probes:
                     after_s = self._lies.answer_after_s or 0.01
-                    self.at(self.now + after_s, partial(self.feed, host, ProbeAnswered(nonce, address)))
+                    self.at(self.now + after_s, partial(self.feed, host, ProbeAnswered(name, nonce)))
             case events.SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive) if is_ghost(peer):
                 host.device[peer] = Tunnel(endpoint)
                 if send_keepalive:
-                    host.core.prober.receive(ProbeNow(ProbeName(peer)), self.now)
+                    host.core.prober.receive(PathSet(peer, endpoint), self.now)
             case events.SendSignal(peer=peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
                 pass
             case _:

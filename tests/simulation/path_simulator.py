@@ -5,13 +5,16 @@ last packet, and needs a handshake before it carries packets. It starts at most 
 to renew the session. The real `Prober` probes the tunnels.
 
 Cuts and losses affect only UDP. A stream can be dialled to a host without a NAT or firewall, and loses nothing.
+
+Devices and relays work without their agents. Everything else waits in the agent's queues, and costs it CPU time.
 """
 
 import random
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 from math import inf
 
 from gossip import PeerName
@@ -20,17 +23,24 @@ from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity import events, tunnel_prober
 from weavemesh.mesh.connectivity import relay as relaying
+from weavemesh.mesh.connectivity.endpoint_update import SESSION_S
 from weavemesh.mesh.connectivity.path_finder import PathFinder
+from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus, SendProbe
 from weavemesh.mesh.connectivity.stream import DEVICE_PORT, OWN_ADDRESS
 from weavemesh.mesh.connectivity.timing import RENEW_AFTER_S
-from weavemesh.mesh.peers.peer import PathPeer, ProbeName, is_stream_address
+from weavemesh.mesh.limits.lineages import unrelated
+from weavemesh.mesh.peers.peer import PathPeer, is_stream_address
 
 DIRECT = "direct"
 PORT = 6783
 RELAY_PORTS = range(26783, 26911)
 MAPPING_LIFETIME_S = 30.0
 HANDSHAKE_INTERVAL_S = 5.0
+REKEY_AFTER_S, REJECT_AFTER_S = 120.0, 180.0
 DEVICE_POLL_INTERVAL_S = 1.0
+SECOND_NETWORK = IPv4Network("192.0.2.0/24")
+DATAGRAM_COST_S, SIGNAL_COST_S, DIAL_COST_S = 0.0003, 0.001, 0.01
+"""Rough CPU times of a real agent."""
 
 
 @dataclass
@@ -76,8 +86,16 @@ class Tunnel:
     """State of one peer on a device."""
 
     endpoint: Endpoint | None = None
-    has_session: bool = False
-    handshake_at: float = -1e9
+    session: float = -inf
+    """The time of the handshake of the session that is used to send."""
+    keys: tuple[float, ...] = ()
+    """The sessions whose packets can be decrypted."""
+    handshake_at: float = -inf
+    staged: list["Packet"] = field(default_factory=list)
+    """The packets that wait for a handshake."""
+
+    def has_session(self, now: float) -> bool:
+        return now - self.session < REJECT_AFTER_S
 
 
 class PathsAndProbes(CoreSet):
@@ -89,10 +107,10 @@ class PathsAndProbes(CoreSet):
     def cores(self) -> tuple[Core, ...]:
         return (self.paths, self.prober, self.relay)
 
-    def receive(
-        self, event: events.PathInput | tunnel_prober.ProbeAnswered | relaying.AllocationRequested, now: float
-    ) -> None:
-        if isinstance(event, tunnel_prober.ProbeAnswered):
+    def receive(self, event: object, now: float) -> None:
+        if isinstance(event, events.TunnelsInUse):
+            self.paths.receive(event, now)
+        if isinstance(event, tunnel_prober.ProbeInput):
             self.prober.receive(event, now)
         elif isinstance(event, relaying.AllocationRequested):
             self.relay.receive(event, now)
@@ -111,6 +129,7 @@ class PathHost(Host[PathsAndProbes]):
     is_behind_firewall: bool = False
     """No UDP passes, and TCP only outwards."""
     has_open_relay_ports: bool = True
+    has_second_network: bool = False
     is_powered: bool = True
     """The device works, with or without an agent."""
     is_polling: bool = False
@@ -126,6 +145,10 @@ class PathHost(Host[PathsAndProbes]):
     def stream_address(self) -> IPv4Address:
         """The address that stands for this host at the other end of a stream."""
         return IPv4Address(f"127.87.1.{self.index + 1}")
+
+    @property
+    def second_address(self) -> IPv4Address:
+        return SECOND_NETWORK[self.index + 1]
 
     @property
     def can_be_dialled(self) -> bool:
@@ -144,6 +167,8 @@ class Packet:
     sender: PeerName
     receiver: PeerName
     content: tuple[object, ...] = ()
+    size: int = 100
+    session: float = -inf
 
 
 class PathSimulator(Simulator[PathHost]):
@@ -166,7 +191,15 @@ class PathSimulator(Simulator[PathHost]):
         """Peers that all hosts hear of, with their addresses in the mesh."""
         self.streams: set[frozenset[int]] = set()
         """Pairs of hosts with an open stream."""
-        self.dials = 0
+        self.lineage_of = unrelated
+        self.counts = Counter[str]()
+        """Events of all hosts: dials, signals, relay requests, path changes, and data that was sent or received."""
+        self.drops: Callable[[PathHost, PathHost, Endpoint, Packet], bool] = lambda *_: False
+        """Whether the network drops a UDP packet from one host to an endpoint of another."""
+        self.is_busy: Callable[[PathHost, PathHost], bool] = lambda *_: True
+        """Whether the tunnel between two hosts is in use."""
+        self._components: tuple[object, dict[int, int]] = (None, {})
+        self._outdated: set[PathHost] = set()
         self.distance: dict[tuple[int, int], float] = {}
         for index, kind in enumerate(kinds):
             outside = IPv4Address(f"198.51.100.{index + 1}")
@@ -179,6 +212,8 @@ class PathSimulator(Simulator[PathHost]):
         self.by_name = {host.name: host for host in self.hosts}
         self.by_address: dict[IPAddress, PathHost] = {host.nat.outside: host for host in self.hosts}
         self.by_address |= {host.stream_address: host for host in self.hosts}
+        self.by_address |= {host.second_address: host for host in self.hosts}
+        self.by_overlay_address = {host.overlay_address: host for host in self.hosts}
         for one in range(len(kinds)):
             for other in range(one):
                 self.distance[one, other] = self.distance[other, one] = self.rng.uniform(*delay_s)
@@ -190,16 +225,29 @@ class PathSimulator(Simulator[PathHost]):
             super().start(host)
 
     def build(self, host: PathHost) -> PathsAndProbes:
+        mtus = PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=self.rng, lineage_of=self.lineage_of)
+        prober = tunnel_prober.Prober(mtus, rng=self.rng, lineage_of=self.lineage_of)
         return PathsAndProbes(
-            PathFinder(name=host.name, nonce=host.life << 40),
-            tunnel_prober.Prober(rng=self.rng),
-            relaying.Relay(enabled=host.forwards, last_nonces=host.last_nonces),
+            PathFinder(name=host.name, nonce=host.life << 40, lineage_of=self.lineage_of, timeouts=prober.timeouts),
+            prober,
+            relaying.Relay(enabled=host.forwards, last_nonces=host.last_nonces, lineage_of=self.lineage_of),
         )
 
     def join(self, host: PathHost) -> None:
-        for other in self.hosts:
-            self.at(self.now + self.rng.uniform(0.01, 0.1), partial(self.update_peers, other))
+        self._gossip(0.01, 0.1)
         host.is_polling = False
+
+    def _gossip(self, *delay_s: float) -> None:
+        """Let all hosts learn of a change within this range of delays. Changes in the meantime arrive with it."""
+
+        def arrive(host: PathHost) -> None:
+            self._outdated.remove(host)
+            self.at(self.now, partial(self.update_peers, host), host=host)
+
+        for host in self.hosts:
+            if host not in self._outdated:
+                self._outdated.add(host)
+                self.at(self.now + self.rng.uniform(*delay_s), partial(arrive, host))
 
     def crash(self, host: PathHost) -> None:
         """End the agent. The device keeps running."""
@@ -225,47 +273,67 @@ class PathSimulator(Simulator[PathHost]):
 
     def stand_still(self, host: PathHost, seconds: float, *, agent_runs: bool = False) -> None:
         """Pause a machine, or only its network. Control links end after some seconds, and return soon after it."""
-        others = [other for other in self.hosts if other is not host]
+        self.freeze(host, 0.0 if agent_runs else seconds)
+        self.partition([host], seconds)
+
+    def partition(self, some: Sequence[PathHost], seconds: float) -> None:
+        """Cut some hosts off from the others for a while."""
+        others = [other for other in self.hosts if other not in some]
 
         def set_links(missing: set[frozenset[int]]) -> None:
             self.missing_links = missing
             for each in self.hosts:
                 self.at(self.now + (4.0 if missing else 0.0), partial(self.update_peers, each), host=each)
 
-        self.freeze(host, 0.0 if agent_runs else seconds)
-        self.part([host], others)
-        set_links({frozenset((host.index, other.index)) for other in others})
+        self.part(some, others)
+        set_links({frozenset((host.index, other.index)) for host in some for other in others})
         self.at(self.now + seconds, self.heal)
         self.at(self.now + seconds + 0.7, partial(set_links, set()))
+
+    def send_data(self, one: PathHost, other: PathHost, *, per_second: float = 20.0) -> None:
+        """From now on, send full-size packets through the tunnel in both directions."""
+
+        def send(sender: PathHost, receiver: PathHost) -> None:
+            self.counts["sent"] += 1
+            self._send_inside(sender, receiver.name, "data", 0, size=1420)
+            self.at(self.now + self.rng.expovariate(per_second), partial(send, sender, receiver))
+
+        send(one, other)
+        send(other, one)
 
     def update_peers(self, host: PathHost) -> None:
         """Give a host the present information of the mesh about all others."""
         if not host.is_up:
             return
         peers = {name: peer for name, (peer, _) in self.invented.items()}
+        components = self._control_components()
         for other in self.hosts:
             if other is host or other.life == 0:
                 continue
             seen = other.core.paths.observed.endpoints() if other.is_up else ()
             endpoints = tuple(dict.fromkeys((*seen, Endpoint(other.nat.inside, PORT))))
+            endpoints += (Endpoint(other.second_address, PORT),) * other.has_second_network
             ports = RELAY_PORTS if other.forwards else range(0)
             peers[other.name] = PathPeer(
                 endpoints,
                 ports,
-                self._has_control_path(host, other),
+                components.get(other.index) == components[host.index],
+                own=(Endpoint(other.nat.inside, PORT),),
                 accepts_streams=host.accepts_streams and other.accepts_streams,
                 is_dialled=host.accepts_streams and self._has_dialled(host, other),
             )
             host.device.setdefault(other.name, Tunnel())
+        if not host.is_polling:
+            self.feed(host, events.AddressesChanged((host.nat.inside,)))
         self.feed(host, events.PathPeers(peers))
         if not host.is_polling:
             host.is_polling = True
             self._poll_device(host)
-        addresses = {ProbeName(name): self.by_name[name].overlay_address for name in peers if name in self.by_name}
-        invented = {ProbeName(name): address for name, (_, address) in self.invented.items()}
+        addresses = {name: self.by_name[name].overlay_address for name in peers if name in self.by_name}
+        invented = {name: address for name, (_, address) in self.invented.items()}
         host.core.prober.receive(tunnel_prober.ProbeTargets(invented | addresses), self.now)
-        host.core.prober.receive(tunnel_prober.TunnelsInUse(frozenset(addresses)), self.now)
-        self.advance(host)
+        used = frozenset(name for name in addresses if self.is_busy(host, self.by_name[name]))
+        self.feed(host, events.TunnelsInUse(used))
 
     def _has_dialled(self, host: PathHost, other: PathHost) -> bool:
         """Whether `host` has opened a control link to `other`."""
@@ -274,7 +342,7 @@ class PathSimulator(Simulator[PathHost]):
 
     def _open_stream(self, host: PathHost, other: PathHost) -> None:
         pair = frozenset((host.index, other.index))
-        if other.is_up and other.is_polling and other.can_be_dialled and pair not in self.streams:
+        if host.is_up and other.is_polling and other.can_be_dialled and pair not in self.streams:
             self.streams.add(pair)
             for end, far in ((host, other), (other, host)):
                 self.feed(end, events.StreamChanged(far.name, Endpoint(far.stream_address, DEVICE_PORT)))
@@ -286,29 +354,37 @@ class PathSimulator(Simulator[PathHost]):
                 self.at(self.now, partial(self.feed, end, events.StreamChanged(far.name, None)), host=end)
 
     def _poll_device(self, host: PathHost) -> None:
-        endpoints = {name: tunnel.endpoint for name, tunnel in host.device.items() if tunnel.endpoint}
+        endpoints = {name: tunnel.endpoint for name, tunnel in host.device.items() if tunnel.session > -inf}
         self.feed(host, events.DeviceEndpoints(endpoints))
-        self.at(self.now + DEVICE_POLL_INTERVAL_S, partial(self._poll_device, host), host=host)
+        self.at(
+            self.now + max(DEVICE_POLL_INTERVAL_S, len(self.hosts) / 10), partial(self._poll_device, host), host=host
+        )
 
     def _has_control_path(self, one: PathHost, other: PathHost) -> bool:
         """Whether control links connect the two hosts, perhaps through others that run."""
-        if not (one.is_up and other.is_up):
-            return False
-        seen, waiting = {one.index}, [one]
-        while waiting:
-            here = waiting.pop()
-            for host in self.hosts:
-                if (
-                    host.index not in seen
-                    and host.is_up
-                    and frozenset((here.index, host.index)) not in self.missing_links
-                ):
-                    seen.add(host.index)
-                    waiting.append(host)
-        return other.index in seen
+        components = self._control_components()
+        return one.is_up and components[one.index] == components.get(other.index)
+
+    def _control_components(self) -> dict[int, int]:
+        """Map each running host to one of the hosts to which control links connect it."""
+        left = {host.index for host in self.hosts if host.is_up}
+        if self._components[0] != (left, self.missing_links):
+            components = {}
+            self._components = (set(left), set(self.missing_links)), components
+            while left:
+                reached = [left.pop()]
+                for here in reached:
+                    components[here] = reached[0]
+                    linked = {other for other in left if frozenset((here, other)) not in self.missing_links}
+                    reached += linked
+                    left -= linked
+        return self._components[1]
 
     def check(self, host: PathHost) -> None:
         """A relay must be reached directly, and the next deadline must not be late."""
+        if len(self.hosts) > 10:
+            # A pass over all peers after each event would take too long.
+            return
         paths = host.core.paths
         sleeps_until = inf if (when := paths.deadline()) is None else when
         assert all(path.deadline() >= sleeps_until for path in paths._paths.values()), "the deadline is too late"
@@ -326,42 +402,58 @@ class PathSimulator(Simulator[PathHost]):
                 peer=peer, endpoint=endpoint, nonce=nonce, allocate_for=allocate_for, uses_relay=uses_relay
             ):
                 host.checks.append(self.now)
+                self.counts["relay requests"] += allocate_for is not None
                 self._send(host, endpoint, Packet("check", host.name, peer, (nonce, allocate_for, uses_relay)))
-            case events.SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive):
-                tunnel = host.device[peer]
-                tunnel.endpoint = endpoint
-                if send_keepalive:
-                    if host.name < peer:
-                        self.at(self.now + RENEW_AFTER_S, partial(self._renew_session, host, peer), host=host)
-                    self._send_inside(host, peer, "keepalive", 0)
-                    host.core.prober.receive(tunnel_prober.ProbeNow(ProbeName(peer)), self.now)
-                    host.changes.setdefault(peer, []).append(self.now)
+            case events.SetEndpoint():
+                self._set_endpoint(host, output)
+            case events.ProbeTunnel() | events.TestTunnel():
+                host.core.prober.receive(output, self.now)
             case events.SendSignal(peer=peer, signal=signal):
+                self.counts["signals"] += 1
+                self.charge(host, SIGNAL_COST_S)
                 if self._has_control_path(host, other := self.by_name[peer]):
-                    when = self.now + self.rng.uniform(*self.delay_s) * 2
-                    self.at(when, partial(self.feed, other, events.SignalReceived(host.name, signal)), host=other)
+                    receive = partial(self.feed, other, events.SignalReceived(host.name, signal))
+                    when = self.now + 2 * self.distance[host.index, other.index]
+                    self.at(when, partial(self.submit, other, SIGNAL_COST_S, receive, droppable=False))
             case events.OpenStream(peer=peer):
-                self.dials += 1
-                three_round_trips_s = 6 * self.distance[host.index, self.by_name[peer].index]
-                self.at(self.now + three_round_trips_s, partial(self._open_stream, host, self.by_name[peer]), host=host)
+                self.counts["dials"] += 1
+                other = self.by_name[peer]
+                accept = partial(self._open_stream, host, other)
+                when = self.now + 6 * self.distance[host.index, other.index]
+                self.at(when, partial(self.submit, other, DIAL_COST_S, accept, droppable=False), host=host)
             case events.CloseStream(peer=peer):
                 self.close_stream(host, self.by_name[peer])
             case events.ObservedEndpointsChanged():
-                for other in self.hosts:
-                    self.at(self.now + self.rng.uniform(0.02, 0.2), partial(self.update_peers, other), host=other)
+                if host.nat.kind != "none":
+                    self._gossip(0.02, 0.2)
             case _:
                 self._perform_probe_or_relay(host, output)
+
+    def _set_endpoint(self, host: PathHost, output: events.SetEndpoint) -> None:
+        peer, tunnel = output.peer, host.device[output.peer]
+        self.counts["path changes"] += tunnel.endpoint not in (None, output.endpoint)
+        tunnel.endpoint = output.endpoint
+        if output.renew_session:
+            self._renew_session(host, peer, always=True)
+        if host.name < peer and (output.send_keepalive or output.renew_session):
+            self.at(self.now + RENEW_AFTER_S, partial(self._renew_session, host, peer), host=host)
+        if output.send_keepalive:
+            self._send_inside(host, peer, "keepalive", 0)
+            host.core.prober.receive(tunnel_prober.PathSet(peer, output.endpoint), self.now)
+            host.changes.setdefault(peer, []).append(self.now)
 
     def _perform_probe_or_relay(self, host: PathHost, output: object) -> None:
         """Perform an output of the prober or the relay."""
         match output:
-            case tunnel_prober.SendProbe(address=address, nonce=nonce):
-                other = next(h for h in self.hosts if h.overlay_address == address)
-                self._send_inside(host, other.name, "probe", nonce)
-            case tunnel_prober.TunnelAlive(peer=peer, rtt_s=rtt_s):
-                self.at(self.now, partial(self.feed, host, events.TunnelAnswered(PeerName(peer), rtt_s)))
-            case tunnel_prober.TunnelDead(peer=peer):
-                self.at(self.now, partial(self.feed, host, events.TunnelSilent(PeerName(peer))))
+            case SendProbe(address=address, nonce=nonce):
+                peer = self.by_overlay_address[address].name
+                self._send_inside(host, peer, "probe", nonce, size=output.packet_bytes + 60)
+                if output.has_echo:
+                    self._send_inside(host, peer, "echo", nonce)
+            case events.TunnelAlive() | events.TunnelDead() | events.TunnelTested():
+                self.at(self.now, partial(self.feed, host, output))
+            case MtuChanged():
+                self.counts["MTU changes"] += 1
             case relaying.AllocationAnswer():
                 content = (
                     output.nonce,
@@ -378,22 +470,24 @@ class PathSimulator(Simulator[PathHost]):
 
     # -- packets --------------------------------------------------------------------------------------
 
-    def _renew_session(self, host: PathHost, peer: PeerName) -> None:
-        if (tunnel := host.device.get(peer)) is not None and not tunnel.has_session:
-            tunnel.handshake_at = -1e9
+    def _renew_session(self, host: PathHost, peer: PeerName, *, always: bool = False) -> None:
+        if (tunnel := host.device.get(peer)) is not None and (always or self.now - tunnel.session > SESSION_S):
+            host.device[peer] = Tunnel(tunnel.endpoint)
             self._send_inside(host, peer, "keepalive", 0)
 
-    def _send_inside(self, host: PathHost, peer: PeerName, kind: str, nonce: int) -> None:
-        """Send a packet through the tunnel. Without a session, a handshake is sent in its place."""
+    def _send_inside(self, host: PathHost, peer: PeerName, kind: str, nonce: int, *, size: int = 100) -> None:
+        """Send a packet through the tunnel. Without a session, it waits for a handshake."""
         tunnel = host.device.get(peer)
         if tunnel is None or tunnel.endpoint is None:
             return
-        if not tunnel.has_session:
-            if self.now - tunnel.handshake_at < HANDSHAKE_INTERVAL_S:
-                return
+        if self.now - tunnel.session > REKEY_AFTER_S and self.now - tunnel.handshake_at >= HANDSHAKE_INTERVAL_S:
             tunnel.handshake_at = self.now
-            kind = "handshake"
-        self._send(host, tunnel.endpoint, Packet(kind, host.name, peer, (nonce,)))
+            self._send(host, tunnel.endpoint, Packet("handshake", host.name, peer, session=self.now))
+        packet = Packet(kind, host.name, peer, (nonce,), size, tunnel.session)
+        if tunnel.has_session(self.now):
+            self._send(host, tunnel.endpoint, packet)
+        else:
+            tunnel.staged = [*tunnel.staged[-127:], packet]
 
     def _send(self, host: PathHost, to: Endpoint, packet: Packet, *, port: int = PORT) -> None:
         self._travel(host, self._source(host, to, port), to, packet)
@@ -402,6 +496,8 @@ class PathSimulator(Simulator[PathHost]):
         """The source of a packet from this port of the device or of the relay, as its receiver sees it."""
         if is_stream_address(to.address):
             return Endpoint(host.stream_address, DEVICE_PORT if port == PORT else port)
+        if to.address in SECOND_NETWORK:
+            return Endpoint(host.second_address, port)
         source = host.nat.translate_source(to, self.now)
         return source if port == PORT else Endpoint(host.nat.outside, port)
 
@@ -418,9 +514,10 @@ class PathSimulator(Simulator[PathHost]):
 
     def _travel(self, origin: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
         target = self.by_address.get(to.address)
-        if target is None or not self._is_open(origin, target, to):
-            return
-        if not is_stream_address(to.address) and self.rng.random() < self.loss:
+        is_lost = target is None or not self._is_open(origin, target, to)
+        if not is_lost and not is_stream_address(to.address):
+            is_lost = self.rng.random() < self.loss or self.drops(origin, target, to, packet)
+        if is_lost:
             return
         delay = 0.0001 if target is origin else self.distance[origin.index, target.index]
         when = self.now + delay * self.rng.uniform(1.0, 1.1)
@@ -434,7 +531,8 @@ class PathSimulator(Simulator[PathHost]):
         elif packet.receiver != host.name:
             return  # authenticated with the key of another pair
         elif packet.kind in ("check", "answer"):
-            self._receive_check(host, source, to, packet)
+            receive = partial(self._receive_check, host, source, to, packet)
+            self.submit(host, DATAGRAM_COST_S, receive, droppable=True, socket="checks")
         else:
             self._receive_in_tunnel(host, source, packet)
 
@@ -447,8 +545,6 @@ class PathSimulator(Simulator[PathHost]):
                     return
 
     def _receive_check(self, host: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
-        if not host.is_up:
-            return
         if packet.kind == "answer":
             nonce, observed_endpoint, *rest = packet.content
             self.feed(host, events.CheckAnswered(packet.sender, nonce, observed_endpoint, *rest))  # type: ignore[arg-type]  # as sent
@@ -473,27 +569,34 @@ class PathSimulator(Simulator[PathHost]):
         tunnel = host.device.get(packet.sender)
         if tunnel is None:
             return
-        (nonce,) = packet.content
-        assert isinstance(nonce, int)
+        if packet.kind.startswith("handshake"):
+            tunnel.keys = (*tunnel.keys[-2:], packet.session)
+        if packet.session not in tunnel.keys:
+            return
+        tunnel.endpoint = source
         if packet.kind == "handshake":
-            tunnel.endpoint = source
-            self._send(host, source, Packet("handshake response", host.name, packet.sender, (0,)))
+            self._send(host, source, Packet("handshake response", host.name, packet.sender, session=packet.session))
             return
-        if packet.kind == "handshake response":
-            tunnel.endpoint, tunnel.has_session = source, True
-            self._send_inside(host, packet.sender, "keepalive", 0)
-            return
-        theirs = self.by_name[packet.sender].device.get(host.name)
-        if theirs is None or not theirs.has_session:
-            return
-        tunnel.endpoint, tunnel.has_session = source, True
-        if not host.is_up:
-            return
-        if packet.kind == "probe":
-            self._send_inside(host, packet.sender, "reply", nonce)
-        elif packet.kind == "reply":
-            address = self.by_name[packet.sender].overlay_address
-            self.feed(host, tunnel_prober.ProbeAnswered(nonce, address))
+        tunnel.session = max(tunnel.session, packet.session)
+        while tunnel.staged:
+            self._send(host, source, replace(tunnel.staged.pop(0), session=tunnel.session))
+        self._deliver(host, packet)
+
+    def _deliver(self, host: PathHost, packet: Packet) -> None:
+        match packet.kind:
+            case "handshake response":
+                self._send_inside(host, packet.sender, "keepalive", 0)
+            case "data":
+                self.counts["received"] += 1
+            case "probe":
+                reply = partial(self._send_inside, host, packet.sender, "reply", *packet.content)
+                self.submit(host, DATAGRAM_COST_S, reply, droppable=True, socket="probes")
+            case "echo":
+                self._send_inside(host, packet.sender, "echo reply", *packet.content)
+            case "reply" | "echo reply":
+                is_echo = packet.kind == "echo reply"
+                receive = partial(self.feed, host, tunnel_prober.ProbeAnswered(packet.sender, *packet.content, is_echo))
+                self.submit(host, DATAGRAM_COST_S, receive, droppable=True, socket="echoes" if is_echo else "probes")
 
     # -- queries -----------------------------------------------------------------------------------------
 
@@ -505,7 +608,7 @@ class PathSimulator(Simulator[PathHost]):
     def packets_pass(self, one: PathHost, other: PathHost) -> bool:
         """Whether a packet from `one` would reach `other` now, given the present devices, NATs and forwardings."""
         tunnel, back = one.device.get(other.name), other.device.get(one.name)
-        if tunnel is None or back is None or tunnel.endpoint is None or not (tunnel.has_session or back.has_session):
+        if tunnel is None or back is None or tunnel.endpoint is None or tunnel.session not in back.keys:
             return False
         return self._reaches(one, self._source(one, tunnel.endpoint, PORT), tunnel.endpoint, other)
 

@@ -8,7 +8,9 @@ import pytest
 
 from tests.simulation.mtu_simulator import MtuSimulator
 from tests.toolkit.simulator import each_seed
-from weavemesh.mesh.connectivity.path_mtu import RAISE_INTERVAL_S, PathChanged
+from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.path_mtu import RAISE_INTERVAL_S
+from weavemesh.mesh.connectivity.tunnel_prober import PathSet
 
 CAPACITIES = (8960, 8912, 1440, 1424, 1408, 1400, 1392, 1376, 1361, 1280, 1264, 1236, 1216, 1040, 700, 512)
 NARROWED_WITHIN_S = 1.4
@@ -60,7 +62,7 @@ def test_a_larger_mtu_is_found_at_once_on_a_new_path_and_else_after_the_raise_in
     one, other = sim.hosts
     assert sim.mtu(one, other) == 1280
     sim.set_capacity(1440)
-    sim.feed(one, PathChanged(other.name))
+    sim.feed(one, PathSet(other.name, Endpoint(other.address, 6783)))
     sim.run(3.0)
     assert (sim.mtu(one, other), sim.mtu(other, one)) == (1420, 1280)
     sim.run(1.2 * RAISE_INTERVAL_S)
@@ -169,7 +171,7 @@ def disturb(sim, rng):
             sim.capacity[one.index, other.index] = rng.choice(CAPACITIES)
         case 2:
             sim.capacity[one.index, other.index] = rng.choice(CAPACITIES)
-            sim.feed(one, PathChanged(other.name))
+            sim.feed(one, PathSet(other.name, Endpoint(other.address, 6783)))
         case 3:
             sim.cut(one, other)
             sim.at(sim.now + rng.uniform(0.5, 30), partial(sim.mend, one, other))

@@ -11,11 +11,10 @@ from tests.simulation.path_liars import LiarSimulator, Lies
 from tests.simulation.path_simulator import PathsAndProbes
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
-from weavemesh.mesh.connectivity import observed_endpoints, relay_selection, timing
+from weavemesh.mesh.connectivity import observed_endpoints, relay_selection, tunnel_prober
 from weavemesh.mesh.connectivity.events import AddressesChanged
 from weavemesh.mesh.connectivity.relay import Relay
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
-from weavemesh.mesh.peers.peer import ProbeName
 
 
 @dataclass(frozen=True)
@@ -55,8 +54,8 @@ def run(attack, seed, bug=lambda _: None):
     sim.start(new)
 
     def is_alive(one, other):
-        health = one.core.prober.health(ProbeName(other.name))
-        return health is not None and health.is_alive(sim.now) and sim.packets_pass(one, other)
+        health = one.core.prober.health(other.name)
+        return health is not None and health.is_alive and sim.packets_pass(one, other)
 
     sim.run_until(lambda: all(is_alive(*pair) for pair in permutations(sim.hosts, 2)), at_most_s=attack.within_s)
     for _ in range(20):
@@ -114,9 +113,9 @@ BUGS: dict[str, tuple[str, Bug]] = {
     "one rate of observations": ("false endpoints", one_user("paths.observed._changes")),
     "only the fastest relays are announced": ("false relays", replaced(relay_selection, "shares", equal_shares)),
     "relays fail one by one": ("false relays", replaced(relay_selection, "common_prefix_length", lambda *_: 0)),
-    "a relay need never forward": ("false relays", replaced(timing, "FIRST_ANSWER_TIMEOUT_S", 1000.0)),
+    "a relay need never forward": ("false relays", replaced(tunnel_prober, "BLOCKED_AFTER_S", 1000.0)),
     "one rate of signals": ("signals", one_user("paths._outbox._signals")),
-    "one rate of allocations": ("signals", one_user("paths._new_allocations")),
+    "one rate of allocations": ("signals", one_user("paths._relays._new_allocations")),
     "ports are kept": ("all ports of a relay", replaced(relay_selection, "displaced_peer", lambda *_, **__: None)),
     "places are kept": ("a full relay", lambda patch, cores: patch.setattr(cores.relay, "_lineage_of", lambda _: ())),
     "the last request gets an end": ("forged ends", replaced(Relay, "_is_held", lambda *_: False)),

@@ -55,7 +55,7 @@ def test_hosts_dial_no_streams_to_an_overloaded_peer():
     sim.freeze(slow, 40.0)
     sim.part([slow], others)
     sim.run(30.0)
-    assert sim.dials == 0
+    assert sim.counts["dials"] == 0
     sim.heal()
     sim.run(QUIET_S)
     assert all_pass(sim)
@@ -63,10 +63,10 @@ def test_hosts_dial_no_streams_to_an_overloaded_peer():
 
 @pytest.mark.parametrize("index", [0, -1], ids=["controlling end", "other end"])
 @pytest.mark.parametrize("is_blocked", [False, True], ids=["symmetric NAT", "no UDP"])
-def test_the_pause_of_a_large_mesh_does_not_delay_a_newcomers_relays_and_streams(index, is_blocked, monkeypatch):
-    monkeypatch.setattr(timing, "SMALL_MESH_PEERS", 0)
-    monkeypatch.setattr(timing, "NEW_PEER_PAUSE_S_PER_PATH", timing.NEW_PEER_PAUSE_S_MAX)
+def test_a_newcomer_to_a_large_mesh_gets_its_relays_and_streams_soon(index, is_blocked, monkeypatch):
+    monkeypatch.setattr(timing, "IDLE_RETRY_S_PER_PEER", timing.IDLE_RETRY_S_MAX)
     sim = PathSimulator(kinds=["symmetric", "none", "none", "port-restricted", "symmetric"], streams=True)
+    sim.is_busy = lambda *_: False
     newcomer = sim.hosts[index]
     newcomer.is_behind_firewall = is_blocked
     for host in sim.hosts:
@@ -137,7 +137,7 @@ def test_a_relay_over_udp_wins_against_a_stream():
 @pytest.mark.parametrize("index", [1, 3], ids=["controlling end", "other end"])
 def test_when_udp_is_cut_packets_flow_within_6_s_and_the_return_loses_none(index):
     sim = mesh(["none", "none", "port-restricted", "none"])
-    assert sim.dials == 0
+    assert sim.counts["dials"] == 0
     sim.hosts[index].is_behind_firewall = True
     sim.run(6.0)
     assert all_pass(sim)

@@ -127,9 +127,9 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     peers.watch_each(membership.peer_changed)
     peers.watch(membership.update)
 
-    probes = TunnelProbes(Prober(rng=random.Random(), lineage_of=peers.lineages.of), mtus)
+    probes = TunnelProbes(Prober(mtus, rng=random.Random(), lineage_of=peers.lineages.of))
     answered = AnsweredPeers(probes, peers, folder)
-    stopped = StoppedAgents(core, peers, probes, interface=config.interface)
+    stopped = StoppedAgents(core, peers, probes)
     paths = ConnectivityService(
         config,
         mesh,
@@ -178,7 +178,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         directory=directory,
         nodes=nodes,
     )
-    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, stopped]
+    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered]
     services += [directory, NameList(directory, peers), nodes, clusters]
     return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests)
 

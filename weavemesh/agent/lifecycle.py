@@ -24,8 +24,8 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.mesh.connectivity.events import TunnelAlive
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.mesh.control.address_pool import AllocationRefused
 from weavemesh.mesh.control.codes import INITIAL_PEERS_DIFFER, LEFT, NO_RING
 from weavemesh.mesh.control.mesh_merge import MeshMerge

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from math import inf
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -15,10 +16,11 @@ from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, said
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.state_directory import StateDirectory
+from weavemesh.mesh.connectivity.events import TunnelDead
 from weavemesh.mesh.connectivity.path_mtu import PathMtus
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes
 from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
-from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelDead, TunnelHealth
+from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelHealth
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.directory import document
@@ -27,7 +29,6 @@ from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.service import Directory
-from weavemesh.mesh.peers.peer import ProbeName
 from weavemesh.mesh.peers.summary import Summary
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -42,8 +43,8 @@ class Probes(TunnelProbes):
     """Tunnels that answer when the test says so."""
 
     def __init__(self) -> None:
-        super().__init__(Prober(rng=Random(1)), PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1)))
-        self.at_once: list[ProbeName] = []
+        super().__init__(Prober(PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1)), rng=Random(1)))
+        self.agent_silent_since = inf
         self.last_answer: float | None = None
         self._silent: set[str] = set()
         self.news.watch(self._hear)
@@ -52,10 +53,9 @@ class Probes(TunnelProbes):
         (self._silent.add if isinstance(news, TunnelDead) else self._silent.discard)(news.peer)
 
     def health(self, name: str) -> TunnelHealth | None:
-        return TunnelHealth(0.001, self.last_answer, 0.0, silent=name in self._silent)
-
-    def probe_now(self, peer: ProbeName) -> None:
-        self.at_once.append(peer)
+        return TunnelHealth(
+            0.001, self.last_answer, 0.0, silent=name in self._silent, agent_silent_since=self.agent_silent_since
+        )
 
 
 class Documents(MeshService):
@@ -123,7 +123,7 @@ class Host:
         peer = LinkedPeer(MemoryNetwork(), "host1")
         self.table = table = PeerTable(peer.mesh, peer.identity, SECRETS)
         table.set_ranges({peer.identity.name: (OWN_BLOCK,), OTHER: (OTHER_BLOCK,), LIAR: (LIARS_BLOCK,)})
-        self.stopped = stopped = StoppedAgents(self.documents.core, table, self.probes, interface="wm0")
+        self.stopped = stopped = StoppedAgents(self.documents.core, table, self.probes)
         with StateDirectory.open(self.folder) as self.state:
             async with running(open_pool(self.disk, ipv6_range=ULA)) as pool:
                 own = Cluster(CLUSTER, self.cluster_name) if self.is_node else None

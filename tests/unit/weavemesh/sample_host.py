@@ -48,7 +48,7 @@ def lone_host(path, *, pool=None):
     )
     pool = pool or AddressPool(allocator, save=lambda _: None, feed=mesh.feed, ranges_changed=peers.set_ranges)
     config, probes = check(Options(), state_dir=path, run_dir=path, environment={}), Probes()
-    presence = Presence(peer.mesh, peers, probes, StoppedAgents(peer.mesh, peers, probes, interface="wmnone"))
+    presence = Presence(peer.mesh, peers, probes, StoppedAgents(peer.mesh, peers, probes))
     with StateDirectory.open(path) as folder:
         nodes = NodeTable(peer.mesh, peers, pool, own_node=None)
         clusters = Clusters(peer.mesh, peers, nodes, folder, own=None)

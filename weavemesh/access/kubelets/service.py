@@ -1,6 +1,5 @@
 """Watches the nodes and their tunnels, and maintains the nftables table that forwards kubelet connections."""
 
-import asyncio
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -21,8 +20,8 @@ from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
+from weavemesh.mesh.connectivity.events import TunnelAlive
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.apply import Kernel
@@ -127,11 +126,10 @@ class KubeletService(Service):
         by_name: dict[str, ObservedPeer | None] = {
             peer.name: by_key.get(peer.public_key) for peer in self._host.peers.known()
         }
-        now = asyncio.get_running_loop().time()
         for node, peer in self._peers.items():
             tunnel, health = by_name.get(peer.name), self._probes.health(peer.name)
             if tunnel is None or tunnel.endpoint is None:
                 continue
-            if (health and health.is_alive(now)) or time.time() - (tunnel.last_handshake or 0) < SESSION_LIFETIME_S:
+            if (health and health.is_alive) or time.time() - (tunnel.last_handshake or 0) < SESSION_LIFETIME_S:
                 addresses = tuple(map(ip_address, filter(None, (peer.ipv4, peer.ipv6))))
                 yield node, Tunnel(endpoint=tunnel.endpoint.address, mesh_addresses=addresses)

@@ -8,9 +8,9 @@ restarting the agent does not cause a failover.
 """
 
 import asyncio
+import time
 from collections.abc import Collection
 from difflib import get_close_matches
-from ipaddress import IPv4Address
 from typing import Final
 
 from gossip import PeerName, is_peer_name
@@ -18,26 +18,22 @@ from weavemesh.base.formatting import display_name
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPNetwork
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes
-from weavemesh.mesh.connectivity.stopped_agents import ping
 from weavemesh.mesh.host import Host
-from weavemesh.mesh.peers.peer import ProbeName
 
 ATTACHMENT: Final = "routes"
-PING_S: Final = 0.5
-"""Interval between pings to a gateway, and the timeout of each ping."""
-LOST_PINGS_MAX: Final = 3
+UNKNOWN_FOR_S: Final = 1.5
+"""How long a new gateway counts as up although this host knows no address at which to probe it."""
+POLL_INTERVAL_S: Final = 0.5
 
 
 class Gateways:
-    """Resolves gateway names and monitors the gateways' health. No pings are sent unless this host uses a gateway."""
+    """Resolves gateway names and monitors the gateways' health."""
 
     def __init__(self, host: Host, *, probes: TunnelProbes) -> None:
-        self._directory, self._interface = host.directory, host.config.interface
+        self._directory = host.directory
         self._probes, self._nodes = probes, host.nodes
         self._watched: frozenset[PeerName] = frozenset()
-        self._addresses: dict[PeerName, IPv4Address] = {}
-        """The last known address of each gateway. It is cached because an agent does not publish one while starting."""
-        self._lost_pings: dict[PeerName, int] = {}
+        self._watched_since: dict[PeerName, float] = {}
         self._down: set[PeerName] = set()
         self._served: dict[PeerName, list[bytes]] = {}
         self.changed = Notifier[()]("a change of a gateway")
@@ -76,15 +72,16 @@ class Gateways:
         self._directory.attach(ATTACHMENT, " ".join(map(str, served)).encode())
 
     def watch(self, peers: frozenset[PeerName]) -> None:
-        """Replace the set of gateways whose health this host monitors with pings."""
+        """Replace the set of gateways whose health this host monitors."""
         if peers != self._watched:
             self._watched = peers
             self._down &= peers
-            self._lost_pings = {peer: self._lost_pings.get(peer, 0) for peer in peers}
+            self._watched_since = {peer: self._watched_since.get(peer, time.monotonic()) for peer in peers}
+            self._probes.monitor(peers)
             self.changed.notify()
 
     def is_up(self, peer: PeerName | None) -> bool:
-        """Return whether the peer is one of the gateways that this host pings, and is not known to be down."""
+        """Return whether the peer is one of the gateways that this host monitors, and is not known to be down."""
         return peer in self._watched and peer not in self._down
 
     def fault(self, peer: PeerName | None, network: IPNetwork) -> str | None:
@@ -98,23 +95,18 @@ class Gateways:
         return None if str(network).encode() in self._served[peer] else "does not serve it"
 
     async def run(self) -> None:
-        """Ping the gateways of the routed networks that this host uses, until cancelled, to detect which are down."""
+        """Follow the health of the tunnels to the gateways that this host uses, until cancelled."""
         while True:
             await self.changed.wait_until(lambda: self._watched)
-            await asyncio.gather(asyncio.sleep(PING_S), *map(self._ping, self._watched))
+            await asyncio.sleep(POLL_INTERVAL_S)
+            if (down := set(filter(self._is_down, self._watched))) != self._down:
+                self._down = down
+                self.changed.notify()
 
-    async def _ping(self, peer: PeerName) -> None:
-        if address := self._probes.address(ProbeName(peer)) or self._addresses.get(peer):
-            self._addresses[peer] = address
-        has_replied = address is not None and await ping(address, interface=self._interface, timeout_s=PING_S)
-        lost = self._lost_pings[peer] = 0 if has_replied else self._lost_pings.get(peer, 0) + 1
-        if lost == 1:
-            self._probes.probe_now(ProbeName(peer))
-        health = self._probes.health(peer)
-        is_down = lost >= LOST_PINGS_MAX and (health is None or health.last_answer is None or health.silent)
-        if is_down != (peer in self._down):
-            self._down ^= {peer}
-            self.changed.notify()
+    def _is_down(self, peer: PeerName) -> bool:
+        if (health := self._probes.health(peer)) is not None:
+            return not health.is_alive if peer in self._down else health.silent
+        return time.monotonic() > self._watched_since[peer] + UNKNOWN_FOR_S
 
     def _on_host_changed(self, peer: PeerName) -> None:
         if self._served.pop(peer, None) is not None:

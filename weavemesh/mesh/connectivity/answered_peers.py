@@ -10,8 +10,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
+from weavemesh.mesh.connectivity.events import TunnelAlive
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelAlive
 from weavemesh.mesh.peers.table import PeerTable
 
 FILE: Final = "answered"

@@ -28,14 +28,17 @@ class EndpointQueue:
         self.keepalive_sent: Notifier[PeerName, Endpoint] = Notifier("a new path")
         self._waiting: dict[PeerName, tuple[Endpoint, bool]] = {}
         self._renew_at: dict[PeerName, float] = {}
+        self._discarded: set[PeerName] = set()
         self._added = asyncio.Event()
         self._pace = Pace()
 
-    def add(self, peer: PeerName, endpoint: Endpoint, *, send_keepalive: bool) -> None:
+    def add(self, peer: PeerName, endpoint: Endpoint, *, send_keepalive: bool, renew: bool = False) -> None:
         """Queue a change of the peer's WireGuard endpoint, replacing any pending change for that peer.
 
-        A keepalive is sent if this change or the replaced change has `send_keepalive` set.
+        A keepalive is sent if either change has `send_keepalive` set. `renew` discards the session.
         """
+        if renew:
+            self._discarded.add(peer)
         self._waiting[peer] = endpoint, send_keepalive or self._waiting.get(peer, (endpoint, False))[1]
         self._pace.note(self._lineage_of(peer))
         self._added.set()
@@ -57,6 +60,7 @@ class EndpointQueue:
 
     async def _set_endpoints(self) -> None:
         waiting, self._waiting = self._waiting, {}
+        discarded, self._discarded = self._discarded & self.peers.keys(), set()
         updates = {
             peer: EndpointUpdate(self.peers[peer].public_key, *waiting[peer]) for peer in waiting if peer in self.peers
         }
@@ -64,7 +68,13 @@ class EndpointQueue:
             # A single bad update can fail the whole batch, so retry each update separately.
             for update in updates.values():
                 await self._apply([update])
+        if discarded:
+            with suppress(DeviceError):
+                await self._tunnel.restart_sessions(
+                    {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
+                )
         renew_at = asyncio.get_running_loop().time() + self._timeouts.extend(RENEW_AFTER_S)
+        self._renew_at |= dict.fromkeys(discarded, renew_at)
         for peer, update in updates.items():
             if update.send_keepalive:
                 self.keepalive_sent.notify(peer, update.endpoint)

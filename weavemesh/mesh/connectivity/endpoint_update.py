@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -64,4 +64,12 @@ class DeviceEndpointUpdater:
             for peer in await self.peers():
                 if peer.public_key in public_keys and (peer.last_handshake or 0.0) < time.time() - SESSION_S:
                     settings = peer.preshared_key, peer.endpoint, peer.allowed_ips
+                    await self._device.renew_peer(SetPeer(peer.public_key, False, *settings, handshake=True))
+
+    async def restart_sessions(self, endpoints: Mapping[PublicKey, Endpoint]) -> None:
+        """Discard the sessions of the given peers, and start handshakes at the given endpoints."""
+        async with self._applying:
+            for peer in await self.peers():
+                if peer.public_key in endpoints:
+                    settings = peer.preshared_key, endpoints[peer.public_key], peer.allowed_ips
                     await self._device.renew_peer(SetPeer(peer.public_key, False, *settings, handshake=True))

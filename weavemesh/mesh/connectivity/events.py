@@ -1,4 +1,4 @@
-"""Input events, output events and status views of `path_finder`.
+"""Input events, output events and status views of `path_finder`, and what it exchanges with `tunnel_prober`.
 
 A *connectivity check* is a datagram sent outside the tunnel, between the UDP ports of two WireGuard devices, so NATs
 and firewalls treat it exactly like tunnel traffic. The response reports the endpoint that the check came from. A check
@@ -7,6 +7,8 @@ peer named in the check.
 """
 
 from collections.abc import Mapping
+from enum import IntEnum
+from math import inf
 
 from msgspec import Struct
 
@@ -14,6 +16,15 @@ from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity.path import Path
 from weavemesh.mesh.peers.peer import PathPeer
+
+
+class TrialStep(IntEnum):
+    """How far one end has come in a trial (see `trials`). Signals carry these values."""
+
+    SCREENING = 1
+    SCREENED = 2
+    TESTING = 3
+    PASSED = 4
 
 
 class SignalMessage(Struct, frozen=True):
@@ -38,6 +49,11 @@ class SignalMessage(Struct, frozen=True):
     """True if the sender has no working path to the receiver, which suggests that the reverse path has failed too."""
     wants_reply: bool
     """True if the receiver should reply with its own `SignalMessage`, which lists its endpoints and relays."""
+    loss: float | None = None
+    """The heavy loss that the sender sees in the tunnel, or 0. None from releases before 0.5, which run no trials."""
+    carrier: str | None = None
+    """The `Path.label` of the sender's path, or "" if it has none. None if the sender switches without trials."""
+    step: TrialStep | None = None
 
 
 # -- inputs -------------------------------------------------------------------------------------------
@@ -84,17 +100,38 @@ class SignalReceived(Struct, frozen=True):
     signal: SignalMessage
 
 
-class TunnelAnswered(Struct, frozen=True):
-    """A peer has answered a probe sent through its tunnel."""
+class TunnelAlive(Struct, frozen=True):
+    """A peer's agent or kernel has answered through its tunnel."""
 
     peer: PeerName
     rtt_s: float
+    is_first: bool = False
+    """True if this is the peer's first response, or its first since the tunnel went silent."""
+    loss: float = 0.0
+    """The tunnel's loss if that is heavy, and otherwise 0."""
+    lost_at: float = -inf
+    """When the last lost probe was sent."""
 
 
-class TunnelSilent(Struct, frozen=True):
-    """A peer has failed to answer several consecutive probes sent through its tunnel."""
+class TunnelDead(Struct, frozen=True):
+    """A tunnel has gone silent. This is reported once, and again whenever it stays silent after a path was found."""
 
     peer: PeerName
+    is_blocked: bool = False
+    """True if a path has answered checks for long enough that a handshake should have succeeded."""
+
+
+class TunnelTested(Struct, frozen=True):
+    """The result of `TestTunnel`."""
+
+    peer: PeerName
+    has_passed: bool
+
+
+class TunnelsInUse(Struct, frozen=True):
+    """The complete set of peers whose tunnels carry traffic."""
+
+    peers: frozenset[PeerName]
 
 
 class StreamChanged(Struct, frozen=True):
@@ -129,9 +166,10 @@ class AddressesChanged(Struct, frozen=True):
     """The complete list of this host's addresses after the change."""
 
 
-PeerEvent = CheckReceived | CheckAnswered | SignalReceived | TunnelAnswered | TunnelSilent | StreamChanged | StreamUsed
+TunnelVerdict = TunnelAlive | TunnelDead | TunnelTested
+PeerEvent = CheckReceived | CheckAnswered | SignalReceived | TunnelVerdict | StreamChanged | StreamUsed
 
-PathInput = PathPeers | PeerEvent | DeviceEndpoints | AddressesChanged
+PathInput = PathPeers | PeerEvent | DeviceEndpoints | TunnelsInUse | AddressesChanged
 
 # -- outputs ------------------------------------------------------------------------------------------
 
@@ -159,6 +197,23 @@ class SetEndpoint(Struct, frozen=True):
     If the tunnel has no WireGuard session shortly afterwards, a new handshake is forced without waiting for WireGuard
     to retry.
     """
+    renew_session: bool = False
+    """True to discard the session, and start a handshake at once."""
+
+
+class ProbeTunnel(Struct, frozen=True):
+    """Probe a tunnel now, because it may have failed or recovered."""
+
+    peer: PeerName
+
+
+class TestTunnel(Struct, frozen=True):
+    """Measure the loss of the path that is on trial, starting after `settle_s`. `TunnelTested` has the result."""
+
+    peer: PeerName
+    loss_max: float
+    rtt_s: float
+    settle_s: float
 
 
 class SendSignal(Struct, frozen=True):
@@ -188,8 +243,9 @@ class ObservedEndpointsChanged(Struct, frozen=True):
     """The set of endpoints at which other peers see this host (`PathFinder.observed`) has changed."""
 
 
+_Change = PathsChanged | ObservedEndpointsChanged
 PathOutput = (
-    ConnectivityCheck | SetEndpoint | SendSignal | OpenStream | CloseStream | PathsChanged | ObservedEndpointsChanged
+    ConnectivityCheck | SetEndpoint | SendSignal | OpenStream | CloseStream | ProbeTunnel | TestTunnel | _Change
 )
 
 # -- views --------------------------------------------------------------------------------------------
@@ -202,7 +258,7 @@ class PathView(Struct, frozen=True):
     """The path in use, even if it is suspected to have failed. None until a path has been found."""
     since: float | None
     """Monotonic time in seconds at which the path came into use. None until a path has been found."""
-    tried: tuple[Endpoint, ...] = ()
-    """Candidate endpoints of the peer that did not answer a direct check."""
     reason: str = ""
     """Explanation of why the path is not direct. Empty for a direct path."""
+    direct_loss: float = 0.0
+    """The heavy loss of a direct path that answers checks, or 0. It is 1 if only WireGuard's packets are dropped."""

@@ -39,6 +39,7 @@ class Outbox:
         """Maps the nonce of each unanswered check to its recipient, its endpoint, the peer for which it requests a
         relay allocation (if any), and its send time.
         """
+        self._due_signals: dict[PeerName, bool] = {}
         self._outputs: list[PathOutput] = []
 
     def outputs(self) -> list[PathOutput]:
@@ -53,18 +54,16 @@ class Outbox:
     def send_check(
         self,
         peer: PeerName,
-        endpoint: Endpoint | None,
+        endpoint: Endpoint,
         now: float,
         *,
         allocate_for: PeerName | None = None,
         uses_relay: bool = False,
-    ) -> None:
-        """Queue a connectivity check to `peer`, or do nothing if `endpoint` is None.
+    ) -> int:
+        """Queue a connectivity check to `peer`, and return its nonce.
 
         If `allocate_for` is set, the check asks `peer` to act as a relay between this host and the peer `allocate_for`.
         """
-        if endpoint is None:
-            return
         self._forget_old_checks(now)
         self._nonce += 1
         if allocate_for is not None:
@@ -74,6 +73,7 @@ class Outbox:
         nonce = self._rng.getrandbits(64) if self._rng and allocate_for is None else self._nonce
         self._checks[nonce] = (peer, endpoint, allocate_for, now)
         self._outputs.append(ConnectivityCheck(peer, endpoint, nonce, allocate_for, uses_relay))
+        return nonce
 
     def match_answer(self, peer: PeerName, nonce: int, now: float) -> tuple[Endpoint, PeerName | None, float] | None:
         """Match a response to the connectivity check that it answers.
@@ -99,28 +99,25 @@ class Outbox:
                 break
             del self._checks[nonce]
 
-    def send_signal(
-        self,
-        paths: Mapping[PeerName, PeerPath],
-        peer: PeerName,
-        now: float,
-        *,
-        wants_reply: bool,
-        immediately: bool = False,
-    ) -> None:
-        """Queue a signal to the peer, provided that it is reachable over control links and rate limits allow it.
+    def signal(self, peer: PeerName, *, wants_reply: bool = False) -> None:
+        """Ask for a signal to the peer. All requests until `send_signals` share one."""
+        self._due_signals[peer] = wants_reply or self._due_signals.get(peer, False)
 
-        `immediately` bypasses the minimum interval between signals to one peer. Every signal repeats this host's
-        allocations, because the peer may have restarted or missed an earlier signal.
-        """
-        path = paths[peer]
-        if not path.peer.reachable or (not immediately and now - path.contact.signalled_at < timing.SIGNAL_INTERVAL_S):
-            return
-        if not self._signals.take(self._lineage_of(peer), now):
-            return
-        path.contact.signalled_at = now
-        has_no_path = not path.works
-        allocations = path.allocated_relays()[: timing.CONCURRENT_RELAYS_MAX]
-        relays = direct_relays(paths, exclude=peer, lineage_of=self._lineage_of)
-        signal = SignalMessage(self._observed_endpoints(), relays, allocations, has_no_path, wants_reply)
-        self._outputs.append(SendSignal(peer, signal))
+    def send_signals(self, paths: Mapping[PeerName, PeerPath], now: float) -> None:
+        """Queue the requested signals to reachable peers. Each has the whole state, since any may be lost."""
+        due, self._due_signals = self._due_signals, {}
+        for path in (paths[peer] for peer in due if peer in paths):
+            if not path.peer.reachable or not self._signals.take(self._lineage_of(path.name), now):
+                continue
+            carrier = path.carrier.label(path.checked) if path.carrier and path.works else ""
+            signal = SignalMessage(
+                self._observed_endpoints(),
+                direct_relays(paths, exclude=path.name, lineage_of=self._lineage_of),
+                path.allocated_relays()[: timing.CONCURRENT_RELAYS_MAX],
+                has_no_path=not path.works,
+                wants_reply=due[path.name],
+                loss=path.ongoing_loss(now),
+                carrier=carrier if path.needs_trials else None,
+                step=path.trial.step if path.trial else None,
+            )
+            self._outputs.append(SendSignal(path.name, signal))

@@ -1,5 +1,6 @@
 """Types that describe a path to a peer."""
 
+from collections.abc import Mapping
 from enum import IntEnum, auto
 from typing import Literal
 
@@ -43,3 +44,9 @@ class Path(Struct, frozen=True):
     def via(self) -> str:
         """The name of the relay, or "direct" if there is none. Used in logs and status output."""
         return self.relay or "direct"
+
+    def label(self, seen_as: Mapping[Endpoint, Endpoint] | None = None) -> str:
+        """Return the path's name in signals. `seen_as` turns a direct endpoint into the one that the peer sends to."""
+        if self.kind is PathKind.DIRECT:
+            return (seen_as or {}).get(self.endpoint, self.endpoint).text()
+        return self.relay or "tcp"

@@ -7,9 +7,9 @@ All sizes refer to IP packets inside the tunnel. Responses are short, so each en
 padded. The prober retries an unanswered probe without padding, so a tunnel whose MTU has shrunk is not mistaken for
 dead.
 
-*Check.* If a full-size probe goes unanswered, probes of the current MTU and of all smaller common sizes are sent
-together. The largest size that is answered becomes the new MTU. If none is answered, the path itself has failed, and
-the MTU is left unchanged.
+*Check.* If a full-size probe is lost although the agent answers a later one, probes of the current MTU and of all
+smaller common sizes are sent together. The largest size that is answered becomes the new MTU, provided that all its
+copies are answered. Otherwise the path is congested or down, and the MTU is left unchanged.
 
 *Raise.* After a confirmation, larger sizes are probed: immediately if the path or its MTU has changed, and otherwise
 every `RAISE_INTERVAL_S`.
@@ -19,14 +19,11 @@ from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network
 from math import inf
 from random import Random
-from typing import assert_never
 
-from msgspec import Struct
+from msgspec import Struct, field
 
-from gossip import FairBucket
-from weavemesh.mesh.connectivity.tunnel_prober import ProbeAnswered, ProbeTargets, TunnelsInUse
+from gossip import FairBucket, PeerName
 from weavemesh.mesh.limits.lineages import LineageOf, unrelated
-from weavemesh.mesh.peers.peer import ProbeName
 
 UNDERLAY_MTUS = (
     9000,  # jumbo frames
@@ -56,11 +53,9 @@ COPIES = 2
 RAISES_MAX = 2
 """Number of consecutive failed attempts to raise the MTU after which attempts pause for `RAISE_INTERVAL_S`."""
 ROUND_S = 2.0
-"""Maximum duration of a round of MTU probes."""
+"""Maximum duration of a round of MTU probes, and minimum interval between the checks of one path."""
 LAST_ANSWERS_S = 0.03
 """How long an MTU measurement waits for further responses once its smallest probe, which is sent last, is answered."""
-CHECK_INTERVAL_S = 5.0
-"""How long to wait before measuring a path's MTU again after a measurement in which no probe was answered."""
 SHORT_PROBES_BETWEEN = 3
 """Number of unpadded probes between two full-size probes on an idle tunnel.
 
@@ -77,41 +72,24 @@ USED_PACKETS_PER_SECOND = 200.0
 """Limit on the average rate of MTU probes, summed over all tunnels that carry traffic."""
 
 
-class ProbeSent(Struct, frozen=True):
-    """Tells `PathMtus` that a regular probe was sent through a tunnel. `packet_bytes` is its padded size, or 0 if
-    unpadded.
-    """
-
-    peer: ProbeName
-    nonce: int
-    packet_bytes: int
-
-
-class PathChanged(Struct, frozen=True):
-    """Input: the path to a peer has changed, so its MTU must be confirmed again."""
-
-    peer: ProbeName
-
-
-MtuInput = ProbeTargets | TunnelsInUse | ProbeSent | ProbeAnswered | PathChanged
-
-
-class SendSizedProbe(Struct, frozen=True):
-    """Output: send a probe to `address`, padded to an IP packet of `packet_bytes`."""
+class SendProbe(Struct, frozen=True):
+    """Output: send a probe to a peer's mesh address, padded to an IP packet of `packet_bytes` unless that is 0."""
 
     address: IPv4Address
     nonce: int
     packet_bytes: int
+    has_echo: bool = False
+    """True to send an ICMP echo request with the same nonce too."""
 
 
 class MtuChanged(Struct, frozen=True):
     """Emitted by `PathMtus` when the path MTU to a peer has changed."""
 
-    peer: ProbeName
+    peer: PeerName
     packet_bytes: int
 
 
-MtuOutput = SendSizedProbe | MtuChanged
+MtuOutput = SendProbe | MtuChanged
 
 
 class _Round(Struct):
@@ -120,8 +98,8 @@ class _Round(Struct):
     sizes: dict[int, int]
     """Maps the nonce of each probe in this MTU measurement to the probe's size in bytes."""
     ends_at: float
-    passed: int = 0
-    """Largest probe size that has been answered, or 0 before the first response."""
+    passed: list[int] = field(default_factory=list)
+    """The size of each answered probe."""
 
 
 class _Path(Struct):
@@ -129,10 +107,6 @@ class _Path(Struct):
     mtu: int
     is_proven: bool = False
     """True if a packet of size `mtu` has made it across the current path."""
-    confirming: int | None = None
-    """Nonce of the last probe that was padded to `mtu` to confirm that this size still gets through. None if no such
-    probe is outstanding.
-    """
     failed_raises: int = 0
     """Number of consecutive attempts to raise this path's MTU in which none of the larger probes was answered."""
     no_raise_before: float = -inf
@@ -152,7 +126,7 @@ def common_sizes(device_mtu: int) -> tuple[int, ...]:
 
 
 class PathMtus:
-    """The sans-I/O state machine that tracks the path MTU to every peer."""
+    """Tracks the path MTU to every peer, as a part of the prober."""
 
     def __init__(
         self,
@@ -174,11 +148,10 @@ class PathMtus:
         self._unproven, self._rng = unproven, rng
         self._adopted = {network: min(packet_bytes, device_mtu) for network, packet_bytes in adopted.items()}
         self._adopted_lengths = sorted({network.prefixlen for network in adopted}, reverse=True)
-        self._paths: dict[ProbeName, _Path] = {}
-        self._names: dict[IPv4Address, ProbeName] = {}
-        self._rounds: dict[ProbeName, _Round] = {}
+        self._paths: dict[PeerName, _Path] = {}
+        self._rounds: dict[PeerName, _Round] = {}
         """Maps each peer whose path MTU is being measured to the probes that were sent for that measurement."""
-        self._used: frozenset[ProbeName] = frozenset()
+        self.used: frozenset[PeerName] = frozenset()
         self._lineage_of = lineage_of
         self._idle_packets = FairBucket(burst=PACKETS_MAX, per_second=PACKETS_PER_SECOND)
         self._used_packets = FairBucket(burst=USED_PACKETS_MAX, per_second=USED_PACKETS_PER_SECOND)
@@ -186,7 +159,7 @@ class PathMtus:
 
     # -- queries --------------------------------------------------------------------------------------
 
-    def mtu(self, name: ProbeName, ranges: Iterable[IPv4Network] = ()) -> int:
+    def mtu(self, name: PeerName, ranges: Iterable[IPv4Network] = ()) -> int:
         """Return the measured or assumed path MTU to a peer, in bytes.
 
         For a peer that is not being probed yet, its blocks (`ranges`) are used to look up the MTU from before the agent
@@ -196,39 +169,19 @@ class PathMtus:
             return path.mtu
         return next((self._adopted[network] for network in ranges if network in self._adopted), self._unproven)
 
-    def proven(self, name: ProbeName) -> int | None:
+    def proven(self, name: PeerName) -> int | None:
         """Return the path MTU to a peer, or None if it has not been confirmed on the current path."""
         path = self._paths.get(name)
         return path.mtu if path is not None and path.is_proven else None
 
-    def probe_bytes(self, name: ProbeName) -> int:
-        """Return the size to which the prober should pad its next probe to a peer, or 0 for no padding."""
-        path = self._paths.get(name)
-        if path is None:
-            return 0
-        is_short = path.is_proven and name not in self._used and path.short_probes < SHORT_PROBES_BETWEEN
+    # -- calls of the prober ----------------------------------------------------------------------------
+
+    def next_probe_bytes(self, name: PeerName) -> int:
+        """Return the size to which the next regular probe is padded, or 0 for no padding."""
+        path = self._paths[name]
+        is_short = path.is_proven and name not in self.used and path.short_probes < SHORT_PROBES_BETWEEN
+        path.short_probes = path.short_probes + 1 if is_short else 0
         return 0 if is_short else path.mtu
-
-    # -- core -------------------------------------------------------------------------------------------
-
-    def receive(self, event: MtuInput, now: float) -> None:
-        match event:
-            case ProbeTargets(addresses=addresses):
-                self._set_targets(addresses)
-            case TunnelsInUse(peers=peers):
-                self._used = peers
-            case ProbeSent(peer=name):
-                if (path := self._paths.get(name)) is not None:
-                    self._probe_sent(event, path, now)
-            case ProbeAnswered(nonce=nonce, source=source):
-                if (peer := self._names.get(source)) is not None:
-                    self._answered(peer, self._paths[peer], nonce, now)
-            case PathChanged(peer=name):
-                if (path := self._paths.get(name)) is not None:
-                    self._paths[name] = _Path(path.address, path.mtu)
-                    self._rounds.pop(name, None)
-            case _:
-                assert_never(event)
 
     def tick(self, now: float) -> None:
         for name, ongoing in list(self._rounds.items()):
@@ -242,66 +195,61 @@ class PathMtus:
         outputs, self._outputs = self._outputs, []
         return outputs
 
-    # -- inputs ---------------------------------------------------------------------------------------
+    def add(self, name: PeerName, address: IPv4Address) -> None:
+        around = (IPv4Network((int(address), length), strict=False) for length in self._adopted_lengths)
+        adopted = (self._adopted[network] for network in around if network in self._adopted)
+        self._paths[name] = _Path(address, next(adopted, self._unproven))
 
-    def _set_targets(self, addresses: Mapping[ProbeName, IPv4Address]) -> None:
-        paths = {}
-        for name, address in addresses.items():
-            path = self._paths.get(name)
-            if path is None or path.address != address:
-                around = (IPv4Network((int(address), length), strict=False) for length in self._adopted_lengths)
-                adopted = (self._adopted[network] for network in around if network in self._adopted)
-                path = _Path(address, next(adopted, self._unproven))
-                self._rounds.pop(name, None)
-            paths[name] = path
-        for name in self._paths.keys() - paths.keys():
-            self._rounds.pop(name, None)
-        self._paths = paths
-        self._names = {address: name for name, address in addresses.items()}
+    def remove(self, name: PeerName) -> None:
+        del self._paths[name]
+        self._rounds.pop(name, None)
 
-    def _probe_sent(self, event: ProbeSent, path: _Path, now: float) -> None:
-        if event.packet_bytes:
-            path.confirming, path.short_probes = event.nonce, 0
-            return
-        path.short_probes += 1
-        if path.confirming is None:
-            return
-        # An unanswered probe is retried without padding. This probe is unpadded, so the preceding probe, which was
-        # padded to the MTU, was not answered in time.
-        path.confirming, path.is_proven = None, False
-        if event.peer not in self._rounds and path.no_check_before <= now:
-            self._start_round(event.peer, path, [size for size in self._sizes if size < path.mtu], now)
+    def path_changed(self, name: PeerName) -> None:
+        self._paths[name] = _Path(self._paths[name].address, self._paths[name].mtu)
+        self._rounds.pop(name, None)
 
-    def _answered(self, name: ProbeName, path: _Path, nonce: int, now: float) -> None:
-        if nonce == path.confirming:
-            path.confirming, path.is_proven = None, True
+    def probe_passed(self, name: PeerName, packet_bytes: int, now: float) -> None:
+        path = self._paths[name]
+        if packet_bytes == path.mtu:
+            path.is_proven = True
             if name not in self._rounds:
                 self._raise(name, path, now)
-        elif (ongoing := self._rounds.get(name)) is not None and nonce in ongoing.sizes:
-            packet_bytes = ongoing.sizes[nonce]
-            ongoing.passed = max(ongoing.passed, packet_bytes)
-            if packet_bytes == max(ongoing.sizes.values()):
-                self._end_round(name, now)
-            elif packet_bytes == min(ongoing.sizes.values()):
-                ongoing.ends_at = min(ongoing.ends_at, now + LAST_ANSWERS_S)
+
+    def probe_lost(self, name: PeerName, packet_bytes: int, now: float) -> None:
+        path = self._paths[name]
+        if packet_bytes == path.mtu and name not in self._rounds and path.no_check_before <= now:
+            path.is_proven, path.no_check_before = False, now + ROUND_S
+            # Extra probes of the current size keep heavy loss from lowering the MTU.
+            self._start_round(name, path, [path.mtu] * COPIES + [size for size in self._sizes if size < path.mtu], now)
+
+    def answered(self, name: PeerName, nonce: int, now: float) -> None:
+        """Handle a response that may belong to a round."""
+        ongoing = self._rounds.get(name)
+        if ongoing is None or nonce not in ongoing.sizes:
+            return
+        ongoing.passed.append(ongoing.sizes[nonce])
+        if ongoing.sizes[nonce] == max(ongoing.sizes.values()):
+            self._end_round(name, now)
+        elif nonce == next(reversed(ongoing.sizes)):
+            ongoing.ends_at = min(ongoing.ends_at, now + LAST_ANSWERS_S)
 
     # -- rounds ---------------------------------------------------------------------------------------
 
-    def _start_round(self, name: ProbeName, path: _Path, others: Iterable[int], now: float) -> None:
+    def _start_round(self, name: PeerName, path: _Path, others: Iterable[int], now: float) -> None:
         """Start measuring a path's MTU by sending probes of its current MTU and of each size in `others`.
 
         If that would exceed the rate limit on MTU probes, nothing is sent. The next regular probe that is padded to the
         MTU triggers another attempt.
         """
-        sizes = sorted({path.mtu, *others}, reverse=True) * COPIES
-        packets = self._used_packets if name in self._used else self._idle_packets
+        sizes = sorted([path.mtu, *others], reverse=True) * COPIES
+        packets = self._used_packets if name in self.used else self._idle_packets
         if not packets.take(self._lineage_of(name), now, count=len(sizes)):
             return
         probes = {self._rng.getrandbits(64): packet_bytes for packet_bytes in sizes}
         self._rounds[name] = _Round(probes, now + ROUND_S)
-        self._outputs += [SendSizedProbe(path.address, nonce, packet_bytes) for nonce, packet_bytes in probes.items()]
+        self._outputs += [SendProbe(path.address, nonce, packet_bytes) for nonce, packet_bytes in probes.items()]
 
-    def _raise(self, name: ProbeName, path: _Path, now: float) -> None:
+    def _raise(self, name: PeerName, path: _Path, now: float) -> None:
         """Try to raise a path's MTU by sending larger probes.
 
         Nothing is sent if the path already has the tunnel device's MTU, or during the pause that follows repeated
@@ -310,14 +258,14 @@ class PathMtus:
         if path.mtu < self.device_mtu and path.no_raise_before <= now:
             self._start_round(name, path, [size for size in self._sizes if size > path.mtu], now)
 
-    def _end_round(self, name: ProbeName, now: float) -> None:
+    def _end_round(self, name: PeerName, now: float) -> None:
         path, ended = self._paths[name], self._rounds.pop(name)
-        if ended.passed == 0:
-            path.no_check_before = now + CHECK_INTERVAL_S
+        largest = max(ended.passed, default=0)
+        if largest < path.mtu and ended.passed.count(largest) < COPIES:
             return
         path.is_proven = True
-        if ended.passed != path.mtu:
-            path.mtu, path.failed_raises, path.no_raise_before = ended.passed, 0, -inf
+        if largest != path.mtu:
+            path.mtu, path.failed_raises, path.no_raise_before = largest, 0, -inf
             self._outputs.append(MtuChanged(name, path.mtu))
         elif max(ended.sizes.values()) > path.mtu:
             path.failed_raises += 1

@@ -1,6 +1,6 @@
 """Sends probes through the tunnels and answers the probes of other peers.
 
-`tunnel_prober` decides when to probe each peer, and `path_mtu` decides the size of the probes. Both see every response.
+`tunnel_prober` decides when to probe each peer, with which size, and whether `echo_socket` pings it too.
 
 A probe is a UDP datagram between the mesh addresses of two peers, so like pod traffic it travels through WireGuard or
 not at all. It consists of "WMP1", a type byte (0 for a probe, 1 for a response), a 64-bit nonce in network byte order,
@@ -12,25 +12,29 @@ import socket
 import struct
 from collections import Counter
 from collections.abc import Mapping
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from ipaddress import IPv4Address
 from logging import INFO
 
+from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
-from weavemesh.mesh.connectivity import path_mtu, tunnel_prober
-from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelAlive, TunnelDead, TunnelHealth
+from weavemesh.mesh.connectivity import tunnel_prober
+from weavemesh.mesh.connectivity.echo_socket import ECHO_BYTES, EchoSocket
+from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelDead, TunnelsInUse, TunnelTested, TunnelVerdict
+from weavemesh.mesh.connectivity.path_mtu import MtuChanged, SendProbe
+from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelHealth
 from weavemesh.mesh.connectivity.tunnel_usage import counted_bytes
 from weavemesh.mesh.connectivity.udp_socket import DatagramSocket
-from weavemesh.mesh.peers.peer import ProbeName
 
 HEADERS_BYTES = 28
 """Combined size of the IPv4 and UDP headers."""
 
-TunnelEvent = TunnelAlive | TunnelDead | path_mtu.MtuChanged
+TunnelEvent = TunnelVerdict | MtuChanged
 
 _DATAGRAM = struct.Struct(">4sBQ")
 _MAGIC = b"WMP1"
@@ -61,118 +65,104 @@ def _nonce(content: bytes, wanted: int) -> int | None:
 
 
 class TunnelProbes:
-    """Runs the tunnel prober and path MTU discovery. Probes that fall due before `run` is called count as lost."""
+    """Runs the tunnel prober. Probes that fall due before `run` is called wait for it."""
 
-    def __init__(self, prober: Prober, mtus: path_mtu.PathMtus) -> None:
-        self._prober = prober
-        self.mtus = mtus
-        """The state of path MTU discovery. Read-only."""
-        self.flooded: Notifier[ProbeName] = Notifier("a flood of probes")
+    def __init__(self, prober: Prober) -> None:
+        self._prober, self.mtus, self.timeouts = prober, prober.mtus, prober.timeouts
+        self.flooded: Notifier[PeerName] = Notifier("a flood of probes")
         """Notified with the name of a peer whose probes the kernel is temporarily dropping because of a flood."""
         self.news: Notifier[TunnelEvent] = Notifier("a change of a tunnel")
-        """Notified of every probe response, every tunnel that goes silent, and every change of a path MTU."""
-        self._packet_bytes: Counter[int] = Counter()
-        self._addresses: Mapping[ProbeName, IPv4Address] = {}
-        self._known: set[int] = set()
-        """The mesh addresses of the probed peers, as integers for fast lookup."""
-        self._unsent: asyncio.Queue[tuple[bytes, str]] = asyncio.Queue()
-        self._runner: CoreRunner[tunnel_prober.ProbeInput, tunnel_prober.ProbeOutput] = CoreRunner(
-            prober, self._perform
-        )
-        self._mtu_runner: CoreRunner[path_mtu.MtuInput, path_mtu.MtuOutput] = CoreRunner(mtus, self._perform_mtu)
+        """Notified of every probe response, every verdict on a tunnel, and every change of a path MTU."""
+        self._packet_bytes: Counter[PeerName] = Counter()
+        self._addresses: Mapping[PeerName, IPv4Address] = {}
+        self._names: dict[str, PeerName] = {}
+        self._used: frozenset[PeerName] = frozenset()
+        self._monitored: frozenset[PeerName] = frozenset()
+        self._unsent: asyncio.Queue[SendProbe] = asyncio.Queue()
+        self._runner = CoreRunner[tunnel_prober.ProbeInput, tunnel_prober.ProbeOutput](prober, self._perform)
+        self.feed = self._runner.feed
 
-    def watch(self, addresses: Mapping[ProbeName, IPv4Address]) -> None:
-        """Replace the set of peers to probe."""
+    def watch(self, addresses: Mapping[PeerName, IPv4Address]) -> None:
+        """Replace the set of peers to probe. Monitored peers stay, since a starting agent publishes no address."""
+        missing = {name: self._addresses[name] for name in self._monitored & self._addresses.keys() - addresses.keys()}
+        addresses = {**missing, **addresses}
         if addresses == self._addresses:
             return
-        self._addresses = dict(addresses)
-        self._known = {int(address) for address in addresses.values()}
-        for address in self._packet_bytes.keys() - self._known:
-            del self._packet_bytes[address]
-        self._mtu_runner.feed(tunnel_prober.ProbeTargets(addresses))
-        self._runner.feed(tunnel_prober.ProbeTargets(addresses))
+        self._addresses = addresses
+        self._names = {socket.inet_ntoa(address.packed): name for name, address in addresses.items()}
+        for name in self._packet_bytes.keys() - addresses.keys():
+            del self._packet_bytes[name]
+        self.feed(tunnel_prober.ProbeTargets(addresses))
 
-    def use(self, peers: frozenset[ProbeName]) -> None:
+    def use(self, peers: frozenset[PeerName]) -> None:
         """Replace the set of tunnels that carry traffic, which are probed more often than idle tunnels."""
-        self._mtu_runner.feed(tunnel_prober.TunnelsInUse(peers))
-        self._runner.feed(tunnel_prober.TunnelsInUse(peers))
+        self._used = peers
+        self.feed(TunnelsInUse(peers | self._monitored))
+
+    def monitor(self, peers: frozenset[PeerName]) -> None:
+        """Replace the set of tunnels that are probed as if they always carried traffic."""
+        self._monitored = peers
+        self.use(self._used)
 
     def probe_often(self, *, sparing: bool) -> None:
         """Temporarily probe all tunnels more often, because a client is watching. `sparing` selects a lower rate."""
         rate = tunnel_prober.SPARING_PROBES_PER_SECOND if sparing else tunnel_prober.WATCHED_PROBES_PER_SECOND
-        self._runner.feed(tunnel_prober.Watched(rate))
+        self.feed(tunnel_prober.Watched(rate))
 
-    def probe_traffic_bytes(self, peer: ProbeName) -> int:
+    def probe_traffic_bytes(self, peer: PeerName) -> int:
         """Return how many of the bytes that WireGuard has counted for a peer are due to probes and their responses."""
-        return self._packet_bytes[int(self._addresses.get(peer, 0))]
-
-    def probe_now(self, peer: ProbeName) -> None:
-        """Probe a possibly dead peer immediately. No-op if it has never answered, as silence would prove nothing."""
-        if (health := self.health(peer)) is not None and health.last_answer is not None:
-            self._runner.feed(tunnel_prober.ProbeNow(peer))
-
-    def path_changed(self, peer: ProbeName) -> None:
-        """Probe a peer immediately and measure its MTU again, because the path to it has changed."""
-        self._mtu_runner.feed(path_mtu.PathChanged(peer))
-        self._runner.feed(tunnel_prober.ProbeNow(peer))
-
-    def address(self, peer: ProbeName) -> IPv4Address | None:
-        """Return a peer's mesh address, or None if the peer is not being probed."""
-        return self._addresses.get(peer)
+        return self._packet_bytes[peer]
 
     def health(self, name: str) -> TunnelHealth | None:
         """Return the health of the tunnel to a peer, or None if the peer is not being probed."""
-        return self._prober.health(ProbeName(name))
+        return self._prober.health(PeerName(name))
 
     async def run(self, address: IPv4Address, *, interface: str) -> None:
-        """Send and answer probes until cancelled. The socket is bound to the mesh `address` and to `interface`.
+        """Send and answer probes until cancelled. The sockets are bound to the mesh `address` and to `interface`.
 
         Raises UserError if the probe port cannot be bound.
         """
         endpoint = await DatagramSocket.bind(
             str(address), PROBE_PORT, interface=interface, dont_fragment=True, blocked=self._note_flood
         )
-        try:
+        with closing(endpoint), ExitStack() as stack:
+            echoes = None
+            # `RawPort` reports that raw sockets are not permitted.
+            with suppress(PermissionError):
+                echoes = EchoSocket(str(address), interface=interface, replied=self._echo_replied)
+                stack.callback(echoes.close)
             await supervision.supervise(
-                self._runner.run, self._mtu_runner.run, partial(self._receive, endpoint), partial(self._send, endpoint)
+                self._runner.run, partial(self._receive, endpoint), partial(self._send, endpoint, echoes)
             )
-        finally:
-            endpoint.close()
 
     def _note_flood(self, packed: bytes) -> None:
-        for name, address in self._addresses.items():
-            if address.packed == packed:
-                self.flooded.notify(name)
+        if name := self._names.get(socket.inet_ntoa(packed)):
+            self.flooded.notify(name)
 
     def _perform(self, output: tunnel_prober.ProbeOutput) -> None:
         match output:
-            case tunnel_prober.SendProbe(peer=peer, address=address, nonce=nonce):
-                packet_bytes = 0 if output.is_short else self.mtus.probe_bytes(peer)
-                self._mtu_runner.feed(path_mtu.ProbeSent(peer, nonce, packet_bytes))
-                self._unsent.put_nowait((encode_probe(nonce, packet_bytes=packet_bytes), str(address)))
-            case TunnelAlive() | TunnelDead():
-                self._publish(output)
-
-    def _perform_mtu(self, output: path_mtu.MtuOutput) -> None:
-        match output:
-            case path_mtu.SendSizedProbe(address=address, nonce=nonce, packet_bytes=packet_bytes):
-                self._unsent.put_nowait((encode_probe(nonce, packet_bytes=packet_bytes), str(address)))
-            case path_mtu.MtuChanged():
-                self._publish(output)
-
-    def _publish(self, event: TunnelEvent) -> None:
-        match event:
-            case path_mtu.MtuChanged(peer=peer, packet_bytes=packet_bytes):
+            case SendProbe():
+                self._unsent.put_nowait(output)
+                return
+            case MtuChanged(peer=peer, packet_bytes=packet_bytes):
                 log(INFO, Event.PATH_CHANGED, peer=peer, mtu=packet_bytes)
-            case TunnelDead(peer=peer) | TunnelAlive(peer=peer, is_first=True):
-                log(INFO, Event.PATH_CHANGED, peer=peer, answers=isinstance(event, TunnelAlive))
-        self.news.notify(event)
+            case TunnelTested(peer=peer):
+                log(INFO, Event.PATH_CHANGED, peer=peer, trial="passed" if output.has_passed else "failed")
+            case TunnelAlive(peer=peer, is_first=True):
+                log(INFO, Event.PATH_CHANGED, peer=peer, answers=True)
+            case TunnelDead(peer=peer) if (health := self.health(peer)) and health.last_answer is not None:
+                log(INFO, Event.PATH_CHANGED, peer=peer, answers=False)
+        self.news.notify(output)
 
-    async def _send(self, endpoint: DatagramSocket) -> None:
+    async def _send(self, endpoint: DatagramSocket, echoes: EchoSocket | None) -> None:
         while True:
-            content, address = await self._unsent.get()
-            self._count(content, address)
+            probe = await self._unsent.get()
+            content, address = encode_probe(probe.nonce, packet_bytes=probe.packet_bytes), str(probe.address)
+            self._count(address, HEADERS_BYTES + len(content))
             await endpoint.send(content, (address, PROBE_PORT))
+            if probe.has_echo and echoes is not None:
+                self._count(address, ECHO_BYTES)
+                echoes.send(address, probe.nonce)
 
     async def _receive(self, endpoint: DatagramSocket) -> None:
         async for content, (address, port) in endpoint:
@@ -181,20 +171,21 @@ class TunnelProbes:
             magic, kind, nonce = _DATAGRAM.unpack_from(content)
             if magic != _MAGIC:
                 continue
-            self._count(content, address)
+            peer = self._count(address, HEADERS_BYTES + len(content))
             if kind == _PROBE:
-                answer = _DATAGRAM.pack(_MAGIC, _ANSWER, nonce)
-                self._count(answer, address)
-                await endpoint.send(answer, (address, port))
-            elif kind == _ANSWER and port == PROBE_PORT:
-                answered = tunnel_prober.ProbeAnswered(nonce, IPv4Address(address))
+                self._count(address, HEADERS_BYTES + _DATAGRAM.size)
+                await endpoint.send(_DATAGRAM.pack(_MAGIC, _ANSWER, nonce), (address, port))
+            elif kind == _ANSWER and port == PROBE_PORT and peer is not None:
                 with supervision.contained("a probe"):
-                    self._mtu_runner.feed(answered)
-                    self._runner.feed(answered)
+                    self.feed(tunnel_prober.ProbeAnswered(peer, nonce))
 
-    def _count(self, content: bytes, address: str) -> None:
-        number = int.from_bytes(socket.inet_aton(address))
-        # Keep byte counters only for the addresses of probed peers. Otherwise a sender could exhaust memory by using
-        # arbitrary source addresses.
-        if number in self._known:
-            self._packet_bytes[number] += counted_bytes(HEADERS_BYTES + len(content))
+    def _echo_replied(self, address: str, nonce: int) -> None:
+        if peer := self._count(address, ECHO_BYTES):
+            with supervision.contained("a probe"):
+                self.feed(tunnel_prober.ProbeAnswered(peer, nonce, is_echo=True))
+
+    def _count(self, address: str, packet_bytes: int) -> PeerName | None:
+        """Count a packet to or from a probed peer, and return that peer. Other sources could exhaust the memory."""
+        if peer := self._names.get(address):
+            self._packet_bytes[peer] += counted_bytes(packet_bytes)
+        return peer

@@ -6,7 +6,7 @@ exactly the two endpoints that the checks came from. Allocations are soft state.
 within `ALLOCATION_LIFETIME_S`, and a restarted relay rebuilds them from the next requests.
 
 `relay_nftables` forwards the packets in the kernel. `relay_userspace` takes over if the two ends use different address
-families or if either uses a stream. The client side of the protocol is in `path_finder`.
+families or if either uses a stream. The client side of the protocol is in `relay_client`.
 
 An attacker could record requests and replay them from another address, so a request is accepted only if its nonce
 exceeds the peer's earlier nonces. The highest nonces are preserved across restarts (`last_nonces`).
@@ -26,7 +26,8 @@ from weavemesh.base.types import Endpoint
 from weavemesh.mesh.limits.lineages import LineageOf, unrelated
 from weavemesh.mesh.peers.peer import is_stream_address
 
-ALLOCATION_LIFETIME_S = 30.0
+ALLOCATION_LIFETIME_S = 90.0
+"""Long enough for the agent at either end to pause for a minute, or to be upgraded."""
 USE_VALID_S = 2.0
 """Time after a peer's last allocation request during which the peer is assumed to still send through this relay. It is
 short because peers can switch to another relay without notice.

@@ -28,35 +28,27 @@ def common_relays(
     and this host would keep trying them instead of an honest relay.
     """
     path = paths[peer]
-    announced = path.relays.announced or {}
+    announced = path.relays.announced
     reached = _reached({relay: paths[relay] for relay in announced if relay in paths} if announced else paths)
     if not reached and len(announced) >= timing.RELAYS_ANNOUNCED_MAX:
         # This host reaches none of the relays that the peer announced. The announcement is full and may have omitted
         # others, so try every relay that this host reaches.
         reached = _reached(paths)
-    rtts = {
-        relay: rtt + announced.get(relay, rtt)
-        for relay, rtt in reached.items()
-        if relay != peer and path.relays.avoided_until.get(relay, -inf) <= now
-    }
+    rtts = {relay: rtt + announced.get(relay, rtt) for relay, rtt in reached.items() if relay != peer}
+    # Relays that have just failed are left out. If that leaves none, the one that failed first gets another chance.
+    avoided = [relay for relay, at in path.relays.failed_at.items() if relay in rtts and now < at + timing.AVOID_S]
+    for relay in avoided[len(avoided) == len(rtts) and not path.works :]:
+        del rtts[relay]
     failed = [
         lineage_of(relay)
         for relay, failed_at in path.relays.failed_at.items()
         if now < failed_at + timing.FAILURE_KEPT_S
     ]
     related = {relay: sum(common_prefix_length(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
-    least = min(related.values(), default=0)
-    kept = (relay for relay in rtts if related[relay] == least or (relay == path.relay and path.is_relayed))
+    lossy = path.relay if path.loss or path.signal.loss else None
+    least = min((count for relay, count in related.items() if relay != lossy), default=inf)
+    kept = (relay for relay in rtts if related[relay] <= least or (relay == path.relay and path.is_relayed))
     return {relay: rtts[relay] for relay in sorted(kept, key=lambda relay: (rtts[relay], relay))}
-
-
-def udp_relays(
-    paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float, lineage_of: LineageOf = unrelated
-) -> list[PeerName]:
-    """Return the relays that both this host and `peer` are known to reach over UDP, fastest first."""
-    announced = paths[peer].relays.announced or {}
-    rtts = common_relays(paths, peer, now, lineage_of)
-    return [relay for relay, rtt in rtts.items() if relay in announced and rtt < timing.STREAM_COST_S]
 
 
 def is_better_relay(
@@ -83,7 +75,7 @@ def direct_relays(
     if len(relays) > timing.RELAYS_ANNOUNCED_MAX:
         half, weights = timing.RELAYS_ANNOUNCED_MAX // 2, shares(relays, lineage_of)
         kept = {*relays[:half], *sorted(relays[half:], key=lambda relay: -weights[relay])[:half]}
-        theirs = (paths[exclude].relays.announced if exclude in paths else None) or {}
+        theirs = paths[exclude].relays.announced if exclude in paths else {}
         streamed = [relay for relay in relays if max(reached[relay], theirs.get(relay, 0.0)) >= timing.STREAM_COST_S]
         relays = [relay for relay in relays if relay in kept or relay in streamed[: timing.STREAM_RELAYS_ANNOUNCED_MAX]]
     return tuple((relay, reached[relay]) for relay in relays)
@@ -93,7 +85,7 @@ def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
     """Map each relay that this host can use to its round-trip time, plus a penalty if it is reached over a stream."""
     reached = {}
     for relay, path in paths.items():
-        if not path.peer.relay_ports:
+        if not path.peer.relay_ports or not path.peer.reachable:
             continue
         if path.stream is not None and path.relay_address == path.stream.endpoint.address:
             reached[relay] = timing.STREAM_COST_S + (path.rtt_s or 0.0)
@@ -117,13 +109,15 @@ def is_relay_direct(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> bool:
     return relay is not None and (relay.stream is not None if path.enters_stream else relay.kind is PathKind.DIRECT)
 
 
-def is_relay_endpoint(paths: Mapping[PeerName, PeerPath], endpoint: Endpoint) -> bool:
-    """Return whether the endpoint is a relay port of any known peer."""
-    return any(
+def is_indirect(paths: Mapping[PeerName, PeerPath], endpoint: Endpoint) -> bool:
+    """Return whether the endpoint leads into a stream, or is a relay port of any known peer."""
+    if is_stream_address(endpoint.address):
+        return True
+    return endpoint.port in RELAY_PORTS and any(
         known.address == endpoint.address
         for relay in paths.values()
         if endpoint.port in relay.peer.relay_ports
-        for known in (*relay.contact.checked, *relay.peer.endpoints)
+        for known in (*relay.checked, *relay.peer.endpoints)
     )
 
 

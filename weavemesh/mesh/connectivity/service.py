@@ -37,6 +37,7 @@ from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.mesh.connectivity.events import PathInput, PathOutput, PathView
 from weavemesh.mesh.connectivity.path import PathKind
 from weavemesh.mesh.connectivity.path_finder import PathFinder
+from weavemesh.mesh.connectivity.path_mtu import MtuChanged
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.connectivity.raw_socket import RawPort
 from weavemesh.mesh.connectivity.relay import Relay
@@ -45,12 +46,12 @@ from weavemesh.mesh.connectivity.requests import WATCH_TUNNELS, WatchRequest
 from weavemesh.mesh.connectivity.signaling import decode_signal, encode_signal
 from weavemesh.mesh.connectivity.streams import Streams
 from weavemesh.mesh.connectivity.timing import KEEPALIVE_DELAY_S
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
+from weavemesh.mesh.connectivity.tunnel_prober import PathSet
 from weavemesh.mesh.connectivity.tunnel_usage import TunnelUsage
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.limits.lineages import shares
-from weavemesh.mesh.peers.peer import PathPeer, PlannedPeer, ProbeName, is_stream_address
+from weavemesh.mesh.peers.peer import PathPeer, PlannedPeer, is_stream_address
 from weavemesh.mesh.peers.summary import TCP_PATHS_MAX, endpoint_texts
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -140,7 +141,9 @@ class ConnectivityService(Service):
         # Relays remember this host's highest nonce, so nonces must keep increasing across restarts. Derive them from
         # the epoch rather than from the wall clock, which may have been set back.
         nonce = epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9)
-        self.paths = PathFinder(name=self._name, nonce=nonce, lineage_of=self._lineage_of, rng=SystemRandom())
+        self.paths = PathFinder(
+            name=self._name, nonce=nonce, lineage_of=self._lineage_of, rng=SystemRandom(), timeouts=probes.timeouts
+        )
         self.relay = relay
         self.forwarder = RelayForwarder(relay, peers)
         self.streams = Streams(config, transport, mesh, peers, self.forwarder.userspace)
@@ -155,7 +158,7 @@ class ConnectivityService(Service):
         self._usage = TunnelUsage()
         self._raw: RawPort | None = None
         self._endpoints = EndpointQueue(
-            tunnel, own_name=self._name, lineage_of=self._lineage_of, timeouts=self.paths.timeouts
+            tunnel, own_name=self._name, lineage_of=self._lineage_of, timeouts=probes.timeouts
         )
         self._endpoints.keepalive_sent.watch(self._keepalive_sent)
         self._paths_changed = asyncio.Event()
@@ -192,12 +195,10 @@ class ConnectivityService(Service):
             self._runner.feed(events.SignalReceived(message.source, signal))
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
-        match event:
-            case TunnelDead(peer=peer):
-                self._runner.feed(events.TunnelSilent(PeerName(peer)))
-            case TunnelAlive(peer=peer, rtt_s=rtt_s):
-                self._endpoints.tunnel_answered(PeerName(peer))
-                self._runner.feed(events.TunnelAnswered(PeerName(peer), rtt_s))
+        if isinstance(event, events.TunnelAlive):
+            self._endpoints.tunnel_answered(event.peer)
+        if not isinstance(event, MtuChanged):
+            self._runner.feed(event)
 
     # -- queries --------------------------------------------------------------------------------------
 
@@ -251,8 +252,10 @@ class ConnectivityService(Service):
                 if send_keepalive and peer < self._name:
                     asyncio.get_running_loop().call_later(KEEPALIVE_DELAY_S, self._send_late_keepalive, peer, endpoint)
                     send_keepalive = False
-                self._endpoints.add(peer, endpoint, send_keepalive=send_keepalive)
+                self._endpoints.add(peer, endpoint, send_keepalive=send_keepalive, renew=output.renew_session)
                 self._peers.choose(peer, endpoint)
+            case events.ProbeTunnel() | events.TestTunnel():
+                self.probes.feed(output)
             case events.SendSignal(peer=peer, signal=signal):
                 self._mesh.send(PATH_CHANNEL, peer, encode_signal(signal))
             case events.OpenStream(peer=peer):
@@ -276,8 +279,7 @@ class ConnectivityService(Service):
 
     def _send_late_keepalive(self, peer: PeerName, endpoint: Endpoint) -> None:
         """Send the delayed keepalive to a newly chosen endpoint, unless the path has changed in the meantime."""
-        view = self.paths.view(peer)
-        if view is not None and view.path is not None and view.path.endpoint == endpoint:
+        if (path := self.paths.carrier(peer)) is not None and path.endpoint == endpoint:
             self._endpoints.add(peer, endpoint, send_keepalive=True)
 
     def _perform_relay(self, output: relaying.RelayOutput) -> None:
@@ -378,7 +380,7 @@ class ConnectivityService(Service):
             transport=path and path.transport,
             endpoint=endpoint.text(),
         )
-        self.probes.path_changed(ProbeName(peer))
+        self.probes.feed(PathSet(peer, endpoint))
 
     async def _read_device(self) -> None:
         """Read the device to learn each peer's current endpoint and which tunnels are in use."""
@@ -391,15 +393,16 @@ class ConnectivityService(Service):
             ]
             now = asyncio.get_running_loop().time()
             used = self._usage.update(
-                {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}, self._probe_traffic, now
+                {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}, self.probes.probe_traffic_bytes, now
             )
-            self.probes.use(frozenset(ProbeName(name) for name in used))
+            self.probes.use(frozenset(used))
+            self._runner.feed(events.TunnelsInUse(frozenset(used)))
             self._runner.feed(
                 events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})
             )
             for name, _ in peers:
-                if (view := self.paths.view(name)) is not None and view.path is not None:
-                    self._peers.choose(name, view.path.endpoint)
+                if (path := self.paths.carrier(name)) is not None:
+                    self._peers.choose(name, path.endpoint)
 
     async def _poll_device(self) -> None:
         await self._has_peers.wait()
@@ -431,9 +434,6 @@ class ConnectivityService(Service):
             return sum(int(file.read_bytes()) for file in self._counter_files)
         except OSError:
             return 0
-
-    def _probe_traffic(self, peer: PeerName) -> int:
-        return self.probes.probe_traffic_bytes(ProbeName(peer))
 
     async def _watch_addresses(self) -> None:
         watch = HostWatch.open(self._interface, "addresses")

@@ -10,7 +10,7 @@ import msgspec
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity.events import SignalMessage
+from weavemesh.mesh.connectivity.events import SignalMessage, TrialStep
 
 SIGNAL_BYTES_MAX: Final = 4096
 
@@ -18,20 +18,24 @@ _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=60)]
 
 
-class _Signal(msgspec.Struct, frozen=True):
+class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
     endpoints: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=8)]
     relays: Annotated[tuple[tuple[_Text, _Seconds], ...], msgspec.Meta(max_length=16)]
     use: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=4)]
     lost: bool
     reply: bool
+    loss: Annotated[float, msgspec.Meta(ge=0, le=1)] | None = None
+    carrier: Annotated[str, msgspec.Meta(max_length=64)] | None = None
+    step: TrialStep | None = None
 
 
 def encode_signal(signal: SignalMessage) -> bytes:
     """Serialize a signaling message, which two peers exchange to set up a path, into at most SIGNAL_BYTES_MAX bytes."""
     endpoints = tuple(endpoint.text() for endpoint in signal.endpoints)
     relays = tuple((str(relay), min(60.0, rtt_s)) for relay, rtt_s in signal.relays)
+    trial = signal.loss, signal.carrier, signal.step
     return msgspec.msgpack.encode(
-        _Signal(endpoints, relays, tuple(signal.allocations), signal.has_no_path, signal.wants_reply)
+        _Signal(endpoints, relays, tuple(signal.allocations), signal.has_no_path, signal.wants_reply, *trial)
     )
 
 
@@ -49,4 +53,5 @@ def decode_signal(content: bytes) -> SignalMessage | None:
     except (ValueError, RecursionError):
         return None
     relays = tuple((PeerName(relay), rtt_s) for relay, rtt_s in signal.relays)
-    return SignalMessage(endpoints, relays, tuple(map(PeerName, signal.use)), signal.lost, signal.reply)
+    trial = signal.loss, signal.carrier, signal.step
+    return SignalMessage(endpoints, relays, tuple(map(PeerName, signal.use)), signal.lost, signal.reply, *trial)

@@ -1,440 +1,396 @@
-"""Probes the tunnel to each peer and tracks its round-trip time, packet loss and last response.
+"""Probes the tunnel to each peer, and judges whether it carries packets. This module does no I/O.
 
-This module does no I/O. `probe_service` sends the probes and receives the responses through a UDP socket inside the
-mesh, and `path_finder` uses the results to decide when to look for another path.
+The peer's agent answers probes. Once one is unanswered, each further probe comes with an ICMP echo request, which the
+peer's kernel answers. Either response shows that the tunnel works. Without both, it is *silent* after a few retries.
 
-A new peer is first probed when a path to it is found, or after `SETTLE_S`, and then at short intervals until it
-responds. These first probes are rate-limited, because each needs a handshake. In a large mesh, a peer that has no path
-and has never responded is probed only rarely, since it may be a Sybil host. A tunnel in use is probed about once a
-second. All idle tunnels share `IDLE_PROBES_PER_SECOND`, so that the cost does not grow with the mesh. That rate is
-raised while a client is watching.
-
-A probe that is unanswered after a few round-trip times is retried at short intervals. After several unanswered probes
-the tunnel is *silent*, which is reported once per path. A probe counts as lost after `ANSWER_TIMEOUT_S`.
-
-Responses arrive late when this host, or all hosts, are short of CPU time, so `gossip.adaptive_timeout` extends the
-timeouts. Otherwise working tunnels would be reported as silent, and every late response would cause more probes.
+A tunnel in use is probed about once a second, and any tunnel faster after a loss. Idle tunnels share one rate, so that
+their cost does not grow with the mesh. First probes are rate-limited, because each needs a handshake. In a large mesh,
+an unproven peer without a path is hardly probed, since it may be a Sybil host.
 """
 
 from collections.abc import Mapping
 from ipaddress import IPv4Address
-from math import inf
+from math import ceil, inf
 from random import Random
 from typing import assert_never
 
 from msgspec import Struct, field
 
+from gossip import PeerName
+from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity.path_mtu import MtuOutput, PathMtus, SendProbe
+from weavemesh.mesh.connectivity.probe_history import WINDOW_S, Probe, ProbeHistory
 from weavemesh.mesh.connectivity.timers import Timers
 from weavemesh.mesh.limits.fair_queue import FairQueue
 from weavemesh.mesh.limits.lineages import LineageOf, is_unproven, unrelated
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
-from weavemesh.mesh.peers.peer import ProbeName
 
 SETTLE_S = 1.0
-"""Delay before the first probe to a new peer, by which time a path has usually been found. An earlier probe would start
-a WireGuard handshake that collides with the handshake sent when the path is found, leaving both ends without a session.
-"""
+"""Delay before the first probe to a new peer. An earlier handshake would collide with the one on the first path."""
 FIRST_INTERVAL_S = 0.5
-"""Interval between probes to a peer that has never answered."""
-PROBES_PER_SECOND_MAX = 20.0
-"""Maximum combined rate of probes to peers that have never answered. An initial burst is sent without delay."""
-BURST = 16
-FIRST_BACKOFF = 1.5
-"""In a large mesh, the interval between probes on a new path grows by this factor until the peer first answers."""
+"""Shortest interval between probes while a tunnel is silent or new."""
+BURST, PROBES_PER_SECOND_MAX = 16, 20.0
+"""Burst and rate of the probes to peers that have never answered."""
 SPECULATIVE_PROBES_PER_SECOND = 0.05
-"""Combined rate of probes to peers that have no path and have never answered. It is low because each probe makes
-WireGuard retry its handshake for 90 s.
-"""
-EARLY_PATH_KEPT_S = 600.0
-"""How long to remember that a path to a peer was found, if that happens before the peer is registered for probing."""
+"""Rate of probes to unproven peers without a path. Each makes WireGuard retry its handshake for 90 s."""
 LATER_PROBES_PER_SECOND_MAX = 300.0
-"""Maximum combined rate of probes to peers that have answered at least once. The value is also the burst size.
-
-If the tunnels in use would need a higher rate, every tunnel is probed less often.
-"""
+"""Burst and rate of all other probes. If the tunnels in use need more, each is probed less often."""
 USED_INTERVAL_S = 0.94
-"""Interval between probes on a tunnel in use.
-
-The interval is short enough for the probes to detect a reduced path MTU before TCP's third retransmission. TCP
-retransmits a lost segment after 0.2, 0.6, 1.4 and 3 s (RFC 6298 §5, with Linux's minimum timeout), so missing the third
-retransmission would stall a transfer for 3 s.
+"""Interval between probes on a tunnel in use. It finds a reduced MTU before TCP's third retransmission after 1.4 s,
+and so avoids a stall of 3 s (RFC 6298 §5, with Linux's minimum timeout).
 """
-NEWLY_USED_WITHIN_S = 0.2
-"""Maximum delay before probing an idle tunnel that starts to carry traffic.
-
-The tunnel's path may have changed since it was last probed.
-"""
-IDLE_INTERVAL_S = 2.0
-"""Minimum interval between probes on an idle tunnel."""
 IDLE_PROBES_PER_SECOND = 0.5
-"""Combined rate of probes on idle tunnels. It can be low because these probes only keep `weavemesh status` up to date.
-A tunnel that comes into use is probed immediately.
-"""
-WATCHED_PROBES_PER_SECOND = 50.0
-"""Combined rate of probes on idle tunnels while a client such as `weavemesh status` is watching. With 300 peers, a
-failure is detected within 7 s.
-"""
-SPARING_PROBES_PER_SECOND = 1.5
-"""Combined rate of probes on idle tunnels while a long-running client, such as the live map, displays their state.
-
-The rate is low because each probe costs up to 2 ms of CPU time.
-"""
+"""Rate of probes on all idle tunnels together. They only keep `weavemesh status` up to date."""
+WATCHED_PROBES_PER_SECOND, SPARING_PROBES_PER_SECOND = 50.0, 1.5
+"""That rate while a command is waiting for the tunnels, and while a long-running client such as the map shows them."""
 WATCHED_FOR_S = 15.0
-"""How long tunnels are probed at a higher rate after a client such as `weavemesh status` asks for fresh tunnel data."""
-ANSWER_TIMEOUT_S = 4.0
 OVERDUE_AFTER_S = 0.3
-"""How long to wait, at least, before the response to a probe counts as overdue.
-
-On a slow path, the wait is three round-trip times plus 0.1 s.
-"""
+"""Minimum time after which a response is overdue."""
 RETRY_INTERVAL_S = 0.15
-"""Interval between retries of a probe whose response is overdue."""
+"""Interval between probes after an overdue response or a loss."""
 SILENT_AFTER_PROBES = 4
-"""Number of probes in a row that must go unanswered before a tunnel is reported as not working."""
-LOSS_WINDOW = 16
-"""Number of recent probes over which a tunnel's packet loss is computed."""
+"""Number of unanswered probes in a row that make a tunnel silent. Each recent loss adds one."""
+BLOCKED_AFTER_S = 7.0
+"""How long a tunnel may take to answer on a path that answers checks. WireGuard retries a handshake after 5 s."""
 RTT_SMOOTHING = 0.25
 """Weight of a new sample in the smoothed round-trip time. RFC 6298 uses 1/8, but probes are rarer than TCP segments."""
-SILENT_AFTER_S = 10.0
-"""Time without a response after which a tunnel in use is considered dead."""
+TEST_BYTES = 944
+"""Size of the probes in a trial. They fit nearly any path, and still meet limits on bandwidth."""
 
 
 class ProbeTargets(Struct, frozen=True):
-    """Input: the complete set of peers to probe, with their mesh addresses. It replaces the previous set."""
+    """Input: the complete set of peers to probe, with their mesh addresses."""
 
-    addresses: Mapping[ProbeName, IPv4Address]
-
-
-class TunnelsInUse(Struct, frozen=True):
-    """Input: the complete set of peers whose tunnels currently carry traffic. It replaces the previous set."""
-
-    peers: frozenset[ProbeName]
+    addresses: Mapping[PeerName, IPv4Address]
 
 
 class ProbeAnswered(Struct, frozen=True):
-    """Input: a probe response has arrived from the mesh address `source`."""
+    """Input: a response has arrived from the mesh address of `peer`."""
 
+    peer: PeerName
     nonce: int
-    source: IPv4Address
+    is_echo: bool = False
 
 
-class ProbeNow(Struct, frozen=True):
-    """Input: probe a peer immediately, usually because the path to it has changed."""
+class PathSet(Struct, frozen=True):
+    """Input: the device has been given an endpoint that has answered a check."""
 
-    peer: ProbeName
+    peer: PeerName
+    endpoint: Endpoint
 
 
 class Watched(Struct, frozen=True):
-    """Input: a client is watching the state of all tunnels, so they should be probed more often."""
+    """Input: a client is watching, so the idle tunnels share this rate for `WATCHED_FOR_S`."""
 
     probes_per_s: float = WATCHED_PROBES_PER_SECOND
-    """Maximum combined rate of probes on idle tunnels while this client is monitoring the tunnels' state."""
 
 
-ProbeInput = ProbeTargets | TunnelsInUse | ProbeAnswered | ProbeNow | Watched
-
-
-class SendProbe(Struct, frozen=True):
-    """Output: send a probe to a peer's mesh address."""
-
-    peer: ProbeName
-    address: IPv4Address
-    nonce: int
-    is_short: bool
-    """True to send an unpadded probe, which fits any path. Set for retries and until the peer first responds."""
-
-
-class TunnelAlive(Struct, frozen=True):
-    """Output: a peer has answered a probe."""
-
-    peer: ProbeName
-    rtt_s: float
-    is_first: bool
-    """True if this is the peer's first response, or its first since the tunnel went silent."""
-
-
-class TunnelDead(Struct, frozen=True):
-    """Output: a peer's tunnel has gone silent. This is reported once, and again if it stays silent on a new path."""
-
-    peer: ProbeName
-
-
-ProbeOutput = SendProbe | TunnelAlive | TunnelDead
+_Request = PathSet | events.ProbeTunnel | events.TestTunnel
+ProbeInput = ProbeTargets | events.TunnelsInUse | ProbeAnswered | Watched | _Request
+ProbeOutput = MtuOutput | events.TunnelVerdict
 
 
 class TunnelHealth(Struct, frozen=True):
     """The results of probing one tunnel."""
 
     rtt_s: float | None
-    """Smoothed round-trip time in seconds, or None before the first response."""
     last_answer: float | None
-    """Time of the last response on the prober's clock, or None before the first response."""
     loss: float
-    """Fraction of the last `LOSS_WINDOW` probes that were lost, from 0 to 1."""
+    """Fraction of the recent probes that were lost in either direction. It is 1 while the tunnel is silent."""
     silent: bool = False
-    """True if the most recent probes all went unanswered."""
-    silent_after_s: float = SILENT_AFTER_S
-    """Time since the last response after which the tunnel is considered dead, even if no probe was sent."""
+    """True if the latest probes and echoes all went unanswered."""
+    is_lossy: bool = False
+    """True if the loss is heavy and lasting."""
+    agent_silent_since: float = inf
+    """The time since which only the peer's kernel has answered."""
 
-    def is_alive(self, now: float) -> bool:
-        """Return whether the tunnel has answered a probe recently."""
-        if self.last_answer is None or self.silent:
-            return False
-        return now - self.last_answer <= self.silent_after_s
+    @property
+    def is_alive(self) -> bool:
+        return self.last_answer is not None and not self.silent
+
+
+class _Test(Struct):
+    request: events.TestTunnel
+    counts_from: float
+    history: ProbeHistory = field(default_factory=ProbeHistory)
 
 
 class _Target(Struct):
+    name: PeerName
     address: IPv4Address
+    history: ProbeHistory = field(default_factory=ProbeHistory)
+    test: _Test | None = None
+    endpoint: Endpoint | None = None
     rtt_s: float | None = None
     last_answer: float | None = None
+    unanswered: int = 0
+    """Number of probes since the last response or the last path."""
+    waiting_since: float = inf
+    """When the first probe was sent that the agent has yet to answer."""
     silent: bool = False
-    is_reported: bool = False
-    """True if the tunnel has already been reported as silent on the current path."""
-    retry_s: float = inf
-    """How long to wait before the next probe if the peer has never answered. `inf` while it has no known path.
+    report_from: float = -inf
+    """Earliest time at which to report silence. It is `inf` once that has been done."""
+    blocked_at: float = inf
+    """When a silent tunnel counts as blocked. It is `inf` unless a path was set after the last response."""
 
-    The delay grows with each unanswered probe.
-    """
-    unanswered: list[float] = field(default_factory=list)
-    """Send times of the most recent probes since the last response."""
-    lost: list[bool] = field(default_factory=list)
-    used_since: float = -inf
-    """Time at which the tunnel last came into use."""
-    counted_since: float = -inf
-    """When the current path first worked. Probes sent before this time do not count towards packet loss."""
+    @property
+    def is_alive(self) -> bool:
+        return self.last_answer is not None and not self.silent
 
-    def note(self, *, lost: bool) -> None:
-        self.lost.append(lost)
-        del self.lost[:-LOSS_WINDOW]
-
-    def overdue_after_s(self) -> float:
-        """Return the time in seconds after which a response from this peer is overdue."""
-        return max(OVERDUE_AFTER_S, 3 * (self.rtt_s or 0.0) + 0.1)
-
-
-class _SentProbe(Struct, frozen=True):
-    peer: ProbeName
-    sent_at: float
-    expires_at: float
-    """Time after which the probe counts as lost and its response is ignored."""
+    @property
+    def overdue_s(self) -> float:
+        return max(OVERDUE_AFTER_S, 3 * (self.test.request.rtt_s if self.test else self.rtt_s or 0.0) + 0.1)
 
 
 class Prober:
     """The sans-I/O state machine that schedules tunnel probes and tracks the health of every tunnel."""
 
-    def __init__(self, *, rng: Random, lineage_of: LineageOf = unrelated) -> None:
-        self._rng = rng
-        self._targets: dict[ProbeName, _Target] = {}
-        self._used: frozenset[ProbeName] = frozenset()
+    def __init__(self, mtus: PathMtus, *, rng: Random, lineage_of: LineageOf = unrelated) -> None:
+        self.mtus, self._rng, self._lineage_of = mtus, rng, lineage_of
+        self.timeouts = SharedTimeouts()
+        self._targets: dict[PeerName, _Target] = {}
+        self._used: frozenset[PeerName] = frozenset()
         self._watched_until: dict[float, float] = {}
-        """Maps each probe rate that a monitoring client has requested to the time when that request expires."""
-        self._addresses: Mapping[ProbeName, IPv4Address] = {}
-        self._lineage_of = lineage_of
-        self._answering: set[ProbeName] = set()
-        """The peers that have answered at least one probe."""
-        self._early_paths: dict[ProbeName, float] = {}
-        """Maps each peer that is not registered for probing yet to the time when a path to it was found.
-
-        Once registered, these peers are probed promptly.
-        """
-        self._timers = Timers[ProbeName]()
-        self._first_probes = FairQueue[ProbeName](burst=BURST, per_second=PROBES_PER_SECOND_MAX)
-        self._later_probes = FairQueue[ProbeName](
-            burst=LATER_PROBES_PER_SECOND_MAX, per_second=LATER_PROBES_PER_SECOND_MAX
-        )
-        self._in_flight: dict[int, _SentProbe] = {}
-        """Outstanding probes by nonce, oldest first."""
-        self._timeouts = SharedTimeouts()
+        """The time until which each rate of `Watched` applies."""
+        self._answering: set[PeerName] = set()
+        """The peers that have answered at least once."""
+        self._early_paths: dict[PeerName, tuple[Endpoint, float]] = {}
+        """The paths that were set before their peers became targets, and when."""
+        self._timers = Timers[PeerName]()
+        self._first_probes = FairQueue[PeerName](burst=BURST, per_second=PROBES_PER_SECOND_MAX)
+        rate = LATER_PROBES_PER_SECOND_MAX
+        self._later_probes = FairQueue[PeerName](burst=rate, per_second=rate)
         self._outputs: list[ProbeOutput] = []
 
     def receive(self, event: ProbeInput, now: float) -> None:
         match event:
+            case ProbeAnswered():
+                if event.peer in self._targets:
+                    self._answered(self._targets[event.peer], event, now)
             case ProbeTargets():
                 self._set_targets(event.addresses, now)
-            case TunnelsInUse(peers=peers):
+            case events.TunnelsInUse(peers=peers):
                 for name in sorted(self._targets.keys() & peers - self._used):
-                    self._targets[name].used_since = now
-                    self._probe_within(name, NEWLY_USED_WITHIN_S, now)
-                self._used = peers
-            case ProbeAnswered():
-                self._answered(event, now)
-            case ProbeNow(peer=peer):
-                if (target := self._targets.get(peer)) is not None:
-                    # Allow the tunnel to be reported as dead again, in case it does not answer on the new path either.
-                    target.is_reported = False
-                    target.unanswered.clear()
-                    target.retry_s = FIRST_INTERVAL_S
-                    self._timers.set(peer, now)
-                else:
-                    self._early_paths[peer] = now
+                    self._probe_within(self._targets[name], RETRY_INTERVAL_S, now)
+                self._used = self.mtus.used = peers
             case Watched(probes_per_s=probes_per_s):
                 before_s = self._watched_interval_s(now)
                 self._watched_until[probes_per_s] = now + WATCHED_FOR_S
-                if (interval_s := self._watched_interval_s(now)) < before_s:
-                    for name in sorted(self._answering):
-                        # Do not bring forward probes that are due soon anyway. Otherwise a monitoring client that
-                        # renews its request for frequent probes only after it has expired would double the probe rate.
-                        if self._timers.get(name) > now + interval_s:
-                            self._probe_within(name, interval_s, now)
-            case _:
-                assert_never(event)
+                interval_s = self._watched_interval_s(now)
+                for name in sorted(self._answering) if interval_s < before_s else ():
+                    self._probe_within(self._targets[name], interval_s, now)
+            case _ if event.peer in self._targets:
+                self._requested(self._targets[event.peer], event, now)
+            case PathSet():
+                self._early_paths[event.peer] = event.endpoint, now
 
     def tick(self, now: float) -> None:
-        if late_s := self._timeouts.timer_fired(min(self._next_timer_at(), now), now):
-            for target in (self._targets[name] for name in self._answering):
-                target.unanswered = [sent_at + late_s for sent_at in target.unanswered]
-        while self._in_flight:
-            nonce, probe = next(iter(self._in_flight.items()))
-            if now < probe.expires_at:
-                break
-            del self._in_flight[nonce]
-            if probe.peer in self._targets and probe.sent_at >= self._targets[probe.peer].counted_since:
-                self._targets[probe.peer].note(lost=True)
+        self.timeouts.timer_fired(min(self._timers.next_at(), now), now)
+        self.mtus.tick(now)
         for name in self._timers.take_due(now):
-            queue = self._later_probes if name in self._answering else self._first_probes
-            if queue.admit(name, self._lineage_of(name), now):
-                self._send_probe(name, self._targets[name], now)
+            target, queue = self._targets[name], self._later_probes if name in self._answering else self._first_probes
+            if target.test is not None:
+                self._continue_test(target, target.test, now)
+            elif queue.admit(name, self._lineage_of(name), now):
+                self._probe(target, now)
         for name in (*self._later_probes.serve(now), *self._first_probes.serve(now)):
-            self._send_probe(name, self._targets[name], now)
+            self._probe(self._targets[name], now)
 
     def deadline(self) -> float | None:
-        deadline = min(self._next_timer_at(), self._first_probes.next_at(), self._later_probes.next_at())
+        queued_at = min(self._first_probes.next_at(), self._later_probes.next_at())
+        deadline = min(self._timers.next_at(), queued_at, self.mtus.deadline() or inf)
         return None if deadline == inf else deadline
-
-    def _next_timer_at(self) -> float:
-        return min(self._timers.next_at(), next((probe.expires_at for probe in self._in_flight.values()), inf))
 
     def outputs(self) -> list[ProbeOutput]:
         outputs, self._outputs = self._outputs, []
-        return outputs
+        return [*outputs, *self.mtus.outputs()]
 
-    def health(self, name: ProbeName) -> TunnelHealth | None:
+    def health(self, name: PeerName) -> TunnelHealth | None:
         """Return the health of the tunnel to a peer, or None if the peer is not being probed."""
-        target = self._targets.get(name)
-        if target is None:
+        if (target := self._targets.get(name)) is None:
             return None
-        loss = sum(target.lost) / len(target.lost) if target.lost else 0.0
-        silent_after_s = max(SILENT_AFTER_S, 2.5 * self._interval_s(name, target))
-        if target.last_answer is not None:
-            # The last response may date from when the tunnel was idle and rarely probed, so start the timeout no
-            # earlier than when the tunnel came into use.
-            silent_after_s = max(silent_after_s, target.used_since + SILENT_AFTER_S - target.last_answer)
-        return TunnelHealth(target.rtt_s, target.last_answer, loss, target.silent, silent_after_s)
+        if target.silent:
+            return TunnelHealth(target.rtt_s, target.last_answer, 1.0, silent=True)
+        history, only_echoes = target.history, (target.last_answer or -inf) > target.waiting_since + FIRST_INTERVAL_S
+        since = target.waiting_since if only_echoes else inf
+        return TunnelHealth(target.rtt_s, target.last_answer, history.loss, False, history.heavy_since < inf, since)
 
-    def _set_targets(self, addresses: Mapping[ProbeName, IPv4Address], now: float) -> None:
-        if addresses == self._addresses:
-            return
-        self._addresses = dict(addresses)
+    def _set_targets(self, addresses: Mapping[PeerName, IPv4Address], now: float) -> None:
         for name in [name for name, target in self._targets.items() if addresses.get(name) != target.address]:
             del self._targets[name]
+            self.mtus.remove(name)
             self._answering.discard(name)
             self._probe_at(name, inf)
-        new = sorted(addresses.keys() - self._targets.keys())
-        self._targets |= {name: _Target(addresses[name]) for name in new}
-        self._early_paths = {name: at for name, at in self._early_paths.items() if now < at + EARLY_PATH_KEPT_S}
-        for name in new:
-            target = self._targets[name]
-            if self._early_paths.pop(name, None) is not None:
-                target.retry_s = FIRST_INTERVAL_S
-            wait_s = self._rng.uniform(0, self._interval_s(name, target)) if self._is_speculative(name, target) else 0.0
-            self._timers.set(name, now + SETTLE_S + wait_s)
+        new = [_Target(name, addresses[name]) for name in sorted(addresses.keys() - self._targets.keys())]
+        self._targets |= {target.name: target for target in new}
+        for target in new:
+            self.mtus.add(target.name, target.address)
+            if early := self._early_paths.pop(target.name, None):
+                self._path_set(target, early[0], now)
+            wait_s = self._rng.uniform(0, self._interval_s(target, now)) if self._is_speculative(target) else 0.0
+            self._timers.set(target.name, now + SETTLE_S + wait_s)
+        early_paths = self._early_paths.items()
+        self._early_paths = {name: early for name, early in early_paths if now < early[1] + timing.FAILURE_KEPT_S}
 
-    def _is_speculative(self, name: ProbeName, target: _Target) -> bool:
-        """Return whether a peer should be probed only rarely.
+    def _requested(self, target: _Target, request: _Request, now: float) -> None:
+        match request:
+            case PathSet(endpoint=endpoint):
+                self._path_set(target, endpoint, now)
+            case events.ProbeTunnel():
+                # A new tunnel without a path is left alone, since its handshake would go astray.
+                if target.last_answer is not None or target.endpoint is not None:
+                    self._probe_within(target, 0.0, now)
+            case events.TestTunnel():
+                target.test, target.unanswered = _Test(request, now + self.timeouts.extend(request.settle_s)), 0
+                self._probe_at(target.name, now + timing.TRIAL_INTERVAL_S)
+            case _:
+                assert_never(request)
 
-        This applies in a large mesh to an unproven peer that has no path, since it may be a Sybil host.
-        """
-        is_unknown = target.last_answer is None and target.retry_s == inf
-        return is_unknown and len(self._targets) > BURST and is_unproven(self._lineage_of(name))
+    def _path_set(self, target: _Target, endpoint: Endpoint, now: float) -> None:
+        is_new, blocked_at = endpoint != target.endpoint, now + self.timeouts.extend(BLOCKED_AFTER_S)
+        # A tunnel that failed on a path that answers checks may only be waiting for a handshake.
+        is_patient = target.last_answer is None or (target.silent and (not is_new or now >= target.blocked_at))
+        target.report_from, target.blocked_at = blocked_at if is_patient else now, min(target.blocked_at, blocked_at)
+        if is_new:
+            target.history, target.rtt_s = ProbeHistory(), None if target.silent else target.rtt_s
+        target.endpoint, target.test, target.unanswered, target.waiting_since = endpoint, None, 0, inf
+        self.mtus.path_changed(target.name)
+        self._probe_at(target.name, now)
 
-    def _probe_at(self, name: ProbeName, when: float) -> None:
+    def _probe_at(self, name: PeerName, when: float) -> None:
         self._first_probes.remove(name)
         self._later_probes.remove(name)
         self._timers.set(name, when)
 
-    def _probe_within(self, name: ProbeName, within_s: float, now: float) -> None:
-        self._timers.set(name, min(self._timers.get(name), now + self._rng.uniform(0, within_s)))
+    def _probe_within(self, target: _Target, within_s: float, now: float) -> None:
+        """Bring the next probe forward, unless that would hasten a verdict."""
+        is_retrying = target.test or (target.unanswered and target.report_from <= now)
+        if not is_retrying and now + within_s < self._timers.get(target.name) < inf:
+            self._timers.set(target.name, now + self._rng.uniform(0, within_s))
 
-    def _send_probe(self, name: ProbeName, target: _Target, now: float) -> None:
-        """Send a probe and schedule the next one. If too many probes went unanswered, first report the tunnel as
-        silent.
-        """
-        overdue_after_s = self._timeouts.extend(target.overdue_after_s())
-        overdue = len(target.unanswered) and now - target.unanswered[-1] >= overdue_after_s
-        may_report = target.last_answer is not None and not target.is_reported
-        if may_report and overdue and len(target.unanswered) >= SILENT_AFTER_PROBES:
-            target.silent = target.is_reported = True
-            self._outputs.append(TunnelDead(name))
-        nonce = self._rng.getrandbits(64)
-        self._in_flight[nonce] = _SentProbe(name, now, now + self._timeouts.extend(ANSWER_TIMEOUT_S))
-        is_short = bool(target.unanswered) or target.last_answer is None
-        target.unanswered.append(now)
-        del target.unanswered[:-SILENT_AFTER_PROBES]
-        self._outputs.append(SendProbe(name, target.address, nonce, is_short))
-        if target.last_answer is None or target.silent:
-            pause_s = self._timeouts.extend(self._next_interval_s(name, target, now)) * self._rng.uniform(0.9, 1.1)
-        elif len(target.unanswered) == 1 or len(target.unanswered) >= SILENT_AFTER_PROBES:
-            pause_s = overdue_after_s
-        elif name in self._used:
-            pause_s = RETRY_INTERVAL_S
+    def _send(self, target: _Target, history: ProbeHistory, probe: Probe) -> None:
+        history.probes.append(probe)
+        self._outputs.append(SendProbe(target.address, probe.nonce, probe.packet_bytes, probe.has_echo))
+
+    def _probe(self, target: _Target, now: float) -> None:
+        """Report silence if the last retry is overdue. Then send a probe, and schedule its retry."""
+        needed, is_used = SILENT_AFTER_PROBES + target.history.recent_losses, target.name in self._used
+        if target.unanswered >= needed:
+            target.silent = True
+            if now >= target.report_from:
+                target.report_from = inf
+                self._outputs.append(events.TunnelDead(target.name, is_blocked=now >= target.blocked_at))
+        is_retry = target.waiting_since < inf or not target.is_alive
+        is_short = is_retry or (target.history.recent_losses and not is_used)
+        packet_bytes = 0 if is_short else self.mtus.next_probe_bytes(target.name)
+        # The MTU of an idle tunnel may be out of date for long, so its padded probes say nothing about loss.
+        probe = Probe(self._rng.getrandbits(64), now, packet_bytes, is_retry, is_sample=is_used or not packet_bytes)
+        self._send(target, target.history, probe)
+        target.unanswered, target.waiting_since = target.unanswered + 1, min(target.waiting_since, now)
+        if target.is_alive or (target.last_answer is not None and target.report_from <= now):
+            pause_s = RETRY_INTERVAL_S if 1 < target.unanswered < needed else self.timeouts.extend(target.overdue_s)
         else:
-            # Allow extra time, because an idle tunnel needs a handshake first.
-            pause_s = self._timeouts.extend(RETRY_INTERVAL_S)
-        if target.last_answer is None and target.retry_s < pause_s:
-            pause_s = min(pause_s, self._timeouts.extend(target.retry_s))
-            target.retry_s *= FIRST_BACKOFF
-        self._probe_at(name, now + pause_s)
+            pause_s = self.timeouts.extend(self._interval_s(target, now)) * self._rng.uniform(0.9, 1.1)
+            pause_s = min(pause_s, target.report_from - now if target.report_from > now else inf)
+        self._probe_at(target.name, now + pause_s)
 
-    def _answered(self, event: ProbeAnswered, now: float) -> None:
-        probe = self._in_flight.get(event.nonce)
-        if probe is None:
-            # The response is late, duplicated or forged.
-            return
-        name, sent = probe.peer, probe.sent_at
-        target = self._targets.get(name)
-        if target is None or target.address != event.source:
-            # A response that came through another peer's tunnel proves nothing.
-            return
-        del self._in_flight[event.nonce]
-        sample = now - sent
-        self._timeouts.answered_by(self._lineage_of(name), sample)
-        self._answering.add(name)
-        is_first = target.last_answer is None or target.silent
-        if target.last_answer is None or (target.silent and not target.is_reported):
-            target.counted_since, target.rtt_s = now, sample
-            target.lost.clear()
-        elif target.rtt_s is None or (not target.lost and sample < target.rtt_s):
-            # Discard the earlier samples, because the first probes on a path may have waited for a handshake.
-            target.rtt_s = sample
-        else:
-            target.rtt_s += RTT_SMOOTHING * (sample - target.rtt_s)
-        target.last_answer, target.silent, target.is_reported = now, False, False
-        target.unanswered.clear()
-        if sent >= target.counted_since:
-            target.note(lost=False)
-        # When a mesh forms, all peers respond for the first time together, so spread their next probes over the whole
-        # interval.
-        share = (0.0, 1.0) if is_first and name not in self._used else (0.9, 1.1)
-        # The next probe may already be overdue when this response arrives, so schedule that probe no earlier than now.
-        self._probe_at(name, max(now, sent + self._next_interval_s(name, target, now) * self._rng.uniform(*share)))
-        self._outputs.append(TunnelAlive(name, sample, is_first))
+    def _continue_test(self, target: _Target, test: _Test, now: float) -> None:
+        overdue_before, probes = now - self.timeouts.extend(target.overdue_s), test.history.probes
+        samples = [probe for probe in probes if probe.is_sample]
+        # The small echoes count only where no probe passes at all.
+        by_echo = not any(probe.is_answered for probe in probes)
+        missing = [probe for probe in samples if not (probe.is_echoed if by_echo else probe.is_answered)]
+        lost = sum(probe.sent_at < overdue_before for probe in missing)
+        has_failed = lost > test.request.loss_max * timing.TRIAL_PACKETS
+        if has_failed or (len(samples) == timing.TRIAL_PACKETS and lost == len(missing)):
+            target.test = None
+            self._outputs.append(events.TunnelTested(target.name, has_passed=not has_failed))
+        elif len(samples) < timing.TRIAL_PACKETS:
+            # The first probe has the full size, in case this path has a smaller MTU.
+            mtu, is_sample = self.mtus.mtu(target.name), bool(probes) and now >= test.counts_from
+            packet_bytes = min(mtu, TEST_BYTES) if probes else mtu
+            self._send(target, test.history, Probe(self._rng.getrandbits(64), now, packet_bytes, True, is_sample))
+        self._probe_at(target.name, now + (timing.TRIAL_INTERVAL_S if target.test else USED_INTERVAL_S))
 
-    def _next_interval_s(self, name: ProbeName, target: _Target, now: float) -> float:
-        interval_s = self._interval_s(name, target)
-        return interval_s if target.last_answer is None else min(interval_s, self._watched_interval_s(now))
+    def _answered(self, target: _Target, event: ProbeAnswered, now: float) -> None:
+        history = (target.test or target).history
+        if (probe := history.find(event.nonce)) is None:
+            if not event.is_echo:
+                self.mtus.answered(target.name, event.nonce, now)
+            return
+        # A slow agent's response to an old probe says nothing about the tunnel now.
+        is_news = not (probe.is_answered or probe.is_echoed) and probe.sent_at >= (target.last_answer or -inf)
+        if event.is_echo:
+            probe.is_echoed = True
+        elif not probe.is_answered:
+            self._agent_answered(target, history, probe, now)
+        if target.test is None:
+            self._tunnel_answered(target, probe, now, is_news=is_news)
+
+    def _agent_answered(self, target: _Target, history: ProbeHistory, probe: Probe, now: float) -> None:
+        probe.is_answered = True
+        self.mtus.probe_passed(target.name, probe.packet_bytes, now)
+        if probe.has_echo and now - probe.sent_at < self.timeouts.extend(target.overdue_s):
+            for skipped in history.skipped_by(probe):
+                skipped.is_overtaken = now - probe.sent_at < target.overdue_s
+                if probe.sent_at - skipped.sent_at < self.timeouts.extend(target.overdue_s + USED_INTERVAL_S):
+                    self.mtus.probe_lost(target.name, skipped.packet_bytes, now)
+        if probe.sent_at >= target.waiting_since:
+            later = () if probe is history.probes[-1] else history.probes
+            target.waiting_since = next((other.sent_at for other in later if other.sent_at > probe.sent_at), inf)
+
+    def _tunnel_answered(self, target: _Target, probe: Probe, now: float, *, is_news: bool) -> None:
+        history, sample_s, is_first = target.history, now - probe.sent_at, not target.is_alive
+        if is_news and is_first:
+            # An outage is not a loss rate.
+            for earlier in history.probes:
+                earlier.is_sample &= not (target.last_answer or -inf) <= earlier.sent_at < probe.sent_at
+        if probe.has_echo or history.loss:
+            history.update(now, overdue_before=min(probe.sent_at, now - self.timeouts.extend(target.overdue_s)))
+        if is_news:
+            # A probe that has waited for a handshake says nothing about the load or the round-trip time.
+            if not is_first:
+                self.timeouts.answered_by(self._lineage_of(target.name), sample_s)
+            is_outdated = target.rtt_s is None or sample_s < target.rtt_s / 2
+            target.rtt_s = sample_s + (0.0 if is_outdated else (1 - RTT_SMOOTHING) * ((target.rtt_s or 0.0) - sample_s))
+            target.last_answer, target.silent, target.unanswered = now, False, 0
+            target.report_from, target.blocked_at = now, inf
+            self._answering.add(target.name)
+            loss = history.loss if history.heavy_since < inf else 0.0
+            self._outputs.append(events.TunnelAlive(target.name, target.rtt_s, is_first, loss, history.lost_at))
+        if target.is_alive and not target.unanswered:
+            # When a mesh forms, all peers respond for the first time together, so their next probes are spread out.
+            share = self._rng.uniform(0.0 if is_first else 0.9, 1.0 if target.name in self._used else 1.1)
+            due = max(now, history.probes[-1].sent_at + share * self._interval_s(target, now))
+            # Probes that fall into the same slot share a wake-up.
+            self._probe_at(target.name, ceil(due / timing.RETRY_S) * timing.RETRY_S)
+
+    def _is_speculative(self, target: _Target) -> bool:
+        is_unknown = target.last_answer is None and target.endpoint is None and target.name not in self._used
+        return is_unknown and len(self._targets) > BURST and is_unproven(self._lineage_of(target.name))
 
     def _watched_interval_s(self, now: float) -> float:
-        """Return the probe interval requested by clients that monitor the tunnels, or `inf` if there are none."""
         rates = [probes_per_s for probes_per_s, until in self._watched_until.items() if now < until]
         return max(USED_INTERVAL_S, len(self._answering) / max(rates)) if rates else inf
 
-    def _interval_s(self, name: ProbeName, target: _Target) -> float:
-        if name in self._used:
-            return USED_INTERVAL_S
-        if target.last_answer is None and len(self._targets) <= BURST:
-            return FIRST_INTERVAL_S
-        if self._is_speculative(name, target):
+    def _interval_s(self, target: _Target, now: float) -> float:
+        waited_s = now - target.waiting_since
+        if self._is_speculative(target):
             return len(self._targets) / SPECULATIVE_PROBES_PER_SECOND
-        # Peers that have never answered must not reduce the probe rate of the other peers.
-        idle = len(self._targets if target.last_answer is None else self._answering) - len(self._used)
-        return max(IDLE_INTERVAL_S, idle / IDLE_PROBES_PER_SECOND)
+        if target.last_answer is None:
+            longest_s = len(self._targets) / IDLE_PROBES_PER_SECOND
+            if len(self._targets) <= BURST or target.name in self._used:
+                return FIRST_INTERVAL_S
+            return timing.retry_s(
+                waited_s / 2 if target.endpoint else inf, shortest_s=FIRST_INTERVAL_S, longest_s=longest_s
+            )
+        if target.history.recent_losses and not target.silent:
+            # Fast probes would only burden a slow agent, or a path that has long been known to be congested.
+            is_useful = waited_s < USED_INTERVAL_S and now < target.history.heavy_since + WINDOW_S
+            return RETRY_INTERVAL_S if is_useful else USED_INTERVAL_S
+        if target.name in self._used:
+            return USED_INTERVAL_S
+        idle_s = max(1, len(self._answering) - len(self._used)) / IDLE_PROBES_PER_SECOND
+        retry_s = timing.retry_s(waited_s, shortest_s=USED_INTERVAL_S) if waited_s >= 0 else inf
+        return min(idle_s, retry_s, self._watched_interval_s(now))

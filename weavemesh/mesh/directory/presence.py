@@ -6,7 +6,6 @@ from typing import Final
 from gossip import Mesh, PeerName
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes
 from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
-from weavemesh.mesh.peers.peer import ProbeName
 from weavemesh.mesh.peers.table import PeerTable
 
 START_GRACE_S: Final = 5.0
@@ -34,8 +33,6 @@ class Presence:
 
         In a large mesh, the first probe may take minutes. Until then, it is sufficient that gossip reaches the host.
         """
-        if peer in self._stopped:
-            return True
         return not self._stopped.is_down(peer) and (self._is_reachable(peer) or self._has_answered(peer))
 
     def has_lost_agent(self, peer: PeerName) -> bool:
@@ -61,7 +58,4 @@ class Presence:
         return health is not None and health.last_answer is not None
 
     def _on_peers_changed(self) -> None:
-        reachable = frozenset(self._mesh.reachable())
-        for peer in filter(self._has_answered, self._reachable - reachable):
-            self._probes.probe_now(ProbeName(peer))
-        self._reachable = reachable
+        self._reachable = frozenset(self._mesh.reachable())

@@ -1,7 +1,7 @@
 """Data types that hold what is needed to configure a tunnel to a peer, and to find a path to it."""
 
 from ipaddress import IPv4Network
-from typing import Final, NewType
+from typing import Final
 
 from msgspec import Struct
 
@@ -42,7 +42,3 @@ class PathPeer(Struct, frozen=True):
     """True if the peer accepts streams. Releases before 0.4 would mistake a stream for a second control link."""
     is_dialled: bool = False
     """True if this host has dialled a control link to the peer, so dialling a stream will probably succeed too."""
-
-
-ProbeName = NewType("ProbeName", str)
-"""The type by which the code that probes tunnels identifies a peer. Its value is the peer's name."""

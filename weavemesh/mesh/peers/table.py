@@ -22,7 +22,7 @@ from weavemesh.mesh.limits.excess import Excess
 from weavemesh.mesh.limits.lineages import Lineages
 from weavemesh.mesh.limits.pass_budget import PassBudget
 from weavemesh.mesh.peers.clones import Clones
-from weavemesh.mesh.peers.peer import PathPeer, PlannedPeer, ProbeName, is_stream_address
+from weavemesh.mesh.peers.peer import PathPeer, PlannedPeer, is_stream_address
 from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.mesh.peers.summary import Summary, forget_summary, summary_in, summary_of
 
@@ -214,7 +214,7 @@ class PeerTable:
             name: entry.path for name, entry in sorted(self._entries.items()) if entry.had_address and self.owned(name)
         }
 
-    def probe_addresses(self) -> dict[ProbeName, IPv4Address]:
+    def probe_addresses(self) -> dict[PeerName, IPv4Address]:
         """Map each peer to the mesh address at which to probe it.
 
         Peers that have not published an address are omitted, because they may not have set up their tunnels yet. So are
@@ -223,7 +223,7 @@ class PeerTable:
         """
         self._refresh()
         return {
-            ProbeName(name): entry.address
+            name: entry.address
             for name, entry in self._entries.items()
             if entry.address is not None and any(entry.address in network for network in self.owned(name))
         }

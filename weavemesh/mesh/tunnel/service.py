@@ -19,7 +19,6 @@ from weavemesh.mesh.connectivity.probe_service import TunnelEvent
 from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.limits.pace import Pace
-from weavemesh.mesh.peers.peer import ProbeName
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.describe import changed_by_others, describe
@@ -106,7 +105,7 @@ class TunnelService(Service):
             ula_prefix=self._pool.ula,
             ranges=table.ranges,
             peers=peers,
-            mtus={peer.name: self._mtus.mtu(ProbeName(peer.name), table.owned(peer.name)) for peer in peers},
+            mtus={peer.name: self._mtus.mtu(peer.name, table.owned(peer.name)) for peer in peers},
             unproven={peer.name for peer in peers} - table.lineages.answered,
             routed=tuple(route for route in table.routes if route.role == "client"),
         )

@@ -65,13 +65,29 @@ NO_TUNNEL = Code(
     remedy="Wait if one of the hosts has just started or is overloaded. Otherwise open port 6783 between them, for UDP "
     "or at least for TCP. If both are behind NATs, add a host that both reach: it becomes their relay.",
 )
+AGENT_SLOW = Code(
+    name="agent-slow",
+    meaning="The tunnel to another host works, but its agent answers late or not at all. Running pods are not "
+    "affected, but that host is slow to start pods and to learn of changes.",
+    cause="The agent is paused or short of CPU time, or a firewall drops its probes to UDP port 6784 in the tunnel.",
+    remedy="Run `weavemesh status` on that host. Reduce its load, or raise the agent's CPU request or limit.",
+)
+PACKET_LOSS = Code(
+    name="packet-loss",
+    meaning="The path to another host has kept losing 15 % of its packets or more, and no better path was found.",
+    cause="A saturated or faulty link, or a limit on UDP. If the paths to all hosts are affected, it is this host's "
+    "uplink. `weavemesh why NAME` shows the path.",
+    remedy="Relieve or repair that link, or add a host that both reach: it becomes their relay. Hosts before release "
+    "0.5.0 do not leave a lossy path, so upgrade them.",
+)
 UDP_BLOCKED = Code(
     name="udp-blocked",
-    meaning="UDP does not pass between this host and another one, so their agents carry the packets over TCP. They "
-    "stay encrypted, but are slower, and stop while either agent restarts.",
+    meaning="UDP is blocked or unreliable between this host and another one, so their agents carry the packets "
+    "over TCP. They stay encrypted, but are slower, and stop while either agent restarts.",
     cause="Usually a firewall. `weavemesh netcheck` shows whether UDP passes to any host, and `weavemesh why NAME` "
     "which addresses were tried.",
-    remedy="Open the UDP ports that the message names; the tunnels then return to UDP within 30 s. If you cannot, "
+    remedy="Open the UDP ports that the message names; the tunnels then return to UDP within 30 s. If they were open, "
+    "remove what filters or throttles WireGuard, and allow ten minutes. If you cannot, "
     "start one of the two hosts with `--expect-tcp`.",
 )
 TARGET_UNREACHABLE = Code(

@@ -28,7 +28,7 @@ from weavemesh.mesh.control.address_pool import problem_of
 from weavemesh.mesh.control.codes import OTHER_RANGE
 from weavemesh.mesh.peers.clones import Clones
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
-from weavemesh.mesh.peers.peer import ProbeName, is_stream_address
+from weavemesh.mesh.peers.peer import is_stream_address
 from weavemesh.mesh.peers.summary import Summary
 from weavemesh.mesh.peers.table import link_host
 from weavemesh.operations.status import report as status_report
@@ -78,7 +78,7 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     clones: Clones
     secrets: AcceptedSecrets
     stopped: Container[str] = ()
-    """The peers whose tunnels work although their agents are stopped."""
+    """The peers whose tunnels work although their agents are slow or stopped."""
     streams: Streams | None = None
     is_brief: bool = False
     """True for a brief report, which omits the details that are listed in `weavemesh.operations.status.report`."""
@@ -116,11 +116,14 @@ def _peer_status(
     health = None if ourselves else inputs.health(view.name)
     has_path = has_details and not ourselves
     path = inputs.path(view.name) if has_path else None
-    state = "none" if ourselves else _tunnel_state(inputs, tunnel, health)
+    state = "none" if ourselves else _tunnel_state(tunnel, health)
     # The path finder keeps its last path until it finds a new one, so the reported path may no longer work.
     is_lost = state == "silent" or (state != "live" and not view.reachable)
     used = None if is_lost else path
-    answers = [view.last_heard, health.last_answer if health else None]
+    answers = [
+        view.last_heard,
+        min(health.last_answer, health.agent_silent_since) if health and health.last_answer else None,
+    ]
     # Take this host's ring ID from the ring itself, because the record that this host publishes lags slightly behind.
     ring_id = inputs.ring.ring_id if ourselves else summary.ring.ring_id if summary and summary.ring else None
     last_seen = max((time for time in answers if time is not None), default=None)
@@ -141,8 +144,8 @@ def _peer_status(
         path_since_s=None if used is None else _since(inputs.now, used.since),
         why_not_direct=None if path is None or not path.reason else path.reason,
         loss=health.loss if health else None,
-        mtu=inputs.mtus.mtu(ProbeName(view.name), owned) if has_path else None,
-        mtu_proven=has_path and inputs.mtus.proven(ProbeName(view.name)) is not None,
+        mtu=inputs.mtus.mtu(view.name, owned) if has_path else None,
+        mtu_proven=has_path and inputs.mtus.proven(view.name) is not None,
         datapath=summary.datapath if summary else None,
         endpoint=_endpoint(inputs, tunnel),
         endpoint_source=_endpoint_source(tunnel, view, summary) if has_details else None,
@@ -161,7 +164,7 @@ def _peer_status(
         dial_failure=str(dial_failure) if dial_failure else None,
         dial_problem=_link_problem(dial_failure),
         ring_id=ring_id.hex() if ring_id else None,
-        agent_is_stopped=not view.reachable and view.name in inputs.stopped,
+        agent_is_stopped=view.name in inputs.stopped,
         found_instead=view.found_instead,
         node=summary.node if summary else None,
         place=places.of(view.name, summary) if places and summary else None,
@@ -174,6 +177,8 @@ def _peer_status(
         tcp_paths=tuple(name for name in (summary and summary.tcp_paths) or () if name in inputs.summaries),
         why_no_stream=_why_no_stream(inputs, view, summary) if path and state != "live" and view.reachable else None,
         port=summary.port if summary else None,
+        is_lossy=health is not None and health.is_lossy,
+        direct_loss=(path.direct_loss or None) if path else None,
     )
 
 
@@ -242,10 +247,8 @@ def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | No
     )
 
 
-def _tunnel_state(
-    inputs: StatusInputs, tunnel: ObservedPeer | None, health: TunnelHealth | None
-) -> status_report.TunnelState:
-    if health is not None and health.is_alive(inputs.now):
+def _tunnel_state(tunnel: ObservedPeer | None, health: TunnelHealth | None) -> status_report.TunnelState:
+    if health is not None and health.is_alive:
         return "live"
     if tunnel is None:
         return "none"

@@ -87,7 +87,7 @@ def _is_connecting(report: StatusReport, peer: PeerStatus) -> bool:
     ages_s = [report.agent.uptime_s, peer.uptime_s]
     if not peer.reachable:
         # The agent of a peer that was seen recently may be restarting.
-        ages_s.append(None if peer.tunnel == "live" else peer.last_seen_s)
+        ages_s.append(None if peer.tunnel == "live" and not peer.agent_is_stopped else peer.last_seen_s)
     elif peer.tunnel == "live":
         return False
     else:

@@ -93,7 +93,7 @@ def diagnose(
     if not problems and agent.uptime_s > TARGET_GRACE_S:
         problems = tuple(_unknown_owners(ipam, known={*removed, *(peer.name for peer in peers)}))
     if refusal is None and not ipam.has_left:
-        problems += (*_stream_problems(router, members), *versions)
+        problems += (*_path_problems(router, members), *versions)
     return StatusReport(
         generated_at=generated_at,
         ok=not problems,
@@ -256,31 +256,48 @@ def _peer_problems(
         )
 
 
-def _stream_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterator[Problem]:
-    """Yield problems for the streams that carry traffic because UDP is blocked.
-
-    Streams are reported together if opening the same UDP ports would fix them. A stream is not reported if either host
-    runs with `--expect-tcp`.
-    """
+def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterator[Problem]:
+    """Yield the problems of tunnels that work: heavy loss, a slow agent, and TCP without `--expect-tcp`."""
+    if lossy := [peer for peer in peers if peer.is_lossy]:
+        loss = f"{'up to ' * (len(lossy) > 1)}{100 * max(peer.loss or 0 for peer in lossy):.0f} %"
+        yield codes.PACKET_LOSS(
+            f"{loss} of the packets between this host and {join_display_names(lossy)} are lost, and no better path "
+            "has been found",
+            remedy="look for a saturated or faulty link between the hosts, or for a limit on UDP",
+            peers=_names(lossy),
+        )
+    if slow := [peer for peer in peers if peer.agent_is_stopped and peer.reachable]:
+        yield codes.AGENT_SLOW(
+            f"packets reach {join_display_names(slow)}, but the agent there answers late or not at all",
+            remedy="check the CPU load there, and run `weavemesh status` there",
+            peers=_names(slow),
+        )
     by_name = {peer.name: peer for peer in peers}
-    by_ports: dict[str, list[PeerStatus]] = {}
+    by_cause: dict[tuple[str, str, str], list[PeerStatus]] = {}
     for stream in router.streams:
         peer = by_name.get(stream.peer)
-        if peer is None or peer.tunnel != "live" or stream.is_expected or not stream.is_needed:
-            continue
-        # If the peer also has a direct UDP path, the stream is only used to reach a relay.
-        is_for_relay = (peer.via, peer.transport) == ("direct", "udp")
-        ports = f"ports {RELAY_PORTS[0]} to {RELAY_PORTS[-1]} of the relay" if is_for_relay else f"port {stream.port}"
-        by_ports.setdefault(ports, []).append(peer)
-    for ports, group in list(by_ports.items())[:PROBLEMS_MAX]:
+        if peer is not None and peer.tunnel == "live" and stream.is_needed and not stream.is_expected:
+            by_cause.setdefault(_stream_cause(peer, port=stream.port), []).append(peer)
+    for (cause, action, ports), group in list(by_cause.items())[:PROBLEMS_MAX]:
         yield codes.UDP_BLOCKED(
-            f"UDP is blocked between this host and {join_display_names(group)}, so packets use TCP, "
-            "which is slower and stops "
-            "while either agent restarts",
-            remedy=f"open UDP {ports}, or accept this by starting either agent with --expect-tcp",
+            f"{cause} between this host and {join_display_names(group)}, so packets use TCP, which is slower and "
+            "stops while either agent restarts",
+            remedy=f"{action} UDP {ports}, or accept this by starting either agent with --expect-tcp",
             subject=ports,
             peers=_names(group),
         )
+
+
+def _stream_cause(peer: PeerStatus, *, port: int) -> tuple[str, str, str]:
+    """Return why a stream is needed, what to do about it, and on which UDP ports."""
+    if (peer.via, peer.transport) == ("direct", "udp"):
+        # The peer has a direct UDP path, so the stream is only used to reach its relay.
+        return "UDP is blocked", "open", f"ports {RELAY_PORTS[0]} to {RELAY_PORTS[-1]} of the relay"
+    if peer.direct_loss == 1:
+        return "UDP passes, but WireGuard is blocked", "have the firewall allow WireGuard on", f"port {port}"
+    if peer.direct_loss:
+        return "UDP loses many packets", "look for a faulty link or a rate limit on", f"port {port}"
+    return "UDP is blocked", "open", f"port {port}"
 
 
 def _single_problem(peer: PeerStatus) -> Problem | None:
@@ -321,6 +338,8 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
         return "wait some seconds, then see the agent's log"
     if peer.endpoint is None and peer.last_handshake_s is None:
         return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
+    if peer.direct_loss == 1:
+        return f"UDP port {port} is open, so look for a firewall that drops WireGuard, and run `weavemesh status` there"
     return f"check that UDP port {port} is open between the hosts"
 
 

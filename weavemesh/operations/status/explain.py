@@ -144,8 +144,17 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
         sentences.append(f"there is no tunnel over TCP either: {peer.why_no_stream}")
     if peer.agent_is_stopped:
         return [f"the tunnel to {name} works, but its agent does not answer, so it learns of no change in the mesh"]
+    return sentences + _tunnel_faults(report, peer)
+
+
+def _tunnel_faults(report: StatusReport, peer: PeerStatus) -> list[str]:
+    sentences = []
     if peer.tunnel != "live":
         sentences.append("the tunnel does not answer, so packets are lost")
+    if peer.tunnel != "live" and peer.direct_loss == 1 and not peer.why_not_direct:
+        sentences.append("its UDP port is open, but WireGuard's packets are dropped")
+    if peer.is_lossy:
+        sentences.append("the path loses many packets, and no better one has been found")
     if not peer.reachable:
         sentences.append("its agent is unreachable, so it cannot help to find a path")
         sentences += _proxy_failure(report, [peer])

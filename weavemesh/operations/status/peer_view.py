@@ -64,9 +64,10 @@ def _path(peer: PeerStatus, *, relay: str | None) -> Cell:
     if peer.ourselves:
         return "this host"
     if peer.agent_is_stopped:
-        return Styled("agent stopped", "warning")
+        return Styled("agent slow" if peer.reachable else "agent stopped", "warning")
     if peer.tunnel != "live":
         return Styled("no tunnel" if peer.reachable else "unreachable", "bad")
     path = "direct" if peer.via in ("direct", None) else f"relayed by {relay}"
-    # Put "TCP" first, because a narrow terminal cuts off the end of the PATH column.
-    return Styled(f"TCP, {path}", "warning") if peer.transport == "tcp" else path
+    # The warnings come first, because a narrow terminal cuts off the end of the PATH column.
+    warnings = f"{100 * (peer.loss or 0):.0f} % loss, " * peer.is_lossy + "TCP, " * (peer.transport == "tcp")
+    return Styled(warnings + path, "warning") if warnings else path

@@ -244,7 +244,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """How the endpoint was learned, such as "advertised" or "seen by other hosts"."""
     tunnel: TunnelState
     last_seen_s: float | None
-    """The time since anything was last received from the peer, on any path."""
+    """The time since anything was last received from the peer's agent, on any path."""
     last_handshake_s: float | None
     """The time since the last WireGuard handshake with the peer. None if there has been none."""
     rtt_ms: float | None
@@ -268,7 +268,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     why_not_direct: str | None = None
     """The reason why the path is not direct. None for a direct path, and for this host."""
     loss: float | None = None
-    """The fraction of recent probes through the tunnel that were lost, from 0 to 1."""
+    """The fraction of recent probes through the tunnel that were lost in either direction, from 0 to 1."""
     mtu: int | None = None
     """The size of the largest packet that fits through the tunnel, in bytes. None for this host."""
     mtu_proven: bool = False
@@ -319,6 +319,12 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The reason why the tunnel cannot fall back to TCP. Set only while the tunnel is not live."""
     port: int | None = None
     """The TCP and UDP port that the peer reports."""
+    is_lossy: bool = False
+    """Whether the path in use has heavy and lasting loss."""
+    direct_loss: float | None = None
+    """The heavy loss that was last seen on the direct path while its UDP port was open, even if that path has been
+    left. It is 1 if only WireGuard's packets are dropped.
+    """
 
     @property
     def host(self) -> str:

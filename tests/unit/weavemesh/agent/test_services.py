@@ -91,7 +91,7 @@ def play(tmp_path, monkeypatch, troubled, waits_for, services):
             replace(host.config, interface="wmnone"),
             mesh,
             peers,
-            TunnelProbes(Prober(rng=Random(1)), PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1))),
+            TunnelProbes(Prober(PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1)), rng=Random(1))),
             transport=Mock(),
             epoch=1,
             relay=Relay(enabled=True, last_nonces={}),
@@ -100,7 +100,7 @@ def play(tmp_path, monkeypatch, troubled, waits_for, services):
         )
         save_options(tmp_path, Options())
         pods = pod_service(pool)
-        stopped = StoppedAgents(mesh.core, peers, paths.probes, interface="wmnone")
+        stopped = StoppedAgents(mesh.core, peers, paths.probes)
         host.readiness.finish("ready")
         services[:] = [
             KeyService(

@@ -28,7 +28,6 @@ from weavemesh.credentials.identity import Identity, verify
 from weavemesh.mesh.connectivity.relay import AllocationRequested, End
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.limits.lineages import unrelated
-from weavemesh.mesh.peers.peer import ProbeName
 from weavemesh.mesh.tunnel.mtu import unproven_mtu
 from weavemesh.mesh.tunnel.plan import plan
 
@@ -58,11 +57,11 @@ def snapshot(name=IDENTITY.name, universe="10.32.0.0/12"):
 async def test_path_mtus_are_restored_from_the_routes(device, shown):
     fake = FakeKernel(interface="wm0", clock=lambda: 0.0)
     none = await startup.open_mtus(fake, device_mtu=device, lineage_of=unrelated)
-    assert none.mtu(ProbeName(peer(2).name), known_ranges(2)) == unproven_mtu(device)
+    assert none.mtu(PeerName(peer(2).name), known_ranges(2)) == unproven_mtu(device)
     wish = plan_input({2: "10.33.0.0/24", 3: "10.34.0.0/24"}, peer(2), peer(3), mtu=device)
     await fake.apply(plan(replace(wish, mtus={peer(2).name: device, peer(3).name: 1232})))
     mtus = await startup.open_mtus(fake, device_mtu=device, lineage_of=unrelated)
-    assert tuple(mtus.mtu(ProbeName(peer(number).name), known_ranges(number)) for number in (2, 3, 4)) == shown
+    assert tuple(mtus.mtu(PeerName(peer(number).name), known_ranges(number)) for number in (2, 3, 4)) == shown
 
 
 def known_ranges(number):

@@ -45,7 +45,7 @@ def established():
     paths = PathFinder(name="a", nonce=100)
     paths.receive(peers(150), 0.0)
     run(paths, until=JOINED_AT)
-    assert not paths.indirect()
+    assert all(map(paths.working, peers(150).peers))
     paths.receive(peers(151), JOINED_AT)
     return paths
 
@@ -54,7 +54,7 @@ def test_a_silent_newcomer_is_checked_at_once_but_retried_slowly(established):
     assert len(sent(events.ConnectivityCheck, run(established, until=JOINED_AT))) == 1
     outputs = run(established, until=JOINED_AT + 60)
     assert 5 <= len(sent(events.ConnectivityCheck, outputs)) <= 12
-    assert 1 <= len(sent(events.SendSignal, outputs)) <= 4
+    assert 1 <= len(sent(events.SendSignal, outputs)) <= 6
 
 
 def test_a_check_from_the_newcomer_is_returned_at_once(established):

@@ -1,6 +1,7 @@
 """The path finder's outbox: every check has its own nonce, and only one timely response from the right peer matches."""
 
 from ipaddress import IPv4Address
+from math import inf
 
 from gossip import PeerName
 from gossip.adaptive_timeout import AdaptiveTimeout
@@ -8,8 +9,8 @@ from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.events import ConnectivityCheck, SendSignal, SignalMessage
 from weavemesh.mesh.connectivity.outbox import Outbox
 from weavemesh.mesh.connectivity.path import Path, PathKind
-from weavemesh.mesh.connectivity.peer_path import PeerPath, RelayAllocation, Trigger
-from weavemesh.mesh.connectivity.timing import ANSWER_TIMEOUT_S, SIGNAL_INTERVAL_S
+from weavemesh.mesh.connectivity.peer_path import PeerPath, RelayAllocation
+from weavemesh.mesh.connectivity.timing import ANSWER_TIMEOUT_S
 from weavemesh.mesh.peers.peer import PathPeer
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
@@ -19,7 +20,6 @@ AT = Endpoint(IPv4Address("198.51.100.1"), 6783)
 def test_a_check_has_one_answer_and_from_its_receiver():
     outbox = Outbox(lambda: (), AdaptiveTimeout(), nonce=41)
     outbox.send_check(A, AT, 0.0)
-    outbox.send_check(A, None, 0.0)
     assert outbox.outputs() == [ConnectivityCheck(A, AT, 42)]
     assert outbox.match_answer(B, 42, 0.1) is None
     assert outbox.match_answer(A, 43, 0.1) is None
@@ -42,24 +42,29 @@ def test_answers_may_come_later_when_processor_time_is_short():
     assert outbox.match_answer(A, 1, ANSWER_TIMEOUT_S + 1.0) == (AT, None, ANSWER_TIMEOUT_S + 1.0)
 
 
-def test_signals_are_limited_and_need_a_reachable_peer():
+def test_signals_are_merged_and_need_a_reachable_peer():
     outbox = Outbox(lambda: (AT,), AdaptiveTimeout(), nonce=0)
-    paths = {A: PeerPath(PathPeer((), range(0), reachable=True)), B: PeerPath(PathPeer((), range(0), reachable=False))}
-    outbox.send_signal(paths, A, 0.0, wants_reply=True)
-    outbox.send_signal(paths, A, SIGNAL_INTERVAL_S / 2, wants_reply=True)
-    outbox.send_signal(paths, B, 0.0, wants_reply=True)
-    assert outbox.outputs() == [SendSignal(A, SignalMessage((AT,), (), (), has_no_path=True, wants_reply=True))]
-    outbox.send_signal(paths, A, SIGNAL_INTERVAL_S / 2, wants_reply=False, immediately=True)
-    assert outbox.outputs() == [SendSignal(A, SignalMessage((AT,), (), (), has_no_path=True, wants_reply=False))]
+    paths = {
+        A: PeerPath("a", PathPeer((), range(0), reachable=True)),
+        B: PeerPath(B, PathPeer((), range(0), reachable=False)),
+    }
+    outbox.signal(A, wants_reply=True)
+    outbox.signal(A)
+    outbox.signal(B)
+    outbox.send_signals(paths, 0.0)
+    assert outbox.outputs() == [SendSignal(A, SignalMessage((AT,), (), (), has_no_path=True, wants_reply=True, loss=0))]
 
 
 def test_each_signal_names_our_relay_allocations():
     outbox = Outbox(lambda: (), AdaptiveTimeout(), nonce=0)
-    path = PeerPath(PathPeer((), range(0), reachable=True))
-    path.use(Trigger.RELAY_PROVEN, Path(PathKind.RELAYED, AT, B), 0.0)
+    path = PeerPath("a", PathPeer((), range(0), reachable=True))
+    path.current, path.down_since = Path(PathKind.RELAYED, AT, B), inf
     path.relays.allocations = {relay: RelayAllocation(AT, started_at=0.0, next_at=0.0) for relay in (C, B)}
-    outbox.send_signal({A: path}, A, 0.0, wants_reply=True)
-    assert outbox.outputs() == [SendSignal(A, SignalMessage((), (), (B, C), has_no_path=False, wants_reply=True))]
+    outbox.signal(A, wants_reply=True)
+    outbox.send_signals({A: path}, 0.0)
+    assert outbox.outputs() == [
+        SendSignal(A, SignalMessage((), (), (B, C), has_no_path=False, wants_reply=True, loss=0))
+    ]
 
 
 def test_nonces_for_relays_follow_the_clock():

@@ -44,19 +44,19 @@ def with_direct_path():
 
 def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled():
     paths = path_finder(FIRST, SECOND)
-    assert run(paths, until=timing.SIGNAL_AFTER_S / 2) == [
+    assert run(paths, until=timing.RETRY_S / 2) == [
         events.ConnectivityCheck(PEER, FIRST, 101),
         events.ConnectivityCheck(PEER, SECOND, 102),
     ]
-    assert events.SendSignal(PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True)) in run(
-        paths, until=timing.SIGNAL_AFTER_S + timing.FIRST_SEARCH_S_PER_PEER
-    )
+    assert events.SendSignal(
+        PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
+    ) in run(paths, until=timing.RETRY_S * 1.5)
 
 
 def test_a_peer_that_answers_at_once_is_not_signalled():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(events.CheckAnswered(PEER, 101, OURS), timing.SIGNAL_AFTER_S / 2)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), timing.RETRY_S / 2)
     assert not [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
 
 
@@ -66,7 +66,7 @@ def test_signals_are_delayed_when_processor_time_is_short():
     paths.tick(1.0)
     paths.outputs()
     paths.receive(events.PathPeers({LATER: PathPeer((SECOND,), range(0), reachable=True)}), 1.0)
-    soon = run(paths, until=1.0 + 5 * timing.SIGNAL_AFTER_S)
+    soon = run(paths, until=1.0 + 5 * timing.RETRY_S)
     assert events.ConnectivityCheck(LATER, SECOND, 102) in soon
     assert not [output for output in soon if isinstance(output, events.SendSignal)]
     assert [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
@@ -78,8 +78,8 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device():
     paths.receive(events.CheckAnswered(PEER, 102, OURS), 0.02)
     assert paths.outputs()[-3:] == [
         events.ObservedEndpointsChanged(),
-        events.SetEndpoint(PEER, SECOND, send_keepalive=True),
         events.PathsChanged(),
+        events.SetEndpoint(PEER, SECOND, send_keepalive=True),
     ]
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.03)
     assert paths.outputs() == []
@@ -89,20 +89,10 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device():
     assert paths.observed.endpoints() == (OURS,)
 
 
-def test_the_endpoint_of_a_first_path_is_set_again_once():
-    paths = with_direct_path()
-    paths.outputs()
-    outputs = run(paths, until=timing.REFRESH_INTERVAL_S + 1)
-    assert outputs == [
-        events.SetEndpoint(PEER, FIRST, send_keepalive=False),
-        events.ConnectivityCheck(PEER, FIRST, 102),
-    ]
-
-
 def test_the_endpoint_of_a_new_path_is_set_again_several_times():
     paths = with_direct_path()
     run(paths, until=3.0)
-    paths.receive(events.TunnelSilent(PEER), 4.0)
+    paths.receive(events.TunnelDead(PEER), 4.0)
     paths.receive(events.CheckReceived(PEER, ELSEWHERE), 4.0)
     nonce = next(output.nonce for output in run(paths, until=4.0) if checks_at(output, ELSEWHERE))
     paths.receive(events.CheckAnswered(PEER, nonce, OURS), 4.1)
@@ -137,7 +127,7 @@ def test_a_check_from_an_unknown_endpoint_triggers_a_check_to_it():
 def test_triggered_checks_are_limited():
     paths = path_finder(FIRST)
     paths.outputs()
-    for moment_s in (0.01, 0.02, 0.03, 0.07):
+    for moment_s in (0.01, 0.02, 0.03, 0.12):
         paths.receive(events.CheckReceived(PEER, FIRST), moment_s)
     assert paths.outputs() == [events.ConnectivityCheck(PEER, FIRST, 101), events.ConnectivityCheck(PEER, FIRST, 102)]
     # This tick is one second late.
@@ -161,7 +151,7 @@ def test_an_unexpected_answer_is_ignored():
 def test_an_endpoint_found_by_the_device_is_adopted():
     paths = path_finder(FIRST)
     paths.outputs()
-    paths.receive(events.TunnelAnswered(PEER, 0.01), 0.1)
+    paths.receive(events.TunnelAlive(PEER, 0.01), 0.1)
     paths.receive(events.DeviceEndpoints({PEER: ELSEWHERE}), 0.2)
     assert paths.working(PEER).kind is PathKind.DIRECT
     assert not [output for output in paths.outputs() if isinstance(output, events.SetEndpoint)]
@@ -173,7 +163,7 @@ def test_a_relay_is_recognised_by_its_address_and_not_only_by_its_port():
         paths = PathFinder(name=US, nonce=100)
         peers = {PEER: PathPeer((FIRST,), ports, reachable=True), LATER: PathPeer((SECOND,), ports, reachable=True)}
         paths.receive(events.PathPeers(peers), 0.0)
-        paths.receive(events.TunnelAnswered(PEER, 0.01), 0.1)
+        paths.receive(events.TunnelAlive(PEER, 0.01), 0.1)
         paths.receive(events.DeviceEndpoints({PEER: Endpoint(address, ports[3])}), 0.2)
         assert (paths.working(PEER) is None) == is_relay
 
@@ -198,32 +188,54 @@ def test_endpoints_from_a_signal_are_checked():
     assert events.ConnectivityCheck(PEER, ELSEWHERE, 101) in run(paths, until=3.0)
 
 
-def test_after_a_relay_signal_only_a_direct_answer_keeps_the_direct_path():
-    """Probe responses do not prove the direct path, because they may come through the relay."""
+def test_a_signal_triggers_a_probe_and_nothing_else():
+    paths = with_direct_path()
+    paths.outputs()
+    signal = events.SignalMessage((), (), (LATER,), has_no_path=True, wants_reply=False)
+    paths.receive(events.SignalReceived(PEER, signal), 5.0)
+    assert paths.outputs() == [events.ProbeTunnel(PEER)]
+    assert run(paths, until=10.0) == [] and paths.working(PEER)
+
+
+def test_an_answer_over_the_unchanged_endpoint_restores_a_failed_path():
+    paths = with_direct_path()
+    paths.receive(events.TunnelDead(PEER), 5.0)
+    assert paths.working(PEER) is None and "no longer answers" in paths.view(PEER).reason
+    paths.receive(events.TunnelAlive(PEER, 0.01), 5.1)
+    assert paths.working(PEER) == Path(PathKind.DIRECT, FIRST)
+
+
+def test_after_wireguard_has_left_a_direct_path_only_a_check_keeps_it():
     for is_answered in (True, False):
         paths = with_direct_path()
-        paths.receive(
-            events.SignalReceived(PEER, events.SignalMessage((), (), (LATER,), has_no_path=False, wants_reply=False)),
-            5.0,
-        )
-        assert [output for output in paths.outputs() if isinstance(output, events.ConnectivityCheck)] == [
-            events.ConnectivityCheck(PEER, FIRST, 102)
-        ]
-        paths.receive(events.TunnelAnswered(PEER, 0.01), 5.1)
+        paths.outputs()
+        paths.receive(events.DeviceEndpoints({PEER: Endpoint(IPv4Address("127.87.1.1"), 6784)}), 5.0)
+        assert paths.outputs() == [events.ConnectivityCheck(PEER, FIRST, 102)]
         if is_answered:
-            paths.receive(events.CheckAnswered(PEER, 102, OURS), 5.2)
-        run(paths, until=5.0 + timing.RELAY_AFTER_S)
-        assert paths.working(PEER) == (Path(PathKind.DIRECT, FIRST) if is_answered else None)
+            paths.receive(events.CheckAnswered(PEER, 102, OURS), 5.1)
+            assert paths.outputs() == [events.SetEndpoint(PEER, FIRST, send_keepalive=False)]
+        run(paths, until=6.0)
+        paths.receive(events.TunnelAlive(PEER, 0.01), 6.0)
+        assert bool(paths.working(PEER)) == is_answered
 
 
-def test_a_silent_direct_path_is_used_again_after_a_direct_answer():
+def test_a_missing_path_is_reported_only_while_the_peer_answers():
     paths = with_direct_path()
-    paths.receive(events.TunnelSilent(PEER), 5.0)
-    paths.receive(events.TunnelAnswered(PEER, 0.01), 5.1)
-    assert paths.working(PEER) is None
-    (check,) = (output for output in run(paths, until=5.0) if checks_at(output, FIRST))
-    paths.receive(events.CheckAnswered(PEER, check.nonce, OURS), 5.2)
-    assert paths.working(PEER).kind is PathKind.DIRECT
+    paths.receive(events.TunnelDead(PEER), 5.0)
+    assert paths.indirect() == []
+    paths.receive(events.SignalReceived(PEER, events.SignalMessage((), (), (), True, False)), 6.0)
+    assert paths.indirect() == [PEER]
+    paths.receive(events.PathPeers({PEER: PathPeer((FIRST,), range(0), reachable=False)}), 7.0)
+    assert paths.indirect() == []
+
+
+def test_an_earlier_release_gets_no_trial():
+    for loss in (None, 0.0):
+        paths = with_direct_path()
+        paths.receive(events.TunnelAlive(PEER, 0.01, loss=0.5, lost_at=5.0), 5.0)
+        paths.receive(events.SignalReceived(PEER, events.SignalMessage((), (), (), False, False, loss)), 5.0)
+        steps = {output.signal.step for output in run(paths, until=6.0) if isinstance(output, events.SendSignal)}
+        assert steps == {None if loss is None else events.TrialStep.SCREENING}
 
 
 def test_a_removed_peer_is_forgotten():

@@ -1,12 +1,12 @@
 """The state of one path: candidate order, limits, and the reasons shown for an indirect path."""
 
 from ipaddress import IPv4Address, IPv6Address
+from math import inf
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.path import Path, PathKind
-from weavemesh.mesh.connectivity.peer_path import CANDIDATES_MAX, LEARNED_MAX, PeerPath, RelayAllocation, Trigger
-from weavemesh.mesh.connectivity.timing import URGENT_S
+from weavemesh.mesh.connectivity.peer_path import CANDIDATES_MAX, LEARNED_MAX, PeerPath, RelayAllocation
 from weavemesh.mesh.peers.peer import PathPeer
 
 OWN = (IPv4Address("192.0.2.1"),)
@@ -17,7 +17,7 @@ def at(number):
 
 
 def new_path(*numbers):
-    return PeerPath(PathPeer(tuple(at(number) for number in numbers), range(0), reachable=True))
+    return PeerPath("a", PathPeer(tuple(at(number) for number in numbers), range(0), reachable=True))
 
 
 def test_candidates_begin_with_the_endpoint_in_use_and_the_newest():
@@ -25,7 +25,7 @@ def test_candidates_begin_with_the_endpoint_in_use_and_the_newest():
     assert path.learn(at(3)) and path.learn(at(4))
     assert not path.learn(at(3)) and not path.learn(at(1))
     assert path.candidates() == [at(1), at(3), at(4), at(2)]
-    path.use(Trigger.DIRECT_PROVEN, Path(PathKind.DIRECT, at(4)), 0.0)
+    path.current, path.down_since = Path(PathKind.DIRECT, at(4)), inf
     assert path.candidates() == [at(4), at(1), at(3), at(2)]
 
 
@@ -33,7 +33,7 @@ def test_learned_endpoints_are_limited():
     path = new_path(*range(100, 120))
     for number in range(1, 50):
         path.learn(at(number))
-    assert len(path.contact.learned) == LEARNED_MAX
+    assert len(path.learned) == LEARNED_MAX
     assert len(path.candidates()) == CANDIDATES_MAX
     assert path.candidates()[0] == at(49)
 
@@ -53,35 +53,14 @@ def test_each_path_that_is_not_direct_has_a_reason():
     assert "announces no endpoint" in path.view(OWN).reason
     path = new_path(1, 2, 3, 4, 5)
     assert "no answer from 198.51.100.1:6783, " in path.view(OWN).reason and "others" in path.view(OWN).reason
-    path.use(Trigger.DIRECT_PROVEN, Path(PathKind.DIRECT, at(1)), 5.0)
-    assert path.view(OWN).reason == "" and path.view(OWN).since == 5.0
-    path.suspect(6.0)
+    path.current, path.down_since = Path(PathKind.DIRECT, at(1)), inf
+    assert path.view(OWN).reason == ""
+    path.down_since = 6.0
     assert "no longer answers" in path.view(OWN).reason
 
 
 def test_a_missing_ip_version_is_named():
-    path = PeerPath(PathPeer((Endpoint(IPv6Address("2001:db8::1"), 6783),), range(0), reachable=True))
+    path = PeerPath("a", PathPeer((Endpoint(IPv6Address("2001:db8::1"), 6783),), range(0), reachable=True))
     assert "only IPv6 endpoints, and this host has no IPv6" in path.view(OWN).reason
     assert "no answer from [2001:db8::1]:6783" in path.view((*OWN, IPv6Address("2001:db8::2"))).reason
     assert "no answer" in path.view(()).reason
-
-
-def test_a_relayed_path_that_recovers_keeps_its_allocation():
-    path = new_path(1)
-    relay = PeerName("r")
-    path.use(Trigger.RELAY_PROVEN, Path(PathKind.RELAYED, at(9), relay), 0.0)
-    path.suspect(1.0)
-    path.relays.note_failure(relay, 1.0, avoid_s=20.0)
-    path.tunnel_answered(0.01, 2.0)
-    assert path.view(OWN).reason.startswith("no answer") and relay not in path.relays.avoided_until
-    assert path.is_relayed
-    assert path.relays.allocations[relay].endpoint == at(9)
-
-
-def test_a_path_that_failed_is_urgent_for_a_limited_time():
-    path = new_path(1)
-    assert not path.is_urgent(5.0), "no path was in use yet"
-    path.use(Trigger.DIRECT_PROVEN, Path(PathKind.DIRECT, at(1)), 0.0)
-    assert path.is_urgent(5.0)
-    path.suspect(5.0)
-    assert path.is_urgent(5.0 + URGENT_S - 0.1) and not path.is_urgent(5.0 + URGENT_S)

@@ -9,23 +9,24 @@ from random import Random
 
 import pytest
 
+from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT
+from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes, encode_probe
-from weavemesh.mesh.connectivity.tunnel_prober import Prober
+from weavemesh.mesh.connectivity.tunnel_prober import PathSet, Prober
 from weavemesh.mesh.connectivity.tunnel_usage import counted_bytes
 from weavemesh.mesh.limits import flood_guard
-from weavemesh.mesh.peers.peer import ProbeName
 
 # The port is fixed, so each process that runs these tests has its own addresses. A process ID has at most 22 bits.
 ONE, OTHER = (IPv4Address("127.64.0.0") + 2 * os.getpid() + end for end in (0, 1))
-PEER = ProbeName("other")
+PEER = PeerName("other")
 
 
 def probes(seed, *, on_event=lambda _: None, device_mtu=1420):
     mtus = PathMtus(device_mtu=device_mtu, unproven=min(device_mtu, 1420), adopted={}, rng=Random(seed))
-    probes = TunnelProbes(Prober(rng=Random(seed)), mtus)
+    probes = TunnelProbes(Prober(mtus, rng=Random(seed)))
     probes.news.watch(on_event)
     return probes
 
@@ -85,7 +86,7 @@ async def test_the_path_mtu_is_measured():
         assert mtu_events == [MtuChanged(PEER, 9000)]
         assert (local.mtus.mtu(PEER), local.mtus.proven(PEER)) == (9000, 9000)
         assert local.probe_traffic_bytes(PEER) >= counted_bytes(9000) + counted_bytes(41)
-        local.path_changed(PEER)
+        local.feed(PathSet(PEER, Endpoint(OTHER, 6783)))
         assert local.mtus.proven(PEER) is None
 
 

@@ -1,12 +1,13 @@
 """Relay selection: which relays both ends can use, which is fastest, and when switching is worthwhile."""
 
 from ipaddress import IPv4Address
+from math import inf
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import relay_selection
 from weavemesh.mesh.connectivity.path import Path, PathKind
-from weavemesh.mesh.connectivity.peer_path import PeerPath, RelayAllocation, Trigger
+from weavemesh.mesh.connectivity.peer_path import PeerPath, RelayAllocation
 from weavemesh.mesh.peers.peer import PathPeer
 
 A, R, S, T = (PeerName(name) for name in "arst")
@@ -18,15 +19,15 @@ def at(number, port=6783):
 
 
 def direct(number, rtt_s, *, ports=PORTS):
-    path = PeerPath(PathPeer((at(number),), ports, reachable=True))
-    path.use(Trigger.DIRECT_PROVEN, Path(PathKind.DIRECT, at(number)), 0.0)
+    path = PeerPath("a", PathPeer((at(number),), ports, reachable=True))
+    path.current, path.down_since = Path(PathKind.DIRECT, at(number)), inf
     path.rtt_s = rtt_s
     return path
 
 
 def paths():
     return {
-        A: PeerPath(PathPeer((), range(0), reachable=True)),
+        A: PeerPath("a", PathPeer((), range(0), reachable=True)),
         R: direct(1, 0.03),
         S: direct(2, 0.01),
         T: direct(3, 0.02),
@@ -43,10 +44,17 @@ def test_the_relay_with_the_shortest_round_trip_time_comes_first():
 def test_unusable_relays_are_left_out():
     known = paths()
     known[R] = direct(1, 0.01, ports=range(0))
-    known[S].suspect(1.0)
-    known[A].relays.avoided_until[T] = 10.0
+    known[S].down_since = 1.0
+    known[T].peer = PathPeer((), PORTS, reachable=False)
     assert relay_selection.common_relays(known, A, 5.0) == {}
-    assert list(relay_selection.common_relays(known, A, 11.0)) == [T]
+
+
+def test_failed_relays_are_tried_last_and_in_turn():
+    known, tried = paths(), []
+    for now in range(6):
+        tried.append(next(iter(relay_selection.common_relays(known, A, now))))
+        known[A].relays.note_failure(tried[-1], now)
+    assert tried == [S, T, R] * 2
 
 
 def test_a_relay_is_replaced_only_by_a_much_faster_one():
@@ -68,7 +76,7 @@ def test_each_allocation_has_its_own_port():
     for port in PORTS:
         endpoint = relay_selection.free_relay_port(known, R, peer=S)
         assert endpoint == at(1, port)
-        known[PeerName(f"x{port}")] = other = PeerPath(PathPeer((), range(0), reachable=True))
+        known[PeerName(f"x{port}")] = other = PeerPath("a", PathPeer((), range(0), reachable=True))
         other.relays.allocations[R] = RelayAllocation(at(1, port), started_at=0.0, next_at=0.0)
     assert relay_selection.free_relay_port(known, R, peer=S) is None
     assert relay_selection.free_relay_port(known, A, peer=S) is None
@@ -85,12 +93,10 @@ def test_a_relay_behind_a_relay_is_not_direct():
 
 def test_the_port_of_a_silent_path_stays_reserved():
     known = paths()
-    known[A].use(Trigger.RELAY_PROVEN, Path(PathKind.RELAYED, at(1, PORTS[0]), R), 0.0)
-    known[A].suspect(5.0)
+    known[A].current, known[A].down_since = Path(PathKind.RELAYED, at(1, PORTS[0]), R), inf
+    known[A].down_since = 5.0
     assert relay_selection.free_relay_port(known, R, peer=S) == at(1, PORTS[1])
     assert relay_selection.free_relay_port(known, R, peer=A) == at(1, PORTS[0])
-    known[A].tunnel_answered(0.01, 6.0)
-    assert known[A].relays.allocations[R].endpoint == at(1, PORTS[0]), "the port is still ours"
 
 
 def test_after_a_restart_the_port_of_the_device_is_kept_and_taken_last_by_others():

@@ -1,385 +1,229 @@
-"""Step-by-step tests of the tunnel prober."""
+"""The tunnel prober: its verdicts, its estimate of the loss, and its cost."""
 
 from ipaddress import IPv4Address
 from itertools import pairwise
+from math import inf
 from random import Random
 
 import pytest
 
 from gossip import UNPROVEN
 from gossip.fair_share import RESERVE
+from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity import events
 from weavemesh.mesh.connectivity import tunnel_prober as probing
-from weavemesh.mesh.connectivity.tunnel_prober import Prober
-from weavemesh.mesh.peers.peer import ProbeName
+from weavemesh.mesh.connectivity.path_mtu import PathMtus, SendProbe
 
-A, B = ProbeName("a"), ProbeName("b")
-ADDRESS_A, ADDRESS_B = IPv4Address("10.32.0.1"), IPv4Address("10.40.0.1")
-
-
-def prober(**addresses):
-    machine = Prober(rng=Random(1))
-    machine.receive(probing.ProbeTargets({ProbeName(name): IPv4Address(text) for name, text in addresses.items()}), 0.0)
-    return machine
+FIRST = IPv4Address("10.32.0.1")
+A, B = "p0", "p1"
+ENDPOINT, OTHER_ENDPOINT = Endpoint.parse("192.0.2.1:6783"), Endpoint.parse("192.0.2.2:6783")
 
 
-def next_probe(machine):
-    """Advance to the next probe that is sent."""
-    for _ in range(100):
-        now = machine.deadline()
-        assert now is not None
-        machine.tick(now)
-        for output in machine.outputs():
-            if isinstance(output, probing.SendProbe):
-                return output, now
-    raise AssertionError("no probe was sent")
+class Tunnels:
+    """A prober with its peers, of which the first `used` carry traffic."""
+
+    def __init__(self, peers=1, *, used=0, **options):
+        mtus = PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(2))
+        self.prober, self.now, self.rng = probing.Prober(mtus, rng=Random(1), **options), 0.0, Random(3)
+        self.names = [f"p{number}" for number in range(peers)]
+        self.feed(probing.ProbeTargets({name: FIRST + number for number, name in enumerate(self.names)}))
+        self.feed(events.TunnelsInUse(frozenset(self.names[:used])))
+        self.deaths = []
+
+    def feed(self, event):
+        self.prober.receive(event, self.now)
+
+    @property
+    def health(self):
+        return self.prober.health(A)
+
+    def run(self, seconds, *, agent=1.0, kernel=None, late_s=0.0):
+        """Answer these shares of the probes and of the echoes. Return each probe with its time."""
+        until, sent = self.now + seconds, []
+        while (due := self.prober.deadline()) is not None and due < until:
+            self.now = max(self.now, due + late_s)
+            self.prober.tick(self.now)
+            while outputs := self.prober.outputs():
+                self.deaths += [(self.now, output) for output in outputs if isinstance(output, events.TunnelDead)]
+                for probe in (output for output in outputs if isinstance(output, SendProbe)):
+                    sent.append((self.now, probe))
+                    name = f"p{int(probe.address) - int(FIRST)}"
+                    if probe.has_echo and self.rng.random() < (agent if kernel is None else kernel):
+                        self.feed(probing.ProbeAnswered(name, probe.nonce, is_echo=True))
+                    if self.rng.random() < agent:
+                        self.feed(probing.ProbeAnswered(name, probe.nonce))
+        self.now = max(self.now, until)
+        return sent
 
 
 @pytest.fixture
-def machine():
-    """A prober whose only peer is A, at ADDRESS_A."""
-    return prober(a="10.32.0.1")
+def busy():
+    """One tunnel in use, which has answered for ten seconds."""
+    tunnels = Tunnels(used=1)
+    tunnels.feed(probing.PathSet(A, ENDPOINT))
+    tunnels.run(10)
+    return tunnels
 
 
-def test_without_peers_there_is_no_timer():
-    assert Prober(rng=Random(1)).deadline() is None
+def test_only_the_right_answer_through_the_right_tunnel_counts_and_only_once():
+    tunnels = Tunnels(2)
+    (sent_at, probe), _ = tunnels.run(probing.SETTLE_S + 0.02, agent=0)
+    tunnels.feed(probing.ProbeAnswered(B, probe.nonce))
+    tunnels.feed(probing.ProbeAnswered(A, probe.nonce ^ 1))
+    assert sent_at == probing.SETTLE_S and tunnels.prober.outputs() == []
+    for _ in range(2):
+        tunnels.feed(probing.ProbeAnswered(A, probe.nonce))
+    assert tunnels.prober.outputs() == [events.TunnelAlive(A, pytest.approx(0.02), is_first=True)]
 
 
-def test_a_new_peer_is_first_probed_after_the_settle_time(machine):
-    assert machine.deadline() == probing.SETTLE_S
-    probe, _ = next_probe(machine)
-    assert probe.address == ADDRESS_A
+def test_silence_is_reported_once_within_two_seconds_and_leaves_no_loss_behind(busy):
+    busy.run(30, agent=0)
+    ((at, death),) = busy.deaths
+    assert at < 12 and not death.is_blocked and not busy.health.is_alive and busy.health.loss == 1
+    busy.run(2)
+    assert busy.health.is_alive and busy.health.loss == 0
 
 
-def test_the_next_timer_is_the_next_probe():
-    machine = prober(a="10.32.0.1", b="10.40.0.1")
-    for _ in range(10):
-        probe, now = next_probe(machine)
-        machine.receive(probing.ProbeAnswered(probe.nonce, probe.address), now + 0.001)
-    machine.outputs()
-    for _ in range(10):
-        due = machine.deadline()
-        assert due is not None
-        machine.tick(due)
-        (output,) = machine.outputs()
-        assert isinstance(output, probing.SendProbe)
-        machine.receive(probing.ProbeAnswered(output.nonce, output.address), due + 0.001)
-        machine.outputs()
+def test_silence_on_a_new_path_is_reported_again(busy):
+    busy.run(10, agent=0)
+    busy.feed(probing.PathSet(A, OTHER_ENDPOINT))
+    busy.run(1, agent=0)
+    assert [death.is_blocked for _, death in busy.deaths] == [False, False]
 
 
-def test_an_answer_gives_the_round_trip_time(machine):
-    probe, now = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
-    (alive,) = machine.outputs()
-    assert isinstance(alive, probing.TunnelAlive) and alive.is_first
-    assert abs(alive.rtt_s - 0.02) < 1e-9
-    health = machine.health(A)
-    assert health is not None and health.rtt_s is not None
-    assert abs(health.rtt_s - 0.02) < 1e-9
-    assert health.is_alive(now + 0.02)
-    assert health.loss == 0
-    probe, now = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.02)
-    (alive,) = machine.outputs()
-    assert isinstance(alive, probing.TunnelAlive) and not alive.is_first
+@pytest.mark.parametrize("has_answered", [True, False])
+def test_a_tunnel_is_blocked_if_it_stays_silent_on_a_path_that_answers_checks(busy, has_answered):
+    tunnels = busy if has_answered else Tunnels()
+    tunnels.run(5, agent=0)
+    tunnels.deaths.clear()
+    tunnels.feed(probing.PathSet(A, ENDPOINT))
+    due = tunnels.now + probing.BLOCKED_AFTER_S
+    tunnels.run(30, agent=0)
+    assert tunnels.deaths == [(pytest.approx(due), events.TunnelDead(A, is_blocked=True))]
 
 
-def test_an_answer_through_another_tunnel_is_ignored():
-    machine = prober(a="10.32.0.1", b="10.40.0.1")
-    probe, now = next_probe(machine)
-    other = ADDRESS_B if probe.address == ADDRESS_A else ADDRESS_A
-    machine.receive(probing.ProbeAnswered(probe.nonce, other), now)
-    assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelAlive)]
+def test_a_stopped_agent_is_neither_silence_nor_loss_and_gets_no_more_probes(busy):
+    sent = busy.run(60, agent=0, kernel=1)
+    assert len(sent) < 70 and sum(probe.packet_bytes > 0 for _, probe in sent) == 1
+    assert busy.health.is_alive and busy.health.loss == 0 and 10 <= busy.health.agent_silent_since < 11.1
+    assert len(busy.run(10)) < 13
+    assert not busy.deaths and busy.health.loss == 0 and busy.health.agent_silent_since == inf
 
 
-def test_forged_and_duplicated_answers_are_ignored(machine):
-    probe, now = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce ^ 1, ADDRESS_A), now)
-    assert machine.health(A) is not None and machine.outputs() == []
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.01)
-    first = machine.health(A)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 5)
-    assert machine.health(A) == first
+def test_a_host_whose_timers_are_always_late_still_finds_the_dead_tunnels_and_only_those():
+    tunnels = Tunnels(400, used=400)
+    tunnels.run(25)
+    tunnels.run(10, late_s=0.5)
+    assert not tunnels.deaths
+    tunnels.run(30, agent=0, late_s=0.5)
+    assert len(tunnels.deaths) == 400
 
 
-def test_a_silent_tunnel_is_dead_until_it_answers(machine):
-    probe, answered = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
-    machine.outputs()
-    now = answered
-    while now < answered + probing.SILENT_AFTER_S + probing.ANSWER_TIMEOUT_S:
-        probe, now = next_probe(machine)
-    health = machine.health(A)
-    assert health is not None and health.loss > 0.5
-    assert not health.is_alive(now)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now)
-    assert machine.outputs() == [probing.TunnelAlive(A, 0.0, is_first=True)]
+@pytest.mark.parametrize("loss", [0.3, 0.6, 0.8])
+@pytest.mark.parametrize("kernel", [None, 0], ids=["ICMP", "no ICMP"])
+@pytest.mark.parametrize("used", [0, 1], ids=["idle", "busy"])
+def test_the_true_loss_is_shown_until_it_ends(loss, kernel, used):
+    tunnels = Tunnels(used=used)
+    tunnels.run(10)
+    tunnels.run(60, agent=1 - loss, kernel=kernel)
+    shown = [tunnels.health for _ in range(30) if tunnels.run(10, agent=1 - loss, kernel=kernel)]
+    assert sum(health.loss for health in shown) / len(shown) == pytest.approx(loss, abs=0.07)
+    assert all(health.is_lossy or health.silent for health in shown)
+    tunnels.run(35)
+    assert tunnels.health.loss == 0 and not tunnels.health.is_lossy
 
 
-def test_late_timers_of_this_host_do_not_make_a_tunnel_silent(machine):
-    probe, answered = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
-    machine.receive(probing.TunnelsInUse(frozenset({A})), answered)
-    machine.outputs()
-    # This host is stalled between ticks, so it reads no responses.
-    for _ in range(20):
-        due = machine.deadline()
-        assert due is not None
-        machine.tick(due + 1.0)
-        assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
-    health = machine.health(A)
-    assert health is not None and not health.silent
+def test_one_lost_probe_speeds_up_probing_for_a_moment(busy):
+    while not busy.run(0.05, agent=0):
+        pass
+    assert len({at for at, _ in busy.run(4)}) > 12 and len(busy.run(10)) < 13
+    assert not busy.deaths and 0 < busy.health.loss < 0.1
 
 
-def test_after_a_late_timer_answers_may_come_later(machine):
-    probe, answered = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), answered)
-    sent_at = []
-    due = machine.deadline()
-    assert due is not None
-    machine.tick(due + 1.0)
-    (probe,) = [output for output in machine.outputs() if isinstance(output, probing.SendProbe)]
-    while (now := machine.deadline()) is not None and now < due + probing.ANSWER_TIMEOUT_S + 2.0:
-        machine.tick(now)
-        sent_at += [now for output in machine.outputs() if isinstance(output, probing.SendProbe)]
-    assert len(sent_at) <= 3, sent_at
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), due + probing.ANSWER_TIMEOUT_S + 2.0)
-    (alive,) = machine.outputs()
-    assert isinstance(alive, probing.TunnelAlive)
+def test_requests_for_probes_do_not_hasten_a_verdict(busy):
+    for _ in range(80):
+        busy.feed(events.ProbeTunnel(A))
+        busy.run(0.01, agent=0)
+    assert not busy.deaths
 
 
-def test_probes_from_before_the_first_answer_distort_neither_loss_nor_round_trip_time(machine):
-    for _ in range(12):
-        probe, now = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.4)
-    for _ in range(4):
-        machine.outputs()
-        probe, now = next_probe(machine)
-        machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now + 0.003)
-    health = machine.health(A)
-    assert health.loss == 0 and abs(health.rtt_s - 0.003) < 1e-9
+def test_probes_from_before_the_first_answer_are_no_loss():
+    tunnels = Tunnels()
+    tunnels.run(10, agent=0)
+    tunnels.run(5)
+    assert tunnels.health.loss == 0
 
 
-def test_loss_is_computed_over_a_limited_window(machine):
-    for _ in range(3 * probing.LOSS_WINDOW):
-        next_probe(machine)
-    health = machine.health(A)
-    assert health is not None and health.loss == 1.0
+def test_removed_and_moved_peers_are_forgotten(busy):
+    busy.feed(probing.ProbeTargets({A: FIRST + 1}))
+    assert busy.health.last_answer is None
+    busy.feed(probing.ProbeTargets({}))
+    assert busy.health is None and busy.prober.deadline() is None
 
 
-def test_removed_and_moved_peers_are_forgotten(machine):
-    probe, now = next_probe(machine)
-    machine.receive(probing.ProbeAnswered(probe.nonce, ADDRESS_A), now)
-    machine.outputs()
-    machine.receive(probing.ProbeTargets({A: ADDRESS_B}), now)
-    health = machine.health(A)
-    assert health is not None and health.last_answer is None
-    machine.receive(probing.ProbeTargets({}), now)
-    machine.tick(now + 60)
-    assert machine.health(A) is None
-    assert machine.outputs() == []
-    assert machine.deadline() is None
-
-
-def sent_until(machine, horizon_s):
-    sent = []
-    while (now := machine.deadline()) is not None and now < horizon_s:
-        machine.tick(now)
-        sent += [(now, output) for output in machine.outputs() if isinstance(output, probing.SendProbe)]
-    return sent
-
-
-def test_the_cost_of_probing_does_not_grow_with_the_mesh():
-    peers = {f"p{i:04}": str(IPv4Address(0x0A200000 + i)) for i in range(1000)}
-    sent = sent_until(prober(**peers), 1500.0)
-    first_round_s = len(peers) / probing.PROBES_PER_SECOND_MAX
-    assert len({probe.address for when, probe in sent if when <= first_round_s + 1}) == len(peers)
-    later = [when for when, _ in sent if when > first_round_s + 1]
-    assert len(later) <= probing.IDLE_PROBES_PER_SECOND * 1.1 * (1500.0 - first_round_s)
-    assert len(later) >= probing.IDLE_PROBES_PER_SECOND * 0.8 * (
-        1500.0 - first_round_s - len(peers) / probing.IDLE_PROBES_PER_SECOND
-    )
-
-
-def test_first_probes_are_limited():
-    sent = sent_until(prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 51)}), 3.0)
-    assert max(when for when, _ in sent[: probing.BURST]) < probing.SETTLE_S + 0.001
-    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(sent[int(probing.BURST * (1 + RESERVE)) : 50])]
+def test_the_cost_of_probing_silent_peers_does_not_grow_with_the_mesh():
+    tunnels = Tunnels(1000)
+    first = tunnels.run(1000 / probing.PROBES_PER_SECOND_MAX + 1, agent=0)
+    assert len({probe.address for _, probe in first}) == 1000
+    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(first[int(probing.BURST * (1 + RESERVE)) :])]
     assert min(gaps) > 0.99 / probing.PROBES_PER_SECOND_MAX
-
-
-def test_a_rarely_probed_tunnel_counts_as_alive_for_longer():
-    machine = prober(**{f"p{i:02}": f"10.32.0.{i}" for i in range(1, 101)})
-    answer_all_probes(machine, until=10.0)
-    health = machine.health(ProbeName("p01"))
-    assert health is not None and health.last_answer is not None
-    now, turn_s = health.last_answer, 100 / probing.IDLE_PROBES_PER_SECOND
-    assert health.is_alive(now + 2 * turn_s) and not health.is_alive(now + 3 * turn_s)
-
-
-def answer_all_probes(machine, *, until):
-    """Answer every probe immediately until the given time, and return the number of probes."""
-    probe_count = 0
-    while (now := machine.deadline()) is not None and now < until:
-        machine.tick(now)
-        for output in machine.outputs():
-            if isinstance(output, probing.SendProbe):
-                probe_count += 1
-                machine.receive(probing.ProbeAnswered(output.nonce, output.address), now)
-        machine.outputs()
-    return probe_count
+    assert len(tunnels.run(5000, agent=0)) <= 5000 * probing.IDLE_PROBES_PER_SECOND
 
 
 def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely():
-    peers = {ProbeName(f"p{i:04}"): IPv4Address(0x0A200000 + i) for i in range(200)}
-    machine = prober(**peers)
-    answer_all_probes(machine, until=300.0)
-    machine.receive(probing.TunnelsInUse(frozenset(list(peers)[:10])), 300.0)
-    answer_all_probes(machine, until=400.0)
-    probe_count = answer_all_probes(machine, until=500.0)
-    # The expected count is 100 s at a rate of 10 / 0.94 + 0.5 probes per second.
-    assert 1050 <= probe_count <= 1150
+    tunnels = Tunnels(200, used=10)
+    tunnels.run(400)
+    assert 1050 <= len(tunnels.run(100)) <= 1150
 
 
-def test_probes_of_peers_that_joined_together_are_spread_over_time():
-    machine = prober(**{f"p{i:04}": f"10.32.0.{i}" for i in range(100)})
-    answer_all_probes(machine, until=200.0)
-    counts = [answer_all_probes(machine, until=until) for until in range(220, 600, 20)]
+@pytest.mark.parametrize("peers", [2, 100])
+def test_probes_of_idle_tunnels_are_spread_over_time(peers):
+    tunnels = Tunnels(peers)
+    tunnels.run(200)
+    counts = [len(tunnels.run(20)) for _ in range(20)]
     assert max(counts) <= 2 * 20 * probing.IDLE_PROBES_PER_SECOND and min(counts) >= 3
 
 
-def test_a_few_idle_tunnels_are_probed_at_the_shortest_interval():
-    machine = prober(a="10.32.0.1", b="10.36.0.1")
-    answer_all_probes(machine, until=100.0)
-    probe_count = answer_all_probes(machine, until=200.0)
-    assert 45 <= probe_count <= 55
-
-
-def test_silence_of_a_used_tunnel_is_reported_once_within_two_seconds(machine):
-    machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
-    answer_all_probes(machine, until=10.0)
-    dead_at = []
-    while (now := machine.deadline()) is not None and now < 30.0:
-        machine.tick(now)
-        dead_at += [now for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
-    assert len(dead_at) == 1 and dead_at[0] - 10.0 <= 2.3
-
-
 def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_watches():
-    names = {f"peer{number}": f"10.32.0.{number}" for number in range(1, 31)}
-    machine = prober(**names)
-    now = 0.0
-    # Run until every peer has answered and is idle.
-    while now < 2 * len(names) / probing.IDLE_PROBES_PER_SECOND:
-        now = machine.deadline() or 0
-        machine.tick(now)
-        for probe in machine.outputs():
-            if isinstance(probe, probing.SendProbe):
-                machine.receive(probing.ProbeAnswered(probe.nonce, probe.address), now)
-    machine.receive(probing.Watched(), now)
-    watched_at = now
-    dead = set()
-    # From now on, no probe is answered.
-    while len(dead) < len(names):
-        now = (machine.deadline() or 0) + 0.001
-        machine.tick(now)
-        dead |= {output.peer for output in machine.outputs() if isinstance(output, probing.TunnelDead)}
-    assert now - watched_at < 2.0
+    tunnels = Tunnels(30)
+    tunnels.run(120)
+    tunnels.feed(probing.Watched())
+    tunnels.run(2, agent=0)
+    assert len(tunnels.deaths) == 30
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("hosts", [4, 50, 300])
-def test_a_sparing_watcher_gets_the_same_few_probes_in_any_mesh_and_does_not_slow_another(hosts):
-    machine = Prober(rng=Random(1))
-    peers = {ProbeName(f"p{number}"): IPv4Address(0x0A200000 + number) for number in range(1, hosts)}
-    machine.receive(probing.ProbeTargets(peers), 0.0)
-    answer_all_probes(machine, until=1000.0)
+@pytest.mark.parametrize("peers", [3, 50, 300])
+def test_a_sparing_watcher_gets_the_same_few_probes_in_any_mesh_and_does_not_slow_another(peers):
+    tunnels = Tunnels(peers)
+    tunnels.run(1000)
 
-    def probes_per_s(began, *rates, pause_s=10):
+    def probes_per_s(*rates, pause_s=10):
         count = 0
-        for now in range(began, began + 800, pause_s):
+        for _ in range(0, 800, pause_s):
             for rate in rates:
-                machine.receive(probing.Watched(rate), now)
-            count += answer_all_probes(machine, until=now + pause_s)
+                tunnels.feed(probing.Watched(rate))
+            count += len(tunnels.run(pause_s))
         return count / 800
 
     sparing, close = probing.SPARING_PROBES_PER_SECOND, probing.WATCHED_PROBES_PER_SECOND
-    assert probes_per_s(1000, sparing) == pytest.approx(sparing, rel=0.1)
-    assert probes_per_s(1800, sparing, pause_s=16) < 1.2 * sparing
-    assert probes_per_s(2600, close, sparing) == pytest.approx(min(close, len(peers) / 0.94), rel=0.1)
-
-
-def test_watching_does_not_make_a_rarely_probed_tunnel_dead():
-    machine = prober(**{f"peer{number}": f"10.32.0.{number}" for number in range(1, 101)})
-    answer_all_probes(machine, until=10.0)
-    later = 100.0
-    machine.receive(probing.Watched(), later)
-    health = machine.health(ProbeName("peer1"))
-    assert health is not None and health.is_alive(later)
-
-
-def test_silence_on_a_new_path_is_reported_again(machine):
-    machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
-    answer_all_probes(machine, until=10.0)
-    dead_at = []
-    is_changed = False
-    while (now := machine.deadline()) is not None and now < 40.0:
-        if now > 20.0 and not is_changed:
-            machine.receive(probing.ProbeNow(A), now)
-            is_changed = True
-        machine.tick(now)
-        dead_at += [now for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
-    assert len(dead_at) == 2 and 20.0 < dead_at[1] < 26.0
-
-
-def test_one_lost_probe_does_not_make_a_tunnel_silent(machine):
-    machine.receive(probing.TunnelsInUse(frozenset({A})), 0.0)
-    answer_all_probes(machine, until=10.0)
-    next_probe(machine)
-    now = machine.deadline()
-    assert now is not None
-    machine.tick(now)
-    (again,) = machine.outputs()
-    assert isinstance(again, probing.SendProbe)
-    machine.receive(probing.ProbeAnswered(again.nonce, ADDRESS_A), now)
-    assert not [output for output in machine.outputs() if isinstance(output, probing.TunnelDead)]
-
-
-def test_a_peer_with_a_new_path_is_probed_at_once(machine):
-    answer_all_probes(machine, until=10.0)
-    machine.receive(probing.ProbeNow(A), 10.1)
-    assert machine.deadline() == 10.1
+    assert probes_per_s(sparing) == pytest.approx(sparing, rel=0.1)
+    assert probes_per_s(sparing, pause_s=16) < 1.2 * sparing
+    assert probes_per_s(close, sparing) == pytest.approx(min(close, peers / 0.94), rel=0.1)
 
 
 def test_invented_hosts_are_hardly_probed_and_delay_no_other_probe():
-    machine = Prober(
-        rng=Random(1), lineage_of=lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer)
-    )
-    ghosts = {ProbeName(f"ghost{number}"): IPv4Address(0x0A300000 + number) for number in range(1100)}
-    machine.receive(probing.ProbeTargets({A: ADDRESS_A, **ghosts}), 0.0)
-    assert len(sent_until(machine, 100.0)) < 20
-    for name in (*[*ghosts][:500], A, *[*ghosts][500:]):
-        machine.receive(probing.ProbeNow(name), 100.0)
-    times = [when for when, probe in sent_until(machine, 102.0) if probe.peer == A]
+    tunnels = Tunnels(1100, lineage_of=lambda peer: (UNPROVEN, peer) if peer == A else (UNPROVEN, "mallory", peer))
+    assert len(tunnels.run(100, agent=0)) < 20
+    for name in (*tunnels.names[500:], *tunnels.names[:500]):
+        tunnels.feed(probing.PathSet(name, ENDPOINT))
+    times = [at for at, probe in tunnels.run(2, agent=0) if probe.address == FIRST]
     assert times[0] < 100.1 and len(times) >= 3, "it is also repeated as in a small mesh"
 
 
-def test_a_rarely_probed_tunnel_stays_alive_when_it_comes_into_use():
-    machine = prober(**{f"peer{number}": f"10.32.{number}.1" for number in range(30)})
-    now = 0.0
-    while now < 200:
-        probe, now = next_probe(machine)
-        machine.receive(probing.ProbeAnswered(probe.nonce, probe.address), now)
-    oldest = min((ProbeName(f"peer{number}") for number in range(30)), key=lambda n: machine.health(n).last_answer)
-    assert now - machine.health(oldest).last_answer > probing.SILENT_AFTER_S
-    machine.receive(probing.TunnelsInUse(frozenset({oldest})), now)
-    assert machine.health(oldest).is_alive(now + 1)
-    assert not machine.health(oldest).is_alive(now + probing.SILENT_AFTER_S + 1)
-
-
 def test_a_path_that_is_found_before_its_peer_is_a_target_leads_to_a_prompt_probe():
-    machine = Prober(rng=Random(1), lineage_of=lambda name: (UNPROVEN, name))
-    addresses = {ProbeName(f"peer{number}"): IPv4Address(f"10.32.{number}.1") for number in range(30)}
-    machine.receive(probing.ProbeNow(A), 0.0)
-    machine.receive(probing.ProbeTargets({**addresses, A: ADDRESS_B}), 0.0)
-    probe, now = next_probe(machine)
-    assert (probe.peer, now) == (A, probing.SETTLE_S)
+    tunnels = Tunnels(0, lineage_of=lambda name: (UNPROVEN, name))
+    tunnels.feed(probing.PathSet(A, ENDPOINT))
+    tunnels.feed(probing.ProbeTargets({f"p{number}": FIRST + number for number in range(30)}))
+    (at, probe), *_ = tunnels.run(2)
+    assert (at, probe.address) == (probing.SETTLE_S, FIRST)

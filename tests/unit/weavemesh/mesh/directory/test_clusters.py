@@ -135,8 +135,8 @@ def test_a_host_exports_only_its_own_addresses_and_only_while_its_agent_runs(eas
         export(east, LIAR, FAR + 1, "west")
         assert find(directory, "db.shop.svc") == find(directory, "db.shop.west.svc") == [FAR]
         assert find(directory, "db.shop") == find(directory, "db.shop.east.svc") == find(directory, "db.svc") == []
-        east.stopped._replied_at[OTHER] = 0
-        east.stopped._silent[OTHER] = asyncio.get_running_loop().time()
+        east.probes.last_answer = asyncio.get_running_loop().time()
+        east.probes.agent_silent_since = east.probes.last_answer - 10
         assert find(directory, "db.shop.svc") == [FAR], "an upgrade stops the agent for a moment"
         monkeypatch.setattr(presence, "AGENT_LOST_S", 0.000001)
         assert (find(directory, "db.shop.svc"), directory.exports(OTHER)) == ([], {})

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from gossip import PeerName
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, ULA, Host
 from weavemesh.base.errors import UserError
@@ -14,10 +15,9 @@ from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.mesh.connectivity import stopped_agents
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelAlive, TunnelDead
+from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelDead
 from weavemesh.mesh.directory import document, presence
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails, container_entry
-from weavemesh.mesh.peers.peer import ProbeName
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ async def test_host_is_believed_only_for_its_own_addresses(host):
 
 async def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch):
     monkeypatch.setattr(presence, "START_GRACE_S", 600)
-    alive = TunnelAlive(ProbeName(OTHER), 0.001, is_first=True)
+    alive = TunnelAlive(PeerName(OTHER), 0.001, is_first=True)
 
     async def scenario(directory, _):
         host.say(OTHER, Entry(FAR, "web", "container"))
@@ -96,14 +96,14 @@ async def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch)
         host.probes.last_answer = 1.0
         host.documents.reachable = ()
         host.table.notify()
-        await until(lambda: host.probes.at_once == [ProbeName(OTHER)])
+        await until(lambda: OTHER not in directory._presence._reachable)
         monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 600)
-        host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
+        host.probes.news.notify(TunnelDead(PeerName(OTHER)))
         assert names(directory) == ["web"], "its agent may be restarting"
         monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 0)
         seen = []
         directory.changed.watch(lambda: seen.append(names(directory)))
-        host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
+        host.probes.news.notify(TunnelDead(PeerName(OTHER)))
         await until(lambda: [] in seen)
         host.probes.news.notify(alive)
         assert names(directory) == ["web"]

@@ -11,11 +11,10 @@ import pytest
 from gossip import PeerName
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
 from weavemesh.mesh.connectivity import stopped_agents
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelDead
+from weavemesh.mesh.connectivity.events import TunnelDead
 from weavemesh.mesh.directory import document, lookup, name_list, presence, service
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, key_of
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.mesh.peers.peer import ProbeName
 
 OUTSIDE = IPv4Address("198.51.100.9")
 LIARS = LIARS_BLOCK[1]
@@ -121,7 +120,8 @@ def test_outside_address_never_answers_for_a_name_of_the_mesh(play, name, state)
             OTHER, (document.encode([], stopped=[db]) if state == "stopped" else document.encode([db]))[0]
         )
         if state == "silent":
-            mesh.host.probes.news.notify(TunnelDead(ProbeName(OTHER)))
+            mesh.host.probes.last_answer = 1.0
+            mesh.host.probes.news.notify(TunnelDead(PeerName(OTHER)))
             mesh.host.documents.reachable = (LIAR,)
             mesh.call({})
         mesh.say(LIAR, Entry(OUTSIDE, name, "custom"), Entry(OUTSIDE, "printer", "custom"))

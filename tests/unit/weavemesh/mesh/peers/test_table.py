@@ -10,7 +10,6 @@ from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from weavemesh.base.types import Endpoint
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.mesh.peers import table as table_module
-from weavemesh.mesh.peers.peer import ProbeName
 from weavemesh.mesh.peers.table import PeerTable
 
 EVERYTHING = (IPv4Network("0.0.0.0/0"),)
@@ -40,7 +39,7 @@ async def test_entry_of_a_peer_follows_its_changes(tmp_path, monkeypatch):
         await ours.until(lambda: (view := ours.mesh.peer(name)) is not None and view.summary == published.summary)
         assert table.probe_addresses() == {}, "the change was not reported yet"
         table.changed(name)
-        assert table.probe_addresses() == {ProbeName(name): IPv4Address("10.40.0.1")}
+        assert table.probe_addresses() == {name: IPv4Address("10.40.0.1")}
         table.set_ranges({name: (IPv4Network("10.32.0.0/13"),)})
         assert table.probe_addresses() == {}, "the host does not own that address"
         table.set_ranges({name: EVERYTHING})

@@ -16,7 +16,7 @@ from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.mesh.connectivity.events import PathView
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.path_mtu import PathMtus
-from weavemesh.mesh.connectivity.tunnel_prober import SILENT_AFTER_S, TunnelHealth
+from weavemesh.mesh.connectivity.tunnel_prober import TunnelHealth
 from weavemesh.mesh.limits.lineages import Lineages
 from weavemesh.mesh.peers.clones import Clones
 from weavemesh.mesh.peers.ipv6 import ula_prefix
@@ -93,7 +93,7 @@ def test_answering_tunnel_is_live_and_has_its_measurements():
 
 def test_tunnel_can_be_silent_connecting_or_missing():
     peer = view(summary().encode())
-    silent = TunnelHealth(0.004, NOW - SILENT_AFTER_S - 1, 1.0)
+    silent = TunnelHealth(0.004, NOW - 10, 1.0, silent=True)
     assert status_of_peer(known(peer, tunnel=observed(), health=silent)).tunnel == "silent"
     assert status_of_peer(known(peer, tunnel=observed(), health=TunnelHealth(None, None, 1.0))).tunnel == "connecting"
     assert status_of_peer(known(peer)).tunnel == "none"
@@ -209,7 +209,6 @@ def test_relayed_path_has_a_reason():
             path=PathView(
                 Path(PathKind.RELAYED, Endpoint.parse("192.0.2.9:26783"), "relay"),
                 NOW - 5,
-                (),
                 "no answer from 198.51.100.7:6783",
             ),
         )

@@ -1,0 +1,37 @@
+"""Paths to hosts of release 0.4.0, which runs no trials and takes a silent agent for a broken path."""
+
+import time
+
+import pytest
+
+from tests.toolkit.agent import addresses_of, path_of, share_secret, start_mesh, wait_for_code
+from tests.toolkit.bad_links import UDP, dropping, random_loss
+from tests.toolkit.lab import wait_until
+from tests.toolkit.pings import Pings, every_ping_answered
+from tests.toolkit.slow_agent import agent_pid, paused
+
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
+
+
+@pytest.mark.parametrize("old_source", ["0.4.0"], indirect=True)
+def test_a_pause_loses_nothing_a_cut_is_relayed_and_loss_is_reported(lab, old_source):
+    relay, old, new = machines = lab.lan("relay", "old", "new")
+    old.environment["PYTHONPATH"] = str(old_source)
+    share_secret(*machines)
+    start_mesh(*machines)
+
+    def wait_for_path(via):
+        wait_until(lambda: path_of(old, new) == path_of(new, old) == (via, "live"), what=f"the path {via}")
+
+    wait_for_path("direct")
+    with every_ping_answered(new, addresses_of(old)[0]):
+        for machine in (old, new):
+            with paused(agent_pid(machine)):
+                time.sleep(8)
+            wait_for_path("direct")
+    with Pings(new, addresses_of(old)[0]):
+        with dropping(new, f"ip saddr 192.0.2.2 {UDP}"):
+            wait_for_path(relay.name)
+        wait_for_path("direct")
+        with dropping(new, f"ip saddr 192.0.2.2 {UDP} {random_loss(30)}"):
+            wait_for_code(new, "packet-loss")

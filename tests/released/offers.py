@@ -18,7 +18,7 @@ from scripts.json_reference import OUTPUTS
 from scripts.reference import contexts, full_report
 from tests.released.libraries import libraries
 from tests.toolkit.lab import PROJECT
-from weavemesh.agent.foreground import REPORT_ENV
+from weavemesh.api.start_progress import REPORT_ENV
 from weavemesh.base.declarations import declared
 from weavemesh.base.problem import Code
 from weavemesh.base.request import Request

@@ -25,7 +25,7 @@ from weavemesh.access.devices import saved as saved_devices
 from weavemesh.access.invitations import service as invitations
 from weavemesh.access.routes import saved as saved_routes
 from weavemesh.agent import startup
-from weavemesh.base.state_directory import StateDirectory, seal, unseal
+from weavemesh.base.state_directory import RING_FILE, StateDirectory, seal, unseal
 from weavemesh.config.kept import invited_options
 from weavemesh.config.options import saved_options
 from weavemesh.containers.multicast import model as groups
@@ -354,7 +354,7 @@ def stored(folder: StateDirectory) -> dict[str, Any]:
         "epoch": folder.next_epoch(0),
         "ipv6-range": plain(folder.read(startup.IPV6_FILE)),
         "mesh": plain(decode_snapshot(folder.read(startup.MESH_FILE) or b"")),
-        "ring": plain(read_snapshot(folder.read(startup.RING_FILE) or b"")),
+        "ring": plain(read_snapshot(folder.read(RING_FILE) or b"")),
         "names": plain(names._read(folder)),
         "policies": plain(policies._load(folder)),
         "mirrors": plain(saved_mirrors.read(folder)),

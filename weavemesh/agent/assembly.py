@@ -14,7 +14,7 @@ from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.service import Service
-from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
@@ -84,7 +84,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     folder = stack.enter_context(StateDirectory.open(config.state_dir))
     identity = Identity.load_or_create(folder.path, nickname=config.nickname)
     founders = electorate(config, await resolve_all(config.targets), host_addresses)
-    saved_ring = folder.read(startup.RING_FILE)
+    saved_ring = folder.read(RING_FILE)
     lost_ring = None if saved_ring else await LostRing.find(config, identity, folder, kernel, founders)
     startup.refuse_changed_ipv6_range(config, folder)
 
@@ -114,7 +114,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     pool = AddressPool(
         allocator,
         ipv6_range=config.ipalloc_range6,
-        save=partial(folder.write, startup.RING_FILE),
+        save=partial(folder.write, RING_FILE),
         feed=mesh.feed,
         ranges_changed=peers.set_ranges,
         display_name=partial(peer_display_name, core),

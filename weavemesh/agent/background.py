@@ -19,10 +19,9 @@ import msgspec
 from msgspec import Struct
 
 import weavemesh
-from weavemesh.agent.foreground import NOTIFY_ENV, REPORT_ENV
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import STARTING_S, AgentNotRunning, ApiClient
-from weavemesh.api.start_progress import StartProgress, StartReport
+from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartProgress, StartReport
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, make_directory, unwritable
 from weavemesh.base.problem import Problem

@@ -17,7 +17,7 @@ import msgspec
 from weavemesh.agent import systemd_service
 from weavemesh.agent.cleanup import remove_tunnel_device
 from weavemesh.api.agent_process import AgentLock
-from weavemesh.api.start_progress import StartReport
+from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.state_directory import LOCK_FILE, LOST, StateDirectory, set_aside, write_file
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, changed_options
@@ -33,12 +33,6 @@ from weavemesh.config.options import (
     save_start,
 )
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
-
-REPORT_ENV = "WEAVEMESH_REPORT_FD"
-"""Environment variable that holds the file descriptor to which the agent writes its `StartReport`."""
-
-NOTIFY_ENV = "NOTIFY_SOCKET"
-"""Environment variable that holds the path of systemd's notification socket (sd_notify(3))."""
 
 BOOT_DELAY_S_MAX = 30.0
 """Maximum time for which the agent may delay the boot. Docker and other units wait for the agent's service, so after

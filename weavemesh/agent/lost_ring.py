@@ -28,7 +28,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
-from weavemesh.base.state_directory import EPOCH_FILE, StateDirectory
+from weavemesh.base.state_directory import EPOCH_FILE, RING_FILE, StateDirectory
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.delegated import stored_addresses
@@ -115,7 +115,7 @@ class LostRing:
         ring_id = statement.ring_id if statement else None
         ula = next((IPv6Network((int(ip), 96), strict=False) for ip in addresses if ip.version == 6), None)
         held = await _held(config, folder, next((ip for ip in addresses if ip.version == 4), None))
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / startup.RING_FILE, reason=_LOST, held=len(held))
+        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / RING_FILE, reason=_LOST, held=len(held))
         ula = ula or ipv6_prefix(config.ipalloc_range6, ring_id)
         return cls(config, identity, folder, ring_id=ring_id, held=held, ula=ula, wait_s=wait_s)
 

@@ -22,7 +22,7 @@ from weavemesh import __version__
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
@@ -41,7 +41,7 @@ from weavemesh.mesh.peers.table import dial_addresses
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.mtu import unproven_mtu
 
-MESH_FILE, RING_FILE, RELAY_FILE, IPV6_FILE = "mesh", "ring", "relay", "ipv6-range"
+MESH_FILE, RELAY_FILE, IPV6_FILE = "mesh", "relay", "ipv6-range"
 """Names of files in the state directory."""
 
 

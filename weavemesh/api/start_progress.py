@@ -11,6 +11,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.base.request import Poll
 
+REPORT_ENV = "WEAVEMESH_REPORT_FD"
+"""Environment variable that holds the file descriptor to which the agent writes its `StartReport`."""
+
+NOTIFY_ENV = "NOTIFY_SOCKET"
+"""Environment variable that holds the path of systemd's notification socket (sd_notify(3))."""
+
 
 class StartReport(Struct, frozen=True, kw_only=True):
     """The outcome of the agent's startup, which it passes to a waiting `weavemesh up` through a pipe or a file."""

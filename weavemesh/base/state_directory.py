@@ -29,6 +29,7 @@ T = TypeVar("T")
 
 DEFAULT_STATE_DIR: Final = Path("/var/lib/weavemesh")
 LOCK_FILE: Final = "lock"
+RING_FILE: Final = "ring"
 EPOCH_FILE: Final = "epoch"
 SEAL_VERSION: Final = 1
 _SEAL: Final = b"weavemesh-state"

@@ -23,20 +23,18 @@ from msgspec.structs import replace
 from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.access.invitations import token
 from weavemesh.agent import systemd_service
-from weavemesh.agent.agent import run_agent
 from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
-from weavemesh.agent.foreground import REPORT_ENV, run_in_foreground
 from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import ApiClient
-from weavemesh.api.start_progress import StartProgress
+from weavemesh.api.start_progress import REPORT_ENV, StartProgress
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR, LOCK_FILE
 from weavemesh.cli.shared import completion, new_host, unusable_options
 from weavemesh.cli.shared.agent_log import print_to_log
-from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.command import Command, importing
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.parameters import (
     agent_options,
@@ -284,6 +282,11 @@ def _data_path_change(config: AgentConfig) -> str | None:
 
 
 def _foreground(config: AgentConfig) -> None:
+    # Only the process that runs the agent pays for importing it.
+    with importing():
+        from weavemesh.agent.agent import run_agent  # noqa: PLC0415
+        from weavemesh.agent.foreground import run_in_foreground  # noqa: PLC0415
+
     # Leave the working directory, so that the agent does not keep its file system from being unmounted.
     os.chdir("/")
     run_in_foreground(config, config.options, run_agent, environment=os.environ, say=print_to_log)

@@ -19,8 +19,7 @@ from msgspec import Struct
 
 from ipam_crdt import SnapshotCorrupt
 from ipam_crdt.snapshot import read_snapshot
-from weavemesh.agent.startup import RING_FILE
-from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.kube import cluster_cache
 from weavemesh.kube.cluster_api import SYSTEM_NAMESPACE, Cluster, ClusterError, Forbidden, Missing
 from weavemesh.kube.cluster_cache import ClusterCache

@@ -4,8 +4,8 @@ import gc
 import importlib
 import re
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import cache
 from itertools import pairwise, takewhile
 from types import ModuleType
@@ -243,14 +243,20 @@ class LazyGroup(Group):
 
 @cache
 def _import_command(name: str) -> ModuleType:
-    """Import a command's module, and exempt all that is loaded from garbage collection.
+    with importing():
+        return importlib.import_module(name)
+
+
+@contextmanager
+def importing() -> Iterator[None]:
+    """Pause garbage collection during imports, and then exempt all that is loaded from it.
 
     Modules live as long as the process. Scanning them during the import and at exit takes a quarter of the CPU time
     that `weavemesh up` needs to start.
     """
     gc.disable()
     try:
-        return importlib.import_module(name)
+        yield
     finally:
         gc.freeze()
         gc.enable()

@@ -13,11 +13,10 @@ from weavemesh.access.invitations.guest import redeem
 from weavemesh.access.invitations.token import Grant, Invitation
 from weavemesh.access.routes import saved as saved_routes
 from weavemesh.access.routes.requests import ADD_ROUTE, LIST_ROUTES, AddRouteRequest
-from weavemesh.agent.startup import RING_FILE
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.base.types import overlap
 from weavemesh.cli.shared.admin import change_trust
 from weavemesh.cli.shared.render import print_note

@@ -12,11 +12,10 @@ from weavemesh.access.admin.revision import Revision
 from weavemesh.access.admin.trust import Trust, TrustFiles
 from weavemesh.access.invitations.token import Invitation
 from weavemesh.agent import boot
-from weavemesh.agent.startup import RING_FILE
 from weavemesh.agent.systemd_service import Service
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.cli.shared.admin import default_key_path, key_advice
 from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note

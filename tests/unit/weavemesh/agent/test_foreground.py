@@ -7,9 +7,9 @@ from contextlib import suppress
 import msgspec
 import pytest
 
-from weavemesh.agent.foreground import NOTIFY_ENV, REPORT_ENV, run_in_foreground
+from weavemesh.agent.foreground import run_in_foreground
 from weavemesh.api.agent_process import RunningAgent
-from weavemesh.api.start_progress import StartReport
+from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import check

@@ -85,6 +85,12 @@ def test_frequent_commands_do_not_import_slow_modules(tmp_path, words):
     assert (done.returncode, done.stdout) == (0, "[]\n"), done.stderr
 
 
+def test_up_leaves_importing_the_agent_to_the_process_that_runs_it():
+    modules = python("-c", "import sys, weavemesh.cli.up; print(*sys.modules)").stdout.split()
+    assert "weavemesh.cli.up" in modules
+    assert not {"weavemesh.agent.agent", "weavemesh.agent.foreground", "weavemesh.mesh.host"}.intersection(modules)
+
+
 def test_a_closed_output_is_not_reported():
     ours, theirs = os.pipe()
     os.close(ours)

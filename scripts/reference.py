@@ -38,7 +38,8 @@ These are the options of `weavemesh up`. Each can also be set as an environment 
 container, and for the systemd service in `/etc/weavemesh/options`. Set a variable to `yes` if its option has no value.
 
 To change an option of a running agent, run `weavemesh stop` first. Pods stay connected, except for some seconds after a
-change of port, interface or data path. Pods that exist keep their MTU.
+change of port, interface or data path. Pods that exist keep their MTU. Tunnels over TCP and relaying between IPv4 and
+IPv6 pause while the agent is stopped.
 
 ## What is kept
 

@@ -120,7 +120,7 @@ subjects:
     name: weavemesh
     namespace: weavemesh
 ---
-# The agent of each node. It can restart without losing a packet, because the tunnels belong to the kernel or to the
+# The agent of each node. Tunnels over UDP outlast its restarts, because they belong to the kernel or to the
 # DaemonSet weavemesh-wireguard.
 apiVersion: apps/v1
 kind: DaemonSet

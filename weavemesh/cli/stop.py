@@ -16,7 +16,10 @@ from weavemesh.config.proxy import REJECTION_FILE
 @click.command(cls=Command, example="stop && weavemesh up")
 @click.pass_obj
 def stop(cli: Invocation) -> Result:
-    """Stop the agent. Tunnels and pods keep working."""
+    """Stop the agent. Tunnels and pods keep working.
+
+    Only the paths that the agent carries itself pause: tunnels over TCP, and what it relays between IPv4 and IPv6.
+    """
     return sentences(stop_agent(cli.run_dir))
 
 

@@ -41,6 +41,10 @@ To change an option of a running agent, run `weavemesh stop` first. Pods stay co
 change of port, interface or data path. Pods that exist keep their MTU. Tunnels over TCP and relaying between IPv4 and
 IPv6 pause while the agent is stopped.
 
+Some changes can cut hosts off, and `weavemesh up` warns about them:
+[another port](../guides/blocked-udp.md#change-the-port-of-a-host), a removed `--advertise` or `--proxy`, and a new
+`--no-relay` or `--no-discovery`.
+
 ## What is kept
 
 An option applies only if it is given for this start. `weavemesh up` names those that the last start had and this one

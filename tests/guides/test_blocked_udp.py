@@ -3,7 +3,7 @@
 import pytest
 
 from tests.guides.guide import follows
-from tests.toolkit.agent import wait_until_well
+from tests.toolkit.agent import share_secret, wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import install
 from tests.toolkit.mesh_file import found_mesh, invite
@@ -42,3 +42,22 @@ def test_joining_through_a_proxy(guide, lab):
     guide.run()
     wait_until(lambda: transport_of(host4, host1) == "tcp", what="a tunnel through the proxy")
     wait_until_well(host4, host1)
+
+
+@pytest.mark.long
+@follows("docs/guides/blocked-udp.md", "Change the port of a host")
+def test_changing_the_port_of_the_only_public_host(guide, lab):
+    internet = Internet(lab)
+    site = internet.site("router", "symmetric")
+    host1, host2 = internet.public("host1"), internet.host("host2", site)
+    install({host1: internet.address(host1), host2: site.inside_address(host2)})
+    share_secret(host1, host2)
+    host1.weavemesh("up")
+    host2.weavemesh("up", "host1")
+    assert "HOST:443" in host1.weavemesh("up", "--port", "443", check=False).stderr
+    guide.run()
+    wait_until_well(host1, host2)
+    host1.weavemesh("stop")
+    assert "HOST:7000" in host1.weavemesh("up", "--port", "7000").stderr
+    host1.restart_agent("--port", "443")
+    wait_until_well(host1, host2)

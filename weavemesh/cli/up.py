@@ -32,7 +32,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR, LOCK_FILE
-from weavemesh.cli.shared import completion, new_host, unusable_options
+from weavemesh.cli.shared import completion, new_host, risky_changes, unusable_options
 from weavemesh.cli.shared.agent_log import print_to_log
 from weavemesh.cli.shared.command import Command, importing
 from weavemesh.cli.shared.invocation import Invocation
@@ -242,7 +242,10 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
     if dropped := last.only(lapsed).arguments():
         print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
     config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
-    for sentence in ineffective_option_warnings(config):
+    for sentence in (
+        *ineffective_option_warnings(config),
+        *risky_changes.warnings(last, merge(written, kept), state_dir=state),
+    ):
         print_note(sentence)
     for error in unusable_options.unusable(config):
         print_note(f"warning: {error}")
@@ -481,11 +484,14 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
     kept = running.only({*KEPT, "admin", *invited_options(start.state_dir).given()})
     names = [name for name in changed_options(running, wanted=merge(wanted, kept)) if name != "targets"]
     if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
+        after = merge(wanted, replace(running, targets=None))
+        for sentence in risky_changes.warnings(running, after, state_dir=start.state_dir):
+            print_note(sentence)
         raise UserError(
             f"an agent already runs (process {pid}), with another {' and '.join(changed)}",
             remedy="run `weavemesh admin trust` with that key instead"
             if changed == ["--admin"]
-            else "stop it first with `weavemesh stop`, which keeps the tunnels",
+            else "stop it first with `weavemesh stop`, which keeps the tunnels over UDP",
         )
     if names:
         print_note(

@@ -12,7 +12,9 @@ OPTIONS_CHANGED = Code(
     name="options-changed",
     meaning="The file with the options of the service has changed since the agent started.",
     cause="The message names the variables. `weavemesh status --details` shows the options that are in effect.",
-    remedy="Run `systemctl restart weavemesh`. Pods stay connected.",
+    remedy="Run `systemctl restart weavemesh`. Tunnels over UDP stay up, unless the port, interface or data path "
+    "changes. Before you change the port, run `weavemesh connect HOST:PORT` with the new one on the hosts behind "
+    "NATs that reach only this host.",
 )
 VARIABLE_UNKNOWN = Code(
     name="variable-unknown",

@@ -138,6 +138,6 @@ def problems(at_start: Options | None, *, path: Path = PATH) -> list[Problem]:
         *_unknown_variables(path),
         codes.OPTIONS_CHANGED(
             f"the change of {', '.join(changed)} in {path} has no effect until the agent is restarted",
-            remedy="run `weavemesh stop` and `weavemesh up`, which keeps the tunnels",
+            remedy="run `weavemesh stop` and `weavemesh up`",
         ),
     ]

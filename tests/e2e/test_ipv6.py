@@ -99,3 +99,17 @@ def test_connections_in_a_family_that_the_host_lacks_are_refused(lab, prefix, le
         wait_until(lambda: outcome(f"{prefix}1", 80) is None, what="a connection in the other family")
     with host.call(lambda: socket.create_server(("", 80), family=socket.AF_INET6, dualstack_ipv6=True)):
         assert outcome(f"{prefix}2", 80) is outcome("169.254.1.1", 53) is None
+
+
+@pytest.mark.long
+def test_services_and_source_routes_need_no_route_in_the_main_table(lab):
+    host, site = lab.lan("host", "site")
+    host.weavemesh("up", "--init")
+    pod = host.add_pod("a")
+    host.nft("table ip wmnat { chain in { type nat hook prerouting priority -100; tcp dport 81 dnat 192.0.2.2:80; }; }")
+    site.ip("address", "add", "203.0.113.1/32", "dev", "lo")
+    host.ip("route", "add", "203.0.113.1", "via", "192.0.2.2", "table", "9")
+    host.ip("rule", "add", "from", "10.32.0.0/12", "lookup", "9")
+    with site.call(lambda: socket.create_server(("", 80))):
+        pod.call(lambda: socket.create_connection(("10.96.0.1", 81), timeout=30)).close()
+        pod.call(lambda: socket.create_connection(("203.0.113.1", 80), timeout=30)).close()

@@ -48,7 +48,15 @@ def live_addresses(host):
     return [peer["addresses"][0] for peer in host.status()["peers"][1:] if peer["tunnel"] == "live"]
 
 
-def measure_join(peers, pid, *, idle_share):
+def measure_idle(pid, seconds):
+    timer = CpuTimer(pid)
+    time.sleep(seconds)
+    return timer.share()
+
+
+def measure_join(peers, pid):
+    """Return the CPU seconds that one more host costs. The idle load varies, so it is measured again each time."""
+    idle_share = measure_idle(pid, JOIN_TAIL_S)
     timer = CpuTimer(pid)
     peers.say("hosts 1")
     peers.say("tunnels")
@@ -81,13 +89,10 @@ def measure(host, peers, count):
     busy = live_addresses(host)[:BUSY_TUNNELS]
     time.sleep(SETTLE_S)
 
-    timer = CpuTimer(pid)
-    time.sleep(IDLE_S)
-    idle_share = timer.share()
-    show("idle", f"{100 * idle_share:.2f} % of a core")
+    show("idle", f"{100 * measure_idle(pid, IDLE_S):.2f} % of a core")
 
-    costs = [1000 * measure_join(peers, pid, idle_share=idle_share) for _ in range(JOINS)]
-    show("one more host", f"{median(costs):.0f} ms median, {max(costs):.0f} ms at worst")
+    costs = [1000 * measure_join(peers, pid) for _ in range(JOINS)]
+    show("one more host", f"{median(costs):.0f} ms median, {min(costs):.0f} to {max(costs):.0f} ms")
 
     # The agent needs some seconds to notice the traffic.
     keep_busy(host, busy, BUSY_S / 2)

@@ -108,3 +108,15 @@ def test_each_refusal_of_the_proxy_has_its_cause(company):
         company.proxy.run("sed", "-i", "s/.* hub.example.org/127.0.0.1 hub.example.org/", "/etc/hosts")
         intercepted = error("--proxy", company.url)
     assert "intercepts TLS" in intercepted and "exempted from TLS inspection" in intercepted
+
+
+@pytest.mark.parametrize(("dead", "survivor"), [("hub", "office"), ("office", "hub")])
+def test_the_proxy_does_not_keep_a_dead_host_reachable(lab, company, dead, survivor):
+    dead, survivor = getattr(company, dead), getattr(company, survivor)
+    assert company.join("--proxy", company.url).returncode == 0
+    lab.power_off(dead)
+
+    def timeouts():
+        return [line for line in log_lines(survivor) if "event=link-closed" in line and "nothing heard" in line]
+
+    assert "its host is up" not in wait_until(timeouts, what="the end of the link")[-1]

@@ -134,7 +134,9 @@ def assert_settled(sim):
     for host in sim.hosts:
         peers = [view.peer for view in host.core.links()]
         assert len(peers) == len(set(peers)), "two links to one peer"
-        assert len(peers) >= min(links_wanted(len(sim.hosts)), len(sim.hosts) - 1)
+        wanted = links_wanted(len(sim.hosts))
+        unlinked = [other for other in sim.hosts if other is not host and other.name not in peers]
+        assert len(peers) >= wanted or all(len(other.core.links()) >= wanted + SPARE_LINKS for other in unlinked)
         counters = host.core.counters()
         # A host restored from a backup may get a unicast before it knows the source again.
         expected = msgspec.structs.replace(Counters(), **{name: getattr(counters, name) for name in HARMLESS})

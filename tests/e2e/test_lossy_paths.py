@@ -107,7 +107,7 @@ def test_loss_without_a_way_out_is_shown(pair):
         wait_until(
             lambda: re.search(r"[78]\d % loss, direct", one.weavemesh("status", check=False).stdout), what="the loss"
         )
-        wait_until(lambda: re.search(r"loss [78]\d %", one.weavemesh("why", "two").stdout), what="the loss in `why`")
+        wait_until(lambda: re.search(r"loss [78]\d %", one.weavemesh("why", two.name).stdout), what="the loss in `why`")
         metrics = one.run("curl", "-s", "http://127.0.0.1:6782/metrics").stdout
         assert float(re.search(r"weavemesh_peer_loss\{.*\} (.*)", metrics)[1]) > 0.5
     wait_until_well(one, two)

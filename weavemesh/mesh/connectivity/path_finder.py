@@ -128,6 +128,9 @@ class PathFinder:
         """Return the path that WireGuard should use now, which may have failed or be under test."""
         return self._paths[peer].carrier if peer in self._paths else None
 
+    def is_on_trial(self, peer: PeerName) -> bool:
+        return peer in self._paths and self._paths[peer].trial is not None
+
     def indirect(self) -> list[PeerName]:
         """Return the peers that are reached indirectly, or not at all although their agents answer."""
         others = (path for path in self._paths.values() if not path.is_direct)

@@ -45,8 +45,10 @@ def common_relays(
         if now < failed_at + timing.FAILURE_KEPT_S
     ]
     related = {relay: sum(common_prefix_length(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
+    # A working path is searched for a relay over UDP, and a lossy one for any other relay.
+    rivals = [relay for relay in rtts if not path.works or rtts[relay] < timing.STREAM_COST_S] or list(rtts)
     lossy = path.relay if path.loss or path.signal.loss else None
-    least = min((count for relay, count in related.items() if relay != lossy), default=inf)
+    least = min((related[relay] for relay in rivals if relay != lossy), default=inf)
     kept = (relay for relay in rtts if related[relay] <= least or (relay == path.relay and path.is_relayed))
     return {relay: rtts[relay] for relay in sorted(kept, key=lambda relay: (rtts[relay], relay))}
 

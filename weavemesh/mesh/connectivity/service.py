@@ -312,6 +312,9 @@ class ConnectivityService(Service):
         if not is_stream_address(to.address):
             self._raw.send(message.encode(key), to, local=local)
         elif (stream := self.streams.at(to.address)) is not None:
+            if self.paths.is_on_trial(message.receiver) and stream.has_retransmitted():
+                # TCP would hide the loss from the screening, although a lossy stream stalls all that it carries.
+                return
             if message.allocate_for is not None:
                 self.streams.open_relay_port(stream, to.port)
             stream.send_check(message.encode(key), source_port=local.port if local else self._port, port=to.port)

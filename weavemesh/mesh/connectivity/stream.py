@@ -89,7 +89,7 @@ class Stream:
         self._device, self._own_address = (str(OWN_ADDRESS), context.port), str(OWN_ADDRESS)
         self._sockets: dict[int, socket.socket] = {}
         """Maps a UDP port of the peer to the loopback socket that stands in for that port on this host."""
-        self._silent_intervals = 0
+        self._silent_intervals = self._retransmissions = 0
         connection.stream_receiver = self
 
     async def run(self) -> None:
@@ -132,6 +132,11 @@ class Stream:
         for port in ports:
             self.close_port(port)
         return ports
+
+    def has_retransmitted(self) -> bool:
+        """Return whether TCP has repaired a loss since the last call."""
+        before, self._retransmissions = self._retransmissions, self.connection.tcp_retransmissions()
+        return self._retransmissions > before
 
     def send_check(self, content: bytes, *, source_port: int, port: int) -> None:
         """Send a connectivity check, or its answer, from a UDP port of this host to a port of the peer."""

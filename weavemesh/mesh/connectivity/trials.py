@@ -106,11 +106,6 @@ class Trials:
         for candidate in _candidates(path):
             nonces = trial.checks.get(candidate.endpoint, ())
             rtts = sorted(trial.rtts[nonce] for nonce in nonces if nonce in trial.rtts)
-            if candidate.uses_tcp:
-                # TCP turns loss into delay.
-                rtts = [
-                    rtt_s for rtt_s in rtts if rtt_s < rtts[0] + self._table.timeouts.extend(timing.TRIAL_INTERVAL_S)
-                ]
             loss = 1 - len(rtts) / max(len(nonces), timing.TRIAL_PACKETS / 2)
             if loss <= _loss_max(_loss(path, now)):
                 sound[candidate] = rtts[0]

@@ -165,6 +165,9 @@ class TlsConnection(asyncio.BufferedProtocol):
         remote = self._transport.get_extra_info("peername") if self._transport is not None else None
         return remote is not None and tcp.matches(remote, host=host, port=port)
 
+    def tcp_retransmissions(self) -> int:
+        return 0 if self._transport is None else tcp.retransmissions(self._transport.get_extra_info("socket"))
+
     def tcp_silence_s(self) -> float:
         return inf if self._transport is None else tcp.silence_s(self._transport.get_extra_info("socket"))
 

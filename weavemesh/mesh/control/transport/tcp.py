@@ -25,6 +25,8 @@ _TCP_INFO: Final = 11
 """The socket option from <linux/tcp.h>. Some builds of Python lack such constants."""
 _LAST_ACK_MS: Final = struct.Struct("=56xI")
 """The start of `struct tcp_info`, up to `tcpi_last_ack_recv`."""
+_RETRANSMISSIONS: Final = struct.Struct("=100xI")
+"""The same, up to `tcpi_total_retrans`."""
 
 T = TypeVar("T")
 
@@ -124,6 +126,13 @@ def silence_s(plain: socket.socket) -> float:
     except (OSError, struct.error):
         return inf
     return float(age_ms) / 1000
+
+
+def retransmissions(plain: socket.socket) -> int:
+    """Return how many segments a socket has sent again, or 0 if the kernel does not say."""
+    with suppress(OSError, struct.error):
+        return int(_RETRANSMISSIONS.unpack(plain.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _RETRANSMISSIONS.size))[0])
+    return 0
 
 
 def connect_failure(error: OSError) -> LinkFailed:

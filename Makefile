@@ -220,6 +220,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.turnover
 	@$(BIN)/python -m tests.bench.routes failover
 	@$(BIN)/python -m tests.bench.tcp_fallback
+	@$(BIN)/python -m tests.bench.lossy_paths
 	@$(BIN)/python -m tests.bench.mesh_file
 	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.slow_agent

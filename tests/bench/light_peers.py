@@ -2,7 +2,7 @@
 
 It measures the agent's CPU time without wireguard-go: while idle, for one more host, and with 100 busy tunnels. The
 peers (`tests/toolkit/light_peers.py`) own addresses and have real tunnels. But they share one control link, have no
-pods, and send no checks, probes or signals of their own, so the figures are lower bounds.
+pods and no NAT, and send no checks, probes or signals of their own, so the figures are lower bounds.
 """
 
 import socket

@@ -165,8 +165,7 @@ class LightPeers(Inventor):
             wireguard_proof=own.wireguard_proof,
             overlay_ipv4=own.overlay_ipv4,
             ring=own.ring,
-            advertised=(f"{self._addresses[host]}:{PORT}",),
-            endpoints=(),
+            endpoints=(f"{self._addresses[host]}:{PORT}",),
             seen_as=(),
             relay_ports=None,
         )

@@ -63,6 +63,8 @@ def test_a_slow_host_that_joins_is_not_flooded(size):
     sim.hosts[5].cpu_share = 0.02
     sim.start(sim.hosts[5])
     sim.run(60.0)
+    # No tunnel has answered yet, so a few hosts may try a relay once.
+    assert sim.counts.pop("relay requests", 0) <= 3 * size
     assert not disturbances(sim) and are_direct(sim) and sim.counts["signals"] <= 8 * size
 
 

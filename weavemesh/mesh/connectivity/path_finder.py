@@ -392,7 +392,7 @@ class PathFinder:
             # The failure may have broken the control link too, so the first attempt does not wait for a signal.
             self._fall_back(path, now, is_unasked=path.current is not None and path.signal_at < path.down_since)
         if path.refresh_at <= now:
-            path.refresh_at = now + path.refresh_interval_s
+            path.schedule_refresh(now)
             if path.is_direct and path.endpoint is not None:
                 self._outbox.send_check(path.name, path.endpoint, now)
         if path.reapply_at and path.reapply_at[0] <= now:

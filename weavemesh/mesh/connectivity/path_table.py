@@ -93,7 +93,8 @@ class PathTable:
             # Frequent requests tell the peer that this host now sends through the relay.
             path.relays.allocations[new.relay] = RelayAllocation(new.endpoint, now, now, answered_at=now)
         if new.kind is PathKind.DIRECT:
-            path.refresh_at, path.direct_loss = now + path.refresh_interval_s, 0.0
+            path.direct_loss = 0.0
+            path.schedule_refresh(now)
             if is_back:
                 self._retry_paths_over(path, now)
         else:

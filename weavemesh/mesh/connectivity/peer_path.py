@@ -209,9 +209,9 @@ class PeerPath(Struct):
             return self.stream.endpoint.address
         return self.current.endpoint.address if self.current and self.kind is PathKind.DIRECT else None
 
-    @property
-    def refresh_interval_s(self) -> float:
-        return timing.REFRESH_INTERVAL_S if self.has_nat else timing.REFRESH_WITHOUT_NAT_S
+    def schedule_refresh(self, now: float) -> None:
+        # The checks of one second share a wake-up.
+        self.refresh_at = now // 1 + (timing.REFRESH_INTERVAL_S if self.has_nat else timing.REFRESH_WITHOUT_NAT_S)
 
     def postpone_refresh(self, endpoint: Endpoint | None, now: float) -> None:
         """Postpone the check that keeps firewalls open for the direct path, because traffic has just done so.
@@ -219,7 +219,7 @@ class PeerPath(Struct):
         Behind a NAT the check is never postponed, since it also reveals whether the NAT's mapping has changed.
         """
         if not self.has_nat and self.is_direct and endpoint == self.endpoint:
-            self.refresh_at = now + timing.REFRESH_WITHOUT_NAT_S
+            self.schedule_refresh(now)
 
     def deadline(self) -> float:
         """Return the time of the earliest pending timer for this path, or `inf` if there is none."""

@@ -12,7 +12,7 @@ from gossip import Mesh, PeerName
 from weavemesh.base.notifier import Notifier
 from weavemesh.mesh.connectivity.events import ProbeTunnel, TunnelAlive, TunnelDead
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
-from weavemesh.mesh.connectivity.tunnel_prober import USED_INTERVAL_S
+from weavemesh.mesh.connectivity.tunnel_prober import LATER_PROBES_PER_SECOND_MAX, USED_INTERVAL_S
 from weavemesh.mesh.peers.table import PeerTable
 
 DOWN_AFTER_S: Final = 5.0
@@ -58,12 +58,15 @@ class StoppedAgents:
 
         These hosts would miss an update to this host's record, such as a new WireGuard key.
         """
-        reachable = frozenset(self._mesh.reachable())
-        suspects = [peer for peer in self._peers.ranges if peer not in reachable or peer in self]
-        for peer in suspects:
+        # A paused agent stays reachable for a while, so all tunnels are probed.
+        for peer in self._peers.ranges:
             self._probes.feed(ProbeTunnel(peer))
-        await asyncio.sleep(2 * USED_INTERVAL_S if suspects else 0)
-        return sorted(peer for peer in suspects if (health := self._probes.health(peer)) and health.is_alive)
+        await asyncio.sleep(2 * USED_INTERVAL_S + len(self._peers.ranges) / LATER_PROBES_PER_SECOND_MAX)
+        reachable = frozenset(self._mesh.reachable())
+        alive = {
+            peer: health for peer in self._peers.ranges if (health := self._probes.health(peer)) and health.is_alive
+        }
+        return sorted(peer for peer in alive if peer not in reachable or alive[peer].agent_silent_since < inf)
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         match event:

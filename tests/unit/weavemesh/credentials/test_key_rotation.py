@@ -124,8 +124,8 @@ def test_old_key_is_replaced_automatically_but_waits_for_a_stopped_agent(tmp_pat
 
         if ending == "a day passes":
             monkeypatch.setattr(keys, "POSTPONED_S_MAX", 0)
-        mesh = Mock(secrets=Mock(problem=None, follow=AsyncMock()), core=Mock(reachable=list))
-        peers, membership = Mock(ranges={}), Mock(nicknames=dict)
+        mesh = Mock(secrets=Mock(problem=None, follow=AsyncMock()), core=Mock(reachable=list, links=list))
+        peers, membership = Mock(ranges={}, lineages=Mock(answered=set())), Mock(nicknames=dict)
         service = keys.KeyService(
             mesh, peers, membership, world.rotation, Mock(), every_s=3600, without_gossip=without_gossip
         )

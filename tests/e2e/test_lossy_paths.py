@@ -8,8 +8,8 @@ import pytest
 from tests.toolkit import agent, bad_links
 from tests.toolkit.agent import addresses_of, endpoint_of, path_of, peer_of, start_mesh, wait_for_code, wait_until_well
 from tests.toolkit.bad_links import UDP, dropping, random_loss
-from tests.toolkit.lab import wait_until
-from tests.toolkit.nat import wait_for_transport
+from tests.toolkit.lab import running, wait_until
+from tests.toolkit.nat import Company, wait_for_transport
 from tests.toolkit.pings import Pings, every_ping_answered
 from tests.toolkit.slow_agent import agent_pid, paused
 from tests.toolkit.transfer import Transfer
@@ -92,6 +92,15 @@ def test_tcp_takes_over_from_throttled_udp(pair):
         transfer.finish(seconds=200)
         assert "UDP loses many packets" in wait_for_code(one, "udp-blocked")["sentence"]
     assert agent.mtu_of(one, two)[0] == 1420
+
+
+@pytest.mark.long
+def test_hosts_behind_nats_escape_a_throttle_over_tcp_to_their_relay(lab):
+    mesh = Company(lab, is_blocked=False)
+    wait_for_transport("udp", mesh.office, mesh.hub, mesh.home)
+    pings = mesh.office.start("ping", "-i0.02", "-s1100", mesh.overlay_address(mesh.home))
+    with running(pings), dropping(mesh.firewall, f"iifname != wan {bad_links.THROTTLED}"):
+        wait_for_transport("tcp", mesh.office, mesh.hub, mesh.home)
 
 
 @pytest.mark.long

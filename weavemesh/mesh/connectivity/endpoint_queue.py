@@ -70,8 +70,8 @@ class EndpointQueue:
                 await self._apply([update])
         if discarded:
             with suppress(DeviceError):
-                await self._tunnel.restart_sessions(
-                    {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
+                await self._tunnel.renew_sessions(
+                    (), {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
                 )
         renew_at = asyncio.get_running_loop().time() + self._timeouts.extend(RENEW_AFTER_S)
         self._renew_at |= dict.fromkeys(discarded, renew_at)

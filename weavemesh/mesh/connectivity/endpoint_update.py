@@ -53,23 +53,17 @@ class DeviceEndpointUpdater:
             ]
         )
 
-    async def renew_sessions(self, public_keys: Container[PublicKey]) -> None:
+    async def renew_sessions(self, public_keys: Container[PublicKey], moved: Mapping[PublicKey, Endpoint] = {}) -> None:
         """Force a handshake with each given peer that has no recent session, bypassing WireGuard's retry timer.
 
         This removes and re-adds the peer, which also aborts any handshake in progress (see `timing.RENEW_AFTER_S`).
+        The peers in `moved` lose even a recent session, and get these endpoints.
         """
         # Without the lock, the tunnel service could change a peer's allowed IPs between the read and the re-add, and
         # the re-add would restore the old values.
         async with self._applying:
             for peer in await self.peers():
-                if peer.public_key in public_keys and (peer.last_handshake or 0.0) < time.time() - SESSION_S:
-                    settings = peer.preshared_key, peer.endpoint, peer.allowed_ips
-                    await self._device.renew_peer(SetPeer(peer.public_key, False, *settings, handshake=True))
-
-    async def restart_sessions(self, endpoints: Mapping[PublicKey, Endpoint]) -> None:
-        """Discard the sessions of the given peers, and start handshakes at the given endpoints."""
-        async with self._applying:
-            for peer in await self.peers():
-                if peer.public_key in endpoints:
-                    settings = peer.preshared_key, endpoints[peer.public_key], peer.allowed_ips
+                is_old = (peer.last_handshake or 0.0) < time.time() - SESSION_S
+                if peer.public_key in moved or (peer.public_key in public_keys and is_old):
+                    settings = peer.preshared_key, moved.get(peer.public_key, peer.endpoint), peer.allowed_ips
                     await self._device.renew_peer(SetPeer(peer.public_key, False, *settings, handshake=True))

@@ -82,15 +82,11 @@ class CheckAnswered(Struct, frozen=True):
     both_allocated: bool = False
     """True if the responding relay also holds an allocation for the other end of the path."""
     other_uses_relay: bool = False
-    """In a response from a relay, True if the peer that this host wants to reach is sending its traffic through that
-    relay.
-    """
+    """True if the other end is sending its traffic through the responding relay."""
     refused: bool = False
     """True if the responding relay refuses to forward packets for this host."""
     other_uses_stream: bool = False
-    """In a response from a relay, True if the peer that this host wants to reach is connected to that relay by a
-    stream.
-    """
+    """True if the other end reaches the responding relay over a stream."""
 
 
 class SignalReceived(Struct, frozen=True):

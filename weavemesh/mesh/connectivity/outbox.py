@@ -14,7 +14,7 @@ from weavemesh.mesh.limits.lineages import LineageOf, unrelated
 
 
 class Outbox:
-    """Queues the actions that the `PathFinder` asks its caller to perform, and tracks unanswered checks."""
+    """Queues the outputs of the `PathFinder`, and tracks unanswered checks."""
 
     def __init__(
         self,
@@ -36,9 +36,7 @@ class Outbox:
         self._observed_endpoints, self._timeouts = observed_endpoints, timeouts
         self._first_nonce = self._nonce = nonce
         self._checks: dict[int, tuple[PeerName, Endpoint, PeerName | None, float]] = {}
-        """Maps the nonce of each unanswered check to its recipient, its endpoint, the peer for which it requests a
-        relay allocation (if any), and its send time.
-        """
+        """The recipient, endpoint, `allocate_for` and send time of each unanswered check, by nonce."""
         self._due_signals: dict[PeerName, bool] = {}
         self._outputs: list[PathOutput] = []
 

@@ -128,6 +128,11 @@ class PathFinder:
         """Return the path that WireGuard should use now, which may have failed or be under test."""
         return self._paths[peer].carrier if peer in self._paths else None
 
+    def suspect_relays(self) -> set[PeerName]:
+        """Return the relays that lossy paths use or have tried. The way to them may be what loses the packets."""
+        lossy = (path for path in self._paths.values() if path.loss and path.is_alive)
+        return {relay for path in lossy for relay in (path.relay, *path.relays.failed_at) if relay}
+
     def is_on_trial(self, peer: PeerName) -> bool:
         return peer in self._paths and self._paths[peer].trial is not None
 

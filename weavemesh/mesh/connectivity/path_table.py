@@ -79,7 +79,7 @@ class PathTable:
     def use(self, path: PeerPath, new: Path, now: float, *, is_carrying: bool = False) -> None:
         """Make `new` the working path. With `is_carrying`, the tunnel has just answered over it."""
         self.touched.append(path.name)
-        is_back = path.current is not None and not path.is_direct
+        is_back = new.kind is PathKind.DIRECT and path.current is not None and not path.is_direct
         if path.current != new:
             self._leave(path, new, now)
         path.down_since = path.fallback_at = path.verify_by = inf
@@ -95,10 +95,10 @@ class PathTable:
         if new.kind is PathKind.DIRECT:
             path.direct_loss = 0.0
             path.schedule_refresh(now)
-            if is_back:
-                self._retry_paths_over(path, now)
         else:
             self.suspect_paths_over(path.name, now)
+        if is_back or path.is_stream:
+            self._retry_paths_over(path, now)
         if path.is_settled:
             path.search = None
         elif path.search is None or path.is_stream:
@@ -118,11 +118,12 @@ class PathTable:
         path.current, path.since, path.rtt_s = new, now, None
 
     def _retry_paths_over(self, relay: PeerPath, now: float) -> None:
-        """Search again for the paths that failed or fell back to TCP while `relay` had no direct path."""
-        if relay.stream is not None:
+        """Search again for the paths that the new path to `relay` may improve."""
+        if relay.stream is not None and relay.is_direct:
             relay.stream.used_since = inf
         for path in self.paths.values():
-            if path.relay == relay.name and (not path.works or path.kind is PathKind.RELAYED_STREAM):
+            was_cut = path.relay == relay.name and (not path.works or path.kind is PathKind.RELAYED_STREAM)
+            if was_cut or (path.loss and relay.name in path.relays.failed_at):
                 path.relays.failed_at.pop(relay.name, None)
                 self.search(path, now)
 

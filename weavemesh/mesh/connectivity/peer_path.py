@@ -242,8 +242,9 @@ class PeerPath(Struct):
         return kind in self.avoided and now < sum(self.avoided[kind])
 
     def ongoing_loss(self, now: float) -> float:
-        """Return the heavy loss if it went on during the time that a screening takes, and otherwise 0."""
-        return self.loss if now < self.lost_at + timing.TRIAL_PACKETS * timing.TRIAL_INTERVAL_S else 0.0
+        """Return the heavy loss, or 0 if it has ceased during a screening."""
+        is_screened = self.trial is not None and self.trial.step is TrialStep.SCREENED
+        return 0.0 if is_screened and now > self.lost_at + timing.TRIAL_PACKETS * timing.TRIAL_INTERVAL_S else self.loss
 
     def candidates(self) -> list[Endpoint]:
         """Return the endpoints to check: the one in use, then the learned ones, then those in the peer's record."""

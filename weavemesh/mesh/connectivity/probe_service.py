@@ -166,11 +166,9 @@ class TunnelProbes:
 
     async def _receive(self, endpoint: DatagramSocket) -> None:
         async for content, (address, port) in endpoint:
-            if len(content) < _DATAGRAM.size:
+            if len(content) < _DATAGRAM.size or not content.startswith(_MAGIC):
                 continue
-            magic, kind, nonce = _DATAGRAM.unpack_from(content)
-            if magic != _MAGIC:
-                continue
+            _, kind, nonce = _DATAGRAM.unpack_from(content)
             peer = self._count(address, HEADERS_BYTES + len(content))
             if kind == _PROBE:
                 self._count(address, HEADERS_BYTES + _DATAGRAM.size)

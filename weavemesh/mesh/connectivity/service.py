@@ -75,8 +75,7 @@ report is gossiped to the whole mesh.
 REPORT_INTERVAL_S = 1.5
 """How long this host waits before telling the mesh which of its paths are not direct, so that changes are batched."""
 REPORTED_PEERS_PER_SECOND = 100
-"""Scales the delay before this host announces changes to its paths: in a large mesh, the delay in seconds is the number
-of peers divided by this value.
+"""In a large mesh, changes of paths are announced after the number of peers divided by this value, in seconds.
 
 Any peer can provoke an announcement. Without the delay, a peer could make this host exceed its own gossip rate limit.
 """
@@ -87,10 +86,7 @@ this rate.
 """
 SIGNALS_BURST = 512
 SIGNALS_PER_SECOND = 20.0
-"""Rate limit on the signaling messages that other peers send to set up a path to this host, for all peers combined.
-
-Excess messages are dropped, and their senders repeat them.
-"""
+"""Rate limit on the signals of all peers. Excess signals are dropped, and their senders repeat them."""
 ADDRESSES_SETTLE_S = 0.2
 """How long to wait after this host's IP addresses change before reading them again.
 
@@ -398,7 +394,7 @@ class ConnectivityService(Service):
             used = self._usage.update(
                 {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}, self.probes.probe_traffic_bytes, now
             )
-            self.probes.use(frozenset(used))
+            self.probes.use(frozenset(used | self.paths.suspect_relays()))
             self._runner.feed(events.TunnelsInUse(frozenset(used)))
             self._runner.feed(
                 events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})

@@ -30,7 +30,7 @@ class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def encode_signal(signal: SignalMessage) -> bytes:
-    """Serialize a signaling message, which two peers exchange to set up a path, into at most SIGNAL_BYTES_MAX bytes."""
+    """Serialize a signal into at most SIGNAL_BYTES_MAX bytes."""
     endpoints = tuple(endpoint.text() for endpoint in signal.endpoints)
     relays = tuple((str(relay), min(60.0, rtt_s)) for relay, rtt_s in signal.relays)
     trial = signal.loss, signal.carrier, signal.step
@@ -40,7 +40,7 @@ def encode_signal(signal: SignalMessage) -> bytes:
 
 
 def decode_signal(content: bytes) -> SignalMessage | None:
-    """Parse a signaling message that a peer has sent to set up a path. Return None if it is malformed or too large.
+    """Parse a signal. Return None if it is malformed or too large.
 
     Fields that later releases add are ignored.
     """

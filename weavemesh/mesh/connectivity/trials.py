@@ -46,7 +46,7 @@ class Trials:
         if self._table.is_controlling(path):
             self._outbox.signal(path.name, wants_reply=True)
             for relay in self._relays.ranked(path, now) if loss else ():
-                if len(path.relays.allocations) < timing.CONCURRENT_RELAYS_MAX:
+                if len(path.relays.allocations) < timing.CONCURRENT_RELAYS_MAX and not self._table.paths[relay].loss:
                     self._relays.allocate(path, relay, now)
         has_failed = now < path.trial_ended_at + timing.FAILURE_KEPT_S
         if loss and (has_failed or not path.relays.allocations) and not path.is_avoided(PathKind.STREAM, now):
@@ -95,6 +95,8 @@ class Trials:
                 if candidate.relay is not None:
                     # A relay ignores a request that a refresh has overtaken.
                     path.relays.allocations[candidate.relay].next_at = now + timing.RETRY_S
+        if path.loss and trial.rounds % 4 == 0:
+            self._outbox.emit(events.ProbeTunnel(path.name))
         trial.rounds += 1
         trial.next_at = now + timing.TRIAL_INTERVAL_S
         if trial.rounds == timing.TRIAL_PACKETS:

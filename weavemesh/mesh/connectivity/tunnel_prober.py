@@ -307,9 +307,9 @@ class Prober:
             target.test = None
             self._outputs.append(events.TunnelTested(target.name, has_passed=not has_failed))
         elif len(samples) < timing.TRIAL_PACKETS:
-            # The first probe has the full size, in case this path has a smaller MTU.
-            mtu, is_sample = self.mtus.mtu(target.name), bool(probes) and now >= test.counts_from
-            packet_bytes = min(mtu, TEST_BYTES) if probes else mtu
+            # A full-size probe and some short ones come first, in case this path has a smaller MTU.
+            mtu, is_sample = self.mtus.mtu(target.name), len(probes) > 1 and now >= test.counts_from
+            packet_bytes = is_sample * min(mtu, TEST_BYTES) if probes else mtu
             self._send(target, test.history, Probe(self._rng.getrandbits(64), now, packet_bytes, True, is_sample))
         self._probe_at(target.name, now + (timing.TRIAL_INTERVAL_S if target.test else USED_INTERVAL_S))
 

@@ -202,7 +202,7 @@ def _why_no_stream(inputs: StatusInputs, view: PeerView, summary: Summary | None
     if summary.tcp_paths is None:
         return "only release 0.4.0 and later can use TCP"
     if view.name in inputs.streams.by_peer:
-        return "a stream is open, but a firewall of either host may drop UDP on the loopback interface"
+        return "a stream is open, but that agent may be paused, or a firewall may drop UDP on the loopback interface"
     failure = inputs.streams.failures.get(view.name)
     return None if failure is None else failure.reason.sentence
 

@@ -16,7 +16,9 @@ from weavemesh.mesh.peers.codes import PROXY_FAILED, PROXY_INTERCEPTS
 from weavemesh.operations.status.diagnose import removed_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
-_OVER_TCP: Final = "the path uses TCP because UDP is blocked; packets stay encrypted, but the agents must carry them"
+_OVER_TCP: Final = (
+    "the path uses TCP because UDP is blocked or lossy; packets stay encrypted, but the agents must carry them"
+)
 
 
 def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[str, str] = {}) -> list[str]:

@@ -56,8 +56,9 @@ async def test_entries_survive_a_restart_and_ended_containers_do_not(host):
         await until(lambda: names(directory) == ["host1", "shop/web"])
         (entry,) = directory.pods().values()
         assert (entry.kind, entry.namespace, entry.labels) == ("pod", "shop", {"app": "shop/web"})
-        await until(lambda: host.documents.published)
-        assert {entry.name for entry in document.decode(host.documents.published[-1])} == {"host1", "web"}
+        # A timer of the first directory may still publish its document.
+        published = host.documents.published
+        await until(lambda: {"host1", "web"} in [{entry.name for entry in document.decode(one)} for one in published])
 
     await host.run(first)
     await host.run(second)

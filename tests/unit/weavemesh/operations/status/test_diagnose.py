@@ -41,6 +41,9 @@ def test_connection_tracking_near_its_limit_is_a_problem(count, limit, expected)
     [
         (sample.silent_peer(), "no-tunnel"),
         (sample.lost_peer(), "peer-unreachable"),
+        (replace(THIRD, loss=0.6, is_lossy=True), "packet-loss"),
+        (replace(THIRD, agent_is_stopped=True), "agent-slow"),
+        (replace(THIRD, agent_is_stopped=True, reachable=False), "peer-unreachable"),
         (replace(THIRD, secrets=()), "wrong-secret"),
         (replace(THIRD, ring_id="another", tunnel="none"), "other-mesh"),
         (replace(sample.lost_peer(), problem=DUPLICATE_IDENTITY("it exists twice", remedy="")), "duplicate-identity"),

@@ -69,7 +69,7 @@ def test_other_ports_and_nodes_that_are_reached_directly_are_left_alone(cluster)
 def test_a_kubelet_stays_reachable_while_either_agent_restarts(cluster):
     hub, far, address = cluster.hub, cluster.far, cluster.addresses[cluster.far][0]
     stop_node(far)
-    wait_until(lambda: any(peer["tunnel"] == "silent" for peer in hub.status()["peers"]), what="probes to fail")
+    wait_until(lambda: any(peer["agent_is_stopped"] for peer in hub.status()["peers"]), what="probes to fail")
     assert seen_source(hub, far, address, KUBELET)
     start_node(far)
     stop_node(hub)

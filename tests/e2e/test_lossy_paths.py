@@ -106,11 +106,12 @@ def test_hosts_behind_nats_escape_a_throttle_over_tcp_to_their_relay(lab):
 @pytest.mark.long
 def test_loss_without_a_way_out_is_shown(pair):
     one, two = pair
-    start_mesh(one, two)
+    one.weavemesh("up", "--metrics-addr=127.0.0.1:6782")
+    two.weavemesh("up", "192.0.2.1")
     wait_until_well(one, two)
     with (
         Pings(one, addresses_of(two)[0]),
-        dropping(two, f"iifname eth0 {UDP} {random_loss(80)}", "tcp flags == syn", "tcp flags == (syn | ack)"),
+        dropping(two, f"iifname eth0 {UDP} {random_loss(80)}", "tcp flags & syn == syn"),
     ):
         wait_for_code(one, "packet-loss")
         wait_until(

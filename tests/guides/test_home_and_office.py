@@ -205,7 +205,7 @@ def test_only_a_device_with_internet_reaches_public_addresses(home, options):
         )
         assert phone.answers(PRINTER)
         if options:
-            with pytest.raises(OSError, match="unreachable"):
+            with pytest.raises(OSError, match=r"refused|unreachable"):
                 phone.call(lambda: socket.create_connection((PUBLIC6, 80), timeout=30))
             for machine, address in ((host1, "2001:db8::1/64"), (router, "2001:db8::3/64")):
                 machine.ip("address", "add", address, "dev", "eth0", "nodad")

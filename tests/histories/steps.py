@@ -33,8 +33,8 @@ _PARTITION = """table inet wm_partition {
     chain out { type filter hook postrouting priority 500; th sport 6783 drop; th dport 6783 drop; }
 }"""
 _NO_UDP = """table inet wm_no_udp {
-    chain in { type filter hook prerouting priority -500; iifname eth0 udp dport { 6783, 26783-26910 } drop; }
-    chain out { type filter hook postrouting priority 500; oifname eth0 udp sport { 6783, 26783-26910 } drop; }
+    chain in { type filter hook prerouting priority -500; iif != lo udp dport { 6783, 26783-26910 } drop; }
+    chain out { type filter hook postrouting priority 500; oif != lo udp sport { 6783, 26783-26910 } drop; }
 }"""
 
 

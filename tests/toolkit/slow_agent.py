@@ -26,7 +26,7 @@ table inet wm-count {{
     chain out {{
         type filter hook output priority 0;
         udp dport {RELAY_PORTS[0]}-{RELAY_PORTS[-1]} @th,64,32 0x{MAGIC.hex()} counter
-        tcp dport {CONTROL_PORT} tcp flags == syn counter
+        tcp dport {CONTROL_PORT} tcp flags & (syn | ack) == syn counter
     }}
 }}
 """

@@ -41,7 +41,7 @@ class Outbox:
         self._outputs: list[PathOutput] = []
 
     def outputs(self) -> list[PathOutput]:
-        """Return and clear the queued actions, such as sending a check or setting a peer's WireGuard endpoint."""
+        """Return and clear the queued outputs."""
         outputs, self._outputs = self._outputs, []
         return outputs
 
@@ -76,9 +76,7 @@ class Outbox:
     def match_answer(self, peer: PeerName, nonce: int, now: float) -> tuple[Endpoint, PeerName | None, float] | None:
         """Match a response to the connectivity check that it answers.
 
-        Return the checked endpoint, the peer for which the check requested a relay allocation (or None), and the
-        round-trip time.
-
+        Return the check's endpoint, its `allocate_for`, and the round-trip time.
         Return None if no such check was sent to this peer, or if the check has expired or was already answered.
         """
         self._forget_old_checks(now)

@@ -343,7 +343,8 @@ class PathFinder:
             # The peer has moved, and WireGuard has followed it.
             self._table.use(path, new, now)
         elif self._table.is_better(path, new, rtt_s, now):
-            if not path.needs_trials:
+            # A peer that has lost its relay cannot join a trial.
+            if not path.needs_trials or (new.relay and path.signal.has_no_path and path.is_asked(now)):
                 self._table.use(path, new, now)
             elif (
                 self._table.is_controlling(path)

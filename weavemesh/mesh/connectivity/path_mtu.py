@@ -63,8 +63,7 @@ An overloaded agent reads incoming probes late, and mistakes the unread bytes fo
 full-size, an idle tunnel could appear to be in use, and would then be probed even more often.
 """
 PACKETS_MAX = 64
-"""Burst size of the rate limit on MTU probes for idle tunnels. It lets a small mesh measure all paths without waiting.
-"""
+"""Burst of MTU probes for idle tunnels. It covers all paths of a small mesh."""
 PACKETS_PER_SECOND = 1.0
 """Average rate of MTU probes across all idle tunnels, regardless of the size of the mesh."""
 USED_PACKETS_MAX = 4096
@@ -96,7 +95,7 @@ class _Round(Struct):
     """Probes of several sizes that were sent together."""
 
     sizes: dict[int, int]
-    """Maps the nonce of each probe in this MTU measurement to the probe's size in bytes."""
+    """The size of each probe, by nonce."""
     ends_at: float
     passed: list[int] = field(default_factory=list)
     """The size of each answered probe."""

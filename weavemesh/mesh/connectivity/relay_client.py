@@ -43,7 +43,7 @@ class RelayClient:
         for relay, rtt_s in list(self.ranked(path, now).items())[:1]:
             kind = PathKind.RELAYED if rtt_s < timing.STREAM_COST_S else PathKind.RELAYED_STREAM
             assert path.endpoint is not None
-            is_possible = relay in path.relays.announced and not path.is_avoided(kind, now)
+            is_possible = relay in path.relays.announced and (path.signal.has_no_path or not path.is_avoided(kind, now))
             if is_possible and self._table.is_better(path, Path(kind, path.endpoint, relay), rtt_s, now):
                 self.allocate(path, relay, now)
 

@@ -24,10 +24,7 @@ from weavemesh.mesh.peers.table import PeerTable
 
 RETRY_S: Final = 2.0
 ITEMS_PER_PAIR: Final = 4
-"""Estimated cost of updating the forwarding rules for one pair of relayed peers, in the work units of `Pace.wait`.
-
-When updates are throttled, the delay between them is proportional to their total cost.
-"""
+"""Estimated cost of updating the rules for one pair of relayed peers, in the work units of `Pace.wait`."""
 
 
 class RelayForwarder:

@@ -88,10 +88,7 @@ SIGNALS_BURST = 512
 SIGNALS_PER_SECOND = 20.0
 """Rate limit on the signals of all peers. Excess signals are dropped, and their senders repeat them."""
 ADDRESSES_SETTLE_S = 0.2
-"""How long to wait after this host's IP addresses change before reading them again.
-
-When an address is replaced, the old one is removed before the new one is added.
-"""
+"""Delay before changed addresses are read, since an old address is removed before its replacement is added."""
 
 
 def relay_ports(*, enabled: bool) -> tuple[int, int] | None:
@@ -128,11 +125,7 @@ class ConnectivityService(Service):
         ]
         self._relay_autosave = relay_autosave
         self._planned: dict[PeerName, PlannedPeer] = {}
-        """Maps the name of each other peer to its tunnel configuration.
-
-        Peers without a preshared key are left out, because connectivity checks are authenticated with a key derived
-        from the preshared key.
-        """
+        """The tunnel of each peer that has a preshared key, from which the key of its checks is derived."""
         self._has_peers, self._device_was_read = asyncio.Event(), asyncio.Event()
         # Relays remember this host's highest nonce, so nonces must keep increasing across restarts. Derive them from
         # the epoch rather than from the wall clock, which may have been set back.

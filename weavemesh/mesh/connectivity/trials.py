@@ -61,6 +61,8 @@ class Trials:
         elif not self._table.is_controlling(path):
             if path.works:
                 self._follow(path, now)
+        elif path.signal.has_no_path:
+            self._table.end_trial(path, now)
         elif path.trial is not None:
             self._lead(path, path.trial, now)
         elif path.works and path.signal.step is None and _loss(path, now):

@@ -20,7 +20,7 @@ from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.path_mtu import MtuOutput, PathMtus, SendProbe
-from weavemesh.mesh.connectivity.probe_history import WINDOW_S, Probe, ProbeHistory
+from weavemesh.mesh.connectivity.probe_history import HEAVY_LOSS, WINDOW_S, Probe, ProbeHistory
 from weavemesh.mesh.connectivity.timers import Timers
 from weavemesh.mesh.limits.fair_queue import FairQueue
 from weavemesh.mesh.limits.lineages import LineageOf, is_unproven, unrelated
@@ -387,8 +387,10 @@ class Prober:
             )
         if target.history.recent_losses and not target.silent:
             # Fast probes would only burden a slow agent, or a path that has long been known to be congested.
-            is_useful = waited_s < USED_INTERVAL_S and now < target.history.heavy_since + WINDOW_S
-            return RETRY_INTERVAL_S if is_useful else USED_INTERVAL_S
+            if waited_s >= USED_INTERVAL_S or now >= target.history.heavy_since + WINDOW_S:
+                return USED_INTERVAL_S
+            # TCP adapts to a throttle and hides most of its loss, so a borderline path gets twice the probes.
+            return RETRY_INTERVAL_S / (2 if HEAVY_LOSS / 2 < target.history.loss < 2 * HEAVY_LOSS else 1)
         if target.name in self._used:
             return USED_INTERVAL_S
         idle_s = max(1, len(self._answering) - len(self._used)) / IDLE_PROBES_PER_SECOND

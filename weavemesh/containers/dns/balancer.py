@@ -10,12 +10,11 @@ import random
 import time
 from typing import Final
 
-from dns.message import Message
-from dns.name import Name
 from dns.rdatatype import RdataType
 
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress
+from weavemesh.containers.dns.wire import Question
 
 PAIR_S: Final = 0.05
 """An A query and an AAAA query that arrive within this time are assumed to come from one `getaddrinfo` call. Docker may
@@ -32,38 +31,38 @@ class Balancer:
     """
 
     def __init__(self) -> None:
-        self._ipv4_queries: dict[tuple[IPAddress, Name], float] = {}
+        self._ipv4_queries: dict[tuple[IPAddress, str], float] = {}
         """Arrival time of each recent A query, keyed by client and name, oldest first."""
         self._queried = Notifier[()]("a DNS query")
 
-    def choose(self, query: Message, client: IPAddress, addresses: list[str]) -> list[str]:
+    def choose(self, question: Question, client: IPAddress, addresses: list[IPAddress]) -> list[IPAddress]:
         """Choose which of a name's `addresses` to put in the DNS response, so that clients spread across the replicas.
 
         An A query gets all addresses. An AAAA query gets at most one, because clients sort IPv6 addresses and would
         always pick the same replica.
         """
-        if query.question[0].rdtype == RdataType.A:
-            self._note(query, client)
+        if question.kind == RdataType.A:
+            self._note(question, client)
             return addresses
-        return [] if not addresses or self._is_paired(query, client) else [random.choice(addresses)]
+        return [] if not addresses or self._is_paired(question, client) else [random.choice(addresses)]
 
-    def awaits(self, query: Message, client: IPAddress) -> bool:
+    def awaits(self, question: Question, client: IPAddress) -> bool:
         """Return whether this AAAA query should wait for an A query for the same name from the same client.
 
         musl sends both queries together and without EDNS, and must be recognized because it needs a different response.
         """
-        return query.question[0].rdtype == RdataType.AAAA and query.edns < 0 and not self._is_paired(query, client)
+        return question.kind == RdataType.AAAA and not question.has_edns and not self._is_paired(question, client)
 
-    async def wait(self, query: Message, client: IPAddress) -> None:
+    async def wait(self, question: Question, client: IPAddress) -> None:
         """Delay an AAAA query briefly to see whether the client also sends an A query for the name, as musl does."""
-        await self._queried.wait_until(lambda: not self.awaits(query, client), timeout_s=PAIR_S)
+        await self._queried.wait_until(lambda: not self.awaits(question, client), timeout_s=PAIR_S)
 
-    def _is_paired(self, query: Message, client: IPAddress) -> bool:
-        queried_at = self._ipv4_queries.get((client, query.question[0].name))
-        return query.edns < 0 and queried_at is not None and time.monotonic() < queried_at + PAIR_S
+    def _is_paired(self, question: Question, client: IPAddress) -> bool:
+        queried_at = self._ipv4_queries.get((client, question.name))
+        return not question.has_edns and queried_at is not None and time.monotonic() < queried_at + PAIR_S
 
-    def _note(self, query: Message, client: IPAddress) -> None:
-        key, now = (client, query.question[0].name), time.monotonic()
+    def _note(self, question: Question, client: IPAddress) -> None:
+        key, now = (client, question.name), time.monotonic()
         self._ipv4_queries.pop(key, None)
         self._ipv4_queries[key] = now
         while self._ipv4_queries[oldest := next(iter(self._ipv4_queries))] < now - PAIR_S:

@@ -20,7 +20,8 @@ from weavemesh.containers.dns.domain_servers import DomainServers
 from weavemesh.containers.dns.resolvers import Resolvers, State
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.upstream import Upstream
-from weavemesh.containers.dns.zone import PAYLOAD_BYTES, error_response, text_of
+from weavemesh.containers.dns.wire import text_of
+from weavemesh.containers.dns.zone import PAYLOAD_BYTES, error_response
 from weavemesh.linux import resolv_conf
 
 CACHED_MAX: Final = 1000

@@ -31,7 +31,7 @@ from weavemesh.base.unix_socket import accept_connection
 from weavemesh.containers.dns import cnames
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.other_hosts import OtherHosts
-from weavemesh.containers.dns.wire import read_message, receive_message
+from weavemesh.containers.dns.wire import Question, read_message, receive_message, text_of
 from weavemesh.containers.dns.zone import PAYLOAD_BYTES, Zone, error_response
 from weavemesh.mesh.limits.cpu_budget import CpuBudget
 
@@ -271,13 +271,13 @@ class Server:
         if len(query.question) != 1:
             return error_response(query, dns.rcode.FORMERR)
         client = ip_address(source)
-        return None if self._zone.must_wait(query, client) else self._zone.answer(query, client)
+        return None if self._zone.must_wait(Question.of(query), client) else self._zone.answer(query, client)
 
     async def _answer_later(self, query: Message, source: str, user: Lineage | None) -> Message:
         client = ip_address(source)
-        if self._zone.must_wait(query, client):
+        if self._zone.must_wait(Question.of(query), client):
             with self._pending_slot(source) if user is None else nullcontext():
-                await self._zone.wait(query, client)
+                await self._zone.wait(Question.of(query), client)
         with self._charged(None):
             response = self._zone.answer(query, client)
         return response if response is not None else await self._forward(query, source, user)
@@ -302,10 +302,12 @@ class Server:
         if not is_cached:
             self._spend(user, _FORWARD_S)
         with self._pending_slot(source) if user is None and not is_cached else nullcontext():
-            response = await forwarder.answer(query, allows_public=bool(domain) or self._zone.allows_public(query))
+            response = await forwarder.answer(
+                query, allows_public=bool(domain) or self._zone.allows_public(Question.of(query))
+            )
 
         def is_elsewhere(name: Name) -> bool:
-            if self._zone.is_authoritative_for(name):
+            if self._zone.is_authoritative_for(text_of(name)):
                 return True
             if other := forwarder.domain_of(name):
                 return other != domain

@@ -68,7 +68,7 @@ class ServiceNames:
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
         self._clients: Mapping[str, DockerClient] = {}
-        self._changed = Notifier[()]("a change of Docker's containers")
+        self.changed = Notifier[()]("a change of Docker's containers")
         self._containers: Mapping[IPAddress, Entry] = {}
         self._index_containers()
         directory.own_changed.watch(self._index_containers)
@@ -76,7 +76,7 @@ class ServiceNames:
     def set_clients(self, clients: Mapping[str, DockerClient]) -> None:
         """Replace the table of this host's Docker containers in the mesh. It is keyed by container ID."""
         self._clients = clients
-        self._changed.notify()
+        self.changed.notify()
 
     def awaits(self, address: IPAddress) -> bool:
         """Return whether `address` belongs to a Docker container whose details dockerd has not reported yet."""
@@ -85,7 +85,7 @@ class ServiceNames:
 
     async def wait(self, address: IPAddress) -> None:
         """Wait briefly for dockerd to report the Compose project and networks of the container at `address`."""
-        await self._changed.wait_until(lambda: not self.awaits(address), timeout_s=DESCRIPTION_S)
+        await self.changed.wait_until(lambda: not self.awaits(address), timeout_s=DESCRIPTION_S)
 
     def has_own_resolvers(self, address: IPAddress) -> bool:
         """Return whether `address` belongs to a Docker container that uses its own resolvers for names outside the

@@ -5,9 +5,10 @@ messages on.
 """
 
 import asyncio
+import re
 import socket
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import dns.exception
 import dns.flags
@@ -25,6 +26,23 @@ _ERRORS: Final = (dns.exception.DNSException, ValueError)
 # Load all record types now. dnspython would import each one on first use, by which time an upgrade may have replaced
 # the installed files.
 dns.rdata.load_all_types()  # type: ignore[no-untyped-call]
+
+
+class Question(NamedTuple):
+    """What a query asks for. The name has the form of `text_of`."""
+
+    name: str
+    kind: int
+    has_edns: bool
+
+    @classmethod
+    def of(cls, query: Message) -> "Question":
+        return cls(text_of(query.question[0].name), query.question[0].rdtype, query.edns >= 0)
+
+
+def text_of(name: dns.name.Name) -> str:
+    """Return a DNS name as lower-case text without the trailing dot. A dot within a label becomes a numeric escape."""
+    return re.sub(r"\\([.\\])", lambda match: f"\\{ord(match[1]):03}", name.to_text(omit_final_dot=True).lower())
 
 
 def read_message(wire: bytes) -> Message | None:

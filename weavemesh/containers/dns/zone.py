@@ -25,6 +25,7 @@ from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.dns.balancer import Balancer
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.wire import Question, text_of
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.service import Directory
 
@@ -35,9 +36,9 @@ PAYLOAD_BYTES: Final = 1232
 require TCP.
 """
 
-_VERSIONS: Final = {RdataType.A: 4, RdataType.AAAA: 6}
+_VERSIONS: Final[dict[int, int]] = {RdataType.A: 4, RdataType.AAAA: 6}
 """The IP version of each address record type."""
-_LOCALHOST: Final = dns.name.from_text("localhost")
+_LOCALHOST: Final = "localhost"
 """The bare name `localhost`, which is never resolved in the mesh even though some hosts are called that."""
 _COMMON_TLDS: Final = frozenset(("com", "net", "org", "edu", "gov"))
 """Top-level domains that, like country codes, are never treated as the HOST part of NAME.HOST. Otherwise a peer with
@@ -59,6 +60,15 @@ class _Lookup(NamedTuple):
     """
 
 
+class Records(NamedTuple):
+    """What the zone has for one question."""
+
+    values: frozenset[IPAddress | str] = frozenset()
+    exists: bool = True
+    is_down: bool = False
+    has_replicas: bool = False
+
+
 class Zone:
     """The authoritative zone for the mesh domain and for reverse lookups of mesh addresses."""
 
@@ -70,73 +80,87 @@ class Zone:
         self._balancer = Balancer()
         self.signed = SignedDns()
         self._domain = dns.name.from_text(domain)
+        self._domain_text = text_of(self._domain)
         # Without an SOA record, some resolvers cache negative responses for minutes (RFC 2308 §5).
         self._authority = dns.rrset.from_text(
             self._domain, TTL_S, "IN", "SOA", f"{self._domain} hostmaster.{self._domain} 1 3600 600 86400 {TTL_S}"
         )
 
     def answer(self, query: Message, client: IPAddress) -> Message | None:
-        """Return the response to a query with a single question, or None if the query is not for a mesh name or
-        address.
-        """
-        question = query.question[0]
-        if question.rdclass != dns.rdataclass.IN:
-            return None
-        if (lookup := self._find(query, client)) is not None:
-            if lookup.is_down and question.name.is_subdomain(self._domain):
-                return self._without_address(query)
-            exists = bool(lookup.addresses) or lookup.is_down or question.name == self._domain
-            version = _VERSIONS.get(question.rdtype)
-            records = [str(address) for address in lookup.addresses if address.version == version]
-            random.shuffle(records)
+        """Return the response to a query with a single question, or None if it is not for a mesh name or address."""
+        records = self.find(Question.of(query), client) if query.question[0].rdclass == dns.rdataclass.IN else None
+        return None if records is None else self.response(query, records)
+
+    def find(self, question: Question, client: IPAddress) -> Records | None:
+        """Return what to answer, or None if the query may be forwarded. The short path calls this, so it is cheap."""
+        if (lookup := self._find(question, client)) is not None:
+            if lookup.is_down and self._is_in_domain(question.name):
+                return Records(is_down=True)
+            version = _VERSIONS.get(question.kind)
+            addresses = [address for address in lookup.addresses if address.version == version]
             if lookup.has_replicas:
-                records = self._balancer.choose(query, client, records)
-        else:
-            address = _address_of(question.name)
-            if address is None:
-                return None
-            user = self._directory.at(address)
-            if user is None and not any(address in network for network in self._mesh()):
-                return None
-            target = None if user is None else self._full_name(user[1].name)
-            exists = target is not None
-            records = [str(target)] if target is not None and question.rdtype == RdataType.PTR else []
+                addresses = self._balancer.choose(question, client, addresses)
+            exists = bool(lookup.addresses) or lookup.is_down or question.name == self._domain_text
+            return Records(frozenset(addresses), exists, has_replicas=lookup.has_replicas)
+        if (address := _address_of(question.name)) is None:
+            return None
+        user = self._directory.at(address)
+        if user is None and not any(address in network for network in self._mesh()):
+            return None
+        target = None if user is None else self._full_name(user[1].name)
+        return Records(frozenset([str(target)] if target and question.kind == RdataType.PTR else ()), bool(target))
+
+    def response(self, query: Message, records: Records) -> Message:
+        """Build a response. Apart from the order of its records, it depends only on the arguments."""
+        name, kind = query.question[0].name, query.question[0].rdtype
         response = make_response(query, recursion_available=True)
         response.flags |= dns.flags.AA
-        if records:
-            response.answer.append(dns.rrset.from_text_list(question.name, TTL_S, "IN", question.rdtype, records))
-        else:
-            response.set_rcode(dns.rcode.NOERROR if exists else dns.rcode.NXDOMAIN)
-            response.authority.append(self._authority)
+        response.set_rcode(dns.rcode.NOERROR if records.exists else dns.rcode.NXDOMAIN)
+        if records.is_down:
+            # A CNAME for the mesh domain, which has no address, ends glibc's search. After an empty response, glibc
+            # would retry without the search domain, and Docker might resolve that to another project's container.
+            response.answer.append(dns.rrset.from_text(name, TTL_S, "IN", "CNAME", str(self._domain)))
+        if records.values:
+            texts = random.sample([*map(str, records.values)], len(records.values))
+            response.answer.append(dns.rrset.from_text_list(name, TTL_S, "IN", kind, texts))
+        elif name.is_subdomain(self._domain):
+            is_asked = name == self._domain and kind == RdataType.SOA
+            (response.answer if is_asked else response.authority).append(self._authority)
+        elif _address_of(text_of(name)):
+            response.authority.append(dns.rrset.from_rdata(name.split(4)[1], TTL_S, self._authority[0]))
         return response
 
-    def must_wait(self, query: Message, client: IPAddress) -> bool:
+    def must_wait(self, question: Question, client: IPAddress) -> bool:
         """Return whether `wait` must be called before this query can be answered.
 
         That is the case if dockerd has not yet described the client's container, or if the response to an AAAA query
         depends on whether an A query follows.
         """
-        if self._services.awaits(client) and self._name(query) is not None:
+        if self._services.awaits(client) and self._name(question) is not None:
             return True
-        lookup = self._find(query, client) if self._balancer.awaits(query, client) else None
+        lookup = self._find(question, client) if self._balancer.awaits(question, client) else None
         return lookup is not None and lookup.has_replicas
 
-    def is_authoritative_for(self, name: dns.name.Name) -> bool:
+    def is_authoritative_for(self, name: str) -> bool:
         """Return whether a fully qualified name is in the mesh domain or is defined by the mesh file."""
-        return name.is_subdomain(self._domain) or text_of(name) in self.signed.public_names
+        return self._is_in_domain(name) or name in self.signed.public_names
+
+    def overrides(self, question: Question, client: IPAddress) -> bool:
+        """Return whether the mesh has the addresses of a name, although this query for it is forwarded."""
+        return question.kind not in _VERSIONS and self._find(question._replace(kind=RdataType.A), client) is not None
 
     def signed_addresses(self, name: str) -> list[IPAddress]:
         """Return the current addresses of a name that the mesh file defines."""
         return self._of_signed(name).addresses
 
-    async def wait(self, query: Message, client: IPAddress) -> None:
+    async def wait(self, question: Question, client: IPAddress) -> None:
         """Wait briefly for the information that determines the response to a query.
 
         This is dockerd's description of the client's container and, for an AAAA query, whether the client also sends an
         A query for the name.
         """
         await self._services.wait(client)
-        await self._balancer.wait(query, client)
+        await self._balancer.wait(question, client)
 
     def may_forward(self, client: IPAddress) -> bool:
         """Return whether to forward queries for `client`. A container with its own resolvers is refused instead, which
@@ -144,48 +168,38 @@ class Zone:
         """
         return not self._services.has_own_resolvers(client)
 
-    def allows_public(self, query: Message) -> bool:
+    def allows_public(self, question: Question) -> bool:
         """Return whether public IP addresses from an upstream resolver may be passed on in response to this query.
 
         The result is False for names that look like a container's, such as `db`, or `db.host2` if host2 is in the mesh.
         A client that looks up a stopped container is therefore never sent to the internet.
         """
-        labels = [label.decode("latin-1").lower() for label in query.question[0].name.labels[:-1]]
-        if query.question[0].rdtype not in _VERSIONS or len(labels) != 2:
-            return not is_single_label(query)
+        labels = question.name.split(".")
+        if question.kind not in _VERSIONS or len(labels) != 2:
+            return not _is_single_label(question)
         is_common = labels[1] in _COMMON_TLDS or (len(labels[1]) == 2 and labels[1].isalpha())
         return is_common or not self._directory.is_host(labels[1])
 
-    def _name(self, query: Message) -> str | None:
-        """Return the queried name in lower case and without the mesh domain, or None if it cannot be a mesh name."""
-        name = query.question[0].name
-        if name.is_subdomain(self._domain):
-            return name.relativize(self._domain).to_text().lower()
-        return name.to_text(omit_final_dot=True).lower() if is_single_label(query) and name != _LOCALHOST else None
+    def _is_in_domain(self, name: str) -> bool:
+        return f".{name}".endswith(f".{self._domain_text}")
 
-    def _without_address(self, query: Message) -> Message:
-        """Return a response that makes the queried name a CNAME for the mesh domain itself, which has no address.
+    def _name(self, question: Question) -> str | None:
+        """Return the queried name without the mesh domain, or None if it cannot be a mesh name."""
+        if self._is_in_domain(question.name):
+            return question.name[: -len(self._domain_text) - 1] or "@"
+        return question.name if _is_single_label(question) and question.name != _LOCALHOST else None
 
-        The CNAME ends glibc's search. After an empty response, glibc would retry without the search domain, and Docker
-        might resolve that bare name to another project's container.
-        """
-        response = make_response(query, recursion_available=True)
-        response.flags |= dns.flags.AA
-        response.answer.append(dns.rrset.from_text(query.question[0].name, TTL_S, "IN", "CNAME", str(self._domain)))
-        response.authority.append(self._authority)
-        return response
-
-    def _find(self, query: Message, client: IPAddress) -> _Lookup | None:
+    def _find(self, question: Question, client: IPAddress) -> _Lookup | None:
         """Look up the addresses for a query. Return None if the name is not in the mesh and may be forwarded."""
-        question, name = query.question[0], self._name(query)
+        name = self._name(question)
         if name is None:
             public = self.signed.public_names
-            if public and question.rdtype in _ADDRESS_TYPES and (text := text_of(question.name)) in public:
-                return self._of_signed(text)
+            if public and question.kind in _ADDRESS_TYPES and question.name in public:
+                return self._of_signed(question.name)
             # Also answer for dotted names in the client's Compose project, such as api.example.com, because musl never
             # appends the search domain to them.
-            declared = self._services.declared_names(client) if question.rdtype in _VERSIONS else ()
-            if not declared or (name := text_of(question.name)) not in declared or "." not in name:
+            declared = self._services.declared_names(client) if question.kind in _VERSIONS else ()
+            if not declared or (name := question.name) not in declared or "." not in name:
                 return None
         elif name in self.signed.public_names:
             # The mesh file defines an external name such as api.example.com, and the client has appended its search
@@ -197,7 +211,7 @@ class Zone:
         # add names to a project, and must not be able to hijack a dotted name that way.
         if name in self.signed.names and ("." in name or not is_of_project):
             return self._of_signed(name)
-        if not (entries or is_of_project or question.name.is_subdomain(self._domain)):
+        if not (entries or is_of_project or self._is_in_domain(question.name)):
             return None
         return self._of_entries(entries, is_down=is_down)
 
@@ -220,15 +234,9 @@ class Zone:
             return None
 
 
-def text_of(name: dns.name.Name) -> str:
-    """Return a DNS name as lower-case text without the trailing dot."""
-    return name.to_text(omit_final_dot=True).lower()
-
-
-def is_single_label(query: Message) -> bool:
+def _is_single_label(question: Question) -> bool:
     """Return whether this is an A or AAAA query for a single-label name."""
-    question = query.question[0]
-    return question.rdtype in _VERSIONS and len(question.name.relativize(dns.name.root)) == 1
+    return question.kind in _VERSIONS and "." not in question.name
 
 
 def error_response(query: Message, rcode: dns.rcode.Rcode) -> Message:
@@ -238,9 +246,9 @@ def error_response(query: Message, rcode: dns.rcode.Rcode) -> Message:
     return response
 
 
-def _address_of(name: dns.name.Name) -> IPAddress | None:
+def _address_of(name: str) -> IPAddress | None:
     """Return the IP address that a reverse lookup name encodes, or None for any other name."""
     try:
-        return ip_address(dns.reversename.to_address(name))
+        return ip_address(dns.reversename.to_address(dns.name.from_text(name))) if name.endswith(".arpa") else None
     except (dns.exception.DNSException, ValueError):
         return None

@@ -1,7 +1,6 @@
 """Resolves the service names and aliases of Docker containers. The result depends on which client is asking.
 
-Names in a client's own Compose project take precedence over all other names, and never resolve to anything outside the
-project.
+Names in a client's own Compose project never resolve to anything outside the project.
 
 Services of other projects must not shadow the names that Docker's embedded DNS server resolves. Because of its search
 domain, a client queries `db.mesh.internal` before `db`. If Docker knows the name `db`, the agent therefore returns no
@@ -17,6 +16,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.model import DOCKER_IDENT
 from weavemesh.mesh.directory.model import OWN_RESOLVERS_LABEL, Entry
+from weavemesh.mesh.directory.names import Source
 from weavemesh.mesh.directory.service import Directory
 
 DESCRIPTION_S: Final = 2.0
@@ -50,8 +50,8 @@ class Resolution(NamedTuple):
     """The result of resolving a name for a particular client."""
 
     entries: list[Entry]
-    is_of_project: bool = False
-    """True if the name belongs to the client's Compose project, in which case no other resolver may answer for it."""
+    source: Source | None = None
+    """The kind of name that won, or None if nothing has the name. The caller resolves names of the mesh file."""
     is_down: bool = False
     """True if no container in the client's Compose project currently has the name, either in the mesh or on one of the
     client's Docker bridges.
@@ -100,19 +100,26 @@ class ServiceNames:
         client = self._clients.get(container.docker.id) if container and container.docker else None
         return client.declared if client else ()
 
-    def resolve(self, name: str, address: IPAddress) -> Resolution:
-        """Resolve a name as seen by the client at `address`."""
-        container = self._containers.get(address)
+    def resolve(self, name: str, address: IPAddress | None, *, signed: Collection[str] = ()) -> Resolution:
+        """Resolve a name as seen by the client at `address`, if any. `signed` has the names of the mesh file."""
+        container = self._containers.get(address) if address else None
         docker = container and container.docker
         client = self._clients.get(docker.id) if docker else None
-        if docker and docker.project and (own := self.in_project(name, docker.project)) is not None:
-            is_private = client is None or any(name in names for names in client.siblings)
-            return Resolution(own, is_of_project=True, is_down=not (own or is_private))
-        if entries := self._directory.resolve(name):
-            return Resolution(entries)
-        if container is None:
-            return Resolution(self._directory.resolve_service(name))
-        return Resolution([] if client is None else self._of_other_projects(name, client))
+        for source in self._directory.lookup.order(name):
+            match source:
+                case "project":
+                    if docker and docker.project and (own := self.in_project(name, docker.project)) is not None:
+                        is_private = client is None or any(name in names for names in client.siblings)
+                        return Resolution(own, source, is_down=not (own or is_private))
+                case "mesh file" if name in signed:
+                    return Resolution([], source)
+                case "bridge" if container and (client is None or any(name in names for names in client.private)):
+                    return Resolution([], source)
+                case "service" if entries := self._of_other_projects(name, client):
+                    return Resolution(entries, source)
+                case _ if entries := self._directory.lookup.resolve_as(source, name):
+                    return Resolution(entries, source)
+        return Resolution([])
 
     def in_project(self, name: str, project: str) -> list[Entry] | None:
         """Return the replicas that have this name in a Compose project, or None if the name does not belong to the
@@ -120,24 +127,22 @@ class ServiceNames:
         """
         if replicas := self._directory.resolve_service(name, project=project):
             return replicas
-        if self._directory.is_name_of(name, project=project):
+        if self._directory.lookup.is_name_of(name, project=project):
             return []
         service, _, host = name.rpartition(".")
-        if service and self._directory.is_host(host) and self._directory.is_name_of(service, project=project):
+        if service and self._directory.is_host(host) and self._directory.lookup.is_name_of(service, project=project):
             # The name has the form SERVICE.HOST, but the project has no such replica. `db.host2` may still resolve to a
             # container named db on host2, but not to another project's service.
             return self._directory.resolve(name)
         return None
 
-    def _of_other_projects(self, name: str, client: DockerClient) -> list[Entry]:
+    def _of_other_projects(self, name: str, client: DockerClient | None) -> list[Entry]:
         resolve = self._directory.resolve_service
-        if any(name in names for names in client.private):
-            return []
         # Prefer the Compose projects that have a container with this alias on this host, as Docker's own DNS server
         # would. Include their replicas on other hosts.
         local = [
             replica
-            for project in client.projects.get(name, ())
+            for project in (client.projects.get(name, ()) if client else ())
             for replica in resolve(name, project=project, host=None if project else self._directory.own_name)
         ]
         return local or resolve(name)

@@ -206,12 +206,10 @@ class Zone:
             # domain to it. Return no address, so that the client retries with the plain name. Domain-based policies can
             # match that name.
             return _Lookup([], has_replicas=False, is_down=False)
-        entries, is_of_project, is_down = self._services.resolve(name, client)
-        # The mesh file takes precedence, except over single-label names in the client's Compose project. Any peer can
-        # add names to a project, and must not be able to hijack a dotted name that way.
-        if name in self.signed.names and ("." in name or not is_of_project):
+        entries, source, is_down = self._services.resolve(name, client, signed=self.signed.names)
+        if source == "mesh file":
             return self._of_signed(name)
-        if not (entries or is_of_project or self._is_in_domain(question.name)):
+        if not (entries or source == "project" or self._is_in_domain(question.name)):
             return None
         return self._of_entries(entries, is_down=is_down)
 
@@ -219,7 +217,7 @@ class Zone:
         target = self.signed.target_of(name)
         if isinstance(target, list):
             return _Lookup(target, has_replicas=False, is_down=False)
-        entries = (self._directory.resolve(target) or self._directory.resolve_service(target)) if target else []
+        entries = self._services.resolve(target, None).entries if target else []
         return self._of_entries(entries, is_down=not entries)
 
     def _of_entries(self, entries: list[Entry], *, is_down: bool) -> _Lookup:

@@ -17,7 +17,7 @@ from weavemesh.mesh.directory.document import PROJECT_KIND, SERVICE_KINDS
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, export_key, key_of, service_key
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.mesh.directory.names import EXPORT_SUFFIX, is_dns_name
+from weavemesh.mesh.directory.names import Source, is_dns_name, is_export, lookup_order
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -61,7 +61,28 @@ class Lookup:
 
         The returned entries only carry addresses. Their other fields are placeholders.
         """
-        return _entries(name, self._resolve(name))
+        return next(filter(None, (self.resolve_as(source, name) for source in self.order(name))), [])
+
+    def order(self, name: str) -> tuple[Source, ...]:
+        """Return the `lookup_order` of a name, given the current hosts."""
+        rest, _, last = name.rpartition(".")
+        hosts = self._hosts_called(last)
+        return lookup_order(name, is_host_id=name in hosts, ends_with_host=bool(rest and hosts))
+
+    def resolve_as(self, source: Source, name: str) -> list[Entry]:
+        """Resolve one kind of name. The result is empty for the mesh file and for kinds that depend on the client."""
+        match source:
+            case "export":
+                return _entries(name, self._match(export_key(name), needs_agent=True).addresses)
+            case "host ID":
+                return _entries(name, self._of_host(name))
+            case "on host":
+                return _entries(name, islice(self._on_host(name), ADDRESSES_MAX))
+            case "inside":
+                return _entries(name, [*self._of_host(name), *self._find(name).addresses][:ADDRESSES_MAX])
+            case "outside" if (addresses := self._find(name, is_outside=True).addresses) and self._is_free(name):
+                return _entries(name, addresses)
+        return []
 
     def resolve_service(self, name: str, *, project: str | None, host: PeerName | None) -> list[Entry]:
         """Return the healthy containers with this service name, or the unhealthy ones if none is healthy.
@@ -69,7 +90,7 @@ class Lookup:
         If `project` or `host` is None, any project or host matches.
         """
         rest, _, last = name.rpartition(".")
-        if hosts := self._hosts_called(last):
+        if (hosts := self._hosts_called(last)) and not (project and self.is_name_of(name, project=project)):
             if not rest or len(hosts) > 1:
                 return []
             name, (host,) = rest, hosts
@@ -81,48 +102,31 @@ class Lookup:
         return []
 
     def is_name_of(self, name: str, *, project: str) -> bool:
-        """Return whether any host, even one that is down, lists `name` as a service of this Compose project."""
-        keys = (service_key(name, kind=kind, project=project) for kind in (PROJECT_KIND, *SERVICE_KINDS))
-        return any(
-            (index := self.host(peer)) and index.has(key) for key in keys for peer in self._index.candidates(key)
-        )
+        """Return whether any host, even one that is down, lists `name` as a service of this Compose project.
 
-    def _resolve(self, name: str) -> list[_Address]:
-        # Try exported Services first. If a host were called `svc`, their names would otherwise be parsed as
-        # `NAME.HOST`.
-        if name.endswith(EXPORT_SUFFIX) and (ready := self._match(export_key(name), needs_agent=True).addresses):
-            return ready
+        For a name of the form `NAME.HOST`, only this host is trusted, so that no peer can answer for another.
+        """
+        keys = (service_key(name, kind=kind, project=project) for kind in (PROJECT_KIND, *SERVICE_KINDS))
+        own = [self._peers.own_name] if "on host" in self.order(name) else []
+        return any(self._has(peer, key) for key in keys for peer in own or self._index.candidates(key))
+
+    def _has(self, peer: PeerName, key: int) -> bool:
+        return (index := self.host(peer)) is not None and index.has(key)
+
+    def _on_host(self, name: str) -> Iterator[_Address]:
         rest, _, last = name.rpartition(".")
         hosts = self._hosts_called(last)
-        if rest and hosts:
-            if len(hosts) > 1:
-                return []
-            (peer,) = hosts
-            addresses = self._addresses_on(peer, key_of(rest))
-            if not self._is_free(rest) or self._find(name).holder is not None:
-                return [*islice(addresses, ADDRESSES_MAX)]
-            return [*islice(chain(addresses, self._addresses_on(peer, key_of(rest, is_outside=True))), ADDRESSES_MAX)]
-        # A host's nickname may include a domain, in which case the host must also be found by its short name.
-        own = [
-            address
-            for peer, nickname in hosts.items()
-            if len(hosts) == 1 and (peer == name or nickname.lower() != name)
-            for address in islice(self._addresses_on(peer, key_of(nickname)), 1)
-        ]
-        # If the name is a peer name, return only that peer's address, so that a container with the same name cannot
-        # hijack it.
-        if name in hosts:
-            return own
-        inside = [*own, *self._find(name).addresses][:ADDRESSES_MAX] or self._node_in_cluster(name)
-        return inside or (self._find(name, is_outside=True).addresses if self._is_free(name) else [])
+        for peer in hosts if len(hosts) == 1 else ():
+            yield from self._addresses_on(peer, key_of(rest))
+            if self._is_free(rest) and self._find(name).holder is None:
+                yield from self._addresses_on(peer, key_of(rest, is_outside=True))
 
-    def _node_in_cluster(self, name: str) -> list[_Address]:
-        """Return the address of the node that a name of the form `NODE.CLUSTER` identifies, if there is exactly one."""
-        nodes = self._hosts_called(name) if "." in name else {}
-        if len(nodes) != 1:
-            return []
-        ((peer, nickname),) = nodes.items()
-        return [*islice(self._addresses_on(peer, key_of(nickname)), 1)]
+    def _of_host(self, name: str) -> Iterator[_Address]:
+        """Yield the address of the host with this ID, short name or `NODE.CLUSTER`. Full nicknames are in the index."""
+        hosts = self._hosts_called(name)
+        for peer, nickname in hosts.items():
+            if len(hosts) == 1 and (peer == name or nickname.lower() != name):
+                yield from islice(self._addresses_on(peer, key_of(nickname)), 1)
 
     def is_host(self, name: str) -> bool:
         """Return whether a host of the mesh has this lower-case name."""
@@ -142,6 +146,8 @@ class Lookup:
         name = name.lower()
         if not is_dns_name(name):
             return "it is not a DNS name"
+        if is_export(name):
+            return "names of this form are reserved for exported Services"
         labels = name.split(".")
         endings = [".".join(labels[start:]) for start in range(len(labels))]
         # Names for addresses outside the mesh may end neither in `localhost` nor in the mesh's domain, which clients
@@ -195,11 +201,7 @@ class Lookup:
         unproven_max = UNPROVEN_ADDRESSES_MAX if chosen else ADDRESSES_MAX
         unproven = [*islice(addresses(peer for peer in hosts if peer not in answered), unproven_max)]
         chosen[ADDRESSES_MAX - len(unproven) :] = unproven
-        holders = (
-            peer
-            for peer in chain(answered, hosts)
-            if self._presence.keeps_names(peer) and (index := self.host(peer)) and index.has(key)
-        )
+        holders = (peer for peer in chain(answered, hosts) if self._presence.keeps_names(peer) and self._has(peer, key))
         match = _Match(chosen, next(holders, None))
         if len(hosts) > UNCACHED_HOSTS_MAX:
             if not self._cache:

@@ -1,11 +1,11 @@
-"""Matches the names that users type against directory entries. This module does no I/O.
+"""Orders the kinds of DNS names, and matches typed names against directory entries. This module does no I/O.
 
 Commands accept every name that DNS resolves (`weavemesh.mesh.directory.lookup`).
 """
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -15,6 +15,30 @@ EXPORT_SUFFIX: Final = ".svc"
 """Suffix of the DNS names of exported Kubernetes Services. The mesh's domain follows it."""
 
 _DNS_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
+
+Source = Literal["project", "mesh file", "export", "host ID", "on host", "inside", "outside", "bridge", "service"]
+"""A kind of DNS name. "inside" covers hosts, pods and added names with mesh addresses, and "outside" other added names.
+"project" and "bridge" are the client's own Compose project and Docker networks, and "service" is any other project.
+"""
+
+
+def lookup_order(name: str, *, is_host_id: bool, ends_with_host: bool) -> tuple[Source, ...]:
+    """Return the kinds of names that may answer for `name`. The first one that has the name wins."""
+    if is_host_id:
+        return "mesh file", "host ID"
+    if "." not in name:
+        return "project", "mesh file", "inside", "outside", "bridge", "service"
+    # Any peer can add names to a project, and must not hijack a dotted name of the mesh file that way.
+    if is_export(name):
+        return "mesh file", "project", "export"
+    if ends_with_host:
+        return "mesh file", "project", "on host", "bridge", "service"
+    return "mesh file", "project", "inside", "outside", "bridge", "service"
+
+
+def is_export(name: str) -> bool:
+    """Return whether a name without the mesh's domain has the form that is reserved for exported Services."""
+    return name.endswith(EXPORT_SUFFIX) and name.count(".") >= 2
 
 
 class Named(NamedTuple):
@@ -62,8 +86,7 @@ def export_name(text: str, domain: str | None) -> str | None:
     own cluster.
     """
     name = relative(text, domain)
-    has_form = name.endswith(EXPORT_SUFFIX) and name.count(".") >= 2
-    return name if has_form and name != relative(text, None) else None
+    return name if is_export(name) and name != relative(text, None) else None
 
 
 def relative(text: str, domain: str | None) -> str:

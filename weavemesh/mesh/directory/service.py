@@ -37,7 +37,7 @@ from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, Owners, export_key, key_of, without_ipv6
 from weavemesh.mesh.directory.lookup import Lookup
 from weavemesh.mesh.directory.model import KINDS, NAME_CHARACTERS_MAX, DockerDetails, Entry, Name, PodDetails
-from weavemesh.mesh.directory.names import in_cluster, relative
+from weavemesh.mesh.directory.names import in_cluster, is_export, relative
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.table import PeerTable
@@ -127,7 +127,7 @@ class Directory(Service):
         self._presence = presence
         presence.changed.watch(self.changed.notify)
         self.host_names = HostNames(mesh.core, peers)
-        self._lookup = Lookup(self._index, self.host_names, self._presence, peers, domain=domain)
+        self.lookup = Lookup(self._index, self.host_names, self._presence, peers, domain=domain)
         peers.watch(self._on_peers_changed)
         clusters.changed.watch(self.host_changed.notify)
         mesh.watch_documents(self._on_document)
@@ -153,7 +153,7 @@ class Directory(Service):
 
     def published(self, peer: PeerName) -> Iterator[Entry]:
         """Yield a host's directory entries, even user-added names that do not resolve due to a name conflict."""
-        index = self._lookup.host(peer)
+        index = self.lookup.host(peer)
         if index is None or not self._presence.is_up(peer):
             return
         groups = self._groups(peer)
@@ -164,7 +164,7 @@ class Directory(Service):
 
     def exports(self, peer: PeerName) -> dict[int, list[str]]:
         """Map the address of each pod on a host to the mesh DNS names of the Kubernetes Services it backs."""
-        index, names = self._lookup.host(peer), dict[int, list[str]]()
+        index, names = self.lookup.host(peer), dict[int, list[str]]()
         if index is not None and index.has_exports and not self._presence.has_lost_agent(peer):
             for address, name in (pair for group in self._groups(peer) for pair in group.export_names()):
                 names.setdefault(address, []).append(name)
@@ -177,11 +177,9 @@ class Directory(Service):
         return None if peer is None else self.clusters.shown(peer)
 
     def conflict(self, entry: Entry) -> str | None:
-        """If `entry` is a user-added name that points outside the mesh and does not resolve, return the reason.
-
-        Return None in all other cases.
-        """
-        return self._lookup.conflict(entry.name) if self._is_outside(entry) else None
+        """If `entry` is a user-added name that does not resolve, return the reason."""
+        may_lose = entry.kind == "custom" and (self._is_outside(entry) or is_export(entry.name))
+        return self.lookup.conflict(entry.name) if may_lose else None
 
     def nickname(self, peer: PeerName) -> str:
         """Return the nickname of a host that owns addresses, or an empty string if it is unknown."""
@@ -223,19 +221,15 @@ class Directory(Service):
         The returned entries only carry addresses, which the `addresses` method extracts. Their other fields are
         placeholders.
         """
-        return self._lookup.resolve(name)
+        return self.lookup.resolve(name)
 
     def resolve_service(self, name: str, *, project: str | None = None, host: PeerName | None = None) -> list[Entry]:
         """Resolve a service name or alias of Docker containers, by default in any project and on any host."""
-        return self._lookup.resolve_service(name, project=project, host=host)
-
-    def is_name_of(self, name: str, *, project: str) -> bool:
-        """Return whether `name` is a service of the Compose project, even if the service has no running container."""
-        return self._lookup.is_name_of(name, project=project)
+        return self.lookup.resolve_service(name, project=project, host=host)
 
     def is_host(self, name: str) -> bool:
         """Return whether a host of the mesh has this lower-case name."""
-        return self._lookup.is_host(name)
+        return self.lookup.is_host(name)
 
     def at(self, address: IPAddress) -> Found | None:
         """Return the directory entry for a mesh address, provided that the host that owns the address is up.
@@ -295,7 +289,7 @@ class Directory(Service):
         They are returned even while the host's tunnel is down, so that policies are already in place when the tunnel
         recovers.
         """
-        index = self._lookup.host(peer)
+        index = self.lookup.host(peer)
         if index is None:
             return ()
         groups = (
@@ -531,7 +525,7 @@ class Directory(Service):
         self._bridged = self._running = None
         stopped = [(int(entry.address), entry.name) for entry in self._stopped()]
         self._own_groups = document.grouped(self._published, stopped) + self._service_groups(self._published)
-        self._lookup.clear_cache()
+        self.lookup.clear_cache()
         self._set_groups(self._peers.own_name, self._own_groups)
         self._publication.trigger()
         self.own_changed.notify()
@@ -589,7 +583,7 @@ class Directory(Service):
         before, self._ranges = self._ranges, self._peers.ranges
         for peer in self.hosts() if before is not self._ranges else ():
             if before.get(peer) != self._ranges.get(peer):
-                self._lookup.host(peer)
+                self.lookup.host(peer)
                 self.host_changed.notify(peer)
         if self._own_entries() != self._published:
             self._own_changed()

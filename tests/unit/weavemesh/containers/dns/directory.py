@@ -9,6 +9,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.names import lookup_order
 from weavemesh.mesh.directory.service import Found
 from weavemesh.mesh.peers.ipv6 import embedded_address
 
@@ -39,6 +40,16 @@ class FakeNames:
 
     def resolve(self, name: str) -> list[Entry]:
         return [entry for _, entry in self.entries if entry.name == name]
+
+    @property
+    def lookup(self):
+        return self
+
+    def order(self, name):
+        return lookup_order(name, is_host_id=False, ends_with_host=False)
+
+    def resolve_as(self, source, name):
+        return self.resolve(name) if source == "inside" else []
 
     def resolve_service(self, _name):
         return []

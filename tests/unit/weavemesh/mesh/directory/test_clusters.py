@@ -149,7 +149,7 @@ def test_a_host_called_svc_does_not_hide_an_export(east):
     async def scenario(directory):
         claim(east, None, peer=LIAR, nickname="svc")
         east.say(LIAR, Entry(LIARS_BLOCK[1], "db.shop", "container"))
-        assert find(directory, "db.shop.svc") == [LIARS_BLOCK[1]]
+        assert find(directory, "db.shop.svc") == []
         export(east, OTHER, FAR, "")
         assert find(directory, "db.shop.svc") == [FAR]
 

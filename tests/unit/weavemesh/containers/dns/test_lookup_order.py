@@ -1,0 +1,137 @@
+"""Tests which kind of name wins a collision, and which names exist, with a real directory."""
+
+import asyncio
+from itertools import combinations
+
+import dns.message
+import dns.rcode
+import pytest
+
+from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OWN_BLOCK, Host
+from tests.unit.weavemesh.sample_pool import UNIVERSE
+from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
+from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.zone import Zone
+from weavemesh.mesh.directory import document
+from weavemesh.mesh.directory.clusters import Cluster
+from weavemesh.mesh.directory.model import DockerDetails, Entry
+
+CLIENT, THIRD, OUTSIDE = OWN_BLOCK[9], LIARS_BLOCK[1], UNIVERSE[-1] + 9
+
+
+class Mesh:
+    """CLIENT belongs to the Compose project shop. OTHER is the node host2 of the cluster west, and LIAR is host3."""
+
+    def __init__(self, host, directory):
+        self.host, self.directory, self.entries = host, directory, {OTHER: [], LIAR: []}
+        host.documents.reachable, host.documents.clusters[OTHER] = (OTHER, LIAR), Cluster("id", "west")
+        self.call(OTHER, "host2")
+        self.call(LIAR, "host3")
+        directory.put("client", Entry(CLIENT, "client", "container", docker=DockerDetails("client", "shop")))
+        self.on_bridge, services = set(), ServiceNames(directory)
+        services.set_clients({"client": DockerClient(private=(self.on_bridge,), projects={})})
+        self.zone = Zone(directory, services=services, domain="mesh.internal", mesh=lambda: (UNIVERSE,))
+
+    def call(self, peer, nickname):
+        self.host.documents.members[peer] = nickname
+        self.host.table.answered(peer)
+        self.host.table.changed(peer)
+        self.host.table._call_watchers()
+
+    def publish(self, peer, *fields, **more):
+        entries = self.entries[peer]
+        entries.append(Entry(*fields, **more))
+        self.host.say_bytes(peer, document.encode(entries, services=document.service_groups(entries, "west"))[0])
+        return [str(entries[-1].address)]
+
+    def sign(self, name, target):
+        self.zone.signed = SignedDns(names={f"{name}.mesh.internal": (target,)}).within("mesh.internal")
+        return [target]
+
+    def add_host(self, name):
+        self.call(OTHER, nickname := "host2" if name in (OTHER, "host2.west") else name)
+        return self.publish(OTHER, FAR, nickname, "host")
+
+    def claim(self, kind, name):
+        """Give `name` to something of this kind, and return its addresses."""
+        return {
+            "project": lambda: self.publish(LIAR, THIRD, "a", "container", docker=DockerDetails("a", "shop", (name,))),
+            "file": lambda: self.sign(name, "192.0.2.1"),
+            "host": lambda: self.add_host(name),
+            "export": lambda: self.publish(OTHER, FAR + 1, "b", "pod", "shop", exports={"db": False}),
+            "on-host": lambda: self.publish(OTHER, FAR + 2, "db", "container"),
+            "pod": lambda: self.publish(LIAR, THIRD + 1, name, "pod", "any"),
+            "added": lambda: self.publish(LIAR, THIRD + 2, name, "custom"),
+            "outside": lambda: self.publish(LIAR, OUTSIDE, name, "custom"),
+            "bridge": lambda: self.on_bridge.add(name) or [],
+            "service": lambda: self.publish(LIAR, THIRD + 3, "c", "container", docker=DockerDetails("c", "x", (name,))),
+        }[kind]()
+
+    def ask(self, name, kind="A", client=CLIENT):
+        return self.zone.answer(dns.message.make_query(name, kind), client)
+
+    def find(self, name):
+        answer = self.ask(f"{name}.mesh.internal").answer
+        return sorted(str(record) for rrset in answer for record in rrset if hasattr(record, "address"))
+
+
+@pytest.fixture
+def play(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.fsync", id)
+
+    def run(scenario):
+        async def main(directory, _):
+            scenario(Mesh(host, directory))
+
+        host = Host(tmp_path)
+        asyncio.run(host.run(main))
+
+    return run
+
+
+ORDERS = {
+    "db": ("project file host=pod=added outside bridge service", ""),
+    "db.shop": ("file project host=pod=added outside bridge service", ""),
+    "host2.west": ("file project host=pod=added bridge service", "outside"),
+    "db.host2": ("file on-host bridge", "project pod added outside service"),
+    "db.shop.west.svc": ("file project export", "host pod added outside bridge service"),
+    OTHER: ("file host", "project pod added outside bridge service"),
+}
+"""For each form of name: the kinds in order, of which equal ones share the name, and the kinds that never get it."""
+
+
+def collisions():
+    for name, (order, never) in ORDERS.items():
+        ranks = {kind: rank for rank, kinds in enumerate(order.split()) for kind in kinds.split("=")}
+        for pair in combinations([*ranks, *never.split()], 2):
+            winners = [kind for kind in pair if kind in ranks and ranks[kind] == ranks[pair[0]]]
+            yield pytest.param(name, pair, winners, id=" ".join((name, *pair)))
+
+
+@pytest.mark.parametrize(("name", "kinds", "winners"), [*collisions()])
+def test_each_kind_of_name_collides_with_each_other(play, name, kinds, winners):
+    def scenario(mesh):
+        addresses = {kind: mesh.claim(kind, name) for kind in kinds}
+        assert mesh.find(name) == sorted(address for kind in winners for address in addresses[kind])
+
+    play(scenario)
+
+
+def test_a_host_does_not_hide_a_dotted_name_that_the_project_has_on_this_host(play):
+    def scenario(mesh):
+        docker = DockerDetails("api", "shop", ("api.host2",))
+        mesh.directory.put("api", Entry(CLIENT + 1, "api", "container", docker=docker))
+        assert mesh.find("api.host2") == [str(CLIENT + 1)]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", ["pod", "added", "outside", "service"])
+def test_an_alias_of_an_export_without_ready_pods_has_no_address(play, kind):
+    def scenario(mesh):
+        mesh.claim(kind, "db.shop.svc")
+        mesh.sign("db", "db.shop.svc")
+        assert mesh.find("db") == []
+        assert bool(mesh.directory.conflict(mesh.entries[LIAR][0])) == (kind in ("added", "outside"))
+
+    play(scenario)

@@ -76,7 +76,7 @@ def test_210_names_on_other_hosts(mesh, client):
     finds(client, "same.mesh.internal", same[0].ipv4, same[1].ipv4)
     assert dig(client, "same.one.mesh.internal") == [str(same[0].ipv4)]
     assert dig(client, "same.other.mesh.internal") == [str(same[1].ipv4)]
-    assert dig(client, "-x", str(same[1].ipv4)) == dig(client, "-x", str(same[1].ipv6)) == ["same.mesh.internal."]
+    assert dig(client, "-x", str(same[1].ipv4)) == dig(client, "-x", str(same[1].ipv6)) == ["same.other.mesh.internal."]
     (address,) = dig(client, "other.mesh.internal")
     assert dig(client, "same.one.mesh.internal", server=address) == [str(same[0].ipv4)], "each host is a server"
 

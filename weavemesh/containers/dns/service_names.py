@@ -150,3 +150,5 @@ class ServiceNames:
     def _index_containers(self) -> None:
         pods = self._directory.pods().items()
         self._containers = {pod.address: pod for ident, pod in pods if pod.docker or ident.startswith(DOCKER_IDENT)}
+        self.local = {pod.address for _, pod in pods}
+        """The addresses of all containers and pods on this host."""

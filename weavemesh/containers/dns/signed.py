@@ -8,7 +8,7 @@ from typing import Self
 from msgspec import Struct
 
 from weavemesh.base.types import IPAddress
-from weavemesh.mesh.directory.names import relative
+from weavemesh.mesh.directory.names import parents_of, relative
 
 
 class SignedDns(Struct, frozen=True, kw_only=True):
@@ -24,6 +24,8 @@ class SignedDns(Struct, frozen=True, kw_only=True):
     """The DNS names that the mesh file defines outside the mesh domain. Only the copy that `within` returns has this
     set.
     """
+    parents: frozenset[str] = frozenset()
+    """The parent domains of the other names, also set by `within`."""
 
     def within(self, domain: str | None) -> Self:
         """Return a copy of these DNS settings with the mesh domain `domain` stripped from all names.
@@ -35,7 +37,8 @@ class SignedDns(Struct, frozen=True, kw_only=True):
             for name, targets in self.names.items()
         }
         public = frozenset(name for name in self.names if "." in name and name in names)
-        return type(self)(names=names, resolvers=self.resolvers, public_names=public)
+        parents = parents_of(names.keys() - public)
+        return type(self)(names=names, resolvers=self.resolvers, public_names=public, parents=parents)
 
     def target_of(self, name: str) -> list[IPAddress] | str | None:
         """Resolve a name that the mesh file defines, following any aliases within the file.

@@ -27,7 +27,8 @@ from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.wire import Question, text_of
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.directory.names import EXPORT_SUFFIX
+from weavemesh.mesh.directory.service import Directory, Found
 
 TTL_S: Final = 1
 """TTL of mesh records. It is short so that clients soon notice a stopped container. Weave Net uses the same value."""
@@ -100,14 +101,14 @@ class Zone:
             addresses = [address for address in lookup.addresses if address.version == version]
             if lookup.has_replicas:
                 addresses = self._balancer.choose(question, client, addresses)
-            exists = bool(lookup.addresses) or lookup.is_down or question.name == self._domain_text
+            exists = bool(lookup.addresses) or lookup.is_down or self._is_parent(question, client)
             return Records(frozenset(addresses), exists, has_replicas=lookup.has_replicas)
         if (address := _address_of(question.name)) is None:
             return None
         user = self._directory.at(address)
         if user is None and not any(address in network for network in self._mesh()):
             return None
-        target = None if user is None else self._full_name(user[1].name)
+        target = None if user is None else self._reverse_name(user, question, client)
         return Records(frozenset([str(target)] if target and question.kind == RdataType.PTR else ()), bool(target))
 
     def response(self, query: Message, records: Records) -> Message:
@@ -183,6 +184,14 @@ class Zone:
     def _is_in_domain(self, name: str) -> bool:
         return f".{name}".endswith(f".{self._domain_text}")
 
+    def _is_parent(self, question: Question, client: IPAddress) -> bool:
+        """Return whether a name without records exists because there are names below it (RFC 8020)."""
+        name = self._name(question) or ""
+        # musl ends its search at an empty response, so a host called a.example.com would hide example.com from it.
+        if question.kind in _VERSIONS and client in self._services.local and not name.endswith(EXPORT_SUFFIX):
+            return name == "@"
+        return name == "@" or name in self.signed.parents or self._directory.lookup.is_parent(name)
+
     def _name(self, question: Question) -> str | None:
         """Return the queried name without the mesh domain, or None if it cannot be a mesh name."""
         if self._is_in_domain(question.name):
@@ -223,6 +232,19 @@ class Zone:
     def _of_entries(self, entries: list[Entry], *, is_down: bool) -> _Lookup:
         addresses = [address for entry in entries for address in self._directory.addresses(entry)]
         return _Lookup(addresses, has_replicas=len(entries) > 1, is_down=is_down)
+
+    def _reverse_name(self, user: Found, question: Question, client: IPAddress) -> dns.name.Name | None:
+        """Return the first of NAME, NAME.HOST and NAME.ID that leads back to the address, and to the fewest others."""
+        peer, entry = user
+        counts: dict[dns.name.Name | None, int] = {}
+        for host in ("", self._directory.nickname(peer).partition(".")[0], peer):
+            name = self._full_name(f"{entry.name}.{host}")
+            lookup = self._find(question._replace(name=text_of(name)), client) if name else None
+            if lookup and entry.address in lookup.addresses:
+                counts[name] = len(lookup.addresses)
+                if not lookup.has_replicas:
+                    break
+        return min(counts, key=counts.__getitem__) if counts else self._full_name(entry.name)
 
     def _full_name(self, name: str) -> dns.name.Name | None:
         """Return `name` with the mesh domain appended, or None if the result is too long or otherwise invalid."""

@@ -54,6 +54,10 @@ class HostNames:
         """Return the nickname of a peer, or an empty string if it is unknown."""
         return self._nicknames.get(peer, "")
 
+    def is_cluster(self, name: str) -> bool:
+        """Return whether a host claims to be in a cluster of this name."""
+        return "." not in name and name in self._clusters.values()
+
     def shared(self) -> dict[str, tuple[PeerName, ...]]:
         """Return each name that several hosts share, mapped to those hosts."""
         by_name = (

@@ -14,6 +14,7 @@ from typing import Final
 from gossip import PeerName
 from weavemesh.mesh.directory.document import EXPORT_KINDS, PROJECT_KIND, SERVICE_KINDS, STOPPED, Group
 from weavemesh.mesh.directory.model import KINDS
+from weavemesh.mesh.directory.names import parents_of
 
 Blocks = tuple[IPv4Network, ...]
 
@@ -50,6 +51,11 @@ def service_key(name: str, *, kind: str, project: str | None = None) -> int:
 def export_key(name: str) -> int:
     """Return the hash under which the DNS name of a Kubernetes Service that is exported to the mesh is indexed."""
     return service_key(name, kind="export")
+
+
+def parent_key(name: str) -> int:
+    """Return the hash under which the parent domain of a name is indexed. It has no address that a host must own."""
+    return service_key(name, kind="parent") | _OUTSIDE
 
 
 class Owners:
@@ -185,6 +191,8 @@ def without_ipv6(groups: Iterable[Group]) -> set[int]:
 
 def _rows(groups: Sequence[Group], universe: IPv4Network) -> Iterator[tuple[int, int]]:
     (first, end), lacking = _bounds(universe), without_ipv6(groups)
+    names = (name for group in groups for _, name in [*group.export_names()] or group.members)
+    yield from ((parent_key(parent), 0) for parent in parents_of(names))
     for group in groups:
         for address, name in group.members if group.kind in SERVICE_KINDS else ():
             yield from ((key | (_NO_IPV6 if address in lacking else 0), address) for key in _service_keys(group, name))

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from gossip import Lineage, PeerName
 from weavemesh.mesh.directory.document import PROJECT_KIND, SERVICE_KINDS
 from weavemesh.mesh.directory.host_names import HostNames
-from weavemesh.mesh.directory.index import HostIndex, NameIndex, export_key, key_of, service_key
+from weavemesh.mesh.directory.index import HostIndex, NameIndex, export_key, key_of, parent_key, service_key
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.names import Source, is_dns_name, is_export, lookup_order
 from weavemesh.mesh.directory.presence import Presence
@@ -109,6 +109,14 @@ class Lookup:
         keys = (service_key(name, kind=kind, project=project) for kind in (PROJECT_KIND, *SERVICE_KINDS))
         own = [self._peers.own_name] if "on host" in self.order(name) else []
         return any(self._has(peer, key) for key in keys for peer in own or self._index.candidates(key))
+
+    def is_parent(self, name: str) -> bool:
+        """Return whether there are names below `name`."""
+        rest, _, last = name.rpartition(".")
+        if any(not rest or self._has(peer, parent_key(rest)) for peer in self._hosts_called(last)):
+            return True
+        key = parent_key(name)
+        return any(self._has(peer, key) for peer in self._index.candidates(key)) or self._hosts.is_cluster(name)
 
     def _has(self, peer: PeerName, key: int) -> bool:
         return (index := self.host(peer)) is not None and index.has(key)

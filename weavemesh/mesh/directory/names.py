@@ -95,6 +95,12 @@ def relative(text: str, domain: str | None) -> str:
     return name.removesuffix(f".{domain.lower()}") if domain else name
 
 
+def parents_of(names: Iterable[str]) -> frozenset[str]:
+    """Return the parent domains of these names. Only those of up to four labels count, which bounds the index."""
+    split = (name.rsplit(".", 4) for name in names if "." in name)
+    return frozenset(".".join(labels[start:]) for labels in split for start in range(1, len(labels)))
+
+
 def is_dns_name(name: str) -> bool:
     """Return whether the name consists of valid lower-case DNS labels and has no trailing dot."""
     return _DNS_NAME.fullmatch(name) is not None

@@ -51,6 +51,12 @@ class FakeNames:
     def resolve_as(self, source, name):
         return self.resolve(name) if source == "inside" else []
 
+    def is_parent(self, _name):
+        return False
+
+    def nickname(self, peer):
+        return HOSTS[peer]
+
     def resolve_service(self, _name):
         return []
 

@@ -135,3 +135,42 @@ def test_an_alias_of_an_export_without_ready_pods_has_no_address(play, kind):
         assert bool(mesh.directory.conflict(mesh.entries[LIAR][0])) == (kind in ("added", "outside"))
 
     play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("rival", "third_host", "expected"),
+    [
+        ("service", "host3", "shop-api-1"),
+        *((rival, "host3", "shop-api-1.host2") for rival in ("pod", "added", "file", "project")),
+        ("pod", "host2", f"shop-api-1.{OTHER}"),
+    ],
+)
+def test_a_reverse_name_leads_back_to_its_address_alone(play, rival, third_host, expected):
+    def scenario(mesh):
+        addresses = mesh.publish(OTHER, FAR, "shop-api-1", "container")
+        mesh.claim(rival, "shop-api-1")
+        mesh.call(LIAR, third_host)
+        assert str(mesh.ask(FAR.reverse_pointer, "PTR").answer[0][0]) == f"{expected}.mesh.internal."
+        assert mesh.find(expected) == addresses
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("kind", "parents"),
+    [
+        ("export", "svc shop.svc west.svc shop.west.svc west"),
+        *((kind, "example.com com") for kind in ("file", "host")),
+        *((kind, "example.com com com.host3") for kind in ("pod", "added", "outside", "service")),
+    ],
+)
+def test_a_name_with_names_below_it_exists_unless_that_ends_a_containers_search(play, kind, parents):
+    def scenario(mesh):
+        mesh.claim(kind, "a.example.com")
+        for name in parents.split():
+            for response in (mesh.ask(f"{name}.mesh.internal", client=FAR), mesh.ask(f"{name}.mesh.internal", "NS")):
+                assert (response.rcode(), response.answer) == (dns.rcode.NOERROR, []), name
+            assert mesh.ask(f"no.{name}.mesh.internal", "NS").rcode() == dns.rcode.NXDOMAIN
+        assert mesh.ask("example.com.mesh.internal").rcode() == dns.rcode.NXDOMAIN
+
+    play(scenario)

@@ -6,6 +6,7 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import UNIVERSE, running_agent
 from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.wire import Question
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.mesh.directory.model import DockerDetails, Entry
 
@@ -59,7 +60,7 @@ async def test_a_name_resolves_only_to_its_owner_even_while_that_is_stopped(tmp_
         zone.signed = SignedDns(names=names | {"gone.example.com": ("gone",)}).within("mesh.internal")
         for source, name, expected in RESPONSES:
             query = dns.message.make_query(name, "A")
-            assert zone.must_wait(query, source) == (source == STARTING)
+            assert zone.must_wait(Question.of(query), source) == (source == STARTING)
             records = [str(record) for rrset in zone.answer(query, source).answer for record in rrset]
             assert records == [*map(str, expected)], (source, name)
         directory.put("_docker/joining", Entry(OUTSIDER, "joining", "container"))

@@ -6,6 +6,7 @@ import dns.rcode
 import pytest
 
 from tests.unit.weavemesh.containers.dns.directory import TWO, UNIVERSE, FakeNames, sample_zone
+from weavemesh.containers.dns.signed import SignedDns
 
 
 @pytest.fixture
@@ -60,6 +61,23 @@ def test_known_name_has_no_records_of_other_types(names):
 @pytest.mark.parametrize("name", ["example.com", "mesh.internal.example.com", "9.2.0.192.in-addr.arpa", "in-addr.arpa"])
 def test_other_names_are_not_of_the_mesh(names, name):
     assert sample_zone(names).answer(dns.message.make_query(name, "PTR"), UNIVERSE[9]) is None
+
+
+def test_only_the_apex_has_an_soa_record(names):
+    zone = sample_zone(names)
+    assert records(zone, "Mesh.Internal", "SOA")[0].lower().startswith("mesh.internal. hostmaster.mesh.internal. ")
+    for response in (ask(zone, "mesh.internal"), ask(zone, "db.mesh.internal", "SOA")):
+        assert (response.rcode(), response.answer) == (dns.rcode.NOERROR, [])
+        assert [str(rrset.name) for rrset in response.authority] == ["mesh.internal."]
+
+
+@pytest.mark.parametrize("name", ["git.example.com", "gone.example.com", "printer"])
+def test_a_name_outside_the_domain_does_not_get_its_soa_record(names, name):
+    zone = sample_zone(names)
+    signed = SignedDns(names={"git.example.com": ("192.0.2.1",), "gone.example.com": ("gone",)})
+    zone.signed = signed.within("mesh.internal")
+    response = ask(zone, name, "AAAA")
+    assert (response.rcode(), response.answer, response.authority) == (dns.rcode.NOERROR, [], [])
 
 
 def test_another_domain(names):

@@ -5,6 +5,7 @@
     ring       messages of a member to an allocator that has a ring: the same
     handshake  bytes of a stranger to the accepting end of a link: the one error that is meant for it, or silence
     invitation the same with an open invitation; and any text as an invitation, and any bytes as the answer to one
+    dns        queries and responses to each of our DNS parsers: nothing raises, and they agree with dnspython
 
 The input is a list of pieces, each a mutation of what the protocol itself would say. A crash is written to a file by
 libFuzzer and can be run again by naming it. Hypothesis tests the same codecs without coverage in every `make test`
@@ -19,6 +20,8 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 
 import atheris
+import dns.message
+import dns.rrset
 import msgspec
 
 with atheris.instrument_imports(
@@ -28,6 +31,8 @@ with atheris.instrument_imports(
         "weavemesh.mesh.control.transport",
         "weavemesh.credentials",
         "weavemesh.access.invitations",
+        "weavemesh.containers.dns",
+        "weavemesh.policy.domains",
     ]
 ):
     import gossip
@@ -35,6 +40,7 @@ with atheris.instrument_imports(
     from gossip.document import write_document
     from gossip.record import RecordBody, seal
     from ipam_crdt import Allocate, Allocator, Electorate, MessageReceived, Owner, PeersReachable, RingReceived
+    from tests.toolkit.dns_bytes import check_parsers
     from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
     from weavemesh.access.invitations.token import Grant, Invitation, decode_answer
     from weavemesh.base.errors import UserError
@@ -233,7 +239,29 @@ def invitation_target() -> Callable[[bytes], None]:
     return run
 
 
-TARGETS = {"mesh": mesh_target, "ring": ring_target, "handshake": handshake_target, "invitation": invitation_target}
+def dns_target() -> Callable[[bytes], None]:
+    queries = [dns.message.make_query("www.example.com", "A", use_edns=version, id=1) for version in (-1, 0)]
+    response = dns.message.make_response(queries[1])
+    response.answer.append(dns.rrset.from_text("www.example.com.", 60, "IN", "CNAME", "example.com."))
+    response.answer.append(dns.rrset.from_text("example.com.", 60, "IN", "A", "192.0.2.1"))
+    response.authority.append(dns.rrset.from_text("com.", 60, "IN", "SOA", "a. b. 1 1 1 1 30"))
+    seeds = [message.to_wire() for message in (*queries, response)]
+
+    def run(data: bytes) -> None:
+        for piece in (*pieces(data, seeds)[:2], data):
+            check_parsers(piece, seeds[-1])
+            check_parsers(seeds[0], piece)
+
+    return run
+
+
+TARGETS = {
+    "dns": dns_target,
+    "mesh": mesh_target,
+    "ring": ring_target,
+    "handshake": handshake_target,
+    "invitation": invitation_target,
+}
 
 
 def main() -> None:

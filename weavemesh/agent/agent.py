@@ -51,9 +51,9 @@ from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
 
-OPEN_FILES = 4096
+OPEN_FILES = 32768
 """Limit on open files that the agent requests at startup. At full capacity, the streams and the relay together need
-about 1,300 sockets.
+about 1,300 sockets, and DNS about 14,000.
 """
 
 

@@ -45,3 +45,10 @@ DOMAIN_SERVER_SILENT = Code(
     remedy="Start the server, add a route to it, and let it serve the address of its gateway. It must not pass the "
     "domain's queries back to the mesh.",
 )
+DNS_OVERLOAD = Code(
+    name="dns-overload",
+    meaning="This host's DNS server has reached a limit, and drops queries of the client that has the most.",
+    cause="A client floods it, many queries wait for a silent resolver, or the agent is short of CPU time. "
+    "`weavemesh status --details` counts the dropped queries.",
+    remedy="Make that client send fewer queries at once, or cache the answers. The problem ends after 30 s.",
+)

@@ -2,11 +2,12 @@
 
 import asyncio
 import secrets
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
-from dns.message import Message, make_query
+from dns.message import make_query
 from dns.rdatatype import RdataType
 
 from weavemesh.base.problem import Problem
@@ -16,15 +17,12 @@ from weavemesh.containers.dns.upstream import Reply, Upstream
 
 DEADLINE_S: Final = 4.5
 """Timeout for a forwarded query. It is short enough for the client to get SERVFAIL before glibc retries after 5 s."""
-PENDING_MAX: Final = 32
-"""Maximum number of distinct queries in flight per domain, so that an unresponsive domain cannot starve other names."""
 TEST_INTERVAL_S, FAILING_TEST_INTERVAL_S = 60.0, 5.0
 
 
 class _Domain:
     def __init__(self, servers: Sequence[str]) -> None:
         self.servers, self.upstream = servers, Upstream(servers, (), port=PORT)
-        self.pending: dict[Hashable, asyncio.Future[Reply | None]] = {}
         self.failing: list[str] = []
         """The servers that failed the last health check."""
         self.has_failed = False
@@ -44,27 +42,17 @@ class DomainServers:
         self._domains = {name: kept.get(name) or _Domain(listed) for name, listed in servers.items()}
         self._test_due.set()
 
-    async def ask(self, name: str, query: Message, *, key: Hashable) -> Reply | None:
-        """Send a query to the servers of the domain `name`. Return None if none responds or too many queries are in
-        flight.
+    def ask(self, name: str, query: bytes) -> asyncio.Future[Reply | None]:
+        """Send a query to the servers of the domain `name`, as `Upstream.ask` does."""
+        asked = self._domains[name].upstream.ask(query, deadline_s=DEADLINE_S)
+        asked.add_done_callback(partial(self._note, self._domains[name]))
+        return asked
 
-        Concurrent queries with the same `key` share one upstream query. This also breaks forwarding loops: a query that
-        a server sends back to this host just waits for the original query.
-        """
-        domain = self._domains[name]
-        if key in domain.pending:
-            return await asyncio.shield(domain.pending[key])
-        if len(domain.pending) >= PENDING_MAX:
-            return None
-        domain.pending[key], reply = asyncio.get_running_loop().create_future(), None
-        try:
-            reply = await domain.upstream.ask(query, deadline_s=DEADLINE_S)
-        finally:
-            domain.pending.pop(key).set_result(reply)
+    def _note(self, domain: _Domain, asked: asyncio.Future[Reply | None]) -> None:
+        reply = None if asked.cancelled() else asked.result()
         domain.has_failed = reply is None or not reply.is_final
         if not domain.failing and (reply is None or not reply.is_final or reply.server != domain.servers[0]):
             self._test_due.set()
-        return reply
 
     async def run(self) -> None:
         """Check the health of all servers periodically and after a failed query, until cancelled."""
@@ -94,7 +82,7 @@ class DomainServers:
 async def _test(name: str, domain: _Domain) -> None:
     async def fails(server: str) -> bool:
         query = make_query(f"wm-test-{secrets.token_hex(4)}.{name}", RdataType.A)
-        reply = await Upstream([server], (), port=PORT).ask(query, deadline_s=DEADLINE_S)
+        reply = await Upstream([server], (), port=PORT).ask(query.to_wire()[2:], deadline_s=DEADLINE_S)
         # Some routers refuse every unknown name. An error response to this test query therefore marks the server as
         # failing only if real client queries fail too.
         return reply is None or (domain.has_failed and not reply.is_final)

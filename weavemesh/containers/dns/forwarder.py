@@ -1,9 +1,12 @@
 """Forwards queries for names outside the mesh to the host's resolvers, and caches the responses."""
 
+import asyncio
 import time
 from collections import OrderedDict
+from collections.abc import Container
+from functools import partial
 from ipaddress import ip_address, ip_network
-from typing import Final, NamedTuple
+from typing import Final
 
 import dns.flags
 import dns.name
@@ -14,18 +17,18 @@ from dns.message import Message, make_query, make_response
 from dns.rdata import GenericRdata
 from dns.rdatatype import RdataType
 from dns.rdtypes.ANY.CNAME import CNAME
-from dns.rdtypes.ANY.SOA import SOA
 
+from weavemesh.base.notifier import Notifier
 from weavemesh.containers.dns.domain_servers import DomainServers
 from weavemesh.containers.dns.resolvers import Resolvers, State
 from weavemesh.containers.dns.signed import SignedDns
-from weavemesh.containers.dns.upstream import Upstream
-from weavemesh.containers.dns.wire import text_of
+from weavemesh.containers.dns.upstream import Reply, Upstream
+from weavemesh.containers.dns.wire import Question, read_message, text_of
 from weavemesh.containers.dns.zone import PAYLOAD_BYTES, error_response
 from weavemesh.linux import resolv_conf
 
 CACHED_MAX: Final = 1000
-"""Maximum number of cached responses. Each takes a few KiB of memory."""
+"""Maximum number of cached responses."""
 CACHED_S_MAX: Final = 86400
 DEADLINE_S: Final = 9.0
 """Timeout for a forwarded query. glibc gives up after two attempts of 5 s each (resolv.conf(5))."""
@@ -33,22 +36,12 @@ TEST_DEADLINE_S: Final = 4.5
 
 _QUERY_FLAGS: Final = dns.flags.RD | dns.flags.AD | dns.flags.CD
 _RESPONSE_FLAGS: Final = dns.flags.TC | dns.flags.AD | dns.flags.CD
-_TESTS: Final = dns.name.from_text(resolv_conf.TEST_DOMAIN)
+_TESTS: Final = f".{resolv_conf.TEST_DOMAIN}".rstrip(".")
 _PRIVATE: Final = tuple(
     map(
         ip_network, ("10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
     )
 )
-
-
-_Key = tuple[dns.name.Name, int, int, int, int]
-"""A cache key, which consists of all parts of a query that affect the response."""
-
-
-class _Cached(NamedTuple):
-    response: Message
-    received_at: float
-    expires_at: float
 
 
 class Forwarder:
@@ -60,46 +53,58 @@ class Forwarder:
         self._resolvers, self._port = resolvers, port
         self._state = resolvers.current()
         self._upstream = Upstream(self._state.servers, self._state.file.options, port=port)
-        self._cache: OrderedDict[_Key, _Cached] = OrderedDict()
+        self._cache: OrderedDict[bytes, Reply] = OrderedDict()
         """The cached responses, least recently used first."""
+        self._pending: dict[bytes, asyncio.Future[Reply | None]] = {}
+        self.changed = Notifier[()]("a change of the resolvers")
         self._signed, self.domains = SignedDns(), DomainServers()
-        self._test_name: dns.name.Name | None = None
+        self.parents: Container[str] = ()
+        """The domains above the mesh file's names."""
+        self._test_name = ""
         self._is_loop = False
         """True if the last health check query was forwarded back to this server."""
 
     def set_signed(self, signed: SignedDns) -> None:
         """Apply the `names` and `resolvers` sections of the mesh file, and clear the cache."""
         self._signed = signed
+        self.parents = {name[at + 1 :] for name in signed.public_names for at in range(len(name)) if name[at] == "."}
         self.domains.set_servers(signed.resolvers)
-        self._cache.clear()
+        self._forget()
 
-    def domain_of(self, name: dns.name.Name) -> str | None:
+    def domain_of(self, name: str) -> str | None:
         """Return the domain in the mesh file's `resolvers` section that contains `name`, or None if there is none."""
-        return self._signed.domain_of(text_of(name)) if self._signed.resolvers else None
+        return self._signed.domain_of(name) if self._signed.resolvers else None
 
-    def has_cached(self, query: Message) -> bool:
-        """Return whether the cache holds an unexpired response to the query."""
-        self._current()
-        cached = self._cache.get(_key(query))
-        return cached is not None and time.monotonic() < cached.expires_at
-
-    async def answer(self, query: Message, *, allows_public: bool) -> Message:
-        """Return the response to a query with a single question, from the cache or from upstream.
-
-        Unless `allows_public` is true, a response that contains a public address is replaced by an empty response.
-        """
-        question = query.question[0]
+    def refusal(self, question: Question) -> dns.rcode.Rcode | None:
+        """Return the response code for a query that must not be forwarded, and otherwise None."""
         if question.name == self._test_name:
             self._is_loop = True
-            return error_response(query, dns.rcode.REFUSED)
-        if question.rdtype in (RdataType.AXFR, RdataType.IXFR):
-            return error_response(query, dns.rcode.NOTIMP)
-        upstream: Message | None
-        if self.has_cached(query):
-            self._cache.move_to_end(key := _key(query))
-            upstream, age_s = self._cache[key].response, int(time.monotonic() - self._cache[key].received_at)
-        else:
-            upstream, age_s = await self._ask(query), 0
+            return dns.rcode.REFUSED
+        return dns.rcode.NOTIMP if question.kind in (RdataType.AXFR, RdataType.IXFR) else None
+
+    def cached(self, forwarded: bytes) -> Reply | None:
+        """Return the unexpired reply to a query in the form of `PlainQuery.forwarded`, if there is one."""
+        reply = self._cache.get(forwarded)
+        if reply is None or reply.layout is None or reply.age_s >= min(CACHED_S_MAX, reply.layout.lifetime_s):
+            return None
+        self._cache.move_to_end(forwarded)
+        return reply
+
+    async def fetch(self, query: Message) -> Reply | None:
+        """Return the cached or a new reply to a query with a single question, or None if no resolver responds."""
+        self.follow_resolvers()
+        question, flags = query.question[0], query.flags & _QUERY_FLAGS
+        message = make_query(question.name.canonicalize(), question.rdtype, question.rdclass, flags=flags)
+        # Some resolvers ignore queries with EDNS, so it is used only if the client used it.
+        if query.edns >= 0:
+            message.use_edns(0, query.ednsflags & dns.flags.DO, PAYLOAD_BYTES)
+        forwarded = message.to_wire()[2:]
+        return self.cached(forwarded) or await self.ask(text_of(question.name), forwarded)
+
+    @staticmethod
+    def response(query: Message, reply: Reply | None, *, allows_public: bool) -> Message:
+        """Return the response to a query. Without `allows_public`, it is empty if the reply has a public address."""
+        upstream, age_s = (None, 0) if reply is None else (read_message(reply.wire), reply.age_s)
         if upstream is None or _has_alias_loop(upstream):
             return error_response(query, dns.rcode.SERVFAIL)
         response = make_response(query, recursion_available=True)
@@ -112,67 +117,64 @@ class Forwarder:
             ours.extend(dns.rrset.from_rdata_list(rrset.name, max(0, rrset.ttl - age_s), [*rrset]) for rrset in theirs)
         return response
 
-    async def _ask(self, query: Message) -> Message | None:
-        """Send a query upstream and return the response, or None if no resolver responds.
+    def ask(self, name: str, forwarded: bytes) -> asyncio.Future[Reply | None]:
+        """Send a query upstream, and cache the reply.
 
-        EDNS is used only if the client used it, because some resolvers do not respond to EDNS queries.
+        Equal queries share one exchange. That also breaks loops: a query that comes back just waits for the original.
         """
-        question = query.question[0]
-        state, upstream = self._current()
-        forwarded = make_query(question.name, question.rdtype, question.rdclass, flags=query.flags & _QUERY_FLAGS)
-        if query.edns >= 0:
-            forwarded.use_edns(0, query.ednsflags & dns.flags.DO, PAYLOAD_BYTES)
-        signed, reply = self._signed, None
-        if domain := self.domain_of(question.name):
-            reply = await self.domains.ask(domain, forwarded, key=_key(query))
-            if reply is not None and reply.is_final and signed is self._signed:
-                self._remember(_key(query), reply.response)
-            return None if reply is None else reply.response
-        # For subdomains of the names in the mesh file, query systemd-resolved's upstream servers directly, because
-        # systemd-resolved itself would send the query back to this server.
-        is_below = signed.names and signed.is_at_or_below_name(text_of(question.name))
-        if is_below and (servers := self._resolvers.behind_stub()) is not None:
-            reply = await Upstream(servers, (), port=self._port).ask(forwarded, deadline_s=DEADLINE_S)
-            return None if reply is None else reply.response
-        try:
-            reply = await upstream.ask(forwarded, deadline_s=DEADLINE_S)
-        finally:
-            # Record the failure even if this task is cancelled. On a busy host, queries to an unresponsive resolver are
-            # cancelled to make room for newer queries before they can time out.
-            if reply is None or not reply.is_final:
-                if not question.name.is_subdomain(_TESTS):
-                    state.failed_at = time.monotonic()
-                # The failure may be specific to this name, so schedule a health check to find out whether the resolvers
-                # work.
-                self._resolvers.test_due.set()
-        if reply is not None and reply.is_final and state is self._state and signed is self._signed:
-            self._resolvers.note_answer(reply.server)
-            self._remember(_key(query), reply.response)
-        return None if reply is None else reply.response
+        if forwarded in self._pending:
+            return asyncio.shield(self._pending[forwarded])
+        is_below = self._signed.names and self._signed.is_at_or_below_name(name)
+        if domain := self.domain_of(name):
+            asked = self.domains.ask(domain, forwarded)
+        elif is_below and (servers := self._resolvers.behind_stub()) is not None:
+            # systemd-resolved would send a name below one of the mesh file's back to this server.
+            asked = Upstream(servers, (), port=self._port).ask(forwarded, deadline_s=DEADLINE_S)
+        else:
+            asked = self._upstream.ask(forwarded, deadline_s=DEADLINE_S)
+            asked.add_done_callback(partial(self._note_health, self._state, name))
+        self._pending[forwarded] = asked
+        asked.add_done_callback(partial(self._remember, forwarded))
+        return asked
 
-    def _remember(self, key: _Key, response: Message) -> None:
-        self._cache.pop(key, None)
-        if lifetime_s := _lifetime_s(response):
-            now = time.monotonic()
-            self._cache[key] = _Cached(response, now, now + lifetime_s)
-            if len(self._cache) > CACHED_MAX:
-                self._cache.popitem(last=False)
+    def _note_health(self, state: State, name: str, asked: asyncio.Future[Reply | None]) -> None:
+        # On a busy host, queries to a silent resolver are cancelled before they can time out.
+        if asked.cancelled() or (reply := asked.result()) is None or not reply.is_final:
+            if not name.endswith(_TESTS):
+                state.failed_at = time.monotonic()
+            # The failure may be specific to this name, so a health check decides.
+            self._resolvers.test_due.set()
+        elif state is self._state:
+            self._resolvers.note_answer(reply.server)
+
+    def _remember(self, forwarded: bytes, asked: asyncio.Future[Reply | None]) -> None:
+        if self._pending.get(forwarded) is asked:
+            del self._pending[forwarded]
+            if not asked.cancelled() and (reply := asked.result()) and reply.layout and reply.layout.lifetime_s:
+                self._cache[forwarded] = reply
+                if len(self._cache) > CACHED_MAX:
+                    self._cache.popitem(last=False)
+
+    def _forget(self) -> None:
+        self._cache.clear()
+        self._pending.clear()
+        self.changed.notify()
 
     async def test(self) -> None:
         """Check the health of the host's resolvers by sending them a query for a nonexistent name, and record the
         outcome.
         """
-        state, upstream = self._current()
-        name = self._test_name = dns.name.from_text(resolv_conf.unknown_name())
+        state, upstream = self.follow_resolvers()
+        name = self._test_name = resolv_conf.unknown_name().rstrip(".")
         self._is_loop = False
         self._resolvers.test_due.clear()
-        reply = await upstream.ask(make_query(name, RdataType.A), deadline_s=TEST_DEADLINE_S)
+        reply = await upstream.ask(make_query(name, RdataType.A).to_wire()[2:], deadline_s=TEST_DEADLINE_S)
         if reply is not None and reply.is_final:
             state.outcome = "answers"
         else:
             state.outcome = "loop" if self._is_loop else "fails"
 
-    def _current(self) -> tuple[State, Upstream]:
+    def follow_resolvers(self) -> tuple[State, Upstream]:
         """Return the resolvers that resolv.conf currently lists, with their health, and a DNS client that queries them.
 
         The cache is cleared when the servers change, because other resolvers, such as a VPN's, may know different
@@ -180,27 +182,10 @@ class Forwarder:
         """
         if (state := self._resolvers.current()) is not self._state:
             if state.servers != self._state.servers:
-                self._cache.clear()
+                self._forget()
             self._state = state
             self._upstream = Upstream(state.servers, state.file.options, port=self._port)
         return state, self._upstream
-
-
-def _key(query: Message) -> _Key:
-    question = query.question[0]
-    return question.name, question.rdtype, question.rdclass, query.flags & _QUERY_FLAGS, query.ednsflags & dns.flags.DO
-
-
-def _lifetime_s(response: Message) -> int:
-    """Return how long a response may be cached. The result is 0 for a truncated response, and for a negative response
-    without an SOA record (RFC 2308 §5).
-    """
-    kind = response.question[0].rdtype
-    limits_s = [record.minimum for rrset in response.authority for record in rrset if isinstance(record, SOA)]
-    is_positive = any(kind in (rrset.rdtype, RdataType.ANY) for rrset in response.answer)
-    if response.flags & dns.flags.TC or not (is_positive or limits_s):
-        return 0
-    return min(CACHED_S_MAX, *limits_s, *(rrset.ttl for section in response.sections[1:] for rrset in section))
 
 
 def _has_alias_loop(response: Message) -> bool:

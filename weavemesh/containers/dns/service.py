@@ -19,7 +19,7 @@ from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, IPAddress
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.containers.dns import fallback, redirect, requests, systemd_resolved
+from weavemesh.containers.dns import codes, fallback, redirect, requests, systemd_resolved
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.other_hosts import OtherHosts
 from weavemesh.containers.dns.requests import DnsStatus, NameRequest, Replicas, ReplicasQuery, check_destination
@@ -105,6 +105,8 @@ class DnsService(Service):
         self._changed = asyncio.Event()
         self._listened = Notifier[()]("a change of the DNS server's sockets")
         peers.watch(self._on_peers_changed)
+        for notifier in (directory.changed, directory.own_changed, services.changed):
+            notifier.watch(self._server.short_path.forget)
         directory.own_changed.watch(self._review_resolvers)
         directory.own_changed.watch(self._resolvers.changed.set)
 
@@ -180,8 +182,15 @@ class DnsService(Service):
     async def problems(self) -> Iterable[Problem]:
         self._review_resolvers()
         of_resolvers = filter(None, (self._resolver_problem(), self._resolved.problem))
-        of_tables = (*self._table.problems, *self._fallback.problems)
+        of_tables = (*self._table.problems, *self._fallback.problems, *self._overloads())
         return (*of_resolvers, *self._forwarder.domains.problems(), *self._socket_problems.values(), *of_tables)
+
+    def _overloads(self) -> Iterable[Problem]:
+        for limit, source in self._server.overloads().items():
+            user = self._directory.at(IPv4Address(source))
+            client = "this host" if source == str(GATEWAY_IPV4) else f"{user[1].name} ({source})" if user else source
+            sentence = f"DNS queries are dropped at the limit on {limit}, of which {client} has the most"
+            yield codes.DNS_OVERLOAD(sentence, remedy="make it send fewer at once, or cache the answers", subject=limit)
 
     def _relative(self, name: str) -> str:
         """Normalize a user-supplied name and strip the mesh domain. Raises UserError if it is not a valid DNS name or

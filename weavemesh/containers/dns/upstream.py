@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import secrets
 import socket
 import time
 from collections.abc import Sequence
@@ -11,9 +12,9 @@ from typing import Final, NamedTuple
 
 import dns.flags
 import dns.rcode
-from dns.message import Message
 
 from weavemesh.base.host_port import split_address
+from weavemesh.containers.dns.packet import Layout, read_layout
 from weavemesh.containers.dns.wire import read_message, receive_message
 
 RETRY_S: Final = 2.0
@@ -34,12 +35,19 @@ class Reply(NamedTuple):
     """A DNS response, together with the resolver that sent it."""
 
     server: str
-    response: Message
+    wire: bytes
+    layout: Layout | None
+    """None if the response is unusual."""
+    received_at: float
+
+    @property
+    def age_s(self) -> int:
+        return int(time.monotonic() - self.received_at)
 
     @property
     def is_final(self) -> bool:
         """True for NOERROR and NXDOMAIN. After any other response code, another resolver might still succeed."""
-        return self.response.rcode() in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
+        return self.wire[3] & 0x0F in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
 
 
 class Upstream:
@@ -48,96 +56,137 @@ class Upstream:
     """
 
     def __init__(self, servers: Sequence[str], options: Sequence[str], *, port: int) -> None:
-        self._servers, self._options, self._port = servers, options, port
+        self.servers, self.options, self._port = servers, options, port
         timeouts = [text for option in options if (text := option.removeprefix("timeout:")).isdecimal()]
         self._head_start_s = max(1.0, float(timeouts[-1])) if timeouts else RETRY_S
-        self._silent_at: dict[str, float] = {}
+        self.silent_at: dict[str, float] = {}
+        self._addresses: dict[str, tuple[socket.AddressFamily, tuple[object, ...]]] = {}
 
-    async def ask(self, query: Message, *, deadline_s: float) -> Reply | None:
-        """Send a query and return the first NOERROR or NXDOMAIN reply, or else the last error reply. Return None if no
-        resolver responds in time.
+    def ask(self, query: bytes, *, deadline_s: float) -> asyncio.Future[Reply | None]:
+        """Send a query that lacks its ID. The result is the first NOERROR or NXDOMAIN reply, or else the last error
+        reply, or None if no resolver responds in time.
         """
-        servers = random.sample(self._servers, len(self._servers)) if "rotate" in self._options else [*self._servers]
-        pending: set[asyncio.Task[Reply | None]] = set()
-        reply = None
-        with suppress(TimeoutError):
-            async with asyncio.timeout(deadline_s), asyncio.TaskGroup() as group:
-                while (servers or pending) and not (reply and reply.is_final):
-                    wait_s = None
-                    if servers:
-                        server = servers.pop(0)
-                        pending.add(group.create_task(self._ask_one(server, query)))
-                        wait_s = min(self._head_start(server), deadline_s / len(self._servers)) if servers else None
-                    done, pending = await asyncio.wait(pending, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-                    if not done and not self._is_silent(server):
-                        self._silent_at[server] = time.monotonic()
-                    replies = filter(None, (*(task.result() for task in done), reply))
-                    reply = max(replies, key=lambda candidate: candidate.is_final, default=None)
-                for task in pending:
-                    task.cancel()
-        return reply
+        return _Exchange(self, secrets.token_bytes(2) + query, deadline_s).result
 
-    def _is_silent(self, server: str) -> bool:
-        return time.monotonic() < self._silent_at.get(server, -inf) + SILENT_S
+    def is_silent(self, server: str) -> bool:
+        return time.monotonic() < self.silent_at.get(server, -inf) + SILENT_S
 
-    def _head_start(self, server: str) -> float:
-        return SILENT_HEAD_START_S if self._is_silent(server) else self._head_start_s
+    def head_start_s(self, server: str) -> float:
+        return SILENT_HEAD_START_S if self.is_silent(server) else self._head_start_s
 
-    async def _ask_one(self, server: str, query: Message) -> Reply | None:
-        """Query one resolver, and return None if it is unreachable. If the TCP retry of a truncated response fails, the
-        truncated response is returned.
-        """
-        response = None
-        with suppress(OSError, EOFError):
-            if "use-vc" not in self._options:
-                response = await self._over_udp(server, query)
-            if response is None or response.flags & dns.flags.TC:
-                async with asyncio.timeout(None if response is None else RETRY_S):
-                    response = await self._over_tcp(server, query) or response
-        if response is None:
-            return None
-        self._silent_at.pop(server, None)
-        return Reply(server, response)
+    def address(self, server: str) -> tuple[socket.AddressFamily, tuple[object, ...]]:
+        """Return the address family and socket address of a server. Raises OSError if the address is invalid."""
+        # The scope ID of a link-local address such as `fe80::1%eth0` can change.
+        if server not in self._addresses or "%" in server:
+            host, port = split_address(server)
+            family, _, _, _, address = socket.getaddrinfo(host, port or self._port, flags=socket.AI_NUMERICHOST)[0]
+            self._addresses[server] = family, address
+        return self._addresses[server]
 
-    async def _over_udp(self, server: str, query: Message) -> Message:
-        """Send a query over UDP until a response arrives. Raises OSError if the server is unreachable.
 
-        All attempts share a socket, so that a late response to an earlier attempt is still accepted.
-        """
-        loop = asyncio.get_running_loop()
-        family, address = self._address(server)
-        with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
+class _Exchange:
+    """One query to the resolvers. It uses callbacks, because tasks and timeouts would cost more than the rest."""
+
+    def __init__(self, upstream: Upstream, query: bytes, deadline_s: float) -> None:
+        self._upstream, self._query, self._loop = upstream, query, asyncio.get_running_loop()
+        self._unasked, self._share_s = [*upstream.servers], deadline_s / (len(upstream.servers) or 1)
+        if "rotate" in upstream.options:
+            random.shuffle(self._unasked)
+        self._sockets: list[socket.socket] = []
+        self._waiting = 0
+        self._reply: Reply | None = None
+        self._jobs: list[asyncio.Handle | asyncio.Task[None]] = [self._loop.call_later(deadline_s, self._finish)]
+        self.result: asyncio.Future[Reply | None] = self._loop.create_future()
+        self.result.add_done_callback(self._close)
+        self._ask_next()
+
+    def _ask_next(self) -> None:
+        if not self._unasked:
+            if not self._waiting:
+                self._finish()
+            return
+        server, self._waiting = self._unasked.pop(0), self._waiting + 1
+        if self._unasked:
+            wait_s = min(self._upstream.head_start_s(server), self._share_s)
+            self._jobs.append(self._loop.call_later(wait_s, self._overtake, server, len(self._unasked)))
+        if "use-vc" in self._upstream.options:
+            self._jobs.append(self._loop.create_task(self._over_tcp(server, None)))
+            return
+        try:
+            # Each query has its own socket, so its port is random, and the kernel checks the source of responses.
+            family, address = self._upstream.address(server)
+            self._sockets.append(client := socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
             client.connect(address)
-            while True:
-                client.send(query.to_wire())
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_S):
-                        while True:
-                            if response := _response_to(query, await loop.sock_recv(client, _MESSAGE_BYTES_MAX)):
-                                return response
-                            # Yield to other tasks, because sock_recv does not yield while datagrams are queued.
-                            await asyncio.sleep(0)
+            client.send(self._query)
+        except OSError:
+            self._ended(None)
+            return
+        self._loop.add_reader(client.fileno(), self._read, server, client)
+        self._jobs.append(self._loop.call_later(RETRY_S, self._send_again, client))
 
-    async def _over_tcp(self, server: str, query: Message) -> Message | None:
-        """Send a query over TCP and return the response, or None if it is invalid. Raises OSError if the connection
-        fails, and EOFError if the server closes it early.
-        """
-        loop = asyncio.get_running_loop()
-        family, address = self._address(server)
-        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
-            await loop.sock_connect(client, address)
-            await loop.sock_sendall(client, query.to_wire(prepend_length=True))
-            return _response_to(query, await receive_message(client))
+    def _overtake(self, server: str, unasked: int) -> None:
+        if unasked == len(self._unasked):
+            if not self._upstream.is_silent(server):
+                self._upstream.silent_at[server] = time.monotonic()
+            self._ask_next()
 
-    def _address(self, server: str) -> tuple[socket.AddressFamily, tuple[object, ...]]:
-        """Return the address family and socket address of a server, including the scope ID of a link-local address such
-        as `fe80::1%eth0`. Raises OSError if the address is invalid.
-        """
-        host, port = split_address(server)
-        family, _, _, _, address = socket.getaddrinfo(host, port or self._port, flags=socket.AI_NUMERICHOST)[0]
-        return family, address
+    def _send_again(self, client: socket.socket) -> None:
+        with suppress(OSError):
+            client.send(self._query)
+        self._jobs.append(self._loop.call_later(RETRY_S, self._send_again, client))
 
+    def _read(self, server: str, client: socket.socket) -> None:
+        try:
+            if (reply := self._checked(server, client.recv(_MESSAGE_BYTES_MAX))) is None:
+                return
+        except BlockingIOError:
+            return
+        except OSError:
+            reply = None
+        self._close_socket(client)
+        if reply is not None and reply.layout is None and reply.wire[2] << 8 & dns.flags.TC:
+            self._jobs.append(self._loop.create_task(self._over_tcp(server, reply)))
+        else:
+            self._ended(reply)
 
-def _response_to(query: Message, wire: bytes) -> Message | None:
-    response = read_message(wire)
-    return response if response is not None and query.is_response(response) else None
+    async def _over_tcp(self, server: str, reply: Reply | None) -> None:
+        """Send the query over TCP. If that fails, the truncated `reply` stands."""
+        with suppress(OSError, EOFError):
+            family, address = self._upstream.address(server)
+            async with asyncio.timeout(None if reply is None else RETRY_S):
+                with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
+                    await self._loop.sock_connect(client, address)
+                    await self._loop.sock_sendall(client, len(self._query).to_bytes(2) + self._query)
+                    reply = self._checked(server, await receive_message(client)) or reply
+        self._ended(reply)
+
+    def _checked(self, server: str, wire: bytes) -> Reply | None:
+        """Return the reply, or None unless it is well-formed and has the query's ID and question."""
+        if (layout := read_layout(self._query, wire)) is None:
+            response = read_message(wire) if wire[:2] == self._query[:2] else None
+            if response is None or (query := read_message(self._query)) is None or not query.is_response(response):
+                return None
+        self._upstream.silent_at.pop(server, None)
+        return Reply(server, wire, layout, time.monotonic())
+
+    def _ended(self, reply: Reply | None) -> None:
+        self._reply, self._waiting = reply or self._reply, self._waiting - 1
+        if reply is not None and reply.is_final:
+            self._finish()
+        else:
+            self._ask_next()
+
+    def _finish(self) -> None:
+        if not self.result.done():
+            self.result.set_result(self._reply)
+
+    def _close_socket(self, client: socket.socket) -> None:
+        self._sockets.remove(client)
+        self._loop.remove_reader(client.fileno())
+        client.close()
+
+    def _close(self, _: object) -> None:
+        while self._jobs:
+            self._jobs.pop().cancel()
+        while self._sockets:
+            self._close_socket(self._sockets[0])

@@ -90,11 +90,13 @@ def _read_record(parser: dns.wire.Parser, message: Message, section: int) -> Non
         rrset.add(record, 0 if ttl_s >> 31 else ttl_s)
 
 
-async def receive_message(connection: socket.socket) -> bytes:
+async def receive_message(connection: socket.socket, *, size_max: int = 65535) -> bytes:
     """Read the next length-prefixed DNS message from a TCP connection. Raises EOFError if the connection is closed
-    first.
+    first, or if the message is too long.
     """
-    return await _receive(connection, int.from_bytes(await _receive(connection, 2)))
+    if (size := int.from_bytes(await _receive(connection, 2))) > size_max:
+        raise EOFError
+    return await _receive(connection, size)
 
 
 async def _receive(connection: socket.socket, size: int) -> bytes:

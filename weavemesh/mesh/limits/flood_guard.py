@@ -77,13 +77,14 @@ class FloodGuard:
             self._excess, self._counted_since = Counter(), now
         self._excess.update({(address, tag), (address, b"")})
         if self._excess[address, tag] >= EXCESS_MAX:
-            self._block((address, tag))
+            self.block((address, tag))
         elif self._excess[address, b""] >= 4 * EXCESS_MAX:
-            self._block((address, b""))
+            self.block((address, b""))
         return True
 
-    def _block(self, source: _Source) -> None:
-        if len(self._blocked) < BLOCKED_MAX:
+    def block(self, source: _Source) -> None:
+        """Make the kernel drop the datagrams of a source for `BLOCKED_S`."""
+        if source not in self._blocked and len(self._blocked) < BLOCKED_MAX:
             del self._excess[source]
             self._blocked.add(source)
             self._loop.call_later(BLOCKED_S, self._unblock, source)

@@ -1,6 +1,7 @@
 """Tests that the forwarder gives a client the same responses as the upstream resolvers would."""
 
 import asyncio
+import socket
 from contextlib import AsyncExitStack
 
 import dns.flags
@@ -55,8 +56,11 @@ class Harness:
         self.path, self.port, self.first = path, port, first
         self.forwarder = Forwarder(Resolvers(tuple, path=str(path)), port=port)
 
+    async def answer(self, query):
+        return Forwarder.response(query, await self.forwarder.fetch(query), allows_public=True)
+
     async def ask(self, name="example.com", kind="A", **options):
-        response = await self.forwarder.answer(make_query(name, kind, **options), allows_public=True)
+        response = await self.answer(make_query(name, kind, **options))
         return from_wire(response.to_wire(max_size=65535))
 
 
@@ -148,7 +152,7 @@ def test_record_that_dnspython_refuses_is_passed_on(tmp_path):
         return response
 
     async def scenario(harness):
-        response = await harness.forwarder.answer(make_query("example.com", "CAA"), allows_public=True)
+        response = await harness.answer(make_query("example.com", "CAA"))
         assert response.to_wire().endswith(content)
 
     run_scenario(tmp_path, scenario, respond)
@@ -226,5 +230,32 @@ def test_a_domain_of_the_mesh_file_never_goes_to_the_hosts_resolver(tmp_path):
         for name in ("db.example.com", "Example.COM"):
             assert (await harness.ask(name)).rcode() == dns.rcode.SERVFAIL
         assert len(harness.first.asked) == 1
+
+    run_scenario(tmp_path, scenario, answers)
+
+
+def test_only_a_response_with_the_right_source_id_and_question_counts(tmp_path):
+    def respond(query):
+        resolver, forged = resolvers[0], "example.com. 300 IN A 192.0.2.66"
+        client = resolver.asked[-1][1]
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
+            stranger.sendto(reply(query, forged).to_wire(), client)
+        for name, kind, change in (("example.com", "A", 1), ("example.org", "A", 0), ("example.com", "MX", 0)):
+            resolver.transport.sendto(reply(make_query(name, kind, id=query.id ^ change), forged).to_wire(), client)
+        return answers(query)
+
+    async def scenario(harness):
+        resolvers.append(harness.first)
+        assert (await harness.ask()).answer == [rrset(ADDRESS)]
+
+    resolvers = []
+    run_scenario(tmp_path, scenario, respond)
+
+
+def test_equal_queries_share_an_exchange_and_others_have_their_own_ports_and_ids(tmp_path):
+    async def scenario(harness):
+        await asyncio.gather(*(harness.ask(f"n{number % 20}.example.com", id=7) for number in range(60)))
+        assert len({port for _, (_, port) in harness.first.asked}) == 20
+        assert len({query.id for query, _ in harness.first.asked}) > 15
 
     run_scenario(tmp_path, scenario, answers)

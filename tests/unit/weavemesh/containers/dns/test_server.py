@@ -3,8 +3,6 @@
 import asyncio
 import random
 import socket
-from contextlib import suppress
-from ipaddress import IPv4Address
 from itertools import count
 
 import dns.asyncquery
@@ -16,123 +14,17 @@ import dns.opcode
 import dns.rcode
 import dns.rrset
 import pytest
-from dns.message import make_query, make_response
+from dns.message import make_query
 
-from tests.unit.weavemesh.containers.dns.directory import FakeNames, sample_zone
-from weavemesh.base.errors import UserError
-from weavemesh.containers.dns import other_hosts
+from tests.unit.weavemesh.containers.dns.serving import SERVER, addresses, run_scenario
+from weavemesh.containers.dns import client_queues, other_hosts
 from weavemesh.containers.dns import server as limits
-from weavemesh.containers.dns.forwarder import Forwarder
-from weavemesh.containers.dns.other_hosts import OtherHosts
-from weavemesh.containers.dns.resolvers import Resolvers
-from weavemesh.containers.dns.server import Budget, Server
-from weavemesh.containers.dns.sockets import open_sockets
-from weavemesh.mesh.limits.excess import Excess
-from weavemesh.mesh.limits.lineages import Lineages
-
-SERVER = "127.0.0.1"
-UPSTREAM = "127.0.0.2"
+from weavemesh.containers.dns.signed import SignedDns
 
 
-class Upstream(asyncio.DatagramProtocol):
-    """A fake upstream resolver."""
-
-    def __init__(self):
-        self.records = {"example.com.": ["example.com. 300 IN A 192.0.2.80"]}
-        self.asked = 0
-
-    def connection_made(self, transport):
-        self._transport = transport
-
-    def datagram_received(self, data, addr):
-        self.asked += 1
-        query = dns.message.from_wire(data)
-        if str(query.question[0].name).endswith(".silent.example."):
-            return
-        response = make_response(query, recursion_available=True)
-        lines = self.records.get(str(query.question[0].name))
-        if lines is None:
-            response.set_rcode(dns.rcode.NXDOMAIN)
-        for line in lines or ():
-            name, ttl, kind, of, value = line.split(maxsplit=4)
-            response.answer.append(dns.rrset.from_text(name, int(ttl), kind, of, value))
-        self._transport.sendto(response.to_wire(), addr)
-
-
-class Client:
-    """A test client for a running DNS server that has one upstream resolver."""
-
-    def __init__(self, server, port, names, upstream):
-        self.server, self.port, self.names, self.upstream = server, port, names, upstream
-
-    async def ask(self, name, kind="A"):
-        """Send a query and return the response, retrying on timeout like a real client."""
-        query = make_query(name, kind)
-        for _ in range(30):
-            with suppress(dns.exception.Timeout):
-                response, _ = await dns.asyncquery.udp_with_fallback(query, SERVER, timeout=1, port=self.port)
-                return response
-        raise TimeoutError
-
-    async def send(self, wire):
-        """Send a datagram without waiting for a response."""
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one:
-            one.sendto(wire, (SERVER, self.port))
-
-
-def lineage(client):
-    """Return the lineage of a client. 127.0.1.N are mallory's Sybil hosts, and 127.0.2.N are honest hosts."""
-    _, _, group, host = client.packed
-    return {1: ("first", "mallory", f"ghost{host}"), 2: ("first", f"honest{host}")}.get(group)
-
-
-def run_scenario(tmp_path, scenario, *, client=SERVER):
-    """Run a scenario against a server that serves only `client` and the other hosts that `lineage` knows."""
-
-    async def main():
-        upstream = Upstream()
-        transport, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-            lambda: upstream, local_addr=(UPSTREAM, 0)
-        )
-        resolv_conf = tmp_path / "resolv.conf"
-        resolv_conf.write_text(f"nameserver {SERVER}\nnameserver {UPSTREAM}\n")
-        resolvers = Resolvers(lambda: (IPv4Address(SERVER),), path=str(resolv_conf))
-        forwarder = Forwarder(resolvers, port=transport.get_extra_info("sockname")[1])
-        names = FakeNames()
-        names.add("db", "10.32.0.10")
-        excess = Excess(Lineages(), lambda _: None, review=lambda: None)
-        server = Server(
-            sample_zone(names),
-            forwarder,
-            OtherHosts(lineage, excess),
-            serves=lambda address: str(address) == client or lineage(address) is not None,
-        )
-        datagrams, listener = open_free_sockets()
-        try:
-            async with asyncio.TaskGroup() as group:
-                serving = group.create_task(server.serve(datagrams, listener))
-                await scenario(Client(server, datagrams.getsockname()[1], names, upstream))
-                serving.cancel()
-        finally:
-            for opened in (transport, datagrams, listener):
-                opened.close()
-            await asyncio.sleep(0)
-
-    asyncio.run(main())
-
-
-def open_free_sockets():
-    """Open the server's sockets on any port that is free for both UDP and TCP."""
-    while True:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
-            free.bind((SERVER, 0))
-            port = free.getsockname()[1]
-        with suppress(UserError):
-            return open_sockets(IPv4Address(SERVER), port=port)
-
-
-def addresses(response):
-    return sorted(str(record) for rrset in response.answer for record in rrset)
+@pytest.fixture(autouse=True)
+def _few_connections(monkeypatch):
+    monkeypatch.setattr(limits, "CONNECTIONS_MAX", 64)
 
 
 def test_name_of_the_mesh(tmp_path):
@@ -254,7 +146,7 @@ def test_bug_in_one_answer_does_not_end_the_agent(tmp_path, internal_errors):
 
 
 def test_flood_is_dropped_and_counted(tmp_path, monkeypatch):
-    monkeypatch.setattr(limits, "SOURCE_QUERIES_PER_S", 10)
+    monkeypatch.setattr(client_queues, "QUEUED_MAX", 10)
 
     async def scenario(client):
         wire = make_query("db.mesh.internal", "A").to_wire()
@@ -263,16 +155,9 @@ def test_flood_is_dropped_and_counted(tmp_path, monkeypatch):
         assert addresses(await client.ask("db.mesh.internal")) == ["10.32.0.10"]
         assert client.server.answered < 100
         assert client.server.answered + client.server.dropped > 200
+        assert client.server.overloads() == {"queued queries": SERVER}
 
     run_scenario(tmp_path, scenario)
-
-
-def test_server_pauses_when_its_cpu_budget_is_used_up():
-    budget = Budget()
-    assert budget.pause_s(100.0) == 0
-    budget.spend(limits.CPU_S_PER_S)
-    assert budget.pause_s(100.25) == 0.75
-    assert budget.pause_s(101.0) == 0
 
 
 def test_silent_connections_do_not_keep_others_out(tmp_path):
@@ -376,7 +261,7 @@ def test_truncated_response_has_as_many_addresses_as_fit(tmp_path):
 
 
 def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, monkeypatch):
-    monkeypatch.setattr(limits, "FORWARDED_MAX", 5)
+    monkeypatch.setattr(client_queues, "PENDING_MAX", 5)
 
     async def scenario(client):
         client.server._serves = lambda _: True
@@ -385,7 +270,7 @@ def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, mo
             for number in range(10):
                 pod.sendto(make_query(f"{number}.silent.example", "A").to_wire(), (SERVER, client.port))
             assert addresses(await client.ask("example.com")) == ["192.0.2.80"]
-        assert client.server.dropped >= 5
+        assert client.server.dropped >= 5 and client.server.overloads() == {"pending queries": "127.0.0.3"}
         resolvers = client.server._forwarder._resolvers
         assert resolvers.test_due.is_set() and resolvers.current().failed_at, "displaced queries have failed, too"
 
@@ -411,3 +296,43 @@ def test_query_with_an_invalid_edns_option_is_answered(tmp_path):
         assert addresses(await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port)) == ["192.0.2.80"]
 
     run_scenario(tmp_path, scenario)
+
+
+def test_a_later_edns_version_is_refused(tmp_path):
+    async def scenario(client):
+        for name in ("db.mesh.internal", "example.com"):
+            response = await dns.asyncquery.udp(make_query(name, "A", use_edns=1), SERVER, timeout=30, port=client.port)
+            assert (response.rcode(), response.edns, response.answer) == (dns.rcode.BADVERS, 0, [])
+
+    run_scenario(tmp_path, scenario)
+
+
+def test_no_public_response_hides_a_name_of_the_mesh_from_caches(tmp_path):
+    async def scenario(client):
+        client.set_signed(
+            SignedDns(names=dict.fromkeys(("a.new.example.com", "www.example.com", "mail.example"), ("db",)))
+        )
+        client.upstream.records["www.example.com."] = ["www.example.com. 60 IN CNAME example.com."]
+        client.upstream.records["mail.example."] = ["mail.example. 60 IN MX 1 example.com."]
+        for name, kind in (
+            ("a.new.example.com", "MX"),
+            ("www.example.com", "TXT"),
+            ("new.example.com", "A"),
+            ("db", "MX"),
+        ):
+            response = await client.ask(name, kind)
+            assert (response.rcode(), response.answer) == (dns.rcode.NOERROR, []), name
+        assert addresses(await client.ask("mail.example", "MX")) == ["1 example.com."]
+
+    run_scenario(tmp_path, scenario)
+
+
+async def test_a_neighbour_waits_for_one_query_of_a_flood_and_loses_none():
+    handled, dropped = [], []
+    queues = client_queues.ClientQueues(lambda item, _: handled.append(item), lambda source, *_: dropped.append(source))
+    queues.put("early", "early")
+    for _ in range(client_queues.QUEUED_MAX + 100):
+        queues.put("flood", "flood")
+    queues.put("late", "late")
+    await queues.turn("late")
+    assert handled[:3] == ["early", "flood", "late"] and dropped == ["flood"]

@@ -9,13 +9,13 @@ from types import SimpleNamespace
 import pytest
 
 from tests.guides.guide import Guide, follows
-from tests.guides.hosts import PAGE_OF_NGINX, connect, docker_with_images
+from tests.guides.hosts import PAGE_OF_NGINX, connect, copy_secret, docker_with_images
 from tests.toolkit import resolved as systemd_resolved
 from tests.toolkit.agent import addresses_of, codes_of, wait_for_code, wait_until_well
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.login import HOME, install
-from tests.toolkit.mesh_file import apply
+from tests.toolkit.mesh_file import anchor_of, apply
 from tests.toolkit.nat import Internet
 from tests.toolkit.nginx import import_nginx
 from tests.toolkit.office import PRINTER, office_behind
@@ -183,6 +183,38 @@ def test_a_host_with_systemd_resolved(home, tmp_path):
         host.weavemesh("up")
         host.write_file("/etc/resolv.conf", f"nameserver {ROUTER}\n", mode=0o644)
     assert not leaks(home)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("section", [f"resolvers: {{example.com: [{OFFICE_DNS}]}}", "names: {vpn.example.com: hub}"])
+def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, tmp_path, section):
+    require("dnsmasq", "dig")
+    hub, branch, resolver = lab.lan("hub", "branch", "resolver")
+    lab.wire(hub, "lan0=172.20.0.2/24", lab.machine("lan"), f"lan0={OFFICE_DNS}/24")
+    branch.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n", mode=0o644)
+    # As behind a NAT, only the branch can connect.
+    closed = 'type filter hook input priority -10; iifname "eth0" ct state new drop'
+    branch.nft(f"table inet closed {{ chain input {{ {closed}; }}; }}")
+
+    def public_dns(address):
+        return dnsmasq(resolver, ROUTER, "--local=/example.com/", f"--host-record=vpn.example.com,{address}")
+
+    with (
+        systemd_resolved.prepared(branch, systemd_resolved.unpack(tmp_path)),
+        systemd_resolved.resolved(branch, f"DNS={ROUTER}"),
+    ):
+        with public_dns("192.0.2.1"):
+            hub.weavemesh("up", "--init")
+            copy_secret(hub, branch)
+            branch.weavemesh("up", "vpn.example.com", f"--admin={anchor_of(hub)}")
+            apply(hub, f"routes: {{172.20.0.0/24: [hub]}}\n{section}\n", "--yes")
+            wait_until(lambda: "example.com" in branch.run("resolvectl", "domain").stdout, what="the settings")
+        branch.weavemesh("stop")
+        hub.ip("address", "del", "192.0.2.1/24", "dev", "eth0")
+        hub.ip("address", "add", "192.0.2.77/24", "dev", "eth0")
+        with public_dns("192.0.2.77"):
+            branch.weavemesh("up")
+            wait_until(lambda: branch.answers(addresses_of(hub)[0], seconds=1), what="the tunnel")
 
 
 @pytest.mark.long

@@ -150,7 +150,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         groups=multicast,
     )
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
-    dns = DnsService(config, directory=directory, peers=host.peers, addresses=pods.addresses, services=service_names)
+    dns = DnsService(host, addresses=pods.addresses, services=service_names)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
     status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
     lifecycle = Lifecycle(

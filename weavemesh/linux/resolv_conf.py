@@ -25,6 +25,7 @@ class ResolvConf(Struct, frozen=True):
     options: tuple[str, ...] = ()
     failure: str = ""
     """Why the file could not be read, worded to follow its name ("is missing"). Empty on success."""
+    search: tuple[str, ...] = ()
 
 
 def read(path: str = PATH) -> ResolvConf:
@@ -39,6 +40,7 @@ def read(path: str = PATH) -> ResolvConf:
         return ResolvConf(failure="is not text")
     servers: list[IPAddress] = []
     options: list[str] = []
+    search: list[str] = []
     for line in text.splitlines():
         match line.replace(";", "#").partition("#")[0].split():
             case ["nameserver", address, *_]:
@@ -46,7 +48,9 @@ def read(path: str = PATH) -> ResolvConf:
                     servers.append(ip_address(address))
             case ["options", *words]:
                 options += words
-    return ResolvConf(tuple(servers), tuple(options))
+            case ["search" | "domain", *words]:
+                search = words
+    return ResolvConf(tuple(servers), tuple(options), search=tuple(search))
 
 
 def unknown_name() -> str:

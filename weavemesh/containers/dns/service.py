@@ -9,16 +9,18 @@ from ipaddress import IPv4Address
 from logging import WARNING
 from typing import Final
 
+from msgspec.structs import replace
+
 from gossip import NO_ADDRESSES, Lineage
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import split_address
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, IPAddress
-from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.dns import codes, fallback, redirect, requests, systemd_resolved
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.other_hosts import OtherHosts
@@ -39,8 +41,7 @@ from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.names import is_dns_name, relative
-from weavemesh.mesh.directory.service import Directory
-from weavemesh.mesh.peers.table import PeerTable
+from weavemesh.mesh.host import Host
 
 CHECK_INTERVAL_S: Final = 5.0
 """Interval between checks of the DNS sockets, the route for the pods' gateway address, and systemd-resolved's settings.
@@ -65,15 +66,9 @@ _NAME_CHARACTERS_MAX: Final = 253
 class DnsService(Service):
     """The agent service that runs the DNS server and manages the names that users add."""
 
-    def __init__(
-        self,
-        config: AgentConfig,
-        *,
-        directory: Directory,
-        peers: PeerTable,
-        addresses: PodAddresses,
-        services: ServiceNames,
-    ) -> None:
+    def __init__(self, host: Host, *, addresses: PodAddresses, services: ServiceNames) -> None:
+        config, directory, peers = host.config, host.directory, host.peers
+        self._host, self._signed = host, SignedDns()
         self._directory, self._pods, self._peers = directory, addresses, peers
         self._services = services
         self._domain, self._interface = config.dns_domain, config.interface
@@ -109,6 +104,7 @@ class DnsService(Service):
             notifier.watch(self._server.short_path.forget)
         directory.own_changed.watch(self._review_resolvers)
         directory.own_changed.watch(self._resolvers.changed.set)
+        host.mesh.targets_changed.watch(self._apply_signed)
 
     def answers(self) -> Answers:
         return {
@@ -119,15 +115,30 @@ class DnsService(Service):
 
     def set_signed(self, signed: SignedDns) -> None:
         """Apply the `names` and `resolvers` sections of the mesh file."""
-        if (signed := signed.within(self._domain)) != self._zone.signed:
+        self._signed = signed.within(self._domain)
+        self._apply_signed()
+
+    def _apply_signed(self) -> None:
+        self._zone.host_addresses = self._addresses()
+        if (signed := self._signed.sparing(self._needed_names())) != self._zone.signed:
             self._zone.signed = signed
-            self._forwarder.set_signed(signed)
+            # The forwarder bypasses systemd-resolved only if there are names.
+            self._forwarder.set_signed(replace(signed, names={**dict.fromkeys(signed.spared, ()), **signed.names}))
             self._changed.set()
+
+    def _needed_names(self) -> Iterable[str]:
+        """Yield the names of this host's targets and proxy, if the host's own lookups can reach the agent."""
+        file, proxy = self._resolvers.current().file, self._host.config.proxy
+        if self._signed != SignedDns() and (self._addresses() & {*file.servers} or systemd_resolved.is_running()):
+            hosts = [split_address(view.target)[0] for view in self._host.mesh.core.targets()]
+            for host in [*hosts, proxy.host] if proxy else hosts:
+                yield from (f"{host}.{domain}".lower().rstrip(".") for domain in ("", *file.search))
 
     async def _replicas(self, query: ReplicasQuery) -> Replicas:
         name, signed = relative(query.name, self._domain), self._zone.signed
-        entries = self._services.in_project(name, query.project.lower()) if query.project else None
-        if name in signed.names and (entries is None or "." in name):
+        order, project = self._directory.lookup.order(name), query.project.lower()
+        entries = self._services.in_project(name, project) if project and "project" in order else None
+        if name in signed.names and (entries is None or order[0] == "mesh file"):
             addresses = self._zone.signed_addresses(name)
             source = f"stands for {', '.join(signed.names[name])} in the mesh file"
             return Replicas(addresses=_preferring_ipv4(addresses), source=source)
@@ -222,6 +233,7 @@ class DnsService(Service):
                 group.create_task(self._watch_gateway())
                 group.create_task(self._forwarder.domains.run())
                 while True:
+                    self._apply_signed()
                     self._changed.clear()
                     await self._listen(group)
                     self._listened.notify()

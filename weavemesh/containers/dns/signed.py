@@ -1,11 +1,12 @@
 """Lookups in the `names` and `resolvers` sections of the mesh file. This module does no I/O."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Self
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from weavemesh.base.types import IPAddress
 from weavemesh.mesh.directory.names import parents_of, relative
@@ -26,6 +27,13 @@ class SignedDns(Struct, frozen=True, kw_only=True):
     """
     parents: frozenset[str] = frozenset()
     """The parent domains of the other names, also set by `within`."""
+    spared: frozenset[str] = frozenset()
+    """The names that this host needs to reach the mesh, and that must therefore resolve without it."""
+
+    def sparing(self, needed: Iterable[str]) -> Self:
+        """Return a copy that spares those of the `needed` names that these sections cover."""
+        covered = (name for name in needed if self.domain_of(name) or self.is_at_or_below_name(name))
+        return replace(self, spared=frozenset(covered))
 
     def within(self, domain: str | None) -> Self:
         """Return a copy of these DNS settings with the mesh domain `domain` stripped from all names.
@@ -56,13 +64,13 @@ class SignedDns(Struct, frozen=True, kw_only=True):
 
     def domain_of(self, name: str) -> str | None:
         """Return the longest domain that contains `name` and for which the mesh file lists DNS servers, or None."""
+        if name in self.spared:
+            return None
         return next((ending for ending in _endings(name) if ending in self.resolvers), None)
 
     def is_at_or_below_name(self, name: str) -> bool:
-        """Return whether `name` or one of its parent domains is a name that the mesh file defines outside the mesh
-        domain.
-        """
-        return any(ending in self.public_names for ending in _endings(name))
+        """Return whether `name` is spared, or is at or below one of the `public_names`."""
+        return name in self.spared or any(ending in self.public_names for ending in _endings(name))
 
 
 def _endings(name: str) -> Iterator[str]:

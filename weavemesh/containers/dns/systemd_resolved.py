@@ -42,7 +42,7 @@ class Resolved:
         `index` is the device's interface index. `server` must be an address of the device, because systemd-resolved
         sends its queries through that device.
         """
-        if not _is_running():
+        if not is_running():
             self.problem = None
         elif self._applied != (index, server, domains, _files(index)):
             problem = await asyncio.to_thread(self._announce, server, domains)
@@ -56,7 +56,7 @@ class Resolved:
     async def withdraw(self) -> None:
         """Revert the device's settings in systemd-resolved."""
         self._applied = None
-        if _is_running():
+        if is_running():
             await asyncio.to_thread(_failure, "revert", self._interface)
 
     def _announce(self, server: IPv4Address, domains: tuple[str, ...]) -> Problem | None:
@@ -77,7 +77,8 @@ def is_installed() -> bool:
     return shutil.which(_PROGRAM) is not None
 
 
-def _is_running() -> bool:
+def is_running() -> bool:
+    """Return whether systemd-resolved is running."""
     if not _RUNS.exists() or not is_installed():
         return False
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:

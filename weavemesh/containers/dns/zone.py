@@ -6,7 +6,7 @@ Docker's services, and the `signed` module adds the names in the mesh file.
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
@@ -80,6 +80,7 @@ class Zone:
         self._directory, self._services, self._mesh = directory, services, mesh
         self._balancer = Balancer()
         self.signed = SignedDns()
+        self.host_addresses: Container[IPAddress] = ()
         self._domain = dns.name.from_text(domain)
         self._domain_text = text_of(self._domain)
         # Without an SOA record, some resolvers cache negative responses for minutes (RFC 2308 §5).
@@ -204,7 +205,8 @@ class Zone:
         if name is None:
             public = self.signed.public_names
             if public and question.kind in _ADDRESS_TYPES and question.name in public:
-                return self._of_signed(question.name)
+                is_spared = question.name in self.signed.spared and client in self.host_addresses
+                return None if is_spared else self._of_signed(question.name)
             # Also answer for dotted names in the client's Compose project, such as api.example.com, because musl never
             # appends the search domain to them.
             declared = self._services.declared_names(client) if question.kind in _VERSIONS else ()

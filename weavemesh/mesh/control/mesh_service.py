@@ -62,6 +62,7 @@ class MeshService(Service):
         self._autosave = Autosave(core.snapshot, save)
         self._channels: dict[str, Callable[[Delivered], None]] = {}
         self._recalls = Notifier[gossip.Recalled]("a recalled statement")
+        self.targets_changed = Notifier[()]("a change of the targets")
         self._documents = Notifier[PeerName]("a change of a document")
 
     async def open(self) -> None:
@@ -86,6 +87,8 @@ class MeshService(Service):
     def feed(self, event: gossip.Input) -> None:
         """Pass an event to the gossip core."""
         self._runner.feed(event)
+        if isinstance(event, gossip.ConnectTargets | gossip.ForgetTargets):
+            self.targets_changed.notify()
 
     def publish(self, **changes: object) -> None:
         """Change the given fields of this peer's record, and publish it with proof that the peer knows the secret."""

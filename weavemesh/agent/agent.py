@@ -37,6 +37,7 @@ from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.containers.pods.service import PodService
 from weavemesh.containers.pods.service_nat import ServiceNat
 from weavemesh.mesh.control.transport.guests import drop_invalid_server_name
+from weavemesh.mesh.directory.name_list import NameList
 from weavemesh.operations.check.service import CheckService
 from weavemesh.operations.flows.service import FlowService
 from weavemesh.operations.metrics.service import MetricsService
@@ -182,6 +183,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         cni,
         docker,
         dns,
+        NameList(directory, host.peers, signed=dns.signed_names),
         IpamService(
             host.mesh.core,
             pool=pool,

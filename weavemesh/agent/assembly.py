@@ -40,7 +40,6 @@ from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.control.transport.guests import Guests
 from weavemesh.mesh.control.transport.proxy import ProxyClient
 from weavemesh.mesh.directory.clusters import Clusters, cluster_of
-from weavemesh.mesh.directory.name_list import NameList
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.service import Directory
@@ -179,7 +178,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         nodes=nodes,
     )
     services = [mesh, machine, keys, targets, pool, tunnels, paths, answered]
-    services += [directory, NameList(directory, peers), nodes, clusters]
+    services += [directory, nodes, clusters]
     return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests)
 
 

@@ -68,17 +68,18 @@ def remove(cli: Invocation, name: str, address: str | None) -> Output:
 @dns.command("list", example="dns list", on="all")
 @click.pass_obj
 def list_names(cli: Invocation) -> Output:
-    """List the names added with `dns add` on any host.
+    """List the names from `dns add`, the mesh file and exported Services.
 
-    Use `weavemesh ps --all` to list all names, including those of hosts and containers.
+    Use `weavemesh ps --all` to list the names of hosts and containers.
     """
 
     def ask(agent: ApiClient) -> Result:
         names = ask_names(agent, added=True)
         count = 4 if any(name.conflict for name in names) else 3
         rows = [
-            (name.name, name.addresses[0], name.nickname or name.peer, Styled(name.conflict or "", "warning"))
+            (name.name, text, name.nickname or name.peer or "mesh file", Styled(name.conflict or "", "warning"))
             for name in names
+            for text in [text for text in name.addresses if ":" not in text] or name.addresses or ["-"]
         ]
         program = cli.program.name
         empty_note = f"no names were added with `{program} dns add`; `{program} ps --all` lists hosts and containers"

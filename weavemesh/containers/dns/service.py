@@ -41,6 +41,7 @@ from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.names import is_dns_name, relative
+from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.mesh.host import Host
 
 CHECK_INTERVAL_S: Final = 5.0
@@ -133,6 +134,16 @@ class DnsService(Service):
             hosts = [split_address(view.target)[0] for view in self._host.mesh.core.targets()]
             for host in [*hosts, proxy.host] if proxy else hosts:
                 yield from (f"{host}.{domain}".lower().rstrip(".") for domain in ("", *file.search))
+
+    def signed_names(self) -> list[NameStatus]:
+        """Return the names of the mesh file with their current addresses."""
+        row = partial(NameStatus, kind="mesh-file", namespace="", labels={}, ports=(), peer="", nickname="")
+        rows = []
+        for name, targets in self._signed.names.items():
+            addresses = tuple(map(str, sorted(self._zone.signed_addresses(name), key=int)))
+            conflict = None if addresses else f"{targets[0]} has no address"
+            rows.append(row(name=name, addresses=addresses, conflict=conflict))
+        return rows
 
     async def _replicas(self, query: ReplicasQuery) -> Replicas:
         name, signed = relative(query.name, self._domain), self._zone.signed

@@ -4,10 +4,11 @@ A large mesh has 100,000 names, so the list is built host by host and yields to 
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from gossip import FairShare, PeerName
 from weavemesh.api.http_server import Answer
@@ -28,17 +29,15 @@ be much larger than the documents that it is built from.
 class NameList(Service):
     """Serves two local API requests: listing the directory, and updating this host's pods with data from Kubernetes."""
 
-    def __init__(self, directory: Directory, peers: PeerTable) -> None:
-        self._directory, self._peers = directory, peers
+    def __init__(self, directory: Directory, peers: PeerTable, *, signed: Callable[[], list[NameStatus]]) -> None:
+        self._directory, self._peers, self._signed = directory, peers, signed
 
     def answers(self) -> Answers:
         return {NAMES: self._names, SET_PODS: self._set_pods}
 
     async def _names(self, query: NamesQuery) -> Answer:
-        directory = self._directory
-        return Answer(
-            await list_names(directory, self._peers, called=query.called, added=query.added, domain=directory.domain)
-        )
+        signed = self._signed() if query.added and not query.called else []
+        return Answer(await list_names(self._directory, self._peers, query=query, signed=signed))
 
     async def _set_pods(self, request: PodsRequest) -> Changed:
         await self._directory.set_pods(request.pods)
@@ -46,10 +45,10 @@ class NameList(Service):
 
 
 async def list_names(
-    directory: Directory, peers: PeerTable, *, called: Sequence[str], added: bool, domain: str | None
+    directory: Directory, peers: PeerTable, *, query: NamesQuery, signed: Sequence[NameStatus] = ()
 ) -> bytes:
-    """Return the JSON response to a `NamesQuery`."""
-    hosts = directory.hosts_with_custom_names() if added else directory.hosts()
+    """Return the JSON response to a `NamesQuery`, followed by the names of the mesh file in `signed`."""
+    called, added, domain, hosts = query.called, query.added, directory.domain, directory.hosts()
     budget, parts = FairShare[PeerName](limit=LIST_BYTES_MAX), dict[PeerName, bytes]()
     for peer in dict.fromkeys(peer for text in called for peer in directory.hosts_for(text)) if called else hosts:
         await asyncio.sleep(0)
@@ -62,11 +61,13 @@ async def list_names(
             parts.pop(evicted, None)
         if names and peer in budget:
             parts[peer] = b"," + msgspec.json.encode(names)[1:-1]
-    first, *others = parts.values() or [b""]
+    first, *others = [*parts.values(), *(b"," + msgspec.json.encode(name) for name in signed)] or [b""]
     return b"".join((b"[", first[1:], *others, b"]"))
 
 
 def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[NameStatus]:
+    if added and not ((index := directory.lookup.host(peer)) and (index.has_custom or index.has_exports)):
+        return []
     nickname, exports = directory.nickname(peer), directory.exports(peer)
     cluster, is_foreign = directory.clusters.shown(peer), directory.clusters.is_foreign(peer)
     names = (
@@ -85,9 +86,15 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
             exports=tuple(exports.get(int(entry.address), ())) if entry.kind == "pod" else (),
         )
         for entry in directory.published(peer)
-        if entry.kind == "custom" or not added
     )
-    return [name for name in names if added or name.conflict is None]
+    if added:
+        return [row for name in names for row in ([name] if name.kind == "custom" else _exports_of(name))]
+    return [name for name in names if name.conflict is None]
+
+
+def _exports_of(pod: NameStatus) -> list[NameStatus]:
+    row = replace(pod, kind="export", namespace="", labels={}, ports=(), addresses=pod.addresses[:1], exports=())
+    return [replace(row, name=name) for name in pod.exports]
 
 
 def _bytes_of(names: Sequence[NameStatus]) -> int:

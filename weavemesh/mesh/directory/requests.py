@@ -16,19 +16,19 @@ class NameStatus(Struct, frozen=True, kw_only=True):
 
     name: str
     kind: str
-    """The kind of entry: `host`, `container`, `pod`, or `custom` for a user-added name."""
+    """`host`, `container`, `pod`, or `custom` for a user-added name. `dns list` also has `export` and `mesh-file`."""
     namespace: str
     """The Kubernetes namespace, or empty if there is none."""
     labels: Mapping[str, str]
     ports: tuple[NamedPort, ...]
     addresses: tuple[str, ...]
-    """The addresses of the entry, IPv4 first."""
+    """The addresses of the entry, IPv4 first. A name of the mesh file can have none."""
     peer: str
-    """The name of the peer that publishes the entry."""
+    """The name of the peer that publishes the entry. Empty for the mesh file."""
     nickname: str
     """The nickname of the peer that publishes the entry."""
     conflict: str | None = None
-    """Why this name does not resolve, if a user added it for an address outside the mesh.
+    """Why this name does not resolve.
 
     Set only when the request asks for user-added names.
     """
@@ -59,7 +59,7 @@ class NamesQuery(Struct, frozen=True, kw_only=True):
     called: tuple[str, ...] = ()
     """Names or addresses to search for. If any are given, the result is limited to the addresses that they refer to."""
     added: bool = False
-    """If true, only user-added names are listed, including those that do not resolve."""
+    """If true, only user-added names, exports and the mesh file's names are listed, even if they do not resolve."""
 
 
 class NodeAddresses(Struct, frozen=True, kw_only=True):
@@ -90,11 +90,12 @@ def ask_names(client: ApiClient, *texts: str, added: bool = False) -> list[NameS
     """Send a `NamesQuery` to the agent, and return the entries sorted by name."""
 
     def order(name: NameStatus) -> tuple[str, bytes]:
-        return f"{name.namespace}/{name.name}" if name.namespace else name.name, socket.inet_aton(name.addresses[0])
+        address = b"" if name.kind == "mesh-file" else socket.inet_aton(name.addresses[0])
+        return f"{name.namespace}/{name.name}" if name.namespace else name.name, address
 
     names = client.ask(NAMES, NamesQuery(called=texts, added=added))
     # Filter for user-added names here in the client too, because an agent of release 0.1.0 ignores the query's filters.
-    return sorted((name for name in names if name.kind == "custom" or not added), key=order)
+    return sorted((name for name in names if name.kind in ("custom", "export", "mesh-file") or not added), key=order)
 
 
 def names_called(names: Sequence[NameStatus], text: str, *, domain: str | None) -> list[NameStatus]:

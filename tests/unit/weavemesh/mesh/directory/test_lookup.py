@@ -15,6 +15,7 @@ from weavemesh.mesh.connectivity.events import TunnelDead
 from weavemesh.mesh.directory import document, lookup, name_list, presence, service
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, key_of
 from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.requests import NamesQuery
 
 OUTSIDE = IPv4Address("198.51.100.9")
 LIARS = LIARS_BLOCK[1]
@@ -228,9 +229,7 @@ async def test_list_of_names_leaves_out_the_largest_host(tmp_path, monkeypatch):
         host.say(LIAR, *[Entry(LIARS, "db", "container", labels={"long": "x" * 250})] * 1000)
         host.say(OTHER, Entry(FAR, "db", "container"), Entry(FAR, "alias", "custom"), Entry(FAR + 1, "web", "pod"))
         for called, expected in (((), {"db", "alias", "web"}), (("Alias.mesh.internal.",), {"db", "alias"})):
-            listed = await name_list.list_names(
-                directory, host.table, called=called, added=False, domain="mesh.internal"
-            )
+            listed = await name_list.list_names(directory, host.table, query=NamesQuery(called=called))
             assert {(it["peer"], it["name"]) for it in json.loads(listed)} == {(OTHER, name) for name in expected}
         assert host.table.excess.problems()[0].subject == "labels"
 

@@ -10,7 +10,7 @@
 # make coverage         reports the branch coverage of `make test`, or of the targets in COVER
 # make audit            looks for known vulnerabilities in the pinned Python packages
 # make bench            benchmarks; bench-kernel runs them in a virtual machine, bench-kubernetes on a cluster
-# make fuzz             fuzzes frames, ring messages, handshakes and invitations (FUZZ_S: seconds for each)
+# make fuzz             fuzzes frames, ring messages, handshakes, invitations and DNS messages (FUZZ_S: seconds for each)
 # make image            builds the container image in dist/
 # make dist             builds the wheel, the sdist and the wheel of the plugin for kubectl in dist/
 # make deb              builds the Debian package in dist/
@@ -173,11 +173,11 @@ bench-kubernetes: setup image
 	@$(BIN)/python -m tests.bench.kubernetes_policy
 	@$(BIN)/python -m tests.bench.exports
 
-# Coverage-guided fuzzing of everything that other hosts can send.
+# Coverage-guided fuzzing of everything that other hosts and containers can send.
 FUZZ_S := 120
 fuzz: setup
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/fuzz/requirements.txt
-	@for target in mesh ring handshake invitation; do $(BIN)/python -m tests.fuzz.frames $$target $(FUZZ_S) || exit 1; done
+	@for target in mesh ring handshake invitation dns; do $(BIN)/python -m tests.fuzz.frames $$target $(FUZZ_S) || exit 1; done
 
 dist: setup
 	@$(BIN)/python -m build --quiet --no-isolation
@@ -214,6 +214,7 @@ bench: setup
 	@$(BIN)/python tests/bench/cni.py
 	@$(BIN)/python tests/bench/policy.py 1000
 	@$(BIN)/python -m tests.bench.domains
+	@sh scripts/packages.sh dnsperf:dnsperf dnsmasq:dnsmasq-base
 	@$(BIN)/python -m tests.bench.dns_queries
 	@sh scripts/packages.sh dockerd:docker.io
 	@$(BIN)/python -m tests.bench.compose

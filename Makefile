@@ -10,6 +10,7 @@
 # make coverage         reports the branch coverage of `make test`, or of the targets in COVER
 # make audit            looks for known vulnerabilities in the pinned Python packages
 # make bench            benchmarks; bench-kernel runs them in a virtual machine, bench-kubernetes on a cluster
+# make bench-apps       runs etcd, PostgreSQL and nginx across three hosts while the mesh is disturbed
 # make fuzz             fuzzes frames, ring messages, handshakes, invitations and DNS messages (FUZZ_S: seconds for each)
 # make image            builds the container image in dist/
 # make dist             builds the wheel, the sdist and the wheel of the plugin for kubectl in dist/
@@ -22,7 +23,7 @@
 .PHONY: install demo demo-shell demo-vm setup lint check test test-system test-platforms test-helm test-kernel test-kubernetes test-nat fuzz \
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
-	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated
+	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps
 
 BIN := .venv/bin
 
@@ -235,6 +236,12 @@ bench: setup
 	@$(BIN)/python -m tests.bench.multicast
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git
 	@$(BIN)/python -m tests.bench.getting_started
+
+# This needs root, and micromamba for nginx.
+POSTGRES := $(firstword $(wildcard /usr/lib/postgresql/*/bin/postgres) /usr/lib/postgresql/bin/postgres)
+bench-apps: setup
+	@sh scripts/packages.sh etcd:etcd-server:etcd etcdctl:etcd-client $(POSTGRES):postgresql:postgresql wrk:wrk
+	@$(BIN)/python -m tests.bench.apps
 
 # Benchmarks with the kernel's WireGuard, in a virtual machine.
 bench-kernel: setup

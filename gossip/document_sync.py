@@ -51,14 +51,14 @@ WRITE_INTERVAL_S = 0.05
 single version.
 """
 
-WRITE_BYTES_BURST = 128 * 1024
+WRITE_BYTES_BURST = 1024 * 1024
 """Burst size of the rate limit on publishing our document, in bytes. A version is measured by its estimated memory use.
-A host with 110 pods can publish 25 versions in a burst.
+A version with 250 containers that have four unique labels each counts as 60 KiB.
 """
 
-WRITE_BYTES_PER_SECOND = 16 * 1024
+WRITE_BYTES_PER_SECOND = 256 * 1024
 """Sustained rate at which we may publish versions of our document, in bytes per second. It is limited because every
-peer must receive each version. A host with 110 pods can publish 3 versions per second.
+peer must receive each version. A host with those 250 containers can publish two starts and two stops per second.
 """
 
 ACCEPT_FACTOR = 2

@@ -23,8 +23,10 @@ WORK_BURST_US = 3_500_000
 joining peer to load the records and documents of a thousand peers.
 """
 
-WORK_US_PER_SECOND = 20_000
-"""CPU time that this host may spend on gossip from other peers in the long run, in microseconds per second."""
+WORK_US_PER_SECOND = 60_000
+"""CPU time that this host may spend on gossip from other peers in the long run, in microseconds per second. It covers
+one peer that publishes large documents at its full rate.
+"""
 
 PROVEN_GROWTH = 4
 """Growth rate of the CPU budget with the number of proven peers, as a multiple of the growth rate of the other shared
@@ -106,6 +108,8 @@ class Shares:
         """
         self._is_refusing = False
         self._refusing_reviews = 0
+        self._is_postponing = False
+        self._postponing_reviews = 0
         self._rate_limited: dict[PeerName, int] = {}
         """Maps each peer that recently exceeded its own rate limit to the number of the period in which it did so. Each
         call of `review` starts a new period.
@@ -176,6 +180,7 @@ class Shares:
         tokens = self._tokens(user, work_us + count * DOCUMENT_FRAMES * FRAME_US)
         if self._document_work.ready_at(user, now, count=tokens) > now:
             self._is_refusing |= self._is_heavy(user)
+            self._is_postponing = True
             return False
         return self.has_budget(user, now, work_us=work_us)
 
@@ -222,8 +227,11 @@ class Shares:
         self._heavy = largest if len(largest) > 1 + (UNPROVEN in largest or FORWARDED in largest) else ()
         if self._refusing_reviews >= (EXCESS_REVIEWS if self._heavy else GENERAL_EXCESS_REVIEWS):
             self.note_excess(() if FORWARDED in largest else largest, "messages")
+        self._postponing_reviews = self._postponing_reviews + 1 if self._is_postponing else 0
+        if self._postponing_reviews >= GENERAL_EXCESS_REVIEWS:
+            self.note_excess(self._document_work.largest(), "changes of names")
         self._rate_limited = {peer: review for peer, review in self._rate_limited.items() if review == self._reviews}
-        self._is_refusing, self._reviews = False, self._reviews + 1
+        self._is_refusing, self._is_postponing, self._reviews = False, False, self._reviews + 1
         excess, self._excess = self._excess, {}
         return [Excess(largest, what) for what, largest in excess.items()]
 

@@ -42,6 +42,7 @@ def through_first(names):
 @pytest.mark.long
 def test_too_many_documents_wait_and_nothing_else_is_lost(monkeypatch):
     monkeypatch.setattr(shares, "WORK_BURST_US", 300_000)
+    monkeypatch.setattr(shares, "WORK_US_PER_SECOND", 20_000)
     sim, rng = Busy(12), random.Random(1)
     for number in range(1000):
         source, destination = rng.sample(sim.hosts, 2)
@@ -51,15 +52,15 @@ def test_too_many_documents_wait_and_nothing_else_is_lost(monkeypatch):
         sim.run(1 / 25)
     sim.run_until(sim.agrees, at_most_s=10)
     assert sum(len(host.unicasts) for host in sim.hosts) == 100
-    assert not sim.excess
+    assert {excess.what for excess in sim.excess} == {"changes of names"}
 
 
 def work_done(lineages):
-    """The part of its work for a restart that each peer may cause, within ten seconds."""
+    """The part of its work for a restart that each peer may cause, with a 25 % margin, within ten seconds."""
     limits, taken = Shares(LinkTable()), 0
     limits.name_owners(lineages)
     for second in range(10):
-        taken += sum(limits.take(lineage, second, work_us=RESTART_US / 10) for lineage in lineages.values())
+        taken += sum(limits.take(lineage, second, work_us=RESTART_US / 8) for lineage in lineages.values())
         if second % 3 == 2:
             limits.review()
     return taken / 10 / len(lineages)
@@ -79,3 +80,13 @@ def test_one_member_cannot_make_a_peer_count_as_overloaded(donors: Lineage, *, i
         limits.take((*donors, f"host{number}"), 0, work_us=shares.WORK_BURST_US / 10)
     limits.review()
     assert limits.is_overloaded == is_overloaded
+
+
+def test_documents_that_keep_waiting_are_reported_but_a_short_rush_is_not():
+    limits, reports = Shares(LinkTable()), []
+    for review in range(shares.GENERAL_EXCESS_REVIEWS):
+        while limits.has_budget_for_document(("first",), 3 * review, work_us=10_000):
+            limits.count_document(("first",), 3 * review, work_us=10_000)
+        reports.append(limits.review())
+    assert reports.pop() == [Excess(("first",), "changes of names")]
+    assert not any(reports) and not limits.review()

@@ -252,7 +252,7 @@ def test_peer_that_publishes_too_much_has_to_wait():
             break
         conversation.say(1, Documents((large,)))
         count += 1
-    assert 2 * WRITE_BYTES_BURST <= count * DOCUMENT_BYTES_MAX <= 3 * WRITE_BYTES_BURST
+    assert 2 * WRITE_BYTES_BURST <= count * DOCUMENT_BYTES_MAX <= 4 * WRITE_BYTES_BURST
     conversation.pass_time(10.0)
     assert "<< 1: request documents eve" in conversation.page()
 

@@ -25,7 +25,7 @@ this allows at most 512 frames per second. In an idle mesh of 1,000 peers, a few
 """
 COST_BURST: Final = 24 * 1024 * 1024
 
-NETWORK_COST_PER_S: Final = 256 * 1024
+NETWORK_COST_PER_S: Final = 512 * 1024
 NETWORK_COST_BURST: Final = 8 * 1024 * 1024
 """Number of bytes that the control links from one IP network may deliver in a burst. It is enough for a joining peer to
 fetch the records and documents of a thousand peers over a single link.

@@ -51,7 +51,7 @@ The limit exists because the agent iterates over all of these elements whenever 
 """
 RETRY_S: Final = 1.0
 """How often the agent retries adding pods to the nftables sets after a rate limit or size limit has held them back."""
-CHANGES_BURST, CHANGES_PER_SECOND = 100, 1
+CHANGES_BURST, CHANGES_PER_SECOND = 100, 10
 """Rate limit on updating the firewall immediately when the pods of another host change.
 
 Changes above the limit are batched, because each update of the nftables table takes 1 ms.

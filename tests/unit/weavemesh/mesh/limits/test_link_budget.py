@@ -16,6 +16,11 @@ def flood(limits, *, size, frames, seconds):
     return cost
 
 
+def test_documents_of_two_busy_hosts_are_not_limited():
+    limit = RateLimit(LinkBudget(), "192.0.2.1")
+    assert not any(limit.take(size=42 * 1024, frames=2, now=number / 8) for number in range(5000))
+
+
 def test_state_of_a_large_mesh_is_not_limited():
     limit = RateLimit(LinkBudget(), "192.0.2.1")
     assert sum(limit.take(size=64 * 1024, frames=4, now=0.0) for _ in range(100)) == 0

@@ -16,9 +16,9 @@ from gossip import FairBucket
 from weavemesh.linux import bpf
 
 DATAGRAMS_BURST: Final = 2000
-DATAGRAMS_PER_SECOND: Final = 200.0
+DATAGRAMS_PER_SECOND: Final = 1000.0
 """Sustained rate at which a socket may receive datagrams from all senders combined. Above this rate, the senders that
-send the most are eventually blocked.
+send the most are eventually blocked. Each busy tunnel brings about two probe datagrams per second.
 """
 EXCESS_MAX: Final = 200
 """Number of datagrams over the rate limit after which a sender is blocked. The count restarts every few seconds

@@ -22,6 +22,7 @@ PASSING = {
     *("not-ready", "no-ring", "no-free-address", "owner-unreachable", "block-disputed", "route-missing"),
     *("peer-unreachable", "target-unreachable", "no-route-to-host", "no-tunnel", "tunnel-device-down", "wrong-clock"),
     *("sends-too-much", "packets-dropped", "revision-behind", "revision-missing", "docker-unreachable"),
+    "limit-reached",
 }
 """The codes that a healthy host can report while it is overloaded or briefly cut off."""
 DRASTIC = re.compile(r"weavemesh (reset|secret|expel)|--init\b|--initial-peers|--no-resume|(new|cluster) secret")

@@ -132,6 +132,26 @@ def test_a_thousand_first_connections_to_changing_addresses_work(site):
     assert len(site.pay.call(act)) == 1000
 
 
+def test_a_thousand_simultaneous_lookups_are_answered_and_allowed(site):
+    wanted = list(itertools.product(range(110_000, 111_000), (4, 6)))
+    with ExitStack() as stack:
+        # The resolver's socket is shared with this one, which gets the queries because it was bound later.
+        server = stack.enter_context(site.internet.call(lambda: socket.socket(type=socket.SOCK_DGRAM)))
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        server.settimeout(30)
+        server.bind((OUTSIDE, 53))
+        clients = site.pay.call(lambda: [stack.enter_context(dns.connected(OUTSIDE)) for _ in range(40)]) * 50
+        responses = []
+        for client, (number, version) in zip(clients, wanted, strict=True):
+            client.send(dns.question(f"{number}-alias.example.com", version))
+            query, source = server.recvfrom(512)
+            responses.append((dns.responses(query)[0], source))
+        for response in responses:
+            server.sendto(*response)
+        assert len({dns.receive(client) for client in clients}) == 2000
+    assert site.pay.call(lambda: all(first_packet_passes(address(*pair)) for pair in wanted))
+
+
 def test_several_answers_in_one_segment_count(site):
     numbers = [next(_numbers) for _ in range(3)]
 
@@ -245,6 +265,7 @@ def test_a_flood_of_one_pod_takes_nothing_from_another(site):
         wait_until(lambda: queued(site.host) > before + 1000, what="the flood")
         for _ in range(20):
             assert works_at_once(site.pay, OUTSIDE)
+        wait_until(lambda: "noisy exceeds" in site.host.weavemesh("status", check=False).stdout, what="the problem")
 
 
 def test_marks_of_other_programs_change_nothing(site):

@@ -10,3 +10,10 @@ SENDS_TOO_MUCH = Code(
     remedy="The problem ends 30 s after the last excess. If it lasts, reduce the changes on that host. Only if nothing "
     "there explains them, see docs/guides/compromised-host.md.",
 )
+LIMIT_REACHED = Code(
+    name="limit-reached",
+    meaning="A container or device of this host exceeds a limit, so some of its packets are dropped.",
+    cause="The message names the limit and its user. docs/reference/limits.md has the numbers.",
+    remedy="The problem ends 30 s after the last excess. If it lasts, look for a program that retries in a loop, or "
+    "let the program cache DNS responses.",
+)

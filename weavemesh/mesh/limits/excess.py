@@ -1,4 +1,4 @@
-"""Reports hosts that use too much of a resource that all peers share, in `weavemesh status` and in the log."""
+"""Reports hosts and local containers that use too much of a limited resource, in `weavemesh status` and in the log."""
 
 import asyncio
 from collections.abc import Callable
@@ -30,6 +30,7 @@ class Excess:
         """
         self._lineages, self._nickname, self._review = lineages, nickname, review
         self._noted: dict[str, tuple[Lineage, float]] = {}
+        self._local: dict[str, tuple[str, float]] = {}
 
     def note(self, largest: Lineage, what: str) -> None:
         """Record that a limit was exceeded.
@@ -41,8 +42,15 @@ class Excess:
             log(WARNING, Event.LIMIT_REACHED, reason=self._sentence(largest, [what]))
         self._noted[what] = largest, now
 
+    def note_local(self, who: str, what: str) -> None:
+        """Record that the container or device of this host that is called `who` exceeded the limit on `what`."""
+        now, sentence = asyncio.get_running_loop().time(), f"{who} exceeds the limit on {what}, so some are dropped"
+        if what not in self._local or now >= self._local[what][1] + SHOWN_S:
+            log(WARNING, Event.LIMIT_REACHED, reason=sentence)
+        self._local[what] = sentence, now
+
     def problems(self) -> tuple[Problem, ...]:
-        """Return a problem for each host or lineage that has recently used too much of a resource that all peers share.
+        """Return a problem for each host, lineage or local container that has recently exceeded a limit.
 
         A host is not reported separately if it belongs to a lineage that is already reported.
         """
@@ -52,7 +60,13 @@ class Excess:
             if now < noted_at + SHOWN_S:
                 around = (group for group in limits if len(group) > 1 and largest[: len(group)] == group)
                 limits.setdefault(next(around, largest), []).append(what)
-        return tuple(self._problem(largest, sorted(resources)) for largest, resources in reversed(limits.items()))
+        hosts = (self._problem(largest, sorted(resources)) for largest, resources in reversed(limits.items()))
+        local = (
+            codes.LIMIT_REACHED(sentence, remedy="find out why it needs so many, and reduce its load", subject=what)
+            for what, (sentence, noted_at) in self._local.items()
+            if now < noted_at + SHOWN_S
+        )
+        return (*hosts, *local)
 
     def _problem(self, largest: Lineage, resources: list[str]) -> Problem:
         peers = [name for name in largest if is_peer_name(name)]

@@ -31,8 +31,8 @@ LOG_DELAY_S: Final = 0.05
 The delay is shorter than the batching delay for denied packets. By the time the agent learns of a denied connection, it
 therefore already knows which domain name the client looked up.
 """
-LOG_BUFFER_BYTES: Final = 1 << 22
-"""Buffer size of the NFLOG socket that receives DNS packets, enough for about 8,000 queries.
+LOG_BUFFER_BYTES: Final = 1 << 24
+"""Buffer size of the NFLOG socket that receives DNS packets, enough for about 32,000 queries.
 
 The memory is used only while packets are waiting to be read.
 """

@@ -19,7 +19,7 @@ from msgspec import Struct
 from weavemesh.policy.domains.message import Answer, question_of, read_answer
 from weavemesh.policy.domains.packet import SYN, Packet
 
-QUESTIONS_MAX: Final = 4096
+QUESTIONS_MAX: Final = 16_384
 """Maximum number of outstanding queries per pod. The oldest query is evicted first."""
 QUESTION_S: Final = 30.0
 """How long a query waits for its response. This is the longest timeout that resolv.conf(5) allows."""
@@ -30,7 +30,7 @@ NAMES_MAX: Final = 512
 
 The limit applies per pod. Each address takes about 200 bytes.
 """
-TARGETS_MAX: Final = 512
+TARGETS_MAX: Final = 2048
 """Maximum number of CNAME targets remembered per pod."""
 ALIASES_MAX: Final = 8
 """Maximum number of DNS names that the agent remembers as pointing to the same CNAME target.

@@ -7,7 +7,7 @@ the addresses in the response. Each pod has its own FIFO queue of held packets, 
 import asyncio
 import time
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from gossip.token_bucket import TokenBucket
@@ -31,12 +31,14 @@ LOG_PAUSE_S: Final = 0.02
 
 The pause does not delay DNS responses that are waiting in the netfilter queue.
 """
-WAITING_MAX: Final = 2048
+WAITING_MAX: Final = 4096
 """Maximum number of intercepted DNS response packets that may wait for delivery to one pod. Further packets are
 dropped.
 """
-BYTES_PER_S: Final = 1_000_000
+BYTES_PER_S: Final = 2_000_000
 """Rate limit and burst size, in bytes, for the intercepted DNS responses to one pod. Excess packets are dropped."""
+CHARGED_BYTES_MIN: Final = 500
+"""A smaller response counts as this many bytes, so a pod gets at most 4,000 responses per second."""
 BATCH_MAX: Final = 64
 """Maximum number of one pod's packets to process before yielding to other pods."""
 
@@ -78,8 +80,9 @@ class Reader:
     A pod is identified by its IPv4 mesh address, which is also the last 4 bytes of its IPv6 address.
     """
 
-    def __init__(self, sets: DomainSets) -> None:
-        self._sets = sets
+    def __init__(self, sets: DomainSets, *, on_dropped: Callable[[IPAddress], None]) -> None:
+        """Create the reader. `on_dropped` is called with the address of a pod that loses responses to a limit."""
+        self._sets, self._on_dropped = sets, on_dropped
         self._pods: dict[bytes, _Pod] = {}
         self._held: frozenset[bytes] = frozenset()
         self._bridged: Mapping[bytes, bytes] = {}
@@ -190,18 +193,21 @@ class Reader:
                     pod.has_task = False
 
     def _read_queue(self, queue: PacketQueue, group: asyncio.TaskGroup) -> None:
-        now = time.monotonic()
+        now, over_limit = time.monotonic(), set[_Pod]()
         for queued in queue.waiting():
-            packet = Packet.parse(queued.content)
+            packet, cost = Packet.parse(queued.content), max(len(queued.content), CHARGED_BYTES_MIN)
             if packet is None or (pod := self._pods.get(self._key(packet.destination))) is None:
                 queue.decide([Verdict(queued.number)])
-            elif len(pod.waiting) >= WAITING_MAX or not pod.bytes.take(now, count=len(queued.content)):
+            elif len(pod.waiting) >= WAITING_MAX or not pod.bytes.take(now, count=cost):
                 queue.decide([Verdict(queued.number, is_accepted=False)])
+                over_limit.add(pod)
             else:
                 pod.waiting.append(_Held(queued.number, packet, now))
                 if not pod.has_task:
                     pod.has_task = True
                     group.create_task(self._release(pod, queue))
+        for pod in over_limit:
+            self._on_dropped(pod.address)
 
     async def _release(self, pod: _Pod, queue: PacketQueue) -> None:
         while pod.waiting:

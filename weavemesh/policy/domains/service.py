@@ -61,7 +61,7 @@ class DomainService(Service):
         self._directory, self._peers, self._pool, self._mesh_dns = directory, peers, pool, mesh_dns
         self.sets = DomainSets(folder, table=policy_table)
         self._reuse = AddressReuse(directory, pool, self.sets)
-        self._reader = Reader(self.sets)
+        self._reader = Reader(self.sets, on_dropped=self._on_dropped)
         self._follower = Follower(self._reader, tunnel=tunnel)
         self._former = FormerResolvers(folder)
         self._is_open = False
@@ -168,6 +168,9 @@ class DomainService(Service):
     def _current_resolvers(self) -> frozenset[IPAddress]:
         own = (self._mesh_dns, self._peers.own_address) if self._mesh_dns else ()
         return self.host_resolvers.union(filter(None, own), *(former for _, former in self.outdated))
+
+    def _on_dropped(self, pod: IPAddress) -> None:
+        self._peers.excess.note_local(self.sets.display_name(pod.packed), "DNS responses under domain policies")
 
     def _on_peers_changed(self) -> None:
         if self._current_resolvers() != self.resolvers:

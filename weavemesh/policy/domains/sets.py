@@ -115,13 +115,17 @@ class DomainSets:
         self._file.revoke(address)
         self._mark(self.learned.revoke(address))
 
+    def display_name(self, pod: bytes) -> str:
+        """Return the name of the pod with this packed IPv4 address, or the address if the name is unknown."""
+        return self._display_names.get(pod) or str(IPv4Address(pod))
+
     def problems(self) -> Iterator[Problem]:
         """Yield the problems that keep resolved IP addresses from being added to the firewall or saved to disk."""
         yield from self._reconciler.problems
         if error := self._file.error:
             yield replace(error.problem, sentence=f"a restart would forget addresses of domains: {error.sentence}")
         for pod, (name, _) in self.learned.refused.items():
-            display_name = self._display_names.get(pod) or str(IPv4Address(pod))
+            display_name = self.display_name(pod)
             yield codes.DOMAIN_ADDRESSES_FULL(
                 f"{display_name} has resolved too many addresses for domains, so new ones are denied, last for {name}",
                 remedy="allow the networks of these servers in place of their names, or let it ask for fewer names",

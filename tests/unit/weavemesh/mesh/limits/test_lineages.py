@@ -68,6 +68,18 @@ def test_member_is_named_once_and_only_for_a_while():
     simloop.run(0, scenario())
 
 
+def test_local_container_is_named_with_its_limit_for_a_while():
+    async def scenario():
+        excess = Excess(lineages_of(HONEST), {}.get, review=lambda: None)
+        excess.note_local("crawler", "DNS queries")
+        (problem,) = excess.problems()
+        assert (problem.code, problem.subject) == ("limit-reached", "DNS queries") and "crawler" in problem.sentence
+        await asyncio.sleep(SHOWN_S)
+        assert not excess.problems()
+
+    simloop.run(0, scenario())
+
+
 def test_pass_for_an_honest_host_does_not_wait_for_a_heavy_user():
     passes, ghost = PassBudget(), (UNPROVEN, FIRST, MALLORY)
     passes._time.spend(ghost, 0.0, count=1.1 * BURST_S)

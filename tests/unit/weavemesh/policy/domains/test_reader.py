@@ -1,11 +1,21 @@
-"""Tests that a packet log that never drains does not stall the agent."""
+"""Tests how the reader of DNS packets handles bursts and floods."""
 
 import asyncio
 import socket
+import struct
+from ipaddress import IPv4Address
+from types import SimpleNamespace
 
+import pytest
+
+from tests.toolkit import changing_dns as dns
+from tests.toolkit.waiting import until
 from weavemesh.linux.netlink.nflog import LoggedPacket
-from weavemesh.policy.domains import table
+from weavemesh.linux.netlink.nfqueue import QueuedPacket
+from weavemesh.policy.domains import reader, table
 from weavemesh.policy.domains.reader import Reader
+
+POD, RESOLVER = (IPv4Address("10.32.0.2"), 40000), (IPv4Address("192.0.2.53"), 53)
 
 
 class EndlessLog:
@@ -20,7 +30,7 @@ class EndlessLog:
 async def test_other_work_has_its_turns_during_a_flood():
     async def main(log):
         async with asyncio.TaskGroup() as group:
-            reading = group.create_task(Reader(None).read(log))
+            reading = group.create_task(Reader(None, on_dropped=None).read(log))
             while (before := log.count) < 100_000:
                 await asyncio.sleep(0)
                 assert log.count - before <= 1000
@@ -30,3 +40,52 @@ async def test_other_work_has_its_turns_during_a_flood():
     with readable, sender:
         sender.send(b"x")
         await main(EndlessLog(readable))
+
+
+def datagram(source, destination, content):
+    udp = struct.pack("!4H", source[1], destination[1], 8 + len(content), 0) + content
+    return struct.pack("!BxH4xBB2x", 0x45, 20 + len(udp), 64, 17) + source[0].packed + destination[0].packed + udp
+
+
+class Burst:
+    """A packet log or queue that delivers all of its packets at once."""
+
+    def __init__(self, readable, packets):
+        self.fileno, self.packets, self.verdicts = readable.fileno, packets, []
+        self.decide = self.verdicts.extend
+
+    def waiting(self, **_):
+        packets, self.packets = self.packets, []
+        return packets
+
+
+@pytest.mark.parametrize(
+    ("count", "response_bytes", "delivered", "named"),
+    [(2000, 900, 2000, []), (table.HELD_PER_S, 100, 4000, [POD[0]])],
+    ids=["1,000 lookups of both families", "all that the kernel passes"],
+)
+async def test_a_burst_is_delivered_and_learned_or_its_pod_is_named(count, response_bytes, delivered, named):
+    queries = [dns.question(f"{number // 2}.example.com", (4, 6)[number % 2]) for number in range(count)]
+    searches = [dns.question(f"{number}.cluster.local") for number in range(6000)]
+    responses = (datagram(RESOLVER, POD, dns.responses(query)[0].ljust(response_bytes)) for query in queries)
+    logged = [LoggedPacket(table.QUESTION, datagram(POD, RESOLVER, query)) for query in queries + searches]
+    assert len(logged) <= table.ASKED_PER_S
+    learned, dropped = [], []
+
+    async def learn(_pod, _name, addresses, _ttl_s):
+        learned.extend(addresses)
+
+    dns_reader = Reader(SimpleNamespace(learn=learn), on_dropped=dropped.append)
+    dns_reader.set_pods([POD[0]], [POD[0]])
+    readable, idle = socket.socketpair()
+    with readable, idle, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(reader, "OVERDUE_S", 600)
+        idle.send(b"x")
+        queue = Burst(readable, [QueuedPacket(*numbered) for numbered in enumerate(responses)])
+        async with asyncio.TaskGroup() as group:
+            tasks = group.create_task(dns_reader.read(Burst(idle, logged))), group.create_task(dns_reader.hold(queue))
+            await until(lambda: len(queue.verdicts) == count)
+            for task in tasks:
+                task.cancel()
+    assert sum(verdict.is_accepted for verdict in queue.verdicts) == len(learned) == delivered
+    assert dropped == named

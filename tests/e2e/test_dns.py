@@ -289,7 +289,7 @@ def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair
 
     def flood():
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
-            for _ in range(5000):
+            for _ in range(20_000):
                 client.sendto(wire, (address, 53))
                 time.sleep(0.0001)
 

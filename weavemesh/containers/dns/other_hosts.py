@@ -10,14 +10,14 @@ from gossip import FairBucket, FairShare, Lineage
 from weavemesh.base.types import IPAddress
 from weavemesh.mesh.limits.excess import Excess
 
-CPU_S_PER_S: Final = 0.04
-"""CPU budget for the queries of all other hosts combined, in CPU seconds per second. It allows 50 to 100 queries per
-second.
+CPU_S_PER_S: Final = 0.2
+"""CPU budget for the queries of all other hosts combined, in CPU seconds per second. It allows about 330 queries
+per second.
 """
-LOOP_S: Final = 3e-4
+LOOP_S: Final = 1e-4
 """Estimated CPU time that the event loop adds to each query. The server cannot measure this overhead."""
-BURST_S: Final = 0.1
-WAITING_MAX: Final = 64
+BURST_S: Final = 1.0
+WAITING_MAX: Final = 512
 """Maximum number of TCP connections and pending forwarded DNS queries, in total, from clients on other hosts."""
 
 _WHAT: Final = "DNS queries"

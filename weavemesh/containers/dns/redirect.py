@@ -27,8 +27,11 @@ SOCKET_PORTS: Final = range(653, 665)
 """Candidate ports for the server's sockets; the first free one is used. They are privileged ports, so only root can
 bind them, and they lie below the ports that NFS clients use, which start at 665.
 """
-TUNNEL_PACKETS_PER_S: Final = 150
-"""Maximum rate of DNS packets that the server accepts from all other hosts combined."""
+TUNNEL_PACKETS_PER_S: Final = 2000
+"""Maximum rate of DNS packets that the server accepts from all other hosts combined.
+
+The kernel drops the rest silently, so this is above the limit in `other_hosts`, which `weavemesh status` reports.
+"""
 
 _FIRST, _LAST = -1000, 1000
 _FIELDS: Final[Mapping[Field, Field]] = {"udp sport": "udp dport", "tcp sport": "tcp dport"}

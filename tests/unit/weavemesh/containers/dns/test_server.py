@@ -204,7 +204,7 @@ def test_connections_of_another_host_displace_only_its_own(tmp_path):
         honest = [
             await asyncio.open_connection(SERVER, client.port, local_addr=(it, 0)) for it in (SERVER, "127.0.2.1")
         ]
-        ghosts = [f"127.0.1.{number + 1}" for number in range(limits.CONNECTIONS_MAX + other_hosts.WAITING_MAX)]
+        ghosts = [f"127.0.1.{number % 250 + 1}" for number in range(other_hosts.WAITING_MAX + 64)]
         silent = [await asyncio.open_connection(SERVER, client.port, local_addr=(ghost, 0)) for ghost in ghosts]
         honest.append(await asyncio.open_connection(SERVER, client.port, local_addr=("127.0.2.2", 0)))
         for reader, writer in reversed(honest):

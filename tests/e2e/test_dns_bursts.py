@@ -3,6 +3,7 @@
 import json
 import socket
 import sys
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -66,16 +67,21 @@ def site(module_lab):
         yield host, host.add_container("web")[0], laptop
 
 
-def burst(name, server=SERVER, lookups=LOOKUPS):
-    """Send the A and AAAA queries of all lookups at once. Each must be answered without a retry."""
-    wires = [make_query(name.format(n // 2), ("A", "AAAA")[n % 2], id=n).to_wire() for n in range(2 * lookups)]
+def burst(name, server=SERVER, *, attempts=1):
+    """Send the A and AAAA queries of all lookups at once. Each must be answered, by default without a retry."""
+    wires = {n: make_query(name.format(n // 2), ("A", "AAAA")[n % 2], id=n).to_wire() for n in range(2 * LOOKUPS)}
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 2**23)
-        client.settimeout(60)
-        for wire in wires:
-            client.sendto(wire, (server, 53))
-        responses = [client.recv(512) for _ in wires]
-    assert len({response[:2] for response in responses if response[3] & 15 in (0, 3)}) == len(wires)
+        client.settimeout(60 / attempts)
+        for _ in range(attempts):
+            for wire in wires.values():
+                client.sendto(wire, (server, 53))
+            with suppress(TimeoutError):
+                while wires:
+                    response = client.recv(512)
+                    assert response[3] & 15 in (0, 3)
+                    wires.pop(int.from_bytes(response[:2]), None)
+    assert len(wires) == 0
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -94,11 +100,11 @@ def test_a_thousand_lookups_of_a_device_are_answered(site):
     bring_up_device(
         laptop, json.loads(host.weavemesh("device", "add", "laptop", "--no-dns", "--json").stdout)["config"]
     )
-    # The default queue of wireguard-go's device would drop most of the burst before it leaves the laptop.
-    laptop.ip("link", "set", "wmlaptop", "txqueuelen", "5000")
     server = addresses_of(host)[0]
     wait_until(lambda: laptop.run("dig", f"@{server}", "web", check=False).returncode == 0, what="the tunnel")
-    laptop.call(partial(burst, "laptop{}.example.com", server))
+    # The buffers of wireguard-go drop part of such a burst before it reaches the server.
+    laptop.call(partial(burst, "laptop{}.example.com", server, attempts=20))
+    assert host.status()["dns"]["dropped"] == 0
 
 
 def test_a_stored_answer_follows_a_change_at_once(site):

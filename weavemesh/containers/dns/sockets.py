@@ -14,8 +14,9 @@ from weavemesh.containers.dns import codes
 
 PORT: Final = 53
 _BACKLOG: Final = 2048
-_SO_RCVBUFFORCE, _RECEIVE_BYTES = 33, 4 * 2**20
-"""The kernel doubles this size, which then holds about 10,000 queries while the agent is busy."""
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
+_BUFFER_BYTES: Final = 4 * 2**20
+"""Room for about 10,000 unread queries, and as many responses that a domain policy holds."""
 _IP_FREEBIND: Final = 15
 """The IP_FREEBIND socket option, which Python's `socket` module lacks. It is needed because the server's address may be
 assigned later or be removed briefly.
@@ -36,9 +37,9 @@ def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.sock
                 server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             server.bind((str(address), port))
         opened[1].listen(_BACKLOG)
-        for option in (socket.SO_RCVBUF, _SO_RCVBUFFORCE):
+        for option in (socket.SO_RCVBUF, _SO_RCVBUFFORCE, _SO_SNDBUFFORCE):
             with suppress(PermissionError):
-                opened[0].setsockopt(socket.SOL_SOCKET, option, _RECEIVE_BYTES)
+                opened[0].setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
     except OSError as error:
         for server in opened:
             server.close()

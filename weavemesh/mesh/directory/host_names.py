@@ -40,7 +40,8 @@ class HostNames:
         """
         if name in self._nicknames:
             return self._current_nicknames([PeerName(name)])
-        named = self._by_name.get(name, ())
+        if not (named := self._by_name.get(name)):
+            return {}
         proven = self._peers.lineages.answered.intersection(named)
         return self._current_nicknames(proven) or self._current_nicknames(named)
 

@@ -107,7 +107,7 @@ class Lookup:
         For a name of the form `NAME.HOST`, only this host is trusted, so that no peer can answer for another.
         """
         keys = (service_key(name, kind=kind, project=project) for kind in (PROJECT_KIND, *SERVICE_KINDS))
-        own = [self._peers.own_name] if "on host" in self.order(name) else []
+        own = [self._peers.own_name] if "." in name and "on host" in self.order(name) else []
         return any(self._has(peer, key) for key in keys for peer in own or self._index.candidates(key))
 
     def is_parent(self, name: str) -> bool:
@@ -197,6 +197,8 @@ class Lookup:
         if (match := self._cache.get(key)) is not None:
             return match
         hosts, lineages = self._index.candidates(key), self._peers.lineages
+        if not hosts:
+            return _Match([], None)
         namesakes = self._hosts.namesakes(name) if name else ()
         hosts = [peer for peer in hosts if not self._presence.has_lost_agent(peer)] if needs_agent else hosts
 

@@ -197,7 +197,8 @@ def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, tmp_path, 
     branch.nft(f"table inet closed {{ chain input {{ {closed}; }}; }}")
 
     def public_dns(address):
-        return dnsmasq(resolver, ROUTER, "--local=/example.com/", f"--host-record=vpn.example.com,{address}")
+        records = "--cname=vpn.example.com,lb.example.com", f"--host-record=lb.example.com,{address}"
+        return dnsmasq(resolver, ROUTER, "--local=/example.com/", *records)
 
     with (
         systemd_resolved.prepared(branch, systemd_resolved.unpack(tmp_path)),

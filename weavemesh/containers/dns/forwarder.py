@@ -124,7 +124,7 @@ class Forwarder:
         """
         if forwarded in self._pending:
             return asyncio.shield(self._pending[forwarded])
-        is_below = self._signed.names and self._signed.is_at_or_below_name(name)
+        is_below = (self._signed.names or self._signed.spared) and self._signed.is_at_or_below_name(name)
         if domain := self.domain_of(name):
             asked = self.domains.ask(domain, forwarded)
         elif is_below and (servers := self._resolvers.behind_stub()) is not None:

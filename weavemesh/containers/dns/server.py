@@ -293,7 +293,8 @@ class Server:
             # names outside the domain. Ask another resolver unless the response already has records for `name`.
             return domain is not None and not any(rrset.name == name for rrset in response.answer)
 
-        if (rest := cnames.cut(response, is_elsewhere)) is None:
+        is_spared = question.name in self._zone.signed.spared and client.address in self._zone.host_addresses
+        if is_spared or (rest := cnames.cut(response, is_elsewhere)) is None:
             return response
         if aliases == cnames.FOLLOWED_MAX:
             return error_response(query, dns.rcode.SERVFAIL)

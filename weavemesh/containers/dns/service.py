@@ -9,8 +9,6 @@ from ipaddress import IPv4Address
 from logging import WARNING
 from typing import Final
 
-from msgspec.structs import replace
-
 from gossip import NO_ADDRESSES, Lineage
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
@@ -123,8 +121,7 @@ class DnsService(Service):
         self._zone.host_addresses = self._addresses()
         if (signed := self._signed.sparing(self._needed_names())) != self._zone.signed:
             self._zone.signed = signed
-            # The forwarder bypasses systemd-resolved only if there are names.
-            self._forwarder.set_signed(replace(signed, names={**dict.fromkeys(signed.spared, ()), **signed.names}))
+            self._forwarder.set_signed(signed)
             self._changed.set()
 
     def _needed_names(self) -> Iterable[str]:

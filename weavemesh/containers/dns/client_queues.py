@@ -8,6 +8,7 @@ import resource
 import time
 from collections import deque
 from collections.abc import Callable
+from itertools import chain
 from typing import Any, Final, Generic, TypeVar
 
 from weavemesh.base import supervision
@@ -94,6 +95,10 @@ class ClientQueues(Generic[Item]):
             largest = max(self._pending, key=lambda client: len(self._pending[client]))
             self._release(largest, oldest := next(iter(self._pending[largest])))
             self._dropped(largest, "pending queries", oldest.cancel())
+
+    def cancel_pending(self) -> None:
+        for query in chain(*self._pending.values()):
+            query.cancel()
 
     def _release(self, source: str, query: asyncio.Future[Any]) -> None:
         if query in (pending := self._pending.get(source, {})):

@@ -121,6 +121,8 @@ class Server:
             finally:
                 loop.remove_reader(datagrams)
                 del self._sockets[datagrams]
+                if not self._sockets:
+                    self._queues.cancel_pending()
 
     def _read_datagrams(self, datagrams: socket.socket, group: asyncio.TaskGroup) -> None:
         with suppress(OSError):

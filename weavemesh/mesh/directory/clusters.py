@@ -74,6 +74,7 @@ class Clusters(Service):
         self._mesh, self._peers, self._nodes, self._folder = mesh, peers, nodes, folder
         self.own = own
         self.own_name = own and own.name
+        self.exist = own is not None
         self.are_several = False
         """True if the hosts that own addresses belong to more than one cluster."""
         self.changed = Notifier[PeerName]("a change of a cluster")
@@ -237,8 +238,8 @@ class Clusters(Service):
     def _announce(self, peers: set[PeerName]) -> None:
         if not peers:
             return
-        clusters = filter(None, (self.own, *map(self.of, self._owners)))
-        self.are_several = len({cluster.id for cluster in clusters}) > 1
+        ids = {cluster.id for cluster in (self.own, *map(self.of, self._owners)) if cluster}
+        self.exist, self.are_several = bool(ids), len(ids) > 1
         for peer in peers if self.own_name else ():
             if peer in self._owners and self.is_unconfirmed(peer):
                 self._unconfirmed_since.setdefault(peer, time.monotonic())

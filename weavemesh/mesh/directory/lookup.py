@@ -13,6 +13,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from gossip import Lineage, PeerName
+from weavemesh.mesh.directory.clusters import Clusters
 from weavemesh.mesh.directory.document import PROJECT_KIND, SERVICE_KINDS
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, export_key, key_of, parent_key, service_key
@@ -49,8 +50,16 @@ class Lookup:
     """Resolves the DNS names of the mesh's hosts, pods, containers and services to addresses."""
 
     def __init__(
-        self, index: NameIndex, hosts: HostNames, presence: Presence, peers: PeerTable, *, domain: str | None
+        self,
+        index: NameIndex,
+        hosts: HostNames,
+        presence: Presence,
+        peers: PeerTable,
+        *,
+        clusters: Clusters,
+        domain: str | None,
     ) -> None:
+        self._clusters = clusters
         self._index, self._hosts, self._presence, self._peers = index, hosts, presence, peers
         self._domain = (domain or "").lower().rstrip(".")
         self._cache: dict[int, _Match] = {}
@@ -67,7 +76,9 @@ class Lookup:
         """Return the `lookup_order` of a name, given the current hosts."""
         rest, _, last = name.rpartition(".")
         hosts = self._hosts_called(last)
-        return lookup_order(name, is_host_id=name in hosts, ends_with_host=bool(rest and hosts))
+        return lookup_order(
+            name, is_host_id=name in hosts, ends_with_host=bool(rest and hosts), has_clusters=self._clusters.exist
+        )
 
     def resolve_as(self, source: Source, name: str) -> list[Entry]:
         """Resolve one kind of name. The result is empty for the mesh file and for kinds that depend on the client."""
@@ -154,7 +165,7 @@ class Lookup:
         name = name.lower()
         if not is_dns_name(name):
             return "it is not a DNS name"
-        if is_export(name):
+        if self._clusters.exist and is_export(name):
             return "names of this form are reserved for exported Services"
         labels = name.split(".")
         endings = [".".join(labels[start:]) for start in range(len(labels))]

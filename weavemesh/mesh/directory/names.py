@@ -22,18 +22,19 @@ Source = Literal["project", "mesh file", "export", "host ID", "on host", "inside
 """
 
 
-def lookup_order(name: str, *, is_host_id: bool, ends_with_host: bool) -> tuple[Source, ...]:
+def lookup_order(name: str, *, is_host_id: bool, ends_with_host: bool, has_clusters: bool = True) -> tuple[Source, ...]:
     """Return the kinds of names that may answer for `name`. The first one that has the name wins."""
     if is_host_id:
         return "mesh file", "host ID"
     if "." not in name:
         return "project", "mesh file", "inside", "outside", "bridge", "service"
     # Any peer can add names to a project, and must not hijack a dotted name of the mesh file that way.
-    if is_export(name):
-        return "mesh file", "project", "export"
+    first: tuple[Source, ...] = ("mesh file", "project", "export") if is_export(name) else ("mesh file", "project")
+    if has_clusters and is_export(name):
+        return first
     if ends_with_host:
-        return "mesh file", "project", "on host", "bridge", "service"
-    return "mesh file", "project", "inside", "outside", "bridge", "service"
+        return *first, "on host", "bridge", "service"
+    return *first, "inside", "outside", "bridge", "service"
 
 
 def is_export(name: str) -> bool:

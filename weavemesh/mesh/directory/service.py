@@ -127,7 +127,7 @@ class Directory(Service):
         self._presence = presence
         presence.changed.watch(self.changed.notify)
         self.host_names = HostNames(mesh.core, peers)
-        self.lookup = Lookup(self._index, self.host_names, self._presence, peers, domain=domain)
+        self.lookup = Lookup(self._index, self.host_names, self._presence, peers, clusters=clusters, domain=domain)
         peers.watch(self._on_peers_changed)
         clusters.changed.watch(self.host_changed.notify)
         mesh.watch_documents(self._on_document)
@@ -178,7 +178,9 @@ class Directory(Service):
 
     def conflict(self, entry: Entry) -> str | None:
         """If `entry` is a user-added name that does not resolve, return the reason."""
-        may_lose = entry.kind == "custom" and (self._is_outside(entry) or is_export(entry.name))
+        may_lose = entry.kind == "custom" and (
+            self._is_outside(entry) or (self.clusters.exist and is_export(entry.name))
+        )
         return self.lookup.conflict(entry.name) if may_lose else None
 
     def nickname(self, peer: PeerName) -> str:

@@ -174,3 +174,12 @@ def test_a_name_with_names_below_it_exists_unless_that_ends_a_containers_search(
         assert mesh.ask("example.com.mesh.internal").rcode() == dns.rcode.NXDOMAIN
 
     play(scenario)
+
+
+def test_a_mesh_without_kubernetes_reserves_no_names_for_exports(play):
+    def scenario(mesh):
+        del mesh.host.documents.clusters[OTHER]
+        mesh.call(OTHER, "host2")
+        assert mesh.claim("added", "api.prod.svc") == mesh.find("api.prod.svc")
+
+    play(scenario)

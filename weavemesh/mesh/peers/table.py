@@ -35,10 +35,8 @@ class _Entry(Struct, frozen=True):
     planned: PlannedPeer
     path: PathPeer
     address: IPv4Address | None
-    """The mesh address that the peer has published, or None if it has no address."""
-    had_address: bool
-    """True if the peer has had a mesh address at any time since it became known. A peer does not answer connectivity
-    checks until it has an address.
+    """The last mesh address that the peer has published, or None if it has had none since it became known. A peer does
+    not answer connectivity checks until it has an address.
     """
     inputs: object
 
@@ -210,14 +208,12 @@ class PeerTable:
         Peers that own no blocks are excluded, because no traffic goes to them and they could be Sybil hosts.
         """
         self._refresh()
-        return {
-            name: entry.path for name, entry in sorted(self._entries.items()) if entry.had_address and self.owned(name)
-        }
+        return {name: entry.path for name, entry in sorted(self._entries.items()) if entry.address and self.owned(name)}
 
     def probe_addresses(self) -> dict[PeerName, IPv4Address]:
         """Map each peer to the mesh address at which to probe it.
 
-        Peers that have not published an address are omitted, because they may not have set up their tunnels yet. So are
+        Peers that never published an address are omitted, because they may not have set up their tunnels yet. So are
         peers that do not own their published address in the ring. A probe to such an address would not enter the peer's
         tunnel, and might even be answered by this host.
         """
@@ -300,8 +296,11 @@ class PeerTable:
         )
         if planned is None:
             return None
-        had_address = address is not None or (before is not None and before.had_address)
-        return _Entry(summary, planned, path_peer(view, summary), address, had_address, inputs)
+        # A restarting agent's first record has no address, but its tunnel still works. If the probes stopped, the host
+        # would count as down, and its names would not resolve.
+        if address is None and before is not None:
+            address = before.address
+        return _Entry(summary, planned, path_peer(view, summary), address, inputs)
 
 
 DIAL_ADDRESSES_MAX = 4

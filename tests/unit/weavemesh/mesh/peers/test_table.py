@@ -52,7 +52,7 @@ async def test_entry_of_a_peer_follows_its_changes(tmp_path, monkeypatch):
         theirs.driver.feed(restarted := said(theirs, address=None))
         await ours.until(lambda: (view := ours.mesh.peer(name)) is not None and view.summary == restarted.summary)
         table.changed(name)
-        assert table.probe_addresses() == {}
+        assert table.probe_addresses() == {name: IPv4Address("10.40.0.1")}, "its names depend on the probes"
         assert list(table.path_peers()) == [name], "it keeps its tunnels"
         table.set_ranges({})
         assert table.path_peers() == {}, "no packets are sent to it"

@@ -113,6 +113,9 @@ class Forwarder:
         response.flags |= upstream.flags & _RESPONSE_FLAGS
         response.ednsflags |= query.ednsflags & dns.flags.DO
         response.set_rcode(upstream.rcode())
+        if upstream.rcode() == dns.rcode.FORMERR and upstream.edns < 0:
+            # The missing OPT record tells the client to retry without EDNS (RFC 6891 §7).
+            response.use_edns(edns=False)
         for ours, theirs in zip(response.sections[1:], upstream.sections[1:], strict=True):
             ours.extend(dns.rrset.from_rdata_list(rrset.name, max(0, rrset.ttl - age_s), [*rrset]) for rrset in theirs)
         return response

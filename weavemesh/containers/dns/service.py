@@ -58,6 +58,8 @@ batches the many changes that occur when the host joins a mesh.
 """
 TEST_PAUSE_S: Final = 1.0
 """Minimum time between two health checks of the host's resolvers."""
+CATCH_UP_S, CATCH_UP_POLL_S = 4.0, 0.05
+"""How long negative answers may wait after a start. glibc retries after 5 s."""
 
 _NAME_CHARACTERS_MAX: Final = 253
 
@@ -234,6 +236,7 @@ class DnsService(Service):
         self._served, self._is_gateway_due = {}, True
         try:
             async with asyncio.TaskGroup() as group:
+                self._zone.catching_up = group.create_task(self._catch_up())
                 group.create_task(self._table.run())
                 group.create_task(self._fallback.run())
                 group.create_task(self._maintain_fallback_table())
@@ -258,6 +261,15 @@ class DnsService(Service):
             # stopped, queries for those names would leak to other resolvers.
             if not self._signed_domains():
                 await self._resolved.withdraw()
+
+    async def _catch_up(self) -> None:
+        """Wait for current documents, because the stored ones lack the containers that have started since."""
+        await self._listened.wait_until(lambda: self._served)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                while len(self._peers.ranges) > 1 and not self._host.mesh.core.has_current_documents():  # noqa: ASYNC110
+                    await asyncio.sleep(CATCH_UP_POLL_S)
+        self._zone.catching_up = None
 
     def _signed_domains(self) -> tuple[str, ...]:
         return tuple(sorted({*self._zone.signed.resolvers, *self._zone.signed.public_names}))

@@ -5,6 +5,7 @@ host. A bare `NAME` also resolves, for clients that do not try the search domain
 Docker's services, and the `signed` module adds the names in the mesh file.
 """
 
+import asyncio
 import random
 from collections.abc import Callable, Container
 from ipaddress import ip_address
@@ -80,6 +81,8 @@ class Zone:
         self._directory, self._services, self._mesh = directory, services, mesh
         self._balancer = Balancer()
         self.signed = SignedDns()
+        self.catching_up: asyncio.Future[None] | None = None
+        """Set while the names of other hosts may be out of date after a restart."""
         self.host_addresses: Container[IPAddress] = ()
         self._domain = dns.name.from_text(domain)
         self._domain_text = text_of(self._domain)
@@ -135,13 +138,21 @@ class Zone:
     def must_wait(self, question: Question, client: IPAddress) -> bool:
         """Return whether `wait` must be called before this query can be answered.
 
-        That is the case if dockerd has not yet described the client's container, or if the response to an AAAA query
-        depends on whether an A query follows.
+        That is the case if dockerd has not yet described the client's container, if a missing name may only be unknown
+        so far, or if the response to an AAAA query depends on whether an A query follows.
         """
+        if self._may_be_unknown(question, client):
+            return True
         if self._services.awaits(client) and self._name(question) is not None:
             return True
         lookup = self._find(question, client) if self._balancer.awaits(question, client) else None
         return lookup is not None and lookup.has_replicas
+
+    def _may_be_unknown(self, question: Question, client: IPAddress) -> bool:
+        if self.catching_up is None:
+            return False
+        lookup = self._find(question, client)
+        return self._name(question) is not None if lookup is None else not lookup.addresses
 
     def is_authoritative_for(self, name: str) -> bool:
         """Return whether a fully qualified name is in the mesh domain or is defined by the mesh file."""
@@ -156,11 +167,9 @@ class Zone:
         return self._of_signed(name).addresses
 
     async def wait(self, question: Question, client: IPAddress) -> None:
-        """Wait briefly for the information that determines the response to a query.
-
-        This is dockerd's description of the client's container and, for an AAAA query, whether the client also sends an
-        A query for the name.
-        """
+        """Wait briefly for the information that determines the response to a query (see `must_wait`)."""
+        if self.catching_up and self._may_be_unknown(question, client):
+            await asyncio.wait([self.catching_up])
         await self._services.wait(client)
         await self._balancer.wait(question, client)
 

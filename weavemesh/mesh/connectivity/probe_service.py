@@ -83,12 +83,10 @@ class TunnelProbes:
         self.feed = self._runner.feed
 
     def watch(self, addresses: Mapping[PeerName, IPv4Address]) -> None:
-        """Replace the set of peers to probe. Monitored peers stay, since a starting agent publishes no address."""
-        missing = {name: self._addresses[name] for name in self._monitored & self._addresses.keys() - addresses.keys()}
-        addresses = {**missing, **addresses}
+        """Replace the set of peers to probe."""
         if addresses == self._addresses:
             return
-        self._addresses = addresses
+        self._addresses = dict(addresses)
         self._names = {socket.inet_ntoa(address.packed): name for name, address in addresses.items()}
         for name in self._packet_bytes.keys() - addresses.keys():
             del self._packet_bytes[name]

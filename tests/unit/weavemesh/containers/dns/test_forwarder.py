@@ -259,3 +259,15 @@ def test_equal_queries_share_an_exchange_and_others_have_their_own_ports_and_ids
         assert len({query.id for query, _ in harness.first.asked}) > 15
 
     run_scenario(tmp_path, scenario, answers)
+
+
+def test_a_client_learns_that_the_resolver_lacks_edns(tmp_path):
+    def respond(query):
+        query.use_edns(edns=False)
+        return reply(query, rcode=dns.rcode.FORMERR)
+
+    async def scenario(harness):
+        response = await harness.ask(use_edns=0)
+        assert (response.rcode(), response.edns) == (dns.rcode.FORMERR, -1)
+
+    run_scenario(tmp_path, scenario, respond)

@@ -336,3 +336,19 @@ async def test_a_neighbour_waits_for_one_query_of_a_flood_and_loses_none():
     queues.put("late", "late")
     await queues.turn("late")
     assert handled[:3] == ["early", "flood", "late"] and dropped == ["flood"]
+
+
+def test_after_a_restart_only_missing_names_wait_for_current_documents(tmp_path):
+    async def scenario(client):
+        catching_up = client.server._zone.catching_up = asyncio.get_running_loop().create_future()
+
+        async def catch_up():
+            for name in ("db.mesh.internal", "example.com", "db.mesh.internal"):
+                assert addresses(await client.ask(name))
+            client.names.add("new", "10.32.0.20")
+            catching_up.set_result(None)
+
+        response, _ = await asyncio.gather(client.ask("new.mesh.internal"), catch_up())
+        assert addresses(response) == ["10.32.0.20"]
+
+    run_scenario(tmp_path, scenario)

@@ -5,8 +5,10 @@ from contextlib import suppress
 
 
 def allow_open_files(count: int) -> None:
-    """Raise this process's soft limit on open files to `count`, or to the hard limit if that is lower."""
+    """Raise this process's soft limit on open files to `count`, or to a hard limit that it may not raise."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < count:
         with suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, count) if hard > 0 else count, hard))
+            if 0 < hard < count:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (count, count))

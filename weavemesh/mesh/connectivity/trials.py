@@ -163,8 +163,10 @@ class Trials:
         loss = _loss(path, now)
         trial.tested, trial.loss_before, path.verify_by = candidate, loss, inf
         # A new session shows that handshakes pass, and keeps packets in flight from making WireGuard roam back. It
-        # loses those packets, so a path that was simply cut does without it. One that answers so soon was not cut.
-        is_suspect = candidate.kind in path.avoided or now < (path.since or 0.0) + timing.ANSWER_TIMEOUT_S
+        # loses those packets, so a path that was simply cut does without it. A pair that leaves a direct path
+        # as soon as it has taken it may be returning to one that passes only probes.
+        is_new = path.is_direct and now < (path.since or 0.0) + timing.ANSWER_TIMEOUT_S
+        is_suspect = candidate.kind in path.avoided or is_new
         trial.renews_session = self._table.is_controlling(path) and (loss > 0 or is_suspect)
         path.reapply_at = tuple(now + after for after in timing.REAPPLY_AFTER_S)
         self._table.set_endpoint(path, renew_session=trial.renews_session)

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 
 def allow_open_files(count: int) -> None:
-    """Raise this process's soft limit on open files to `count`, or to a hard limit that it may not raise."""
+    """Raise this process's limit on open files to `count`. Without CAP_SYS_RESOURCE, it stops at the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < count:
         with suppress(ValueError, OSError):

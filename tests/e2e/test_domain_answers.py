@@ -14,6 +14,7 @@ from tests.toolkit.changing_dns import MANY, address, first_packet_passes, look_
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
+from tests.toolkit.slow_agent import preferred
 from tests.toolkit.small_kernel import leave_out
 from weavemesh.linux.netlink.nfqueue import PacketQueue
 
@@ -261,7 +262,8 @@ def test_a_new_resolver_of_the_host_counts(site):
 def test_a_flood_of_one_pod_takes_nothing_from_another(site):
     noisy, _ = site.host.add_container("noisy", {"app": "pay"})
     before = queued(site.host)
-    with running(noisy.start(sys.executable, "-c", FLOOD, NEAR, dns.question("1-many.example.com").hex())):
+    flood = sys.executable, "-c", FLOOD, NEAR, dns.question("1-many.example.com").hex()
+    with preferred(site.host), running(noisy.start(*flood)):
         wait_until(lambda: queued(site.host) > before + 1000, what="the flood")
         for _ in range(20):
             assert works_at_once(site.pay, OUTSIDE)

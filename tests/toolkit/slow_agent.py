@@ -43,6 +43,24 @@ def agent_pid(machine):
 
 
 @contextmanager
+def preferred(machine):
+    """Let the agent have the CPU time that it needs, whatever other tests run at the same time."""
+
+    def set_nice(value):
+        os.setpriority(os.PRIO_PROCESS, pid, value)
+        # With autogroups, the scheduler weighs sessions against each other before it weighs processes.
+        with suppress(FileNotFoundError):
+            Path(f"/proc/{pid}/autogroup").write_text(str(value))
+
+    pid = agent_pid(machine)
+    set_nice(-10)
+    try:
+        yield
+    finally:
+        set_nice(0)
+
+
+@contextmanager
 def paused(pid):
     """Give a process no CPU time during the block."""
     os.kill(pid, signal.SIGSTOP)

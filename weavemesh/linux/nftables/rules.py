@@ -506,9 +506,9 @@ def limit(per_second: int, *, burst: int | None = None) -> Part:
     return (Expression("limit", {"RATE": per_second, "UNIT": 1, "BURST": burst or per_second, "TYPE": 0, "FLAGS": 0}),)
 
 
-def limit_over(per_second: int) -> Part:
+def limit_over(per_second: int, *, burst: int | None = None) -> Part:
     """Match only the packets that exceed a rate limit: `limit rate over …`."""
-    return (Expression("limit", {**limit(per_second)[0].attributes, "FLAGS": 1}),)
+    return (Expression("limit", {**limit(per_second, burst=burst)[0].attributes, "FLAGS": 1}),)
 
 
 def limit_by_iif(name: str, per_second: int, *, burst: int) -> Part:
@@ -522,7 +522,7 @@ def limit_by(field: Field, name: str, per_second: int, *, burst: int | None = No
 
     With `is_over`, match the packets that exceed the limit instead.
     """
-    (rate,) = limit_over(per_second) if is_over else limit(per_second, burst=burst)
+    (rate,) = (limit_over if is_over else limit)(per_second, burst=burst)
     update = {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER, "EXPR": rate}
     return *_LOCATIONS[field].protocol, _read(field), Expression("dynset", update)
 

@@ -22,7 +22,7 @@ from weavemesh.policy.domains.packet import Packet
 from weavemesh.policy.domains.sets import DomainSets
 
 OVERDUE_S: Final = 2.0
-"""How long a DNS response may wait for the agent to process it.
+"""How long a DNS response may wait behind other responses to the same pod.
 
 After this time, the response is delivered to the pod first, and its IP addresses are added to the firewall afterwards.
 """
@@ -35,12 +35,12 @@ WAITING_MAX: Final = 4096
 """Maximum number of intercepted DNS response packets that may wait for delivery to one pod. Further packets are
 dropped.
 """
-BYTES_PER_S: Final = 2_000_000
+BYTES_PER_S, BURST_BYTES = 900_000, 2_000_000
 """Rate limit and burst size, in bytes, for the intercepted DNS responses to one pod. Excess packets are dropped."""
 CHARGED_BYTES_MIN: Final = 500
-"""A smaller response counts as this many bytes, so a pod gets at most 4,000 responses per second."""
-BATCH_MAX: Final = 64
-"""Maximum number of one pod's packets to process before yielding to other pods."""
+"""A smaller response counts as this many bytes, so a pod gets at most 4,000 responses at once, and 1,800 per second."""
+TURN_BYTES: Final = 8192
+"""Bytes of one pod's responses to process before yielding to other pods. Their cost grows with their size."""
 
 _LOG_BATCH_MAX: Final = 256
 """Maximum number of DNS packets to read from the NFLOG socket before yielding to the event loop.
@@ -52,6 +52,8 @@ _LOG_BATCHES_PER_READ_MAX: Final = 256
 
 This is enough to drain a full socket buffer, but ensures that reading ends during a flood.
 """
+_LATE_BATCH_MAX: Final = 8
+"""Maximum number of delivered responses to learn from before yielding to the event loop."""
 _PART: Final = "a DNS answer"
 
 
@@ -59,6 +61,7 @@ class _Held(NamedTuple):
     number: int
     """The packet's ID in the netfilter queue."""
     packet: Packet
+    size: int
     since: float
 
 
@@ -69,8 +72,16 @@ class _Pod:
         self.address = address
         self.lookups = Lookups()
         self.waiting: deque[_Held] = deque()
-        self.bytes = TokenBucket(capacity=BYTES_PER_S, per_second=BYTES_PER_S)
+        self.bytes = TokenBucket(capacity=BURST_BYTES, per_second=BYTES_PER_S)
         self.has_task = False
+
+    def take_turn(self) -> list[_Held]:
+        """Remove and return the oldest waiting packets, until they reach TURN_BYTES."""
+        held, size = [], 0
+        while self.waiting and size < TURN_BYTES:
+            held.append(self.waiting.popleft())
+            size += held[-1].size
+        return held
 
 
 class Reader:
@@ -171,8 +182,8 @@ class Reader:
             await self._has_late.wait()
             self._has_late.clear()
             late, self._late = [(pod, answer) for (pod, _, _), answer in self._late.items()], {}
-            for start in range(0, len(late), BATCH_MAX):
-                await self._learn(late[start : start + BATCH_MAX])
+            for start in range(0, len(late), _LATE_BATCH_MAX):
+                await self._learn(late[start : start + _LATE_BATCH_MAX])
 
     async def hold(self, queue: PacketQueue) -> None:
         """Read DNS responses from the netfilter queue, and release each once the firewall allows the IP addresses in
@@ -202,7 +213,7 @@ class Reader:
                 queue.decide([Verdict(queued.number, is_accepted=False)])
                 over_limit.add(pod)
             else:
-                pod.waiting.append(_Held(queued.number, packet, now))
+                pod.waiting.append(_Held(queued.number, packet, len(queued.content), now))
                 if not pod.has_task:
                     pod.has_task = True
                     group.create_task(self._release(pod, queue))
@@ -211,8 +222,8 @@ class Reader:
 
     async def _release(self, pod: _Pod, queue: PacketQueue) -> None:
         while pod.waiting:
-            held = [pod.waiting.popleft() for _ in range(min(BATCH_MAX, len(pod.waiting)))]
-            verdicts = [Verdict(number) for number, _, _ in held]
+            held = pod.take_turn()
+            verdicts = [Verdict(response.number) for response in held]
             with supervision.contained(_PART):
                 verdicts = await self._learn_held(pod, held)
             queue.decide(verdicts)
@@ -224,19 +235,20 @@ class Reader:
         """Add the IP addresses in these queued DNS responses to the firewall, then return a netfilter verdict for each
         packet.
         """
+        is_overdue = time.monotonic() - held[0].since >= OVERDUE_S
         # Drain the NFLOG socket first. A queued DNS response is trusted only if the query or SYN before it has been
         # seen.
         await self._read_log()
         now, answers, verdicts = time.monotonic(), [], []
-        for number, packet, _ in held:
+        for number, packet, *_ in held:
             completed, verdict = pod.lookups.answered(packet, now, is_held=True)
             answers += completed
             verdicts.append(Verdict(number, verdict != "drop", packet.as_reset() if verdict == "reset" else b""))
-        if now - held[0].since < OVERDUE_S:
-            await self._learn([(pod, answer) for answer in answers])
-        else:
+        if is_overdue:
             for answer in answers:
                 self._add_late(pod, answer)
+        else:
+            await self._learn([(pod, answer) for answer in answers])
         return verdicts
 
     async def _learn(self, answers: Sequence[tuple[_Pod, Answer]]) -> None:

@@ -35,13 +35,17 @@ ALIVE_S: Final = 2
 
 This is shorter than the time after which a client repeats its query: 2.5 s for musl, and 5 s for glibc.
 """
-HELD_PER_S: Final = 5000
+HELD_PER_S, HELD_BURST = 2000, 5000
 """Rate limit and burst size, in packets, for the intercepted DNS responses to one pod. Excess packets are dropped.
 
 The kernel drops them silently, so this is above the limit in `reader`, which `weavemesh status` reports.
 """
-ASKED_PER_S: Final = 4 * HELD_PER_S
-"""Rate limit and burst size for logging such a pod's queries. With a search list, most queries find no records."""
+ASKED_PER_S, ASKED_BURST = 4000, 16_000
+"""Rate limit and burst size for logging such a pod's queries. With a search list, most queries find no records.
+
+All pods share the log, so even the agent of a busy host must read faster than this. Otherwise a flood would displace
+the queries of other pods.
+"""
 LOGGED_PER_S, LOGGED_BURST = 50, 500
 """Rate limit for copying a pod's DNS packets to the agent, if the pod's policies allow no domain names.
 
@@ -133,7 +137,7 @@ class TableSpec(Struct, frozen=True, kw_only=True):
         yield nft.iifname(self.tunnel), nft.ACCEPT
         for version in _VERSIONS:
             is_held = nft.is_in(version.saddr, f"held{version.suffix}")
-            within = nft.limit_by(version.saddr, f"rate-held-questions{version.suffix}", ASKED_PER_S)
+            within = nft.limit_by(version.saddr, f"rate-held-questions{version.suffix}", ASKED_PER_S, burst=ASKED_BURST)
             yield is_held, within, nft.log(LOG_GROUP, QUESTION, packet_bytes=_QUESTION_BYTES), nft.ACCEPT
         for version, network in self._networks():
             within = nft.limit_by(version.saddr, f"rate-questions{version.suffix}", LOGGED_PER_S, burst=LOGGED_BURST)
@@ -157,7 +161,9 @@ class TableSpec(Struct, frozen=True, kw_only=True):
         if self.queue is None:
             return
         for version in _VERSIONS:
-            over = nft.limit_by(version.daddr, f"rate-held-answers{version.suffix}", HELD_PER_S, is_over=True)
+            over = nft.limit_by(
+                version.daddr, f"rate-held-answers{version.suffix}", HELD_PER_S, burst=HELD_BURST, is_over=True
+            )
             yield over, nft.COUNTER, nft.DROP
         # The resolver's SYN is only logged, not queued, because the agent needs nothing but its initial sequence
         # number.

@@ -61,7 +61,7 @@ class Burst:
 
 @pytest.mark.parametrize(
     ("count", "response_bytes", "delivered", "named"),
-    [(2000, 900, 2000, []), (table.HELD_PER_S, 100, 4000, [POD[0]])],
+    [(2000, 900, 2000, []), (table.HELD_BURST, 100, 4000, [POD[0]])],
     ids=["1,000 lookups of both families", "all that the kernel passes"],
 )
 async def test_a_burst_is_delivered_and_learned_or_its_pod_is_named(count, response_bytes, delivered, named):
@@ -69,7 +69,7 @@ async def test_a_burst_is_delivered_and_learned_or_its_pod_is_named(count, respo
     searches = [dns.question(f"{number}.cluster.local") for number in range(6000)]
     responses = (datagram(RESOLVER, POD, dns.responses(query)[0].ljust(response_bytes)) for query in queries)
     logged = [LoggedPacket(table.QUESTION, datagram(POD, RESOLVER, query)) for query in queries + searches]
-    assert len(logged) <= table.ASKED_PER_S
+    assert len(logged) <= table.ASKED_BURST
     learned, dropped = [], []
 
     async def learn(_pod, _name, addresses, _ttl_s):
@@ -89,3 +89,19 @@ async def test_a_burst_is_delivered_and_learned_or_its_pod_is_named(count, respo
                 task.cancel()
     assert sum(verdict.is_accepted for verdict in queue.verdicts) == len(learned) == delivered
     assert dropped == named
+
+
+async def test_a_response_does_not_wait_for_the_large_responses_of_another_pod():
+    other = IPv4Address("10.32.0.3"), 40000
+    responses = [datagram(RESOLVER, POD, bytes(5000))] * 100 + [datagram(RESOLVER, other, bytes(50))]
+    dns_reader = Reader(None, on_dropped=None)
+    dns_reader.set_pods([POD[0], other[0]], [POD[0], other[0]])
+    readable, sender = socket.socketpair()
+    with readable, sender:
+        sender.send(b"x")
+        queue = Burst(readable, [QueuedPacket(*numbered) for numbered in enumerate(responses)])
+        async with asyncio.TaskGroup() as group:
+            holding = group.create_task(dns_reader.hold(queue))
+            await until(lambda: len(queue.verdicts) == len(responses))
+            holding.cancel()
+    assert [verdict.number for verdict in queue.verdicts].index(100) <= 2

@@ -138,6 +138,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         routes=host.peers.routes,
         service_names=service_names,
         perform=cni.perform,
+        run_dir=config.run_dir,
     )
     multicast = MulticastService(host, pods=pods, enforcer=enforcer, endpoints=endpoints)
     policy = PolicyService(

@@ -16,12 +16,12 @@ from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.containers.docker import forward_policy
 from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
-from weavemesh.linux import original_settings
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.connectivity.answered_peers import AnsweredPeers, read_answered
 from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
@@ -190,7 +190,7 @@ async def _open_kernel(config: AgentConfig, stack: AsyncExitStack) -> Kernel:
     """
     # A Kubernetes node needs IP forwarding with any network plugin. Its original sysctl values are therefore never
     # restored, and need not be recorded.
-    record = partial(original_settings.record, config.run_dir) if config.node is None else None
+    record = partial(forward_policy.before_sysctl_change, config.run_dir) if config.node is None else None
     kernel = await Kernel.open(interface=config.interface, datapath=config.datapath, record_settings=record)
     stack.push_async_callback(kernel.close)
     gateways = stored_gateways(config.state_dir)

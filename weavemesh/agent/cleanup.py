@@ -14,6 +14,7 @@ from pathlib import Path
 from weavemesh.agent import leftovers
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import RELAY_PORTS
+from weavemesh.containers.docker import forward_policy
 from weavemesh.containers.multicast import device as multicast_device
 from weavemesh.containers.pods.model import DOCKER_IDENT, pod_link_of
 from weavemesh.linux import original_settings
@@ -47,7 +48,7 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await other_firewalls.remove(interface)
         return removed + [f"removed the nftables table {name}" for name in await ruleset.remove_all()]
     except (OSError, DeviceError) as error:
-        raise _cleanup_error("removing the network", error) from error
+        raise cleanup_error("removing the network", error) from error
 
 
 async def remove_tunnel_device(interface: str) -> list[str]:
@@ -68,12 +69,17 @@ def restore_settings(run_dir: Path) -> list[str]:
     Raises UserError if a setting cannot be restored.
     """
     try:
-        return original_settings.restore(run_dir, reserved_ports=RELAY_PORTS)
+        messages = original_settings.restore(run_dir, reserved_ports=RELAY_PORTS)
     except OSError as error:
-        raise _cleanup_error("restoring the settings", error) from error
+        raise cleanup_error("restoring the settings", error) from error
+    try:
+        forward_policy.update(run_dir)
+    except (UserError, OSError) as error:
+        messages.append(describe_failure("restoring the policy of the iptables chain FORWARD", error))
+    return messages
 
 
-def _cleanup_error(action: str, error: UserError | OSError) -> UserError:
+def cleanup_error(action: str, error: UserError | OSError) -> UserError:
     is_denied = isinstance(error, OSError) and error.errno in (errno.EPERM, errno.EACCES)
     return UserError(describe_failure(action, error), remedy=permission_remedy() if is_denied else "run it again")
 

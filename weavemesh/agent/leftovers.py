@@ -30,6 +30,7 @@ from weavemesh.linux.nftables import ruleset
 from weavemesh.policy.enforce.enforcer import Enforcer
 
 KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
+    "bridge-addresses": "inet",
     "bridge-ports": "bridge",
     "devices": "inet",
     "dns": "inet",

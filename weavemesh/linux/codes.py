@@ -86,6 +86,13 @@ FIREWALL_DROPS = Code(
     cause="The message names the filter. `nft list ruleset` shows its rules.",
     remedy="Run the command of the message, and add its rules to the configuration of that firewall.",
 )
+BRIDGE_BLOCKED = Code(
+    name="bridge-blocked",
+    meaning="On a Docker host, iptables drops the traffic of virtual machines or containers on another bridge.",
+    cause="FORWARD has Docker's policy DROP, and `sysctl net.bridge` shows that it also sees bridged packets. Docker "
+    "28 enables that when the first mesh container starts.",
+    remedy="Accept the bridge's packets with the command in the message. If you want them dropped, use `-j DROP`.",
+)
 FIREWALL_UNREADABLE = Code(
     name="firewall-unreadable",
     meaning="The agent cannot read or change another firewall, which may drop packets of pods.",

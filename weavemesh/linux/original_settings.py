@@ -12,12 +12,13 @@ import socket
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, get_args
 
 import msgspec
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
+from weavemesh.linux.firewalls.iptables import Variant, Version
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.sysctl import ACCOUNTING, DEFAULT_ACCEPT_RA, FORWARDING, TIMESTAMPS, Settings
@@ -48,6 +49,7 @@ class _Record(msgspec.Struct, kw_only=True):
     """IP versions for which the host's sysctl configuration files already enabled forwarding before the agent ran."""
     reserved_ports: str
     values: dict[str, str] = {}
+    forward_policies: list[tuple[Version, Variant, str]] = []
 
 
 def record(run_dir: Path, values: Mapping[str, str]) -> None:
@@ -63,6 +65,28 @@ def record(run_dir: Path, values: Mapping[str, str]) -> None:
     )
     stored.values = {**values, **stored.values}
     _write(run_dir, stored)
+
+
+def enabled_forwarding(run_dir: Path) -> list[Version]:
+    """Return the IP versions for which the agent has enabled forwarding, and the host is not configured as a router."""
+    values = stored.values if (stored := _read(run_dir)) else {}
+    routing = [key for key, value in values.items() if key.endswith("forwarding") and value == "1"]
+    return [
+        version
+        for version in get_args(Version)
+        if FORWARDING[version] in values
+        and not (_forwarding_file(version) or any(key.startswith(f"net/ipv{version}/") for key in routing))
+    ]
+
+
+def forward_policies(run_dir: Path) -> list[tuple[Version, Variant, str]]:
+    """Return the iptables tables in which the agent has set the policy of FORWARD, each with its earlier policy."""
+    return stored.forward_policies if (stored := _read(run_dir)) else []
+
+
+def record_forward_policies(run_dir: Path, policies: list[tuple[Version, Variant, str]]) -> None:
+    if stored := _read(run_dir):
+        _keep_rest(run_dir, msgspec.structs.replace(stored, forward_policies=policies))
 
 
 def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
@@ -92,11 +116,15 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
     for key in (ACCOUNTING, TIMESTAMPS):
         if key in stored.values and (_enabling_file(key.replace("/", ".")) or settings.ensure(key, stored.values[key])):
             del stored.values[key]
-    if stored.values:
+    _keep_rest(run_dir, stored)
+    return [*map(str, settings.changed), *messages, *map(str, settings.problems)]
+
+
+def _keep_rest(run_dir: Path, stored: _Record) -> None:
+    if stored.values or stored.forward_policies:
         _write(run_dir, stored)
     else:
         (run_dir / FILE).unlink()
-    return [*map(str, settings.changed), *messages, *map(str, settings.problems)]
 
 
 def _inherited(values: Mapping[str, str], stored: _Record) -> dict[str, str]:

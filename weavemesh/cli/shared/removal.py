@@ -15,7 +15,7 @@ from typing import NamedTuple
 from weavemesh.access.admin import trust
 from weavemesh.access.invitations import guest
 from weavemesh.agent import fresh_start, systemd_service
-from weavemesh.agent.cleanup import pods_left, remove_everything, restore_settings
+from weavemesh.agent.cleanup import cleanup_error, pods_left, remove_everything, restore_settings
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
 from weavemesh.base.state_directory import LOCK_FILE, StateDirectory, is_state_name
@@ -27,6 +27,7 @@ from weavemesh.config.kept import last_options
 from weavemesh.config.options import OPTIONS_FILE, environment_options
 from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
+from weavemesh.containers.docker import cutoff
 from weavemesh.containers.docker import driver as docker
 
 STATE_FILE_MAGIC = b"weavemesh-state "
@@ -129,7 +130,11 @@ def down(installed: Installed, *, keep_pods: bool = False) -> list[str]:
 
 
 def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
-    removed = asyncio.run(docker.remove_networks(include_user_networks=all_docker_networks))
+    try:
+        removed = cutoff.cut_off(is_temporary=keep_pods)
+    except OSError as error:
+        raise cleanup_error("cutting off the Docker containers", error) from error
+    removed += asyncio.run(docker.remove_networks(include_user_networks=all_docker_networks))
     removed += asyncio.run(remove_everything(installed.interface, keep_pods=keep_pods))
     removed += restore_settings(installed.cli.run_dir)
     for name in _SOCKETS:

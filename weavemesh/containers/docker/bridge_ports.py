@@ -10,7 +10,8 @@ The nftables table exists only while there are egress rules. It has two chains:
 """
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
+import socket
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv6Network
 from typing import Final
@@ -20,10 +21,10 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPInterface
-from weavemesh.containers.docker import codes
+from weavemesh.containers.docker import bridge_addresses, codes, cutoff
 from weavemesh.containers.docker.driver import problem_of
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
-from weavemesh.linux.netlink.veths import Veth, veths
+from weavemesh.linux.netlink.veths import bridge_ports_beside, veths
 from weavemesh.linux.netns import visit
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -74,11 +75,14 @@ def table(restricted: Mapping[str, Collection[IPInterface]], *, known: Collectio
 
 
 class BridgePorts:
-    """Keeps the nftables table for Docker's bridge ports in sync with the containers and the policies."""
+    """Keeps the nftables tables for Docker's bridges in sync with the containers and the policies."""
 
-    def __init__(self, directory: Directory, *, enforcer: Enforcer) -> None:
-        self._directory, self._enforcer = directory, enforcer
+    def __init__(
+        self, directory: Directory, *, enforcer: Enforcer, wait_filtered: Callable[[], Awaitable[object]]
+    ) -> None:
+        self._directory, self._enforcer, self._wait_filtered = directory, enforcer, wait_filtered
         self._guard = NftTableGuard(NAME, family="bridge", takes_over=True)
+        self._inbound = NftTableGuard(bridge_addresses.NAME, takes_over=True)
         self._starting: dict[str, set[str]] = {}
         """Maps the ident of each starting container, until its labels and addresses are known, to the veths that
         existed for other containers when it started. Any other bridge port could be the new container's, and is blocked
@@ -88,12 +92,13 @@ class BridgePorts:
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
         enforcer.changed.watch(self._reconciler.wake)
+        directory.own_changed.watch(self._reconciler.wake)
 
     @property
     def problems(self) -> tuple[Problem, ...]:
         """The problems that prevent the nftables rules for Docker's bridge ports from being applied."""
         remedy = "use a kernel with CONFIG_NF_TABLES_BRIDGE"
-        return self._reconciler.problems or tuple(
+        return (*self._reconciler.problems, *self._inbound.problems) or tuple(
             codes.BRIDGE_UNGUARDED(f"{_UNGUARDED}: {cause.sentence}", remedy=remedy) for cause in self._guard.problems
         )
 
@@ -101,7 +106,7 @@ class BridgePorts:
         """Keep the nftables rules that guard Docker's bridge ports up to date until cancelled. They stay in place
         afterwards.
         """
-        await supervision.supervise(self._reconciler.run, self._guard.run)
+        await supervision.supervise(self._reconciler.run, self._guard.run, self._inbound.run)
 
     async def hold(self, ident: str, *, netns: str) -> None:
         """Block a starting container's bridge ports until its policy rules are in place, if egress policies may apply
@@ -141,29 +146,29 @@ class BridgePorts:
             return ()
         self._declared_from = inputs
         try:
-            ends = await asyncio.to_thread(veths) if restricted or starting else {}
-            if restricted:
+            ends = await asyncio.to_thread(veths) if described or starting else {}
+            ports = {ident: bridge_ports_beside(host_ifname(ident), ends) for ident in described}
+            all_ports = {name: port for own in ports.values() for name, port in own.items()}
+            indexes = {port.bridge for port in all_ports.values()}
+            bridges = [name for index, name in socket.if_nameindex() if index in indexes]
+            details = [pod.docker for ident, pod in described.items() if pod.docker and ports[ident]]
+            self._inbound.declare(bridge_addresses.table(details, bridges=bridges))
+            cut_off = [port for port in all_ports.values() if cutoff.is_cut_off(port)]
+            if restricted or cut_off:
                 # Unblock a container's bridge port only after the policy rules include the container's addresses.
                 await self._enforcer.wait_applied()
                 await self._enforcer.wait_for_domains()
+            known = set.intersection(*starting.values()).union(all_ports) if starting else None
+            addresses = {port: pod.bridged for ident, pod in restricted.items() for port in ports[ident]}
+            self._guard.declare(table(addresses, known=known))
+            if cut_off:
+                await self._wait_filtered()
+                await asyncio.gather(self._guard.wait_attempted(), self._inbound.wait_attempted())
+                await asyncio.to_thread(cutoff.reconnect, cut_off)
         except (OSError, UserError) as error:
             self._declared_from = None
             return (problem_of(codes.DOCKER_PLUGIN_FAILED, "new Docker containers cannot get their rules", error),)
-        known = None
-        if starting:
-            known = set.intersection(*starting.values()).union(*(_ports(ident, ends) for ident in described))
-        addresses = {port: pod.bridged for ident, pod in restricted.items() for port in _ports(ident, ends)}
-        self._guard.declare(table(addresses, known=known))
         return ()
-
-
-def _ports(ident: str, ends: Mapping[str, Veth]) -> list[str]:
-    """Return the names of the host-side veths that connect the container `ident` to bridges.
-
-    They are recognized by having their other end in the same network namespace as the container's mesh interface.
-    """
-    own = ends.get(host_ifname(ident))
-    return [name for name, end in ends.items() if own and end.is_bridge_port and end.peer_netns == own.peer_netns]
 
 
 def _ports_of_others(netns: str) -> set[str]:

@@ -1,6 +1,8 @@
 """Finds the dockerd process without connecting to its socket, which could start it through socket activation."""
 
+import json
 import os
+import re
 import time
 from contextlib import suppress
 from functools import lru_cache
@@ -15,6 +17,7 @@ runs, and a starting dockerd looks for its plugins only after 1, 3, 7 and 15 s.
 """
 SEARCH_INTERVAL_S: Final = 5
 """Minimum interval between two scans of all processes for dockerd."""
+_BOOLEANS: Final = {"0": False, "1": True}
 
 
 def process_id() -> str | None:
@@ -30,6 +33,17 @@ def process_id() -> str | None:
         return None
     searched = _search((socket_time, time.monotonic() // SEARCH_INTERVAL_S))
     return searched if searched is not None and _is_dockerd(searched) else None
+
+
+def options() -> set[str]:
+    """Return dockerd's options, such as `iptables=false`, from its configuration file and its arguments."""
+    given: dict[str, object] = {}
+    with suppress(OSError):
+        arguments = Path(f"/proc/{process_id()}/cmdline").read_text(errors="replace")
+        given = {name: value or True for name, value in re.findall(r"\0--([\w-]+)(?:[=\0](?!-)([^\0]+))?", arguments)}
+    with suppress(OSError, ValueError, TypeError):
+        given |= json.loads(Path(translate_path(str(given.get("config-file", "/etc/docker/daemon.json")))).read_bytes())
+    return {f"{name}={_BOOLEANS.get(str(value), value)}".lower() for name, value in given.items()}
 
 
 def translate_path(path: str) -> str:

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import shutil
+import time
 from contextlib import aclosing, closing, suppress
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Code, Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.unix_socket import LocalSocket
-from weavemesh.containers.docker import codes, daemon, engine_api, network, subnets
+from weavemesh.containers.docker import codes, daemon, engine_api, forward_policy, network, subnets
 from weavemesh.containers.docker.daemon import POLL_INTERVAL_S
 from weavemesh.containers.docker.engine_api import NETWORK, EngineError, Pool
 from weavemesh.containers.docker.plugin import Plugin, fixed_answer
@@ -20,6 +21,7 @@ from weavemesh.containers.docker.restarts import Restarts
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import WiringFailed
 from weavemesh.containers.pods.wiring import has_ipv6
+from weavemesh.linux.codes import FIREWALL_UNREADABLE
 from weavemesh.mesh.control.address_pool import NotDurable
 
 SOCKET = Path("/run/docker/plugins/weavemesh.sock")
@@ -40,7 +42,8 @@ BODY_BYTES_MAX = 256 * 1024
 class DockerNetwork:
     """Serves the Docker plugin socket, and makes sure that the Docker network `weavemesh` exists while dockerd runs."""
 
-    def __init__(self, plugin: Plugin, addresses: PodAddresses) -> None:
+    def __init__(self, plugin: Plugin, addresses: PodAddresses, *, run_dir: Path) -> None:
+        self._run_dir = run_dir
         self._plugin = plugin
         self._addresses = addresses
         self._restarts = Restarts()
@@ -50,12 +53,13 @@ class DockerNetwork:
         self.was_checked = asyncio.Event()
         """Set once the first attempt to create the Docker network `weavemesh` has finished."""
         self._has_rejoined = False
+        self._policy_checked_at = 0.0
         self._served: tuple[str, str] | None = None
         """The process ID of dockerd and the ID of the `weavemesh` network, as of the last successful check."""
         self._pools: list[Pool] = []
         self._unresponsive_since: float | None = None
         self._problems: dict[str, Problem] = {}
-        """Maps each failing part of the Docker driver ("socket", "network" or "containers") to its current problem."""
+        """Maps each failing part of the Docker driver, such as "socket" or "network", to its current problem."""
 
     @property
     def problems(self) -> tuple[Problem, ...]:
@@ -130,12 +134,22 @@ class DockerNetwork:
         dockerd, has_address = daemon.process_id(), self._addresses.host() is not None
         if dockerd is None:
             self._unresponsive_since = None
+        elif has_address or time.monotonic() > self._policy_checked_at + POLL_INTERVAL_S:
+            await self._set_forward_policy()
         problem = await self._check(dockerd) if dockerd is not None and has_address else None
         self._report("network", problem)
         if has_address:
             self.was_checked.set()
         interval_s = CHECK_INTERVAL_S if problem is None and self._unresponsive_since is None else POLL_INTERVAL_S
         self._reconciler.resync_s = interval_s if has_address else FIRST_CHECK_INTERVAL_S
+
+    async def _set_forward_policy(self) -> None:
+        self._policy_checked_at, problem = time.monotonic(), None
+        try:
+            await asyncio.to_thread(forward_policy.update, self._run_dir, self._addresses.mesh())
+        except (UserError, OSError) as error:
+            problem = problem_of(FIREWALL_UNREADABLE, "this Docker host may route for its neighbours", error)
+        self._report("forwarding", problem)
 
     async def _check(self, dockerd: str) -> Problem | None:
         """Create the Docker network `weavemesh` if it is missing, and return any problem that keeps containers from
@@ -218,7 +232,7 @@ async def remove_networks(*, include_user_networks: bool) -> list[str]:
             try:
                 return await (network.remove_all() if include_user_networks else network.remove(NETWORK))
             except (EngineError, OSError) as error:
-                return [f"the Docker network {NETWORK} could not be removed: {error}"]
+                return [f"the Docker network {NETWORK} could not be removed: {str(error) or 'dockerd does not answer'}"]
             finally:
                 serving.cancel()
     finally:

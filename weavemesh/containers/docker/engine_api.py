@@ -24,6 +24,8 @@ T = TypeVar("T")
 
 NETWORK = "weavemesh"
 """The name of the Docker network, and of its network driver and IPAM driver."""
+GATEWAY_BRIDGE = "docker_gwbridge"
+"""Name of Docker's gateway bridge network, which dockerd does not list among a container's networks."""
 ANSWER_S = 60.0
 """Timeout for a response from dockerd. It is long, because dockerd may be busy starting containers."""
 EVENT_BYTES_MAX = 4 * 1024 * 1024

@@ -3,13 +3,14 @@
 The public functions raise EngineError if dockerd rejects a request, and OSError if it is unreachable.
 """
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPNetwork
-from weavemesh.containers.docker import engine_api
+from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker.engine_api import NETWORK, EngineError, ask
 
 _USER_SETTINGS = ("IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority")
@@ -48,10 +49,13 @@ async def ensure(subnets: Sequence[IPNetwork]) -> str:
 
 async def _reconnect(network_id: str) -> None:
     """Connect the containers of an earlier `weavemesh` network to the new network. Failures are logged and skipped."""
+    waiting = await asyncio.to_thread(cutoff.waiting_containers)
+    mesh_networks = {network.name for network in await engine_api.networks() if network.driver == NETWORK}
     for listed in await engine_api.containers(with_stopped=True):
+        was_connected = listed.name in waiting and mesh_networks.isdisjoint(listed.endpoints)
         endpoint = listed.endpoints.get(NETWORK)
         with _logging_failure(listed.name):
-            if endpoint is None and listed.host_config.network == NETWORK:
+            if endpoint is None and (listed.host_config.network == NETWORK or was_connected):
                 await ask("POST", f"/networks/{NETWORK}/connect", {"Container": listed.id})
             elif endpoint is not None and endpoint.get("NetworkID") not in (None, "", network_id):
                 await _reconnect_stopped(listed.id)
@@ -67,11 +71,11 @@ async def _reconnect_stopped(container_id: str) -> None:
 async def rejoin(wired_addresses: Callable[[], Awaitable[set[str]]]) -> None:
     """Reconnect the running containers that have lost their mesh interface, as happens with `weavemesh down`.
 
-    This applies to the networks that users and Compose have created, which are not removed while the agent is down.
+    `down` leaves the networks of users and Compose, and also the network `weavemesh` if dockerd does not answer.
     """
     members = []
     for listed in await engine_api.networks():
-        network = await engine_api.network(listed.id) if listed.driver == NETWORK and listed.name != NETWORK else None
+        network = await engine_api.network(listed.id) if listed.driver == NETWORK else None
         for container_id, member in (network.containers or {}).items() if network else ():
             members.append((listed, container_id, member.ipv4.partition("/")[0]))
     # Read the interfaces last, so that a container that has just started does not appear to have lost its interface.

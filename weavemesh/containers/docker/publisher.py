@@ -14,7 +14,7 @@ from weavemesh.containers.cni.manual_attachment import docker_attachment
 from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
 from weavemesh.containers.docker import engine_api
 from weavemesh.containers.docker.containers import Containers, outdated
-from weavemesh.containers.docker.engine_api import NETWORK, Container, Network
+from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK, Container, Network
 from weavemesh.containers.docker.names import aliases_of, declared_names, project_names, project_of
 from weavemesh.containers.pods.model import DOCKER_IDENT, WiringFailed
 from weavemesh.containers.pods.service import PodService
@@ -23,8 +23,6 @@ from weavemesh.mesh.directory.model import DockerDetails, usable_labels
 from weavemesh.mesh.directory.service import Directory
 
 _ICC: Final = "com.docker.network.bridge.enable_icc"
-_GATEWAY_BRIDGE: Final = "docker_gwbridge"
-"""Name of Docker's gateway bridge network, which dockerd does not list among a container's networks."""
 _DEFAULT_BRIDGE: Final = "bridge"
 """Name of Docker's default bridge network, the only network in which Docker does not resolve container names."""
 _FILTERED_DRIVERS: Final = (NETWORK, "bridge", "null")
@@ -134,7 +132,7 @@ async def _networks(containers: Iterable[Container]) -> dict[str, Network]:
 
     Only the bridge networks in the result list their connected containers.
     """
-    names = {_GATEWAY_BRIDGE, *(name for container in containers for name in container.endpoints)}
+    names = {GATEWAY_BRIDGE, *(name for container in containers for name in container.endpoints)}
     networks = {
         network.name: network
         for network in await engine_api.networks()
@@ -163,8 +161,14 @@ def describe(container: Container, networks: Mapping[str, Network]) -> DockerDet
         is_ready=container.is_ready,
         bridged=tuple(sorted(bridged)),
         isolated=tuple(sorted(isolated)),
+        routed=tuple(sorted(address for address, network in bridged.items() if _is_routed(address, network))),
         unfiltered=tuple(sorted(name for name, driver in drivers.items() if driver not in _FILTERED_DRIVERS)),
     )
+
+
+def _is_routed(address: str, network: Network) -> bool:
+    option = f"com.docker.network.bridge.gateway_mode_ipv{6 if ':' in address else 4}"
+    return (network.options or {}).get(option) == "routed"
 
 
 def dns_clients(

@@ -2,8 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
 
 from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
@@ -17,6 +20,7 @@ from weavemesh.containers.docker.plugin import Plugin
 from weavemesh.containers.docker.publisher import Publisher
 from weavemesh.containers.docker.reattachment import Reattachment
 from weavemesh.containers.pods.service import PodService
+from weavemesh.linux.firewalls import bridges
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -34,6 +38,7 @@ class DockerService(Service):
         routes: RouteTable,
         service_names: ServiceNames,
         perform: Callable[[Call], Awaitable[Answer]],
+        run_dir: Path,
     ) -> None:
         """Create the service. `perform` executes the CNI calls for containers that were connected with `weavemesh
         attach`.
@@ -41,11 +46,11 @@ class DockerService(Service):
         self._containers = Containers()
         self._publisher = Publisher(self._containers, pods=pods, directory=directory, service_names=service_names)
         self._routes = ContainerRoutes(self._containers, directory=directory, routes=routes)
-        self.ports = BridgePorts(directory, enforcer=enforcer)
+        self.ports = BridgePorts(directory, enforcer=enforcer, wait_filtered=pods.wait_filtered)
         plugin = Plugin(
             addresses=pods.addresses, wiring=pods.wiring, mtu=pods.mtu, lock=pods.lock, before_start=self._before_start
         )
-        self._network = DockerNetwork(plugin, pods.addresses)
+        self._network = DockerNetwork(plugin, pods.addresses, run_dir=run_dir)
         self._reattachment = Reattachment(pods, perform)
         self._has_docker = False
 
@@ -71,4 +76,9 @@ class DockerService(Service):
             await self._network.was_checked.wait()
 
     async def problems(self) -> Iterable[Problem]:
-        return (*self._network.problems, *self._containers.problems, *self._publisher.problems, *self.ports.problems)
+        parts = self._network, self._containers, self._publisher, self.ports
+        problems = [problem for part in parts for problem in part.problems]
+        # `OtherFilters` reports rules that cannot be read.
+        with suppress(UserError, OSError):
+            problems += await asyncio.to_thread(lambda: [*bridges.blocked()]) if self._has_docker else ()
+        return problems

@@ -199,6 +199,11 @@ def remove(prefixes: Sequence[str]) -> Iterator[str]:
         yield "removed our interfaces from the zone `trusted` of firewalld"
 
 
+def iptables_rules() -> dict[tuple[Version, Variant], list[str]]:
+    """Return the `iptables -S` lines of each `filter` table that exists."""
+    return {table: iptables.list_chain(*table, "filter") for table in _iptables_chains(_chains())}
+
+
 def _iptables_chains(chains: Sequence[_Chain]) -> list[tuple[Version, Variant]]:
     """Return the IP version and backend of each iptables `filter` table that exists."""
     tables: set[tuple[Version, Variant]] = {

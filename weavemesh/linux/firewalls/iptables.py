@@ -135,10 +135,10 @@ def legacy_versions() -> list[Version]:
     ]
 
 
-def update(version: Version, variant: Variant, networks: Sequence[IPNetwork]) -> bool:
+def update(version: Version, variant: Variant, networks: Sequence[IPNetwork], *, forward_policy: str = "") -> bool:
     """Update our rules in the FORWARD, INPUT and OUTPUT chains, and return whether anything changed.
 
-    Raises UserError if iptables is not installed or fails.
+    `forward_policy` is set in the same transaction. Raises UserError if iptables is not installed or fails.
     """
     program = find_program(version, variant)
     if program is None:
@@ -149,8 +149,9 @@ def update(version: Version, variant: Variant, networks: Sequence[IPNetwork]) ->
             code=codes.FIREWALL_UNREADABLE,
         )
     networks = [network for network in networks if network.version == version]
+    lines = [f"-P FORWARD {forward_policy}"] if forward_policy else []
     table = _call(program, *_WAIT, "-S").splitlines()
-    lines: list[str] = []
+    table = [lines[0] if lines and line.startswith("-P FORWARD ") else line for line in table]
     for chain in _CHAINS:
         listing = "\n".join(line for line in table if line.startswith((f"-P {chain} ", f"-A {chain} ")))
         lines += changes(listing, networks, table=table)
@@ -159,13 +160,18 @@ def update(version: Version, variant: Variant, networks: Sequence[IPNetwork]) ->
     return bool(lines)
 
 
-def list_chain(version: Version, variant: Variant, table: str, chain: str) -> list[str]:
-    """Return the `iptables -S` lines of one chain, or an empty list if iptables is not installed.
+def list_chain(version: Version, variant: Variant, table: str, *chain: str) -> list[str]:
+    """Return the `iptables -S` lines of one chain or a whole table, or an empty list if iptables is not installed.
 
     Raises UserError if the command fails.
     """
     program = find_program(version, variant)
-    return _call(program, *_WAIT, "-t", table, "-S", chain).splitlines() if program else []
+    return _call(program, *_WAIT, "-t", table, "-S", *chain).splitlines() if program else []
+
+
+def default_variant() -> Variant:
+    """Return the backend of the command `iptables`. Raises UserError if that is not installed."""
+    return "nft" if "nf_tables" in _call("iptables", "-V") else "legacy"
 
 
 def find_program(version: Version, variant: Variant) -> str | None:

@@ -1,22 +1,24 @@
-"""Lists the interfaces that lead to other network namespaces.
+"""Lists and changes the interfaces that lead to other network namespaces.
 
 A host can have hundreds of them, so only a few attributes are decoded.
 """
 
+import errno
 import struct
 import sys
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct
 from pyroute2.netlink import rtnl
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
-from weavemesh.linux.netlink import sockets
+from weavemesh.linux.netlink import rtnetlink, sockets
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 _HEADER: Final = struct.Struct("=4xi8x")
 """Layout of struct ifinfomsg, from which only the interface index is read."""
-_IFLA_IFNAME, _IFLA_LINK, _IFLA_MASTER, _IFLA_LINK_NETNSID = 3, 5, 10, 37
+_IFLA_IFNAME, _IFLA_LINK, _IFLA_MASTER, _IFLA_IFALIAS, _IFLA_LINK_NETNSID = 3, 5, 10, 20, 37
 
 
 class Veth(Struct, frozen=True, kw_only=True):
@@ -25,7 +27,9 @@ class Veth(Struct, frozen=True, kw_only=True):
     index: int
     peer_index: int
     peer_netns: int
-    is_bridge_port: bool
+    bridge: int
+    """Index of the bridge of which this end is a port, or 0."""
+    alias: str = ""
 
 
 def veths() -> dict[str, Veth]:
@@ -43,6 +47,20 @@ def veths() -> dict[str, Veth]:
                 index=_HEADER.unpack_from(message.content)[0],
                 peer_index=int.from_bytes(values.get(_IFLA_LINK, b""), sys.byteorder),
                 peer_netns=int.from_bytes(values[_IFLA_LINK_NETNSID], sys.byteorder),
-                is_bridge_port=_IFLA_MASTER in values,
+                bridge=int.from_bytes(values.get(_IFLA_MASTER, b""), sys.byteorder),
+                alias=values.get(_IFLA_IFALIAS, b"").rstrip(b"\0").decode(errors="replace"),
             )
     return ends
+
+
+def bridge_ports_beside(name: str, ends: Mapping[str, Veth]) -> dict[str, Veth]:
+    """Return the bridge ports among `ends` that lead to the same network namespace as the interface `name`."""
+    own = ends.get(name)
+    return {port: end for port, end in ends.items() if own and end.bridge and end.peer_netns == own.peer_netns}
+
+
+def set_state(end: Veth, *, is_up: bool, alias: str) -> None:
+    """Bring an interface up or down and set its alias, unless it has been removed. Raises OSError on failure."""
+    change = rtnetlink.bring_up if is_up else rtnetlink.take_down
+    with RouteSocket() as netlink:
+        netlink.perform(change(end.index), rtnetlink.set_alias(end.index, alias), allowed=(errno.ENODEV,))

@@ -118,6 +118,8 @@ class DockerDetails(Struct, frozen=True):
 
     Older connections from its bridge addresses belong to a previous container.
     """
+    routed: tuple[str, ...] = ()
+    """The container's addresses on Docker bridges that publish ports without NAT."""
 
 
 class Entry(Struct, frozen=True):

@@ -89,7 +89,7 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
         await docker._before_start(ident, str(tmp_path / "netns"))
         agent.assert_verdicts("drop veth1 lan > - internet")
         for name in ("veth1", host_ifname(ident)):
-            ends[name] = Veth(index=1, peer_index=2, peer_netns=3, is_bridge_port=name == "veth1")
+            ends[name] = Veth(index=1, peer_index=2, peer_netns=3, bridge=int(name == "veth1"))
         held = agent.tables["bridge-ports"]
         agent.services["PodService"].addresses.publish(ident, "db", {"app": "db"})
         agent.host.directory.set_docker(ident, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))

@@ -8,9 +8,10 @@ from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.sample_agent import ADDRESSES
 from weavemesh.access.kubelets import table as kubelets
 from weavemesh.access.kubelets.requests import ForwardedKubelet
-from weavemesh.containers.docker import bridge_ports
+from weavemesh.containers.docker import bridge_addresses, bridge_ports
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
+from weavemesh.mesh.directory.model import DockerDetails
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 
 MESH = ip_network("10.32.0.0/24"), ip_network("fd57::a20:0/120")
@@ -135,3 +136,18 @@ def test_only_the_kubelets_port_is_forwarded_and_not_for_outsiders():
     """
     table = kubelets.table([far], own={MESH[0][1]: ip_address("192.168.1.7")}, tunnel="wm0")
     assert_verdicts(rows, table, addresses=ADDRESSES)
+
+
+def test_bridge_addresses_are_closed_except_within_their_bridge():
+    bridged = tuple(map(str, ADDRESSES["lan"]))
+    rows = """
+        drop   eth0 internet   > docker0         lan
+        drop   wmv1 pod        > docker0         lan
+        drop   eth0 internet   > docker_gwbridge public-lan
+        accept eth0 internet   > docker0         public-lan
+        accept docker0 public-lan > docker0      lan
+    """
+    table = bridge_addresses.table([DockerDetails("id", bridged=bridged)], bridges=["docker0"])
+    assert_verdicts(rows, table, addresses=ADDRESSES)
+    table = bridge_addresses.table([DockerDetails("id", bridged=bridged, routed=bridged)], bridges=["docker0"])
+    assert_verdicts("accept eth0 internet > docker0 lan", table, addresses=ADDRESSES)

@@ -7,7 +7,7 @@ from weavemesh.containers.docker import daemon, driver
 from weavemesh.containers.docker.service import DockerService
 
 
-async def test_the_start_waits_until_dockerd_has_answered_about_the_network(monkeypatch):
+async def test_the_start_waits_until_dockerd_has_answered_about_the_network(tmp_path, monkeypatch):
     monkeypatch.setattr(daemon, "process_id", lambda: "1")
     asked, answer = asyncio.Event(), asyncio.Event()
 
@@ -16,10 +16,10 @@ async def test_the_start_waits_until_dockerd_has_answered_about_the_network(monk
         await answer.wait()
 
     service = DockerService(
-        Mock(), directory=Mock(), enforcer=Mock(), routes=Mock(), service_names=Mock(), perform=None
+        Mock(), directory=Mock(), enforcer=Mock(), routes=Mock(), service_names=Mock(), run_dir=tmp_path, perform=None
     )
     await service.serving()  # without dockerd, it does not wait
-    network = service._network = driver.DockerNetwork(Mock(), Mock())
+    network = service._network = driver.DockerNetwork(Mock(), Mock(), run_dir=tmp_path)
     service._has_docker = True
     monkeypatch.setattr(network, "_check", check)
     async with asyncio.TaskGroup() as group:

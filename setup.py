@@ -21,6 +21,7 @@ SHARED = (
     "deploy/cni/10-weavemesh.conflist",
     "deploy/cni/build.sh",
     "deploy/systemd/weavemesh.service",
+    "deploy/systemd/weavemesh-guard.service",
     "deploy/kubernetes/weavemesh.yaml",
     "deploy/kubernetes/own-node.yaml",
     "deploy/kubernetes/uninstall.yaml",

@@ -74,7 +74,7 @@ make_environment() {
 
 # Put the other files where Debian expects them.
 add_system_files() {
-    install -D -m 644 "$packages/weavemesh/share/weavemesh.service" "$root/usr/lib/systemd/system/weavemesh.service"
+    install -D -m 644 -t "$root/usr/lib/systemd/system" "$packages"/weavemesh/share/*.service
     mkdir -p "$root/etc/weavemesh" # so that the secret can be copied there
     mkdir -p "$root/usr/bin" "$root/usr/share/man/man8" "$root/usr/share/doc/weavemesh"
     ln -s /opt/weavemesh/bin/weavemesh "$root/usr/bin/weavemesh"

@@ -38,7 +38,7 @@ spec:
               import asyncio, errno, importlib.util
               from weavemesh.linux import nftables, rtnetlink
 
-              for table in {"weavemesh-kubelets", "weavemesh-services"} & set(nftables.tables()):
+              for table in {"weavemesh-guard", "weavemesh-kubelets", "weavemesh-services"} & set(nftables.tables()):
                   asyncio.run(nftables.remove(table))
               if importlib.util.find_spec("weavemesh.multicast") is None:
                   rtnetlink.RouteSocket().perform(rtnetlink.delete_link("wmcast"), allowed=[errno.ENODEV])

@@ -297,6 +297,10 @@ install_wheel() {
         else
             say "keeping $unit, which you have changed"
         fi
+        # Releases before 0.5.0 have no guard.
+        for guard in "$PREFIX"/lib/python3*/site-packages/weavemesh/share/weavemesh-guard.service; do
+            if [ -e "$guard" ]; then cp "$guard" /etc/systemd/system/; else rm -f "/etc/systemd/system/${guard##*/}"; fi
+        done
     fi
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload

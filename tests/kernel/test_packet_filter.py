@@ -27,11 +27,6 @@ def test_rules_of_a_host(machine):
             iifname "wm0" ip daddr != 10.32.0.0/12 drop
             iifname "cni0" ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop
         }
-        chain tunnel_only {
-            type filter hook postrouting priority filter;
-            oifname "wmv*" accept
-            oifname != "lo" oifname != "wm0" oifname != "cni0" ip daddr 10.32.0.0/12 drop
-        }
         chain from_outside {
             ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state invalid,untracked drop
             ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state related ct original ip saddr 10.32.0.0/12 \
@@ -79,11 +74,6 @@ def test_rules_of_an_exposed_host(machine):
             iifname "wmv*" accept
             iifname != "lo" iifname != "wm0" ip6 saddr fd57::a20:0/108 drop
             iifname "wm0" ip6 daddr != fd57::a20:0/108 drop
-        }
-        chain tunnel_only {
-            type filter hook postrouting priority filter;
-            oifname "wmv*" accept
-            oifname != "lo" oifname != "wm0" ip6 daddr fd57::a20:0/108 drop
         }
         chain from_outside { }
         chain input {

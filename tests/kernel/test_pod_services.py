@@ -28,9 +28,10 @@ def play(machine, scenario, *, masquerade=True):
 
             pods = pod_service(pool, bridges=bridges, options=Options(no_masquerade=not masquerade))
             async with asyncio.timeout(60), asyncio.TaskGroup() as group:
-                serving = group.create_task(pods.run())
+                tasks = group.create_task(pods._guard.table.run()), group.create_task(pods.run())
                 await scenario(pods)
-                serving.cancel()
+                for task in tasks:
+                    task.cancel()
             await pods.close()
 
     machine.call_async(main)
@@ -57,7 +58,7 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine):
 
 def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine):
     async def scenario(pods):
-        await until(lambda: "tunnel_only" in table(machine))
+        await until(lambda: "from_outside" in table(machine))
         machine.ip("link", "add", "cni0", "type", "bridge")
         machine.ip("address", "add", "10.32.0.1/24", "dev", "cni0")
         await until(lambda: '"cni0"' in table(machine))

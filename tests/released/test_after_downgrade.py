@@ -15,7 +15,7 @@ def test_only_what_the_release_does_not_know_is_removed(lab, old_source, has_mul
     manifest = yaml.safe_load((PROJECT / "deploy/kubernetes/after-downgrade.yaml").read_text())
     _, *arguments = manifest["spec"]["template"]["spec"]["initContainers"][0]["command"]
     node = lab.machine("node")
-    node.nft("; ".join(f"add table inet weavemesh-{name}" for name in ("pods", "services", "kubelets")))
+    node.nft("; ".join(f"add table inet weavemesh-{name}" for name in ("pods", "services", "kubelets", "guard")))
     node.ip("link", "add", "wmcast", "type", "bridge")
     # A pod can be started again, so the second run must succeed, too.
     for _ in range(2):

@@ -25,6 +25,7 @@ def test_routes(lab, pair, old_source):
     wait_for_answer(one)
     for machine in pair:
         restart_from(machine, old_source)
+        machine.nft("delete table inet weavemesh-guard")
     wait_until_well(*pair)
     assert NETWORK not in one.ip("route") + one.nft("list ruleset") + other.nft("list ruleset")
     for machine in pair:

@@ -89,6 +89,7 @@ class _Machine:
         meta = {0: bytes(4), 1: b"\x86\xdd" if is_ipv6 else b"\x08\0", 15: b"\x0a" if is_ipv6 else b"\2"}
         meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
         meta |= {16: bytes([_PROTOCOLS[packet.protocol]]), 19: bytes([2 * ip_address(destination).is_multicast])}
+        meta |= {10: bytes(4)} if packet.iif == "-" else {}
         ct = {0: number(next((bit for name, bit in _STATES.items() if name in packet.flags), 8))}
         if not {"invalid", "untracked"} & {*packet.flags}:
             client, server, port = (destination, source, sport) if is_reply else (source, destination, port)

@@ -1,4 +1,4 @@
-"""A machine of the lab whose process 1 is systemd. Its only service is that of weavemesh, which is not enabled."""
+"""A machine of the lab whose process 1 is systemd. Its only services are those of weavemesh, which are not enabled."""
 
 import os
 import tempfile
@@ -15,12 +15,16 @@ LOG = "/run/weavemesh.log"
 _PROGRAM = Path("/lib/systemd/systemd")
 
 _BOOT = r"""
-cgroup=$1 unit=$2 bin=$3 log=$4 systemd=$5
+cgroup=$1 source=$2 bin=$3 log=$4 systemd=$5 prepare=$6
 units=/etc/systemd/system
 mount -t tmpfs wm /etc/systemd
 mkdir -p $units/weavemesh.service.d /run/wm-private/generators
-for target in sysinit basic multi-user; do printf '[Unit]\nDefaultDependencies=no\n' >$units/$target.target; done
-sed "s|/opt/weavemesh/bin|$bin|" "$unit" >$units/weavemesh.service
+for target in sysinit basic multi-user network-pre; do
+    printf '[Unit]\nDefaultDependencies=no\n' >$units/$target.target
+done
+for name in weavemesh weavemesh-guard; do
+    sed "s|/opt/weavemesh/bin|$bin|" "$source/$name.service" >$units/$name.service
+done
 # Python and the project may be in a home folder or in /tmp, and there is no journal.
 printf '[Service]\nProtectHome=read-only\nPrivateTmp=no\nStandardOutput=append:%s\n' "$log" \
     >$units/weavemesh.service.d/lab.conf
@@ -29,6 +33,7 @@ mount --bind /proc/sys /proc/sys; mount --bind /proc/sys/net /proc/sys/net; moun
 if [ -e /dev/console ]; then mount --bind /dev/null /dev/console; fi
 rm -f /etc/hostname
 ip link set lo up
+eval "$prepare"
 echo 0 >"$cgroup/cgroup.procs"
 exec unshare --cgroup sh -ec '
     mount -t tmpfs wm /sys/fs/cgroup; mount -t cgroup2 wm /sys/fs/cgroup; mount --make-rshared /
@@ -39,14 +44,17 @@ exec unshare --cgroup sh -ec '
 
 
 @contextmanager
-def systemd_machine(name: str) -> Iterator[Machine]:
-    """The machine, in a control group of its own. Skips the test if that is not possible."""
+def systemd_machine(name: str, *, prepare: str = "") -> Iterator[Machine]:
+    """The machine, in a control group of its own. Skips the test if that is not possible.
+
+    The script `prepare` runs before the boot.
+    """
     if not _PROGRAM.exists():
         pytest.skip("needs systemd")
     with control_group() as cgroup, Lab() as lab:
-        arguments = (cgroup, PROJECT / "deploy/systemd/weavemesh.service", BIN, LOG, _PROGRAM)
+        arguments = (cgroup, PROJECT / "deploy/systemd", BIN, LOG, _PROGRAM, prepare)
         machine = lab.machine(name, folders=PRIVATE_FOLDERS + _BOOT, arguments=list(map(str, arguments)))
-        wait_until(lambda: machine.run("systemctl", "is-system-running", check=False).returncode == 0, what="boot")
+        wait_until(lambda: _has_booted(machine), what="boot")
         yield machine
 
 
@@ -68,6 +76,10 @@ def control_group() -> Iterator[Path]:
 def shown(machine: Machine, name: str, *, unit: str = "weavemesh") -> str:
     """A property of a service."""
     return machine.run("systemctl", "show", "--value", "-p", name, unit).stdout.strip()
+
+
+def _has_booted(machine: Machine) -> bool:
+    return machine.run("systemctl", "is-system-running", check=False).stdout.strip() in ("running", "degraded")
 
 
 def _remove(cgroup: Path) -> bool:

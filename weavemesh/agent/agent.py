@@ -126,6 +126,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         kernel=kernel,
         enforcer=enforcer,
         routes=host.peers.routes,
+        guard=host.guard,
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)
@@ -171,8 +172,9 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     pods.wiring.last_steps += [pods.finish_pod, service_nat.finish_pod, multicast.finish_pod, docker.ports.finish_pod]
 
     services += [
-        # Order matters: policies must be enforced before existing pods are recovered, and those pods must have claimed
-        # their addresses before the mesh can give any addresses to other peers.
+        # Order matters: the guard and the filters precede the tunnels and forwarding, and existing pods must have
+        # claimed their addresses before the mesh can give any addresses to other peers.
+        host.guard,
         sources,
         enforcer,
         domains,

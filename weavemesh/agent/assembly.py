@@ -43,6 +43,7 @@ from weavemesh.mesh.directory.clusters import Clusters, cluster_of
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.limits.link_budget import LinkBudget
 from weavemesh.mesh.peers.machine import Machine
@@ -88,7 +89,9 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     startup.refuse_changed_ipv6_range(config, folder)
 
     clock, started_at = asyncio.get_running_loop().time, time.time()
+    guard = Guard(config, peer=identity.name)
     epoch = folder.next_epoch(started_at)
+    await guard.enter_epoch(epoch)
     core = startup.open_mesh(config, identity, secrets, folder, host_addresses, epoch=epoch, now=clock())
     allocator = (
         lost_ring.allocator() if lost_ring else startup.open_allocator(config, identity, founders, saved_ring, clock())
@@ -176,6 +179,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         membership=membership,
         directory=directory,
         nodes=nodes,
+        guard=guard,
     )
     services = [mesh, machine, keys, targets, pool, tunnels, paths, answered]
     services += [directory, nodes, clusters]

@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -16,11 +17,12 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 from weavemesh.linux import systemd
+from weavemesh.mesh.guard import service as guard
 
 _PACKAGE: Final = Path(weavemesh.__file__).resolve().parent
-_TEMPLATES: Final = (_PACKAGE / "share" / UNIT, _PACKAGE.parent / "deploy" / "systemd" / UNIT)
-"""Locations of the unit file template: the first in an installed wheel, the second in a source checkout."""
-_PROGRAM: Final = "/opt/weavemesh/bin/weavemesh"
+_TEMPLATES: Final = (_PACKAGE / "share", _PACKAGE.parent / "deploy" / "systemd")
+"""Directories of the unit file templates: the first in an installed wheel, the second in a source checkout."""
+_BIN: Final = "/opt/weavemesh/bin"
 _SANDBOX_HIDDEN_PATH: Final = re.compile(r"/(home|root|tmp|var/tmp)/")
 """Matches paths in directories that the sandbox of the systemd service hides from the agent."""
 
@@ -42,19 +44,29 @@ def check(config: AgentConfig) -> None:
 
 
 def enable(options: Options) -> None:
-    """Write the options to the options file, install the systemd unit if it is missing, and enable it.
+    """Write the options to the options file, install the systemd units if they are missing, and enable them.
 
     Raises UserError if a file cannot be written, or if the unit is masked or cannot be enabled.
     """
     options_file.update(options)
-    if systemd.Unit.named(UNIT) is None:
-        text = next(path for path in _TEMPLATES if path.exists()).read_text()
-        if Path(sys.executable).parent != Path(_PROGRAM).parent:
-            text = text.replace(_PROGRAM, f"{sys.executable} -P -m weavemesh")
-        path = Path("/etc/systemd/system", UNIT)
-        try:
-            write_private(path, text.encode(), overwrite=False)
-        except FileExistsError:
-            raise UserError(f"{path} is masked or invalid", remedy=f"see `systemctl status {UNIT}`") from None
-        path.chmod(0o644)
+    _install(UNIT)
     systemd.enable(UNIT)
+    # An operator may have masked the guard's unit. `status` has a note while that unit is not in use.
+    with suppress(UserError):
+        _install(guard.UNIT)
+        systemd.enable(guard.UNIT)
+
+
+def _install(unit: str) -> None:
+    if systemd.Unit.named(unit) is not None:
+        return
+    text = next(path / unit for path in _TEMPLATES if (path / unit).exists()).read_text()
+    if Path(sys.executable).parent != Path(_BIN):
+        text = text.replace(f"{_BIN}/python", sys.executable)
+        text = text.replace(f"{_BIN}/weavemesh", f"{sys.executable} -P -m weavemesh")
+    path = Path("/etc/systemd/system", unit)
+    try:
+        write_private(path, text.encode(), overwrite=False)
+    except FileExistsError:
+        raise UserError(f"{path} is masked or invalid", remedy=f"see `systemctl status {unit}`") from None
+    path.chmod(0o644)

@@ -36,6 +36,7 @@ KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
     "dns": "inet",
     "domains": "inet",
     "fallback": "inet",
+    "guard": "inet",
     "kubelets": "inet",
     "mirror": "netdev",
     "multicast-copies": "netdev",

@@ -30,7 +30,7 @@ _LOSSES: Final = {
     ),
     "mirrors": ("the traffic mirrors of this host", "start them again with `weavemesh mirror`"),
     "devices": ("the laptops and phones of this host", "repeat `weavemesh device add`"),
-    "routes": ("the routes of this host", "repeat `weavemesh route add`"),
+    "routes": ("any routes that `weavemesh route list` lacks", "repeat `weavemesh route add` for them"),
     "invited-options": ("the options that came with this host's invitation", "join again with a new invitation"),
     "delegated": ("the bridges of the pods that another CNI plugin has connected", "restart those pods"),
 }

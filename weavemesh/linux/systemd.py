@@ -33,6 +33,7 @@ class Unit(Struct, frozen=True, kw_only=True):
     is_started: bool
     """True if the service is running or systemd is about to start it."""
     awaits_restart: bool
+    has_failed: bool = False
 
     @classmethod
     def named(cls, name: str) -> Self | None:
@@ -55,6 +56,7 @@ class Unit(Struct, frozen=True, kw_only=True):
             is_enabled=values.get("UnitFileState", "").startswith("enabled"),
             is_started=values["ActiveState"] not in ("inactive", "failed") or bool(values.get("Job")),
             awaits_restart=values["SubState"] == "auto-restart",
+            has_failed=values["ActiveState"] == "failed",
         )
 
     def start(self) -> None:

@@ -11,6 +11,7 @@ from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.peers.table import PeerTable
 
 
@@ -30,3 +31,4 @@ class Host(Struct, frozen=True, kw_only=True):
     membership: Membership
     directory: Directory
     nodes: NodeTable
+    guard: Guard

@@ -29,7 +29,7 @@ ADDRESSES = {name: (UNIVERSE[index], ULA[int(UNIVERSE[index])]) for name, index 
     "public-lan": ("203.0.113.7", "2001:db8:1::7"),
     "internet": ("198.51.100.7", "2001:db8:2::7"),
 }
-_RUNNING = "PolicySources", "Enforcer", "PodService", "AdminService", "InvitationService", "DeviceService"
+_RUNNING = "Guard", "PolicySources", "Enforcer", "PodService", "AdminService", "InvitationService", "DeviceService"
 
 
 def returning(value=None):
@@ -101,7 +101,7 @@ class Agent:
             "containers.pods.service.exposed_address": SimpleNamespace(expose=id, hide=id),
             "containers.pods.service.FILTER_DEADLINE_S": 60,
             "containers.pods.service.Ipv6Presence": lambda *_, **__: idle,
-            "containers.pods.service.PodRecovery": lambda *_: idle,
+            "containers.pods.service.PodRecovery": lambda *_, **__: idle,
             "containers.pods.wiring.PodWiring.repair": returning(),
             "linux.firewalls.other_firewalls.OtherFilters.run": forever,
             "linux.internet.RouteSocket": lambda: nullcontext(netlink),

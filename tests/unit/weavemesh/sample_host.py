@@ -23,6 +23,7 @@ from weavemesh.mesh.directory.clusters import Clusters
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.summary import Summary
 from weavemesh.mesh.peers.table import PeerTable
@@ -65,4 +66,5 @@ def lone_host(path, *, pool=None):
                 mesh, peers, pool, presence, folder, clusters=clusters, nickname="one", domain=config.dns_domain
             ),
             nodes=nodes,
+            guard=Guard(config, peer=peer.identity.name),
         )

@@ -6,6 +6,7 @@ from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SampleEnforcer
 from weavemesh.containers.pods.service import PodService
+from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.peers.routes import RouteTable
 
 
@@ -22,5 +23,6 @@ def pod_service(pool, *, bridges=no_bridges, options=None):
         kernel=kernel,
         enforcer=SampleEnforcer(),
         routes=RouteTable(),
+        guard=Guard(sample_config(options), peer="sample"),
         mtu=1420,
     )

@@ -32,6 +32,8 @@ class SampleEndpoints(Endpoints):
 class SampleEnforcer:
     """A fake enforcer that lets each pod start immediately."""
 
+    compiled = None
+
     async def wait_for_pod(self, ident): ...
 
 

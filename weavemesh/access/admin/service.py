@@ -227,7 +227,8 @@ class AdminService(Service):
         current, content = self._replica.current, self._content
         problems = await self._store()
         try:
-            if content is not None:
+            # A host that trusts a key and has no revision does not know its routes, so it keeps them.
+            if content is not None and (self._replica.revision or not self.anchor):
                 await self._routes.set_signed({text: dict(gateways) for text, gateways in content.routes.items()})
             if current != self._applied:
                 await self._policy.wait_applied(needs_holding=False)

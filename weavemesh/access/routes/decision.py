@@ -105,9 +105,9 @@ class Facts(Struct, frozen=True, kw_only=True):
     """True if this host, as a gateway, has ever reached the routed network through a route other than its default
     route.
     """
-    needed: tuple[IPAddress, ...] | None = ()
+    needed: tuple[IPAddress, ...] = ()
     """The addresses that the host depends on, such as its DNS servers, and that it would lose if the whole routed
-    network went through the mesh. None until they have been determined.
+    network went through the mesh.
     """
     conflict: str | None = None
     """The reason why the route conflicts with the mesh or the cluster. None if there is no conflict."""
@@ -160,8 +160,6 @@ def _without_serving(facts: Facts, host: HostNetworks) -> Decision:
         return Decision(_direct(RoutedNetwork(network, "inside"), host), reason)
     if network.num_addresses == 1 and network[0] in host.addresses:
         return Decision(RoutedNetwork(network, "inside"), f"it has this address on {host.addresses[network[0]]}")
-    if facts.needed is None:
-        return Decision(RoutedNetwork(network, "skipped"), "it is not checked yet")
     # Treat the host as already inside the network if it has an address there and depends on other addresses there. The
     # host need not have a route to the whole network. For example, a host in a cloud VPC has a route only to its own
     # subnet, and reaches other subnets through its default router.

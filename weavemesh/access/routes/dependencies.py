@@ -11,8 +11,10 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import IPAddress
+from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux.netlink import conntrack
 from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.host import Host
@@ -25,16 +27,34 @@ Dependencies = Mapping[IPAddress, str]
 server".
 """
 
+PROXY: Final = "the proxy of this host"
+_HOST: Final = "at which this host reaches another one"
+_RESOLVER: Final = "a resolver of this host"
 _API_SERVER: Final = "KUBERNETES_SERVICE_HOST"
 _API_SERVER_PORT: Final = 6443
 
 
-async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Dependencies:
-    """Return the addresses of the peers, proxy, resolvers, API servers and SSH clients that this host depends on.
+async def of_options(config: AgentConfig) -> Dependencies:
+    """Return the addresses that the options make this host depend on. No peer has a say in them."""
+    targets, proxy = (
+        await resolve_all(config.targets),
+        await resolve_all([config.proxy.address] if config.proxy else []),
+    )
+    # A resolver can be behind a gateway, unless the way to all gateways begins with a lookup.
+    is_proxy_named = config.proxy and not any(_addresses([split_address(config.proxy.address)[0]]))
+    return {
+        **{address: _HOST for addresses in targets.values() for address in addresses},
+        **{address: PROXY for addresses in proxy.values() for address in addresses},
+        **dict.fromkeys(host_resolvers() if is_proxy_named else (), _RESOLVER),
+    }
 
-    Raises UserError if the WireGuard device cannot be read.
-    """
-    mesh, device = host.mesh.core, await kernel.observe(with_routes=False)
+
+async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Dependencies:
+    """Return the addresses of the peers, proxy, resolvers, API servers and SSH clients that this host depends on."""
+    mesh, device = host.mesh.core, None
+    # The tunnel service reports a WireGuard device that cannot be read.
+    with suppress(UserError):
+        device = await kernel.observe(with_routes=False)
     targets = await resolve_all([target.target for target in mesh.targets()])
     hosts = [address for addresses in targets.values() for address in addresses]
     hosts += _addresses(split_address(link.address)[0] for link in mesh.links() if link.established)
@@ -45,9 +65,9 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
     )
     proxy = await resolve_all([host.config.proxy.address] if host.config.proxy else [])
     return {
-        **dict.fromkeys(hosts, "at which this host reaches another one"),
-        **{address: "the proxy of this host" for addresses in proxy.values() for address in addresses},
-        **dict.fromkeys(host_resolvers(), "a resolver of this host"),
+        **dict.fromkeys(hosts, _HOST),
+        **{address: PROXY for addresses in proxy.values() for address in addresses},
+        **dict.fromkeys(host_resolvers(), _RESOLVER),
         **dict.fromkeys(await _api_servers() if host.config.node else (), "the API server"),
         **dict.fromkeys(await logins(ssh_connection), "from which you are logged in"),
     }
@@ -91,7 +111,7 @@ def _ssh_connections() -> list[str]:
     for process in (Path("/proc", name) for name in os.listdir("/proc") if name.isdigit()):
         with suppress(OSError):
             words = {os.path.basename(word) for word in (process / "cmdline").read_bytes().split(b"\0")}
-            if b"weavemesh" in words and words & {b"route", b"apply", b"stdio"}:
+            if b"weavemesh" in words and b"--foreground" not in words and words & {b"route", b"apply", b"stdio", b"up"}:
                 pairs = (pair.partition(b"=") for pair in (process / "environ").read_bytes().split(b"\0"))
                 values += [value.decode(errors="replace") for name, _, value in pairs if name == b"SSH_CONNECTION"]
     return values

@@ -16,7 +16,7 @@ from weavemesh.access.routes import codes, dependencies, host_routes, report, sa
 from weavemesh.access.routes.decision import Decision, Facts, HostNetworks, choose_gateway, decide
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import RouteStatus, Source, State
-from weavemesh.access.routes.saved import Route
+from weavemesh.access.routes.saved import Route, non_overlapping
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
@@ -36,9 +36,9 @@ The gateway usually receives the route at about the same time as this host.
 """
 INTERVAL_S: Final = 0.1
 RESYNC_S: Final = 5.0
-"""Interval between attempts to find out whether a route would cut off addresses that this host depends on. It is also
-the interval for polling container addresses, which have no change events.
-"""
+"""Interval for polling container addresses, which have no change events."""
+JOINING_CHECK_S: Final = 1.0
+"""Interval at which a new host looks for addresses that it needs in order to join."""
 _STATES: Final[Mapping[Role, State]] = {"gateway": "serving", "inside": "skipped", "skipped": "skipped"}
 
 
@@ -52,8 +52,14 @@ class Router:
 
     def __init__(self, host: Host, *, gateways: Gateways, kernel: Kernel, firewalls: OtherFilters) -> None:
         self._host, self._gateways, self._kernel, self._firewalls = host, gateways, kernel, firewalls
-        self.local = saved.read(host.folder, options=host.config.routes)
-        self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE)
+        guarded = host.guard.saved.route_files
+        self.local = saved.read(host.folder, guarded=guarded, options=host.config.routes)
+        self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE, guarded=guarded)
+        self._of_options: dependencies.Dependencies = {}
+        self._until_joined: dependencies.Dependencies = {}
+        """What a new host depends on so far. It applies to the routes that are not checked yet."""
+        self._awaited: Collection[IPNetwork] = ()
+        """The new routes that wait for their preferred gateway."""
         self.routes: dict[IPNetwork, Route] = {}
         """The effective routes: all routes of the mesh file, plus the local routes that do not overlap them."""
         self._local_file = saved.RouteFile(host.folder, name=saved.FILE)
@@ -67,6 +73,24 @@ class Router:
         for notifier in (gateways.changed, host.nodes.changed, firewalls.checked):
             notifier.watch(self._reconciler.wake)
         host.peers.watch(self._reconciler.wake)
+
+    async def open(self) -> None:
+        """Find the addresses that the routes must leave out with the options of this start."""
+        if not self.routes:
+            return
+        config = self._host.config
+        self._of_options = await dependencies.of_options(config)
+        # A former proxy is protected again, unless the name of the current one cannot be resolved now.
+        if not config.proxy or dependencies.PROXY in self._of_options.values():
+            for route in (route for route in self.routes.values() if route.kept):
+                route.kept = {
+                    address: role
+                    for address, role in route.kept.items()
+                    if role != dependencies.PROXY or ip_address(address) in self._of_options
+                }
+                route.is_safe = not route.kept
+        await self._check(self.routes)
+        self._decide()
 
     async def run(self) -> None:
         """Track the gateways and the host's own routes until cancelled. Stay idle until a route is configured."""
@@ -87,19 +111,17 @@ class Router:
             route.continue_from(before)
         is_new = not route.is_checked
         await self._check({network: route}, ssh_connection=ssh_connection)
+        kept = self._kept(network, route)
         routed = self._decision(network, route).routed
-        if (
-            is_new
-            and route.kept
-            and routed.role != "gateway"
-            and routed.exceptions
-            and not self._networks.touches(network)
-        ):
-            raise UserError.of(report.refusal(network, route.kept))
+        if is_new and kept and routed.role != "gateway" and routed.exceptions and not self._networks.touches(network):
+            raise UserError.of(report.refusal(network, kept))
         await self._wait_for_gateways({network: route})
         undo = partial(self._set_local, self.local)
         self._set_local(self.local | {network: route})
-        await self._local_file.autosave.save_or_undo(undo)
+        try:
+            await self._local_file.autosave.save_or_undo(undo)
+        finally:
+            await self._host.guard.autosave.save_now()
 
     async def remove(self, network: IPNetwork) -> None:
         """Remove a route that was added on this host, with immediate effect. If the change cannot be written to disk
@@ -107,6 +129,7 @@ class Router:
         """
         self._set_local({other: route for other, route in self.local.items() if other != network})
         await self._local_file.autosave.save_now()
+        await self._host.guard.autosave.save_now()
 
     def unstored(self) -> tuple[Problem, ...]:
         """Return a problem if a change to the routes is not yet on disk and would be lost in a restart."""
@@ -121,21 +144,24 @@ class Router:
         await self._read_host(routes)
         for network in routes.keys() & self.routes:
             routes[network].continue_from(self.routes[network])
-        # Check whether the new routes would cut off addresses that this host depends on. If the check fails,
-        # `_check_safety` retries it.
-        with suppress(UserError):
-            await self._check(routes)
-        # Start serving as a gateway before waiting for other gateways. Otherwise two hosts that are each other's
-        # gateways would wait for each other.
-        served = {network: route for network, route in routes.items() if self._is_gateway(route)}
-        self.signed = served | _non_overlapping(self.signed, served)
+        await self._check(routes)
+        # New networks are protected at once, and former ones until the wait is over. A gateway serves before it waits,
+        # or two hosts that are each other's gateways would wait for each other.
+        early = {
+            network: route for network, route in routes.items() if network not in self.routes or self._is_gateway(route)
+        }
+        self._awaited = early.keys() - self.routes.keys()
+        self.signed = early | non_overlapping(self.signed, early)
         self._decide()
         await self._wait_for_gateways({network: route for network, route in routes.items() if route.active is None})
+        self._awaited = ()
         for network in self.local.keys() & self.signed.keys() - routes.keys():
             self.local[network].continue_from(self.signed[network])
         self.signed = routes
         self._decide()
+        self._reconciler.wake()
         await self._signed_file.autosave.save_now()
+        await self._host.guard.autosave.save_now()
 
     async def _wait_for_gateways(self, routes: Mapping[IPNetwork, Route]) -> None:
         """Wait briefly for the preferred gateways to serve the new routes.
@@ -168,40 +194,44 @@ class Router:
                         await watch.changed()
 
     async def _check_safety(self) -> None:
-        """Find out for each new route whether it would cut off addresses that this host depends on, retrying on
-        failure. Nothing is checked until the host has joined the mesh.
-        """
+        """Keep checking new routes until the host has joined the mesh."""
         while True:
             await self._reconciler.passes.wait_until(
-                lambda: self._host.peers.own_address and not all(route.is_checked for route in self.routes.values())
+                lambda: not all(route.is_checked for route in self.routes.values())
             )
-            # The tunnel service already reports a WireGuard device that cannot be read.
-            with suppress(UserError):
-                await self._check(self.routes)
+            await self._check(self.routes)
             self._reconciler.wake()
-            await asyncio.sleep(RESYNC_S)
+            await asyncio.sleep(JOINING_CHECK_S)
 
     async def _check(self, routes: Mapping[IPNetwork, Route], *, ssh_connection: str = "") -> None:
-        """Find the addresses that this host depends on, and record in each route those that it would cut off. Routes
-        that already have a result are skipped.
+        """Record in each unchecked route the addresses that it would cut off, and that this host depends on.
 
-        Raises UserError if the WireGuard device cannot be read.
+        Until the host has an address in the mesh, the result is provisional.
         """
         if unchecked := {network: route for network, route in routes.items() if not route.is_checked}:
-            needed = await dependencies.find(self._host, kernel=self._kernel, ssh_connection=ssh_connection)
-            for network, route in unchecked.items():
-                route.kept = {
-                    str(address): role
-                    for address, role in needed.items()
-                    if address in network and not self._networks.keeps(address, against=network)
-                }
-                route.is_safe = not route.kept
+            found = await dependencies.find(self._host, kernel=self._kernel, ssh_connection=ssh_connection)
+            self._until_joined = {**self._until_joined, **found}
+            if self._host.peers.own_address:
+                for network, route in unchecked.items():
+                    route.kept = self._kept(network, route)
+                    route.is_safe = not route.kept
+                if all(route.is_checked for route in self.routes.values()):
+                    self._until_joined = {}
+
+    def _kept(self, network: IPNetwork, route: Route) -> dict[str, str]:
+        """Return the addresses that the route leaves out, each with the reason."""
+        needed = {**self._of_options, **({} if route.is_checked else self._until_joined)}
+        return route.kept | {
+            str(address): role
+            for address, role in needed.items()
+            if address in network and not self._networks.keeps(address, against=network)
+        }
 
     async def _reconcile(self) -> None:
         self._decide()
 
     def _decide(self) -> None:
-        self.routes = _non_overlapping(self.local, self.signed) | self.signed
+        self.routes = non_overlapping(self.local, self.signed) | self.signed
         for route in self.local.values():
             route.gateways = {name: self._gateways.find(name, before=peer) for name, peer in route.gateways.items()}
         table, statuses, decisions = [], {}, {}
@@ -224,17 +254,19 @@ class Router:
         for network, route in self.routes.items():
             is_any_up = any(map(self._gateways.is_up, route.gateways.values()))
             self.problems += report.problems_of(
-                decisions[network], statuses[network], kept=route.kept, is_any_up=is_any_up
+                decisions[network], statuses[network], kept=self._kept(network, route), is_any_up=is_any_up
             )
         self._local_file.update(self.local)
         self._signed_file.update(self.signed)
+        files = {saved.FILE: self._local_file.content, saved.SIGNED_FILE: self._signed_file.content}
+        self._host.guard.set_routes(table, files=files)
 
     def _decision(self, network: IPNetwork, route: Route) -> Decision:
         facts = Facts(
             network=network,
             is_gateway=self._is_gateway(route),
             had_own_route=route.had_own_route,
-            needed=tuple(map(ip_address, route.kept)) if route.is_checked else None,
+            needed=tuple(map(ip_address, self._kept(network, route))),
             conflict=self._conflict(network),
         )
         return decide(facts, self._networks)
@@ -251,7 +283,8 @@ class Router:
             faults = {name: self._gateways.fault(peer, routed.network) for name, peer in others.items()}
             usable = {peer: name for name, peer in others.items() if peer and faults[name] is None}
             named = [peer for peer in others.values() if peer]
-            route.active = choose_gateway(route.active, named=named, usable=list(usable))
+            candidates = [peer for peer in usable if routed.network not in self._awaited or peer == named[0]]
+            route.active = choose_gateway(route.active, named=named, usable=candidates)
             in_use = usable.get(route.active) if route.active else None
             reasons += (f"{name} {fault}" for name, fault in faults.items() if fault)
         elif routed.network in self._firewalls.blocked:
@@ -277,7 +310,7 @@ class Router:
         """Yield a problem for each route that was added on this host but has no effect, because the mesh file has a
         different route to an overlapping network.
         """
-        for network in self.local.keys() - _non_overlapping(self.local, self.signed).keys():
+        for network in self.local.keys() - non_overlapping(self.local, self.signed).keys():
             if not (network in self.signed and self.local[network].has_gateways_of(self.signed[network])):
                 signed = next(other for other in self.signed if overlap(network, other))
                 how = (
@@ -304,8 +337,3 @@ class Router:
         if self._host.config.node and (service := dependencies.api_service()) and service in network:
             return f"its API server is at {service}"
         return None
-
-
-def _non_overlapping(routes: Mapping[IPNetwork, Route], others: Mapping[IPNetwork, Route]) -> dict[IPNetwork, Route]:
-    """Return the entries of `routes` whose networks do not overlap any network in `others`."""
-    return {network: route for network, route in routes.items() if not any(overlap(network, other) for other in others)}

@@ -37,8 +37,8 @@ class Route(Struct, kw_only=True):
     is_safe: bool = False
     """True if this host has verified that the route cuts off no address that the host depends on.
 
-    It is verified only once. Otherwise a peer could disable the route by announcing a WireGuard endpoint inside the
-    routed network.
+    Only the addresses in the options are checked again. Otherwise a peer could disable the route by announcing a
+    WireGuard endpoint inside the routed network.
     """
     had_own_route: bool = False
     """True if this host, as a gateway, has ever reached the network through a route other than its default route."""
@@ -67,13 +67,18 @@ class Route(Struct, kw_only=True):
         self.active = before.active if self.has_gateways_of(before) else None
 
 
-def read(folder: StateDirectory, *, options: Mapping[IPNetwork, tuple[str, ...]]) -> dict[IPNetwork, Route]:
+def read(
+    folder: StateDirectory, *, guarded: Mapping[str, bytes] = {}, options: Mapping[IPNetwork, tuple[str, ...]]
+) -> dict[IPNetwork, Route]:
     """Load the routes that were added with `weavemesh route add`, and merge in the routes given with `--route`.
 
     Raises UserError if the state file cannot be read, or if a network given with `--route` overlaps a different network
     that was added with the command.
     """
-    stored = read_file(folder, name=FILE)
+    stored = read_file(folder, name=FILE, guarded=guarded)
+    # The operator has not removed an option that was lost with its file.
+    for route in stored.values() if folder.lost("invited-options") else ():
+        route.is_option = False
     routes = {network: route for network, route in stored.items() if not route.is_option and network not in options}
     for network, names in options.items():
         if added := next((other for other in routes if overlap(network, other)), None):
@@ -86,9 +91,19 @@ def read(folder: StateDirectory, *, options: Mapping[IPNetwork, tuple[str, ...]]
     return routes
 
 
-def read_file(folder: StateDirectory, *, name: str) -> dict[IPNetwork, Route]:
-    """Load all routes from the state file `name`. Raises UserError if it exists but cannot be read or decoded."""
-    return StateFile(name, _decode, "remove it, and add the routes again").read(folder) or {}
+def read_file(folder: StateDirectory, *, name: str, guarded: Mapping[str, bytes] = {}) -> dict[IPNetwork, Route]:
+    """Load all routes from the state file `name`. Raises UserError if it exists but cannot be read or decoded.
+
+    `guarded` has the guard's copies of these files. Their routes stay if a file was lost, or restored from a backup.
+    """
+    file = StateFile(name, _decode, "remove it, and add the routes again")
+    kept = file.decode(guarded.get(name), path=folder.path / name) or {}
+    return non_overlapping(file.read(folder) or {}, kept) | kept
+
+
+def non_overlapping(routes: Mapping[IPNetwork, Route], others: Mapping[IPNetwork, Route]) -> dict[IPNetwork, Route]:
+    """Return the entries of `routes` whose networks do not overlap any network in `others`."""
+    return {network: route for network, route in routes.items() if not any(overlap(network, other) for other in others)}
 
 
 def _decode(content: bytes) -> dict[IPNetwork, Route]:
@@ -111,13 +126,13 @@ class RouteFile:
     """Keeps a set of routes in a state file, and writes the file automatically shortly after each change."""
 
     def __init__(self, folder: StateDirectory, *, name: str) -> None:
-        self._content = folder.read(name) or encode({})
-        self.autosave = Autosave(lambda: self._content, partial(folder.write, name))
+        self.content = folder.read(name) or encode({})
+        self.autosave = Autosave(lambda: self.content, partial(folder.write, name))
         self.autosave.mark_loaded()
 
     def update(self, routes: Mapping[IPNetwork, Route]) -> None:
-        if (content := encode(routes)) != self._content:
-            self._content = content
+        if (content := encode(routes)) != self.content:
+            self.content = content
             self.autosave.changed()
 
 

@@ -27,6 +27,7 @@ from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.mesh.tunnel.service import TunnelService
+from weavemesh.policy.domains.service import host_resolvers
 
 APPLY_TIMEOUT_S: Final = 15.0
 _CHANGE_FILE: Final = "change that file, and run `weavemesh apply`"
@@ -40,6 +41,9 @@ class RouteService(Service):
         self._router = Router(host, gateways=gateways, kernel=tunnels.kernel, firewalls=pods.other_filters)
         self._changing = asyncio.Lock()
         self._peers, self._mesh = host.peers, pods.addresses.mesh
+
+    async def open(self) -> None:
+        await self._router.open()
 
     async def run(self) -> None:
         await supervision.supervise(self._router.run, self._restart_moved_flows)
@@ -67,7 +71,10 @@ class RouteService(Service):
         return {"routes": self.statuses()}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
-        return [("Route", status.summary) for status in self._router.statuses.values()]
+        yield from (("Route", status.summary) for status in self._router.statuses.values())
+        for resolver in host_resolvers() if self._router.statuses else ():
+            if route := self._peers.routes.tunnelled(resolver):
+                yield "Note", f"this host reaches its resolver {resolver} only through a gateway to {route.network}"
 
     async def problems(self) -> Iterable[Problem]:
         return (*self._router.problems, *self._router.unstored())

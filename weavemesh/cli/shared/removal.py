@@ -29,6 +29,7 @@ from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.docker import cutoff
 from weavemesh.containers.docker import driver as docker
+from weavemesh.mesh.guard import saved as guard
 
 STATE_FILE_MAGIC = b"weavemesh-state "
 """Magic prefix of the state files that `weavemesh.base.state_directory` writes."""
@@ -42,6 +43,7 @@ STATE_SUBDIRECTORIES = ("cni", fresh_start.FORMER_FOLDER)
 RUN_FILES = (
     guest.KEY_FILE,
     trust.FILE,
+    guard.FILE,
     REJECTION_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),

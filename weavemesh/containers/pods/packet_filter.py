@@ -1,8 +1,7 @@
-"""Builds the nftables table for pods, which keeps mesh traffic in the tunnels, blocks spoofing, and does source NAT.
+"""Builds the nftables table for pods, which blocks spoofing and connections from outside, and does source NAT.
 
-- `sources` and `tunnel_only`: a mesh address is always behind the tunnel device, a pod's interface, or the bridge of
-  another CNI plugin. Packets from or to a mesh address on any other interface are dropped. Such packets either have a
-  spoofed source, or are following the default route in plaintext because the mesh's routes were deleted.
+- `sources`: a mesh address is always behind the tunnel device, a pod's interface, or the bridge of another CNI plugin.
+  Packets from a mesh address on any other interface are dropped. `weavemesh.mesh.guard` covers the other direction.
 - `sources`: a pod may send only from its own addresses. Linux has a built-in check only for IPv4. The rules use a
   reverse path lookup (`fib`), or sets of the pods' addresses if the kernel lacks that expression.
 - `sources`: packets from the tunnel must be addressed to a mesh address. WireGuard checks only the source address, so a
@@ -126,16 +125,15 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             first[name].append(rule)
         if self.has_devices:
             first["sources"].append((nft.iifname(DEVICES_INTERFACE), nft.ACCEPT))
-            first["tunnel_only"].append((nft.oifname(DEVICES_INTERFACE), nft.ACCEPT))
         chains = [
             Chain("sources", (*first["sources"], *self._sources()), "prerouting", nft.RAW),
-            Chain("tunnel_only", (*first["tunnel_only"], *self._tunnel_only()), "postrouting", nft.FILTER),
             Chain("from_outside", (*first["from_outside"], *self._from_outside())),
             Chain("input", tuple(self._input()), "input", nft.FILTER),
             Chain("output", (*first["output"], *self._output()), "output", nft.FILTER),
             Chain("forward", (*first["forward"], *self._forward()), "forward", nft.MANGLE),
         ]
-        chains += (Chain(name, tuple(first[name])) for name in route_rules.CHAINS if first[name])
+        if first["from_routed"]:
+            chains.append(Chain("from_routed", tuple(first["from_routed"])))
         if self.resets_unrouted:
             # The chain runs after destination NAT, because the address of a Service needs no route.
             chains.append(Chain("unrouted", tuple(self._unrouted()), "prerouting", nft.SRCNAT))
@@ -197,12 +195,6 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
     def _reject_or_drop(self, reject: nft.Part) -> nft.Part:
         return reject if self.can_reject else nft.DROP
-
-    def _tunnel_only(self) -> Iterator[Rule]:
-        yield nft.oifname(_PODS), nft.ACCEPT
-        elsewhere = [nft.no(nft.oifname(name)) for name in ("lo", self.interface, *self.bridges)]
-        for network in self.mesh:
-            yield *elsewhere, nft.daddr(network), nft.DROP
 
     def _from_outside(self) -> Iterator[Rule]:
         if self.exposed is None:

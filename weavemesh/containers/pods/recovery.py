@@ -7,7 +7,7 @@ state directory was restored from a backup and contradicts the kernel, the kerne
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -29,7 +29,8 @@ _CREATE_AGAIN = "create the container again"
 class PodRecovery:
     """Restores the interfaces and addresses of the containers that were attached before this agent started."""
 
-    def __init__(self, addresses: PodAddresses, wiring: PodWiring) -> None:
+    def __init__(self, addresses: PodAddresses, wiring: PodWiring, *, repair: Callable[[], Awaitable[object]]) -> None:
+        self._repair = repair
         self._addresses = addresses
         self._wiring = wiring
         self._lost: dict[str, PodLink] = {}
@@ -54,13 +55,13 @@ class PodRecovery:
         )
 
     async def begin(self) -> None:
-        """Repair the interfaces of running containers, and start reallocating any of their addresses that are missing
-        from the state directory. Call this before any other address is allocated.
+        """Start reallocating the addresses of running containers that are missing from the state directory.
+
+        Call this before any other address is allocated.
         """
         try:
             links = await self._wiring.links_by_index()
             self._forget_outdated(links)
-            await self._wiring.repair(self._addresses.address_of)
         except WiringFailed as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, reason=error.reason)
             return
@@ -112,7 +113,7 @@ class PodRecovery:
                     break
                 await self._addresses.allocate(ident, (link.ipv4,), deadline_s=CLAIM_S)
                 await self._addresses.durable()
-                await self._wiring.repair(self._addresses.address_of)
+                await self._repair()
             except (AllocationRefused, InvalidAddress, NotDurable, WiringFailed) as error:
                 self._reasons[ident] = error.reason if isinstance(error, WiringFailed) else error.problem.sentence
                 # The sleep returns immediately if the claim itself took the whole interval.

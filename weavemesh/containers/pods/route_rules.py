@@ -6,16 +6,11 @@ the routes.
 """
 
 from collections.abc import Collection, Iterator
-from typing import Final
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux.nftables import rules as nft
+from weavemesh.mesh.guard.table import DHCP_PORTS, NEIGHBOR_DISCOVERY
 from weavemesh.mesh.peers.routes import RoutedNetwork
-
-CHAINS: Final = ("from_routed", "to_routed")
-"""Names of the chains that drop packets from or to a routed network if they bypass the tunnel. Prefixes that belong to
-this host's own networks are exempt.
-"""
 
 _Rules = Iterator[tuple[str, nft.Rule]]
 
@@ -28,14 +23,14 @@ def rules(routes: Collection[RoutedNetwork], *, mesh: tuple[IPNetwork, ...], tun
     ranges = {network.version: network for network in mesh}
     if any(route.role == "client" for route in routes):
         yield "sources", (nft.no(nft.iifname(tunnel)), nft.no(nft.iifname("lo")), nft.jump("from_routed"))
-        yield "tunnel_only", (nft.no(nft.oifname(tunnel)), nft.no(nft.oifname("lo")), nft.jump("to_routed"))
+        yield "from_routed", (*NEIGHBOR_DISCOVERY, nft.RETURN)
+        for client, server in DHCP_PORTS:
+            yield "from_routed", (nft.match("udp sport", server), nft.match("udp dport", client), nft.RETURN)
     for route in routes:
         if route.role == "client":
             yield from _client_rules(route, tunnel=tunnel, port=port)
-        elif route.network.version in ranges:
-            yield from _path_rules(route, mesh=ranges[route.network.version])
-            if route.role == "gateway":
-                yield from _gateway_rules(route, mesh=ranges[route.network.version], tunnel=tunnel)
+        elif route.role == "gateway" and route.network.version in ranges:
+            yield from _gateway_rules(route, mesh=ranges[route.network.version], tunnel=tunnel)
 
 
 def _client_rules(route: RoutedNetwork, *, tunnel: str, port: int) -> _Rules:
@@ -43,10 +38,8 @@ def _client_rules(route: RoutedNetwork, *, tunnel: str, port: int) -> _Rules:
     for exception in route.exceptions:
         prefix, interface = exception.prefix, exception.interface
         yield "from_routed", (nft.saddr(prefix), *([nft.iifname(interface)] if interface else []), nft.RETURN)
-        yield "to_routed", (nft.daddr(prefix), *([nft.oifname(interface)] if interface else []), nft.RETURN)
         yield "sources", (nft.iifname(tunnel), nft.saddr(prefix), nft.DROP)
     yield "from_routed", (nft.saddr(network), nft.DROP)
-    yield "to_routed", (nft.daddr(network), nft.DROP)
     # The gateway host can forge any source address in the routed network, so accept only replies to connections that
     # this host or its pods have opened.
     for state in (nft.CT_FROM_CLIENT, nft.CT_STATE_INVALID_OR_UNTRACKED):
@@ -54,20 +47,6 @@ def _client_rules(route: RoutedNetwork, *, tunnel: str, port: int) -> _Rules:
     # The gateway host's tunnel endpoint may lie in the routed network. Drop the tunnel's own packets to that network,
     # so that the tunnel is never routed through itself.
     yield "output", (nft.oifname(tunnel), nft.daddr(network), nft.match("udp sport", port), nft.DROP)
-
-
-def _path_rules(route: RoutedNetwork, *, mesh: IPNetwork) -> _Rules:
-    """Yield rules that drop packets from the mesh to a routed network if they would leave through the wrong interface.
-
-    Only interfaces with a route to that network are allowed. If such an interface went down while no agent was running,
-    the packets would otherwise follow the default route.
-    """
-    allowed = dict.fromkeys((*route.interfaces, *filter(None, (part.interface for part in route.exceptions))))
-    for prefix in dict.fromkeys(path.prefix for path in route.paths):
-        yield (
-            "forward",
-            (nft.saddr(mesh), nft.daddr(prefix), *(nft.no(nft.oifname(name)) for name in allowed), nft.DROP),
-        )
 
 
 def _gateway_rules(route: RoutedNetwork, *, mesh: IPNetwork, tunnel: str) -> _Rules:

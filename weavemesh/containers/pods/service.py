@@ -44,6 +44,7 @@ from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.repair_counter import Repairs
 from weavemesh.mesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.policy.enforce.enforcer import Enforcer, NotEnforced
@@ -59,7 +60,7 @@ PROTECT_DEADLINE_S = 20.0
 class PodService(Service):
     """The agent's service for pods.
 
-    It is ready once the existing pods have been recovered. Pods stay connected when the service stops.
+    It is ready once the existing pods have their addresses and filter. Pods stay connected when the service stops.
     """
 
     def __init__(
@@ -71,11 +72,13 @@ class PodService(Service):
         kernel: Kernel,
         enforcer: Enforcer,
         routes: RouteTable,
+        guard: Guard,
         mtu: int,
     ) -> None:
         self._config, self._pool = config, pool
         self._interface = config.interface
         self._kernel, self._routes = kernel, routes
+        self._guard, self._enforcer = guard, enforcer
         self.mtu = mtu
         self.wiring = PodWiring()
         self.addresses = PodAddresses(pool, directory, enforcer, protect=self._protect)
@@ -87,13 +90,12 @@ class PodService(Service):
         # In Kubernetes, pods keep using the cluster's own DNS.
         self.dns_domain = config.dns_domain if config.node is None else None
         """The search domain for containers that use this host's DNS server, or None if containers do not use it."""
-        self._recovery = PodRecovery(self.addresses, self.wiring)
-        self._is_recovered = asyncio.Event()
+        self._recovery = PodRecovery(self.addresses, self.wiring, repair=self._repair)
+        self._is_recovered, self._is_reconnected = asyncio.Event(), asyncio.Event()
         self._ipv6 = Ipv6Presence(directory, self.addresses, interface=self._interface)
         self._has_fib = features.has(features.FIB)
-        # If the kernel lacks reverse path lookups (`fib`), the pods' nftables table lists their addresses in sets.
-        # Update such a table in place, because its sets can briefly appear empty while a whole table is being replaced.
-        self._table = NftTableGuard(packet_filter.NAME, takes_over=not self._has_fib)
+        # The table is updated in place, because packets can miss rules while a whole table is being replaced.
+        self._table = NftTableGuard(packet_filter.NAME, takes_over=True)
         self._filtered: tuple[IPNetwork, ...] = ()
         """The mesh ranges for which the pods' nftables table was last built."""
         self._reconciler = Reconciler(self._reconcile, resync_s=CHECK_INTERVAL_S)
@@ -104,6 +106,9 @@ class PodService(Service):
         self._repairs = Repairs()
         routes.changed.watch(self._reconciler.wake)
         directory.own_changed.watch(self._on_pods_changed)
+
+    async def open(self) -> None:
+        await self._read_bridges()
 
     async def run(self) -> None:
         with supervision.contained("the recovery of pods"):
@@ -122,6 +127,11 @@ class PodService(Service):
 
     async def ready(self) -> None:
         await self._is_recovered.wait()
+        with suppress(NotEnforced):
+            await self._protect()
+
+    async def serving(self) -> None:
+        await self._is_reconnected.wait()
 
     async def wait_filtered(self) -> None:
         """Wait until the kernel has the pods' nftables table. Its rules make the kernel start tracking connections."""
@@ -174,18 +184,21 @@ class PodService(Service):
         return (lack,) if lack and self._table.problems else (*self._reconciler.problems, *self._table.problems)
 
     async def _protect(self) -> None:
-        """Wait until the kernel has up-to-date nftables rules that stop this host's pods from spoofing addresses.
+        """Wait until the kernel has the current guard and packet filter.
 
         Raises NotEnforced if the kernel rejects the rules or does not apply them in time.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(PROTECT_DEADLINE_S):
                 is_current = self._has_fib and self._filtered == self.addresses.mesh()
-                if (is_current or await self._declare()) and await self._table.wait_attempted():
+                if (is_current or await self._declare()) and await self._has_tables():
                     return
-        for problem in self._filter_problems():
+        for problem in (*self._filter_problems(), *self._guard.table.problems):
             raise NotEnforced(problem.sentence, remedy=problem.remedy)
         raise NotEnforced("the kernel has not applied the packet filter yet", remedy="try again")
+
+    async def _has_tables(self) -> bool:
+        return await self._guard.table.wait_attempted() and await self._table.wait_attempted()
 
     async def _follow_host(self) -> None:
         """Trigger a reconcile pass whenever the addresses of the host's interfaces change."""
@@ -200,18 +213,33 @@ class PodService(Service):
         self._reconciler.wake()
 
     async def _repair_pods(self) -> None:
-        """Wait for the first pod, and then restore the pods' interfaces and routes whenever another process changes
-        them.
-        """
+        """Reconnect the existing pods, and restore their interfaces and routes after outside changes."""
+        with suppress(WiringFailed):
+            await self._repair()
+        self._is_reconnected.set()
         await self.addresses.wait_for_pods()
         with closing(HostWatch.open(self._interface, "pods")) as watch:
             while True:
                 await self._repair_and_wait(watch)
 
+    async def _repair(self) -> bool:
+        """Connect the pods whose rules the kernel has, and return whether any needed it. Raises WiringFailed."""
+        try:
+            await self._protect()
+            # Until the policies are compiled, the kernel has those of the previous agent.
+            if self._enforcer.compiled is not None:
+                await self._enforcer.wait_applied()
+        except NotEnforced:
+            return False
+        except UserError:
+            may_restrict, address_of = self._enforcer.may_restrict, self.addresses.address_of
+            return await self.wiring.repair(lambda ident: None if may_restrict(ident) else address_of(ident))
+        return await self.wiring.repair(self.addresses.address_of)
+
     async def _repair_and_wait(self, watch: HostWatch) -> None:
         # A failed repair is retried on the next iteration.
         with suppress(WiringFailed):
-            if await self.wiring.repair(self.addresses.address_of):
+            if await self._repair():
                 self._repairs.note("the routes to the pods of this host", by=watch.by)
         with suppress(TimeoutError):
             async with asyncio.timeout(CHECK_INTERVAL_S):
@@ -271,14 +299,19 @@ class PodService(Service):
         await self._declare()
         with suppress(TimeoutError):
             async with asyncio.timeout(FILTER_DEADLINE_S):
+                await self._guard.table.wait_applied()
                 await self._table.wait_applied()
+
+    async def _read_bridges(self) -> None:
+        # Listing the bridges fails if an interface has just disappeared. That change causes another pass.
+        with suppress(OSError):
+            self._bridges = await self._kernel.bridges(self.addresses.mesh())
+        self._guard.set_ranges(self.addresses.mesh(), bridges=self._bridges)
 
     async def _reconcile(self) -> Iterable[Problem]:
         """Update the pods' nftables table, and the local route for the address from `weavemesh expose`."""
         self._ipv6.check_host()
-        # Listing the bridges fails if an interface has just disappeared. That change makes this method run again.
-        with suppress(OSError):
-            self._bridges = await self._kernel.bridges(self.addresses.mesh())
+        await self._read_bridges()
         try:
             sources = None if self._has_fib else await self._sources()
         except WiringFailed as error:

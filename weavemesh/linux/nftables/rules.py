@@ -326,6 +326,12 @@ def note_ct_saddr(direction: Direction, version: int, name: str) -> Part:
     return _ct(direction, _CT_SADDR[version]), update
 
 
+def note_next_hop(version: int, name: str) -> Part:
+    """Add the next hop of the packet's route to a dynamic set: `update @NAME { rt ip nexthop }`."""
+    update = Expression("dynset", {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER})
+    return expr.load("rt", 1 if version == 4 else 2), update
+
+
 def ct_saddr_vmap(direction: Direction, version: int, name: str) -> Part:
     """Look up the connection's source address in a verdict map: `ct original ip saddr vmap @NAME`.
 
@@ -648,6 +654,8 @@ MAXSEG_SIZE_SET_RT_MTU: Final = (
     Expression("exthdr", {"SREG": expr.REGISTER, "TYPE": 2, "OFFSET": 2, "LEN": 2, "OP": 1}),
 )
 META_MARK_0: Final = (expr.load("meta", Meta.NFT_META_MARK), expr.compare(expr.number(0)))
+OIFKIND_VRF: Final = (expr.load("meta", 27), expr.compare(packed_ifname("vrf")))
+OIFTYPE_ETHER: Final = (expr.load("meta", Meta.NFT_META_OIFTYPE), expr.compare((1).to_bytes(2, sys.byteorder)))
 REJECT_ADMIN_PROHIBITED: Final[Part] = (Expression("reject", {"TYPE": 2, "ICMP_CODE": 3}),)
 REJECT_WITH_TCP_RESET: Final[Part] = (Expression("reject", {"TYPE": 1, "ICMP_CODE": 0}),)
 SOCKET_TRANSPARENT_0: Final = (expr.load("socket", 0), expr.compare(b"\0"))

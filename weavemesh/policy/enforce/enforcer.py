@@ -151,6 +151,11 @@ class Enforcer(Service):
         candidates = (*policies.selecting(pod), *policies.undecided(pod))
         return self.is_enforced and any(policy.egress is not None for policy in candidates)
 
+    def may_restrict(self, ident: str) -> bool:
+        """Return whether an enforced policy selects a local pod, or might once its labels are known."""
+        pod, policies = self._directory.own(ident), self._sources.policies
+        return bool(self.is_enforced and pod and (policies.selecting(pod) or policies.undecided(pod)))
+
     def _awaits_cluster(self) -> bool:
         return self._sources.is_node and KUBERNETES not in self._sources.by_source
 
@@ -255,8 +260,7 @@ class Enforcer(Service):
         try:
             await self.wait_applied()
         except UserError as error:
-            pod, policies = self._directory.own(ident), self._sources.policies
-            if self.is_enforced and pod and (policies.selecting(pod) or policies.undecided(pod)):
+            if self.may_restrict(ident):
                 raise NotEnforced(error.sentence, remedy=error.remedy) from error
         await self.wait_for_domains()
 

@@ -60,6 +60,26 @@ async def test_no_pod_starts_while_the_kernel_refuses_the_packet_filter(tmp_path
             await agent.add_pod()
 
 
+@pytest.mark.parametrize("refused", ["guard", "pods", "policy", None])
+async def test_a_pod_is_reconnected_only_if_the_kernel_has_all_its_rules(tmp_path, refused):
+    async def repair(address_of):
+        return address_of("net/pod/eth0") is not None
+
+    async with running_agent(tmp_path) as agent:
+        pods, enforcer = agent.services["PodService"], agent.services["Enforcer"]
+        await agent.add_pod(app="db")
+        agent.services["PolicySources"].apply([{"policies": {"db": {"for": "app=db", "in": "none"}}}])
+        await enforcer.wait_applied()
+        agent.patch.setattr(pods.wiring, "repair", repair)
+        if refused:
+            table = {"guard": agent.host.guard.table, "pods": pods._table, "policy": enforcer._guard}[refused]
+            agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
+            agent.rejected.add(refused)
+            table._restore()
+            await until(lambda: table.problems)
+        assert await pods._repair() == (refused is None)
+
+
 async def test_a_new_pod_waits_for_a_filter_that_covers_a_new_range(tmp_path):
     async with running_agent(tmp_path) as agent:
         agent.patch.setattr(agent.services["PodService"].addresses, "mesh", lambda: (ip_network("fd58::/96"),))

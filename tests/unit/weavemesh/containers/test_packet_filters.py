@@ -12,6 +12,7 @@ from weavemesh.containers.docker import bridge_addresses, bridge_ports
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
 from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 
 MESH = ip_network("10.32.0.0/24"), ip_network("fd57::a20:0/120")
@@ -51,6 +52,9 @@ BY_ROLE = {
         accept     wmv1    pod        > wm0     172.20.0.7
         drop       wmv1    pod        > eth0    172.20.0.7
         drop       -       lan        > eth0    172.20.0.7
+        accept     -       lan        > eth0    172.20.0.7 udp/67 sport=68
+        accept     eth0    172.20.0.7 > -       lan        udp/68 sport=67
+        drop       wmv1    pod        > eth0    172.20.0.7 udp/67 sport=68
         drop       -       host       > wm0     172.20.0.7 udp/80 sport=6783
         accept     wm0     172.20.0.7 > wmv1    pod reply
         drop       wm0     172.20.0.7 > wmv1    pod
@@ -75,6 +79,8 @@ BY_ROLE = {
         masquerade wmv1 pod > eth1 172.20.0.7
         drop       wmv1 pod > eth0 172.20.0.7
         drop       wm0  far > eth1 172.20.0.7
+        drop       -    lan > eth0 172.20.0.7
+        accept     br0  lan > br0  172.20.0.7
     """,
     "skipped": "drop wm0 far > eth1 172.20.0.7",
 }
@@ -82,7 +88,9 @@ BY_ROLE = {
 
 def check(*rows, **settings):
     table = PodFilter(mesh=MESH, interface="wm0", bridges=("cni0",), control_port=6783, **settings).table()
-    assert_verdicts("\n".join(map(str.strip, rows)), table, addresses=ADDRESSES)
+    ranges = tuple(guard.Protected(network, ((network, "cni0"),)) for network in map(str, MESH))
+    guarded = guard.Destinations(tunnel="wm0", ranges=ranges, routed=(*guard.of_routes(settings.get("routes", ())),))
+    assert_verdicts("\n".join(map(str.strip, rows)), table, guarded.table(), addresses=ADDRESSES)
 
 
 @pytest.mark.parametrize("role", BY_ROLE)

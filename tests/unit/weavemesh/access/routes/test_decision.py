@@ -104,9 +104,8 @@ def test_a_host_in_one_subnet_of_a_cloud_network_keeps_its_own_routes_if_it_depe
     assert decided("192.0.0.0/16").routed.role == "client"
 
 
-@pytest.mark.parametrize("facts", [{"needed": None}, {"conflict": "it overlaps the mesh's range"}])
-def test_a_route_is_skipped_until_it_is_checked_and_if_the_mesh_rules_it_out(facts):
-    assert decided("172.20.0.0/24", **facts).routed.role == "skipped"
+def test_a_route_is_skipped_if_the_mesh_rules_it_out():
+    assert decided("172.20.0.0/24", conflict="it overlaps the mesh's range").routed.role == "skipped"
 
 
 @pytest.mark.parametrize("routes", [(), (link("172.20.0.0/24", has_carrier=False),)])

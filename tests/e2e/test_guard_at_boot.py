@@ -1,0 +1,81 @@
+"""A host that boots with systemd is guarded before its network starts, and is never locked out."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from tests.toolkit import login
+from tests.toolkit.agent import codes_of, file_of, notes_of, share_secret
+from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
+from tests.toolkit.office import PRINTER
+from tests.toolkit.systemd import OPTIONS_FILE, shown, systemd_machine
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+MEMBER = "10.40.0.9"
+PREPARE = f"""
+cp -a %(disk)s/state /var/lib/weavemesh; cp -a %(disk)s/etc /etc/weavemesh
+nft '{COUNTING}'
+cat >$units/network.service <<END
+[Unit]
+After=network-pre.target
+Before=weavemesh.service
+[Service]
+Type=oneshot
+ExecStart=ip link add eth0 up type veth peer name wire
+ExecStart=ip link set wire up
+ExecStart=ip address add 192.0.2.1/24 dev eth0
+ExecStart=ip route add default via 192.0.2.99
+ExecStart=-bash -c "echo >/dev/udp/{MEMBER}/{PORT}; echo >/dev/udp/{PRINTER}/{PORT}"
+END
+printf 'Wants=network.service\\nAfter=weavemesh.service\\n' >>$units/multi-user.target
+mkdir $units/multi-user.target.wants; ln -s $units/weavemesh.service $units/multi-user.target.wants/
+%(change)s
+"""
+
+
+@pytest.fixture(scope="module")
+def boot(module_lab, tmp_path_factory):
+    """Boots a machine from the disk of a host with a route. Its network service sends two packets at once."""
+    disk, (host,) = tmp_path_factory.mktemp("wm-disk"), module_lab.lan("host")
+    share_secret(host)
+    host.write_file("/etc/resolv.conf", "nameserver 172.20.9.53\n", mode=0o644)
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_ROUTE=172.20.0.0/16=gateway\n")
+    host.weavemesh("up", "--route=172.20.0.0/16=gateway")
+    host.weavemesh("stop")
+    host.run("sh", "-c", f"cp -a /var/lib/weavemesh {disk}/state; cp -a /etc/weavemesh {disk}/etc")
+
+    @contextmanager
+    def booted(change):
+        with systemd_machine("host", prepare=PREPARE % {"disk": disk, "change": change}) as machine:
+            yield machine
+
+    return booted
+
+
+def test_a_host_whose_agent_fails_is_guarded_and_admits_ssh_from_a_routed_network(lab, boot):
+    with boot("chmod 644 /etc/weavemesh/secret") as host:
+        assert shown(host, "ActiveState") == "failed" and leaked(host) == 0
+        assert leaves(host, "172.20.9.53") and leaves(host, "203.0.113.9")
+
+        laptop = lab.machine("laptop")
+        lab.wire(host, "lan0=172.20.5.1/24", laptop, "eth0=172.20.5.2/24")
+        login.install({host: "172.20.5.1", laptop: "172.20.5.2"})
+        with login.ssh_server(host, client=laptop):
+            laptop.run("ssh", "host", "true")
+        assert not leaves(host, PRINTER)
+
+        host.ip("link", "delete", "lan0")
+        file_of(host, "/etc/weavemesh/secret").chmod(0o600)
+        host.weavemesh("up")
+        assert "guard" not in f"{codes_of(host)} {notes_of(host)}" and not leaves(host, PRINTER)
+        host.weavemesh("down")
+        assert leaves(host, PRINTER) and leaves(host, MEMBER)
+
+
+def test_the_boot_continues_without_the_guard_and_status_says_so(boot):
+    with boot("echo damaged | tee /var/lib/weavemesh/guard*") as host:
+        assert leaked(host) == 2 and not leaves(host, PRINTER)
+        assert "boot-guard-failed" in codes_of(host)
+        host.run("systemctl", "restart", "weavemesh-guard")
+        assert "boot-guard-failed" not in codes_of(host)

@@ -1,0 +1,66 @@
+"""What the guard's table lets pass, above all at a boot in an unknown network."""
+
+import socket
+
+import pytest
+
+from tests.toolkit.lab import wait_until
+from tests.toolkit.leaks import COUNTING, leaves
+from weavemesh.linux.nftables import ruleset
+from weavemesh.mesh.guard.table import Destinations, Protected
+
+pytestmark = pytest.mark.root
+
+GUARDED = Destinations(
+    tunnel="wm0", ranges=(Protected("10.32.0.0/12"),), routed=(Protected("172.20.0.0/16"), Protected("fd20::/48"))
+)
+
+
+def guard(machine, *, at_boot):
+    machine.call_async(lambda: ruleset.apply(GUARDED.table(at_boot=at_boot)))
+    machine.nft(COUNTING)
+
+
+@pytest.mark.parametrize(
+    ("own", "router", "passing", "dropped"),
+    [
+        ("172.20.5.2/16", "172.20.5.1", "172.20.9.9", "10.32.0.9"),
+        ("172.20.5.2/24", "172.20.5.1", "172.20.5.9", "172.20.9.9"),
+        ("172.16.0.2/12", "172.16.0.1", "172.17.0.9", "172.20.9.9"),
+        ("10.33.0.2/24", "10.33.0.1", "10.33.0.9", "10.32.0.9"),
+        ("fd20::2/64", "fd20::1", "fd20::9", "fd20:0:0:1::9"),
+    ],
+    ids=["same prefix", "longer prefix", "shorter prefix", "the mesh's range", "IPv6"],
+)
+def test_connected_networks_win_at_boot(lab, machine, own, router, passing, dropped):
+    guard(machine, at_boot=True)
+    lab.wire(machine, f"eth0={own}", lab.machine("router"), "eth0")
+    machine.ip("route", "add", "default", "via", router)
+    assert leaves(machine, router) and leaves(machine, passing) and not leaves(machine, dropped)
+    machine.run("nft", "--check", "--file", "-", stdin=machine.nft("list ruleset"))
+
+
+def test_a_point_to_point_uplink_is_no_connected_network(machine):
+    guard(machine, at_boot=True)
+    machine.ip("tuntap", "add", "eth0", "mode", "tun")
+    machine.ip("address", "add", "192.0.2.1", "dev", "eth0")
+    machine.ip("link", "set", "eth0", "up")
+    machine.ip("route", "add", "default", "dev", "eth0")
+    assert leaves(machine, "203.0.113.9") and not leaves(machine, "10.32.0.9")
+
+
+def test_dhcp_and_neighbour_discovery_always_pass(lab, machine):
+    def renew():
+        with socket.socket(type=socket.SOCK_DGRAM) as client:
+            client.bind(("", 68))
+            return client.sendto(b"renew", ("172.20.0.1", 67))
+
+    guard(machine, at_boot=False)
+    router = lab.machine("router")
+    lab.wire(machine, "eth0=fd20::2/64", router, "eth0=fd20::1/64")
+    machine.ip("address", "add", "172.20.0.2/24", "dev", "eth0")
+    assert machine.call(renew) and not leaves(machine, "172.20.0.1")
+    wait_until(
+        lambda: not router.answers("fd20::2", seconds=0.2) and "lladdr" in router.ip("neigh", "show", "fd20::2"),
+        what="the advertisement",
+    )

@@ -1,0 +1,1 @@
+"""Keeps packets for the mesh and for routed networks from leaving this host unencrypted."""

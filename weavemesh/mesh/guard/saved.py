@@ -1,0 +1,61 @@
+"""Stores what the guard protects: in the state directory for the next boot, and in the run directory, which a restored
+backup does not replace. All functions block.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from weavemesh.base import state_directory
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import overwrite_in_place, write_private
+from weavemesh.base.state_directory import EPOCH_FILE, SealBroken
+from weavemesh.mesh.guard.table import Destinations
+
+FILE: Final = "guard"
+
+
+class Saved(Struct, frozen=True, kw_only=True):
+    peer: str
+    epoch: int
+    """The agent run that wrote this. If the host has a later epoch, a release without a guard has run since."""
+    destinations: Destinations
+    route_files: dict[str, bytes] = {}
+    """The content of the files that configure the routed networks, so that the loss of one removes no route."""
+
+
+def read(directory: Path, *, state_dir: Path) -> Saved | None:
+    """Return the file in `directory`, or None if it is missing, unusable or outdated."""
+    with suppress(ValueError, msgspec.DecodeError):
+        saved = msgspec.msgpack.decode(_content(directory / FILE), type=Saved)
+        return saved if saved.epoch >= int(_content(state_dir / EPOCH_FILE) or 0) else None
+    return None
+
+
+def _content(path: Path) -> bytes:
+    with suppress(SealBroken, UserError):
+        return state_directory.read_file(path, state_directory.unseal) or b""
+    return b""
+
+
+def write(content: bytes, *, state_dir: Path, run_dir: Path) -> None:
+    """Write both files. Raises UserError if the one in the state directory cannot be written."""
+    sealed, path = state_directory.seal(content), state_dir / FILE
+    try:
+        write_private(run_dir / FILE, sealed, overwrite=True)
+    except UserError:
+        # An outdated file would bring back a removed route.
+        with suppress(OSError):
+            (run_dir / FILE).unlink()
+    try:
+        if path.is_dir():
+            state_directory.set_aside(path, state_directory.DAMAGED)
+        state_directory.write_file(path, sealed)
+    except UserError as error:
+        if not error.is_disk_full or not path.exists():
+            raise
+        for existing in filter(Path.exists, (path, state_directory.copy_of(path))):
+            overwrite_in_place(existing, sealed)

@@ -1,0 +1,99 @@
+"""Keeps the guard's table and files in step with the mesh's ranges and the routed networks."""
+
+import asyncio
+import os
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from weavemesh.base import supervision
+from weavemesh.base.autosave import Autosave
+from weavemesh.base.problem import Problem
+from weavemesh.base.service import Service
+from weavemesh.base.types import IPNetwork
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.linux import systemd
+from weavemesh.linux.nftables import kernel_features, ruleset
+from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.mesh.guard import codes, saved, table
+from weavemesh.mesh.peers.routes import RoutedNetwork
+
+UNIT: Final = "weavemesh-guard.service"
+
+
+class Guard(Service):
+    """The agent's first service. Its table stays in the kernel until `weavemesh down`."""
+
+    def __init__(self, config: AgentConfig, *, peer: str) -> None:
+        """Load what the last agent protected. Call this before the epoch advances."""
+        in_run, in_state = (saved.read(path, state_dir=config.state_dir) for path in (config.run_dir, config.state_dir))
+        # A new identity without the table means a reset. With the table, the state directory was lost.
+        if in_run and in_run.peer != peer and not (ruleset.is_available() and table.NAME in ruleset.tables()):
+            in_run = None
+        empty = saved.Saved(peer=peer, epoch=0, destinations=table.Destinations(tunnel=config.interface))
+        self.saved, self._tunnel = replace(in_run or in_state or empty, peer=peer), config.interface
+        self.table = NftTableGuard(table.NAME, takes_over=True)
+        write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
+        self.autosave = Autosave(lambda: msgspec.msgpack.encode(self.saved), write)
+        self._is_boot_in_doubt = systemd.is_running() and systemd.service_of(os.getpid()) == "weavemesh.service"
+        self._lacks_unit = False
+
+    async def enter_epoch(self, epoch: int) -> None:
+        """Keep the stored guard valid in the new epoch, even if this start fails."""
+        was_stored, self.saved = bool(self.saved.epoch), replace(self.saved, epoch=epoch)
+        self.autosave.changed()
+        if was_stored:
+            await self.autosave.save_now()
+
+    def set_ranges(self, ranges: Sequence[IPNetwork], *, bridges: Sequence[str]) -> None:
+        """Protect the IPv4 and the IPv6 range, except on other plugins' bridges. An unknown range stays as it was."""
+        before = self.saved.destinations
+        networks = *map(str, ranges), *(protected.network for protected in before.ranges[len(ranges) :])
+        protected = (table.Protected(network, tuple((network, name) for name in bridges)) for network in networks)
+        self._set(replace(self.saved, destinations=replace(before, tunnel=self._tunnel, ranges=tuple(protected))))
+
+    def set_routes(self, routes: Iterable[RoutedNetwork], *, files: dict[str, bytes]) -> None:
+        """Protect the routed networks. `files` has the content of the state files that configure them."""
+        destinations = replace(self.saved.destinations, routed=tuple(table.of_routes(routes)))
+        self._set(replace(self.saved, destinations=destinations, route_files=files))
+
+    def _set(self, wanted: saved.Saved) -> None:
+        if wanted != self.saved:
+            self.saved = wanted
+            self.table.declare(wanted.destinations.table())
+            self.autosave.changed()
+
+    async def run(self) -> None:
+        self.table.declare(self.saved.destinations.table())
+        try:
+            await supervision.supervise(self.table.run, self.autosave.run)
+        finally:
+            await self.autosave.save_now()
+
+    async def ready(self) -> None:
+        await self.table.wait_attempted()
+
+    async def serving(self) -> None:
+        await asyncio.gather(self.autosave.save_now(), self._boot_problems())
+
+    def status_lines(self) -> Iterable[tuple[str, str]]:
+        note = f"{UNIT} does not protect this host while it boots; `weavemesh up --enable` installs it"
+        return [("Note", note)] if self._lacks_unit else []
+
+    async def problems(self) -> Iterable[Problem]:
+        rejected = self.table.problems if kernel_features.has(kernel_features.NF_TABLES) else ()
+        return *rejected, *self.autosave.unstored("the guard"), *await self._boot_problems()
+
+    async def _boot_problems(self) -> tuple[Problem, ...]:
+        if not self._is_boot_in_doubt:
+            return ()
+        unit = await asyncio.to_thread(systemd.Unit.named, UNIT)
+        has_failed = unit is not None and unit.has_failed
+        self._is_boot_in_doubt = unit is None or not (unit.is_started or (unit.is_enabled and not has_failed))
+        self._lacks_unit = self._is_boot_in_doubt and not has_failed
+        sentence = f"{UNIT} failed, so packets could leave this host unencrypted until the agent started"
+        remedy = f"see `journalctl -b -u {UNIT}`, and then run `systemctl restart {UNIT}`"
+        return (codes.BOOT_GUARD_FAILED(sentence, remedy=remedy),) if has_failed else ()

@@ -33,7 +33,7 @@ def test_policies_are_applied_explained_and_deleted(pair):
     ]
 
     egress, ingress, *_ = one.weavemesh("why", "web", "db", "tcp/5433").stdout.splitlines()
-    assert egress.startswith("egress is unknown: web runs on ")
+    assert egress == "egress is allowed: no policy restricts connections from web"
     assert ingress == "ingress is allowed: database allows it"
     denied = one.weavemesh("why", "guest", "db", "tcp/5433").stdout.splitlines()[1]
     assert denied.startswith("ingress is denied: database restricts connections to db, and no rule allows it; ")

@@ -52,7 +52,7 @@ def test_readme(guide, three_hosts):
     guide.run("nginx")
     wait_for_name(host3, "web")
     assert PAGE_OF_NGINX in guide.run("wget")
-    guide.run("weavemesh apply")
+    guide.run("weavemesh why")
     with guide.running("weavemesh ui") as terminal:
         assert_shows_the_map(terminal, host2)
     tool, _ = host3.add_container("tool")

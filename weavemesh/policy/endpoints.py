@@ -6,13 +6,14 @@ from typing import Final
 
 from msgspec import Struct
 
-from gossip import Lineage
+from gossip import Lineage, PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.index import Owners
 from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.ipv6 import embedded_address
+from weavemesh.mesh.peers.routes import WORKING_ROUTES
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy.domains.service import DomainService
 
@@ -76,9 +77,10 @@ class Endpoints:
         """Return whether this host sends packets for the address to a routed network rather than to a local network."""
         return any(route.leads_to(address) for route in self._peers.routes)
 
-    def is_this_host(self, address: IPAddress) -> bool:
-        """Return whether the address is this host's own IPv4 address in the mesh."""
-        return address == self._peers.own_address
+    def is_routed_on(self, host: PeerName, address: IPAddress) -> bool:
+        """Return whether another host states that it reaches the routed network with this address."""
+        working = self._directory.attachment(host, WORKING_ROUTES).split()
+        return any(address in route.network and str(route.network).encode() in working for route in self._peers.routes)
 
     def gateway(self, address: IPAddress) -> str | None:
         """Return the name of the gateway host through which this host currently reaches an external address, if any."""

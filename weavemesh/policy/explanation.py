@@ -27,8 +27,9 @@ from weavemesh.policy.domains import learned
 from weavemesh.policy.domains.patterns import plain_name
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoint, Endpoints
+from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.evaluation import evaluate
-from weavemesh.policy.model import Direction, Domains
+from weavemesh.policy.model import Direction, Domains, Policies
 from weavemesh.policy.requests import ConnectionRequest, Decision, Evaluation
 from weavemesh.policy.sources import PolicySources
 
@@ -55,9 +56,9 @@ class Explanation:
         endpoints: Endpoints,
         domains: DomainService,
         domain_check: DomainCheck,
-        is_enforced: bool,
+        enforcer: Enforcer,
     ) -> None:
-        self._request, self._is_enforced = request, is_enforced
+        self._request, self._enforcer = request, enforcer
         self._own_name, self._directory, self._pool = own_name, directory, pool
         self._sources, self._policies, self._endpoints = sources, sources.policies, endpoints
         self._domains, self._domain_check = domains, domain_check
@@ -108,6 +109,7 @@ class Explanation:
             notes += self._outside_notes(client, server)
         ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(server.display_name)
         notes += self._unconfirmed_notes(client, server) if False in (egress.allowed, ingress.allowed) else ()
+        notes += self._remote_notes(client, server, egress, ingress)
         notes += _docker_notes(client, server, egress=egress, ingress=ingress)
         egress = egress if client.is_mesh else _outside(client.display_name)
         return Evaluation(egress=egress, ingress=ingress, in_mesh=client.is_mesh and server.is_mesh, notes=tuple(notes))
@@ -132,58 +134,83 @@ class Explanation:
         return self._endpoints.at(await address_of(self._directory, self._pool, text))
 
     def _decide(self, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None = None) -> Decision:
-        if decision := self._decided_elsewhere(client, server, direction):
-            return decision
+        subject = client if direction == "egress" else server
+        if direction == "ingress" and self._is_host_of(client, server):
+            return Decision(True, (), "a host can always connect to its own pods")
+        host = self._deciding_host(subject)
+        policies = self._policies if host is None else self._sources.enforced_on(host)
+        if isinstance(policies, str):
+            return self._unknown(subject, policies)
+        if self._enforcer.is_failing and subject.entry in self._directory.pods().values():
+            return Decision(None, (), "this host cannot apply its policies", "see `weavemesh status`")
         if direction == "egress" and client.is_device:
-            if self._request.port == _DNS_PORTS[0] and self._endpoints.is_this_host(server.address):
+            if self._request.port == _DNS_PORTS[0] and server.address.version == 4 and self._is_host_of(server, client):
                 server = Endpoint(ip_address(DNS_SERVER), is_resolver=True)
-            elif not self._is_open_to_devices(server):
+            elif host and not server.is_mesh:
+                if not self._endpoints.is_routed_on(host, server.address):
+                    return self._unknown(client, "decides by its own routes where devices may connect")
+            elif not self._is_open_to_devices(server, is_local=host is None):
                 others = " and routed networks" if self._closed is None else ", routed networks and the internet"
                 sentence = f"{client.display_name} is a device, and reaches only containers, Services{others}"
                 return Decision(False, (), sentence)
+        return self._by_rules(policies, client, server, direction, name=name)
+
+    def _by_rules(
+        self, policies: Policies, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None
+    ) -> Decision:
+        host = self._deciding_host(client if direction == "egress" else server)
         port = self._request.protocol, self._request.port
-        decision = evaluate(self._policies, client, server, *port, direction)
+        if host:
+            # This host's resolvers, and the responses that its pods got, allow nothing on another host.
+            server = replace(server, names=(name,) if name else (), is_resolver=False)
+        decision = evaluate(policies, client, server, *port, direction)
+        if host and not decision.allowed:
+            domains = tuple(domain for policy in policies.policies for domain in policy.domains)
+            resolved = replace(server, names=domains, is_resolver=True)
+            if evaluate(policies, client, resolved, *port, direction).allowed:
+                return self._unknown(client, "alone knows the addresses that its domain rules allow")
         if direction == "egress":
-            decision = advised(decision, self._policies, (client, server), port, name=name)
-        if not decision.allowed and not self._is_enforced:
+            decision = advised(decision, policies, (client, server), port, name=name)
+        config = self._sources.config_of(host) if host else None
+        if not decision.allowed and (config.only_observes if config else not self._enforcer.is_enforced):
             decision = replace(
                 decision, sentence=f"{decision.sentence}, but with `--policy observe` nothing is dropped"
             )
         return decision
 
-    def _is_open_to_devices(self, server: Endpoint) -> bool:
+    def _is_open_to_devices(self, server: Endpoint, *, is_local: bool) -> bool:
         if not server.is_mesh:
             is_public = self._closed is not None and not any(server.address in closed for closed in self._closed)
             is_routed = self._endpoints.is_routed(server.address)
             return self._endpoints.leads_to_network(server.address) if is_routed else is_public
-        is_dns = server.is_resolver and self._request.port == _DNS_PORTS[0]
+        is_dns = is_local and server.is_resolver and self._request.port == _DNS_PORTS[0]
         return is_dns or (server.entry is not None and server.entry.kind != "host")
 
-    def _decided_elsewhere(self, client: Endpoint, server: Endpoint, direction: Direction) -> Decision | None:
-        """Return the ingress or egress decision for a connection if it does not depend on this host's policies, or else
-        None.
-        """
-        subject = client if direction == "egress" else server
-        user, sender = self._directory.user(subject.address), self._directory.user(client.address)
+    def _is_host_of(self, host: Endpoint, pod: Endpoint) -> bool:
+        if host.entry is None or pod.entry is None:
+            return False
+        return host.entry.kind == "host" != pod.entry.kind and self._host_of(host) == self._host_of(pod)
+
+    def _deciding_host(self, subject: Endpoint) -> PeerName | None:
+        """Return the other host whose policies apply to an end, or None if those of this host give the answer."""
+        user = self._directory.user(subject.address)
         if user is None or user[1].kind == "host":
             return None
         host, entry = user
-        if direction == "ingress" and sender is not None and sender[0] == host and sender[1].kind == "host":
-            return Decision(True, (), "a host can always connect to its own pods")
         clusters = self._directory.clusters
         if host == self._own_name or (entry.kind == "pod" and clusters.own and clusters.of(host) == clusters.own):
             # All nodes of a cluster have the same policies, so this host can decide.
             return None
+        return host
+
+    def _unknown(self, subject: Endpoint, reason: str) -> Decision:
+        host = self._host_of(subject) or self._own_name
         name = self._display_name(host)
         everywhere = "`kubectl weavemesh`" if self._sources.is_node else "`--on all`"
-        if clusters.is_foreign(host):
+        if self._directory.clusters.is_foreign(host):
             everywhere += " in its cluster"
-        return Decision(
-            None,
-            (),
-            f"{subject.display_name} runs on {name}, and this host does not know which policies apply there",
-            f"run the same command on {name}, or with {everywhere}",
-        )
+        sentence = f"{subject.display_name} runs on {name}, which {reason}"
+        return Decision(None, (), sentence, f"run the same command on {name}, or with {everywhere}")
 
     def _display_name(self, host: PeerName) -> str:
         return self._directory.display_name(host)
@@ -218,6 +245,15 @@ class Explanation:
         problem = bypass(next(idents, ""), client.entry)
         return [f"but {problem}"] if problem else []
 
+    def _remote_notes(self, client: Endpoint, server: Endpoint, *decisions: Decision) -> list[str]:
+        """Return a note if a container on another host may have a way around a denial."""
+        host = self._deciding_host(client)
+        if host is None or client.is_device or all(decision.allowed is not False for decision in decisions):
+            return []
+        ways = f"a shared Docker bridge or another network that takes {client.display_name} around the policies"
+        is_near = not server.is_mesh or self._deciding_host(server) == host
+        return [f"only `why` on {self._display_name(host)} can show {ways}"] if is_near else []
+
     def _outside_notes(self, client: Endpoint, server: Endpoint) -> list[str]:
         """If the client or server is outside the mesh, return sentences that tell the user how the packets would be
         routed.
@@ -233,6 +269,7 @@ class Explanation:
             return []
         no_tunnel = f"no tunnel carries packets to {server.address}, even if it is behind another host"
         if (host := self._host_of(client)) != self._own_name:
+            no_tunnel = f"this host knows no gateway for packets to {server.address}"
             return [f"{no_tunnel}; they follow the routes of {self._display_name(host) if host else 'their host'}"]
         if has_route([str(server.address)]):
             return [f"{no_tunnel}; they follow the routes of this host"]
@@ -276,6 +313,7 @@ class Explanation:
         if names_domain and egress.allowed:
             notes = await self._lookup_notes(client, name, known=listed if known else None, notes=notes)
         notes += self._bypass_notes(client, server, egress)
+        notes += self._remote_notes(client, server, egress)
         is_own = self._host_of(client) == self._own_name
         if is_own and (gateway := self._endpoints.gateway(server.address)):
             notes.append(f"packets to {server.address} go through the gateway {gateway}")
@@ -310,6 +348,8 @@ class Explanation:
     async def _resolver_notes(self, client: Endpoint) -> list[str]:
         """Return the reasons why the agent might not learn the IP addresses of domains that the client looks up."""
         assert client.entry is not None, "a policy selects it"
+        if self._deciding_host(client):
+            return []
         notes = [str(problem) for problem in await self._domain_check.denied_queries([client.entry])]
         asked: set[IPAddress] = set()
         with suppress(OSError):

@@ -12,12 +12,13 @@ direction is decided by the first tier that reaches a verdict:
 If no tier decides, the connection is allowed.
 """
 
+import hashlib
 from collections.abc import Mapping
 from functools import cached_property
 from ipaddress import ip_network
 from typing import Final, Literal, assert_never
 
-from msgspec import Struct
+from msgspec import Struct, json
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.mesh.directory.model import Entry, Labels
@@ -209,6 +210,12 @@ class Policies(Struct, frozen=True, dict=True):
     namespaces: Mapping[str, Labels] = {}
     """Labels of each Kubernetes namespace, by its name."""
     nodes: tuple[Node, ...] = ()
+
+    @cached_property
+    def fingerprint(self) -> str:
+        """A hash of the parsed policies, so it also differs if two releases read one file differently."""
+        encoded = {json.encode(policy, order="deterministic") for policy in self.policies}
+        return hashlib.sha256(b"".join(sorted(encoded))).hexdigest()[:12]
 
     def has_rules_of(self, other: "Policies") -> bool:
         """Return whether `other` compiles to the same firewall rules as these policies.

@@ -1,12 +1,9 @@
 """Handles API requests that change or list network policies, report denials, and explain decisions."""
 
 import asyncio
-import hashlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Protocol
-
-import msgspec
 
 from gossip import PeerName
 from weavemesh.base.autosave import warnings
@@ -24,7 +21,7 @@ from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.explanation import Explanation
 from weavemesh.policy.ineffective import ineffective_rules
-from weavemesh.policy.model import Direction, Policy
+from weavemesh.policy.model import Direction
 from weavemesh.policy.sources import LOCAL, PolicySources, Source
 
 
@@ -63,10 +60,15 @@ class PolicyService(Service):
         self._own_name, self._directory, self._pool = own_name, directory, pool
         self._sources, self.endpoints = sources, endpoints
         self._enforcer, self._domains, self._groups = enforcer, domains, groups
+        self.attempted = enforcer.attempted
         self._domain_check = DomainCheck(directory, sources, endpoints, domains)
         self._cluster_problems: tuple[Problem, ...] = ()
         """The problems with the Kubernetes API server or its objects, as last reported by the process that watches it.
         """
+
+    def fingerprint(self) -> str:
+        """Return the hash of this host's policies, or an empty string while the kernel rejects them."""
+        return "" if self._enforcer.is_failing else self._sources.policies.fingerprint
 
     def _has_domains(self) -> bool:
         return any(policy.domains for policy in self._sources.policies.policies)
@@ -97,7 +99,7 @@ class PolicyService(Service):
             denied_ingress=await self._denied("ingress"),
             denied_egress=await self._denied("egress"),
             hosts=self._sources.hosts,
-            fingerprint=_fingerprint(policies.policies),
+            fingerprint=policies.fingerprint,
         )
         return {"policy": status}
 
@@ -212,10 +214,5 @@ class PolicyService(Service):
             endpoints=self.endpoints,
             domains=self._domains,
             domain_check=self._domain_check,
-            is_enforced=self._enforcer.is_enforced,
+            enforcer=self._enforcer,
         )
-
-
-def _fingerprint(policies: Iterable[Policy]) -> str:
-    encoded = {msgspec.json.encode(policy, order="deterministic") for policy in policies}
-    return hashlib.sha256(b"".join(sorted(encoded))).hexdigest()[:12]

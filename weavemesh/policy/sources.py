@@ -32,6 +32,7 @@ from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Labels, split_labels
 from weavemesh.mesh.directory.nodes import NodePeer, NodeTable
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
@@ -259,9 +260,29 @@ class PolicySources(Service):
         If that host uses the mesh file, the policies in the mesh file are included.
         """
         local = await asyncio.to_thread(_readable, self._directory.policies(peer))
-        view = self._mesh.peer(peer)
-        config = summary.config if view and (summary := summary_of(view)) else None
+        config = self.config_of(peer)
         return Policies((*local.policies, *(self.by_source.get(MESH_FILE, ()) if config and config.revision else ())))
+
+    def config_of(self, peer: PeerName) -> ConfigSummary | None:
+        """Return what another host last stated about its configuration, if anything."""
+        view = self._mesh.peer(peer)
+        return summary.config if view and (summary := summary_of(view)) else None
+
+    def enforced_on(self, peer: PeerName) -> Policies | str:
+        """Return the policies of another host, or a phrase about that host that says why they are unknown here."""
+        view, config = self._mesh.peer(peer), self.config_of(peer)
+        if view is None or not view.reachable or not self._mesh.has_current_documents():
+            return "is not in contact with this host"
+        if self._directory.clusters.of(peer):
+            return "gets its policies from its Kubernetes cluster"
+        if config is None or config.fingerprint is None:
+            return "runs an older release"
+        for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), Policies(self.policies.policies)):
+            if policies.fingerprint == config.fingerprint:
+                return policies
+        if not config.fingerprint:
+            return "cannot apply its policies"
+        return "has policies of its own" if config.has_local_policies else "does not apply the same mesh file"
 
     async def run(self) -> None:
         """Save policy changes to disk, and apply other hosts' cached policies once they prove up to date. Runs until

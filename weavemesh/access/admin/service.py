@@ -72,6 +72,7 @@ class AdminService(Service):
         host.mesh.listen(CHANNEL, self._receive, self._replica)
         host.pool.changed.watch(self._on_ring_changed)
         sources.changed.watch(self._on_local_change)
+        policy.attempted.watch(self._on_local_change)
         host.peers.routes.changed.watch(self._on_local_change)
 
     @property
@@ -138,6 +139,7 @@ class AdminService(Service):
             has_policies=bool(self._sources.policies.policies),
             only_observes=self._host.config.policy == "observe",
             has_local_policies=any(policies for name, policies in self._sources.by_source.items() if name != MESH_FILE),
+            fingerprint=None if self._host.config.node else self._policy.fingerprint(),
             has_routes=bool(self._routes.statuses()),
         )
 

@@ -26,7 +26,7 @@ from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.mesh.host import Host
-from weavemesh.mesh.peers.routes import Role
+from weavemesh.mesh.peers.routes import WORKING_ROUTES, Role
 from weavemesh.mesh.tunnel.apply import Kernel
 
 GATEWAY_WAIT_S: Final = 3.0
@@ -244,6 +244,10 @@ class Router:
             table.append(replace(decision.routed, gateway=route.active if decision.routed.role == "client" else None))
         self.statuses = statuses
         self._host.peers.routes.set(tuple(table))
+        whole = (routed.network for routed in table if routed.role != "skipped" and not routed.exceptions)
+        clear = (statuses[network] for network in whole if decisions[network].collision is None)
+        working = " ".join(status.network for status in clear if status.state != "no-gateway")
+        self._host.directory.attach(WORKING_ROUTES, working.encode())
         served = [routed for routed in table if routed.role == "gateway"]
         self._firewalls.declare_routes({routed.network: self._egress_interfaces(routed.network) for routed in served})
         self._gateways.publish([routed.network for routed in served if routed.network not in self._firewalls.blocked])

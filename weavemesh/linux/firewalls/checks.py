@@ -64,6 +64,7 @@ class Findings(Struct):
     drops_pods: bool
     drops_devices: bool = False
     blocked: set[IPNetwork] = set()
+    filtered: set[str] = set()
 
 
 def dropping(packet: Packet) -> Iterator[tuple[str, bool]]:
@@ -98,6 +99,7 @@ def find(traffic: Traffic) -> Findings:
     for chain in chains:
         blocked = [network for network in traffic.routes if _drops_all(chain, traffic.to_network(network))]
         findings.blocked.update(blocked)
+        findings.filtered.update(_filtered(chain, traffic))
         if blocked and not any(problem.subject == chain.full_name for problem in problems):
             sentence = (
                 f"the nftables chain {chain.full_name} drops the packets that this gateway forwards to {blocked[0]}"
@@ -108,6 +110,18 @@ def find(traffic: Traffic) -> Findings:
             sentence = f"the nftables chain {chain.full_name} drops UDP port {port}, so devices cannot connect"
             problems.append(codes.FIREWALL_DROPS(sentence, remedy=_port_remedy(chain, port), subject=f"udp/{port}"))
     return findings
+
+
+def _filtered(chain: _Chain, traffic: Traffic) -> Iterator[str]:
+    """Yield the kinds of `Traffic.samples` of which the chain may drop a packet or a reply."""
+    # An error usually means that the table has just changed, which triggers another check.
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel, suppress(KernelError):
+        table = Table(kernel, chain.family, chain.table)
+        # iptables drops nothing in its `nat` table, where kube-proxy has thousands of chains.
+        for kind, sample in traffic.samples() if chain.table != "nat" else ():
+            seen = (packet for packet in (sample, sample.reply()) if packet.hook == chain.hook and chain.sees(packet))
+            if any(False in table.outcomes(chain.name, packet, policy_drops=chain.policy_drops) for packet in seen):
+                yield kind
 
 
 def _drops_all(chain: _Chain, packets: Sequence[Packet]) -> bool:

@@ -90,6 +90,15 @@ class Traffic(Struct, frozen=True, kw_only=True):
         anything = Packet(network[0], network[0], None, None, in_interface=self.interface, has_any_address=True)
         return [replace(anything, out_interface=name) for name in self.routes[network]]
 
+    def samples(self) -> Iterator[tuple[str, Packet]]:
+        """Yield packets of any protocol and port, each with its kind: `input`, `output`, `forward` or `gateway`."""
+        for packet in self._pods().packets:
+            anything = replace(packet, ports=None, protocol=None)
+            yield "forward", anything
+            yield "input", replace(anything, out_interface="", has_any_address=True)
+            yield "output", replace(anything, in_interface="", has_any_address=True)
+        yield from (("gateway", packet) for network in self.routes for packet in self.to_network(network))
+
     def needs(self, hook: str) -> Iterator[Need]:
         """Yield the kinds of traffic that the chains on a netfilter hook must accept."""
         if hook == "forward":

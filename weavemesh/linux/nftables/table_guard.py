@@ -66,6 +66,8 @@ class NftTableGuard:
         slow clearing of those marks can be skipped.
         """
         self._reconciler = Reconciler(self._reconcile)
+        self.attempted = self._reconciler.passes
+        """Fires after each attempt to write the table, when `problems` may have changed."""
         self._is_declared = asyncio.Event()
         self._is_applied = asyncio.Event()
         """Set while the kernel has the table that was last passed to `declare`."""
@@ -230,6 +232,9 @@ class NftTableGuard:
             takes_over, self._takes_over = self._takes_over, False
             await (ruleset.take_over if takes_over else ruleset.apply)(table)
             return table
+        if len(present) >= len(ascii_lowercase):
+            # Each failed removal has left a table behind, so a name must be freed.
+            await ruleset.remove(present.pop())
         # Create the new nftables table under an unused name instead of overwriting an old one. An agent that exited in
         # the middle of a replacement leaves several tables behind, and none of them is known to be complete.
         names = (f"{self._name}-{letter}" for letter in ascii_lowercase)

@@ -28,5 +28,9 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     """Whether the host runs with `--policy observe` and therefore drops no packets."""
     has_local_policies: bool = False
     """Whether any of the host's network policies come from `policy apply` or `--policy-from`."""
+    fingerprint: Token | None = None
+    """A hash of the host's network policies, or empty while its kernel rejects them. None on Kubernetes nodes, and for
+    releases before 0.5.
+    """
     has_routes: bool = False
     """Whether the host has any route to a network outside the mesh."""

@@ -1,13 +1,16 @@
 """The table of routed networks, written by `access.routes` and read by the tunnels, the packet filter and others."""
 
 from collections.abc import Iterator
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress, IPNetwork
+
+WORKING_ROUTES: Final = "working-routes"
+"""Name of the document attachment that lists the routed networks which a host reaches without any exception."""
 
 Role = Literal["client", "gateway", "inside", "skipped"]
 """A host's role for a routed network, which is a network outside the mesh that is reached through a gateway peer.

@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name
 from weavemesh.base.service import Answers, Service
@@ -20,11 +21,13 @@ from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, RouteSocket
 from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.host import Host
-from weavemesh.operations.status.requests import OBSTACLES, ObstacleQuery
+from weavemesh.mesh.peers.routes import WORKING_ROUTES
+from weavemesh.operations.status.requests import OBSTACLES, STATED, HostQuery, ObstacleQuery
 
 ATTACHMENT: Final = "firewall"
 """Name of the document attachment in which a host announces that its firewalls drop mesh traffic. The value says which
-traffic is affected: that of `pods`, `devices` or both.
+traffic is affected: that of `pods`, `devices` or both. After `checked` follow the kinds of `Traffic.samples` that the
+firewalls may drop in part.
 """
 _PROTOCOLS: Final = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket.IPPROTO_SCTP}
 _DNS_PORT: Final = 53
@@ -39,10 +42,21 @@ class ObstacleService(Service):
 
     def _publish(self) -> None:
         dropped = {b"pods": self._firewalls.drops_pods, b"devices": self._firewalls.drops_devices}
+        if self._firewalls.filtered is not None and not self._directory.is_node:
+            dropped |= {word.encode(): True for word in ("checked", *sorted(self._firewalls.filtered))}
         self._directory.attach(ATTACHMENT, b" ".join(word for word, is_dropped in dropped.items() if is_dropped))
 
     def answers(self) -> Answers:
-        return {OBSTACLES: self._obstacles}
+        return {OBSTACLES: self._obstacles, STATED: self._stated}
+
+    async def _stated(self, request: HostQuery) -> list[str]:
+        peer = PeerName(request.peer)
+        names = (
+            (ATTACHMENT, WORKING_ROUTES)
+            if peer in (self._directory.own_name, *self._host.mesh.core.reachable())
+            else ()
+        )
+        return b" ".join(self._directory.attachment(peer, name) for name in names).decode(errors="replace").split()
 
     async def _obstacles(self, request: ObstacleQuery) -> list[str]:
         try:

@@ -26,6 +26,12 @@ class ObstacleQuery(Struct, frozen=True, kw_only=True):
     port: int = 0
 
 
+class HostQuery(Struct, frozen=True, kw_only=True):
+    """Selects another host by its ID."""
+
+    peer: str
+
+
 BRIEF = StatusQuery(brief=True)
 
 STATUS = Request("GET", "/v1/status", StatusQuery, StatusReport)
@@ -33,5 +39,7 @@ ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
 """Requests the status as a plain dict, including the fields that services add to those of `StatusReport`."""
 REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])
 """Requests the content of a bug report, which contains no secrets."""
+STATED = Request("GET", "/v1/obstacles/stated", HostQuery, list[str])
+"""Requests the words of a reachable host's attachments about its firewalls and its working routes."""
 OBSTACLES = Request("GET", "/v1/obstacles", ObstacleQuery, list[str])
 """Asks the agent whether a firewall blocks a given connection. The response is a list of explanatory sentences."""

@@ -19,7 +19,7 @@ from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_calle
 from weavemesh.operations.status import codes
 from weavemesh.operations.status.explain import domain_of, find_peer, own_cluster, peers_called, why
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import OBSTACLES, ObstacleQuery
+from weavemesh.operations.status.requests import OBSTACLES, STATED, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
 from weavemesh.operations.status.why_service import Resolution, resolve_destination
 from weavemesh.policy.requests import EVALUATE, ConnectionRequest
@@ -107,7 +107,7 @@ def _explain_connection(
     display_names: dict[str, str] = {}
     ends = [_resolve_end(client, report, start, display_names)]
     if route is not None:
-        sentences += _through_route(report, ends[0], route, address)
+        sentences += _through_route(client, report, ends[0], route, address)
         # Add a warning if the connection's source is missing, lacks IPv6 or is an external device. UserError means that
         # the source is outside the mesh, where this cannot be checked.
         with suppress(UserError):
@@ -117,7 +117,10 @@ def _explain_connection(
         is_local = not address or any(ip_address(address) in ip_network(part) for part in route.exceptions)
         gateway = next((peer for peer in report.peers if peer.name == route.peer and not is_local), None)
         other = agent_of(gateway.nickname or gateway.name) if gateway else None
-        return [*sentences, *_obstacles(client, report, ends[0], address, port, other=other, gateway=gateway)]
+        return [
+            *sentences,
+            *_obstacles(client, report, ends[0], address, port, other=other, gateway=gateway, route=route),
+        ]
     try:
         ends.append(_resolve_end(client, report, destination, display_names))
     except UserError as error:
@@ -161,6 +164,7 @@ def _obstacles(
     *,
     other: ApiClient | None = None,
     gateway: PeerStatus | None = None,
+    route: RouteStatus | None = None,
 ) -> list[str]:
     """Return sentences about the firewalls, host settings and device configuration that can block the packets.
 
@@ -170,7 +174,7 @@ def _obstacles(
         return []
     try:
         start = _address(report, _resolve_end(client, report, start, {}))
-        find_peer(report, start)
+        source = find_peer(report, start)
         server = ip_address(_address(report, destination))
     except (UserError, ValueError):
         return []
@@ -178,18 +182,34 @@ def _obstacles(
     query = ObstacleQuery(
         client=_in_family(report, start, server), server=str(server), protocol=protocol, port=number or 0
     )
+    target = None
+    with suppress(UserError):
+        target = find_peer(report, str(server))
     sentences, is_answered = _device_warnings(client, query), False
-    for agent in filter(None, (client, other)):
+    # Another host's packets to the outside need not pass this host, even if it is one of their gateways.
+    is_involved = source.ourselves or target is not None
+    for agent in filter(None, (client, other) if is_involved else ()):
         # Agents of older releases cannot report which firewalls block a connection, so ignore their error.
         with suppress(UserError):
             answer = agent.ask(OBSTACLES, query)
             sentences += answer
             is_answered = agent is other
-    for peer in report.peers if port and not is_answered else ():
-        if (peer is gateway or str(server) in peer.addresses) and not peer.ourselves:
+    # Another host may use any gateway of the route.
+    gateways = route.peers if route and not source.ourselves else (gateway and gateway.name,)
+    crossed = [(peer, {"gateway", "input"}) for peer in report.peers if peer.name in gateways]
+    if target is not None:
+        crossed.append((target, {"input" if str(server) in target.addresses else "forward"}))
+    crossed = [] if is_answered else crossed
+    crossed.append((source, {"output" if start in source.addresses else "forward"}))
+    for peer, kinds in crossed if port else ():
+        stated = _stated(client, peer)
+        # Most firewalls close the host's own ports, so assume that of a host that states nothing.
+        if not (peer.ourselves and is_involved) and kinds & set(stated if "checked" in stated else ["input"]):
             name = display_name(nickname=peer.host, name=peer.name)
             sentences.append(
                 f"this host does not know the firewall of {name}; run the same command there, or with `--on all`"
+                if is_involved
+                else f"a firewall on {name} may drop the packets; run the same command with `--on all`"
             )
     sentences += (
         f"this host may drop the packets: {problem}" for problem in report.problems if problem.code in _DROPPING
@@ -245,13 +265,24 @@ def _route_to(report: StatusReport, names: Sequence[NameStatus], text: str) -> R
     )
 
 
-def _through_route(report: StatusReport, start: str, route: RouteStatus, address: str | None) -> list[str]:
+def _stated(client: ApiClient, peer: PeerStatus) -> list[str]:
+    """Return what another host states about its firewalls and routes. Agents of older releases cannot tell."""
+    with suppress(UserError):
+        return client.ask(STATED, HostQuery(peer=peer.name))
+    return []
+
+
+def _through_route(
+    client: ApiClient, report: StatusReport, start: str, route: RouteStatus, address: str | None
+) -> list[str]:
     try:
         host = find_peer(report, start)
     except UserError:
         return [f"the route to {route.network} serves only the hosts and pods of the mesh"]
     if not host.ourselves:
         name = display_name(nickname=host.host, name=host.name)
+        if route.network in _stated(client, host):
+            return [f"{name} reports a working route to {route.network}"]
         return [f"{name} decides by its own routes; run the same command there, or with `--on all`"]
     for part in route.exceptions:
         if address and ip_address(address) in ip_network(part):

@@ -106,6 +106,7 @@ class Enforcer(Service):
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
         self._guard = table_guard(domains.sets.live)
+        self.attempted = self._guard.attempted
         self._missing_feature = features.problem_without(
             features.NF_TABLES, features.CT, features.CT_MARK, features.COUNTER, effect=features.CT_MARK.cost
         )
@@ -144,6 +145,11 @@ class Enforcer(Service):
         if self._is_active:
             return self._compiled
         return None if self._awaits_cluster() else _NO_POLICIES
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the kernel rejects the rules, so that it has earlier ones or none."""
+        return bool(self._guard.problems or (self._missing_feature and self._sources.policies.policies))
 
     def restricts_egress(self, pod: Entry) -> bool:
         """Return whether egress rules are enforced for a local pod, or might be once its labels are known."""

@@ -92,11 +92,11 @@ def test_the_reserve_serves_several_writes_although_the_disk_fills_again(small_d
         write = partial(ClusterSecret.generate().write, small_disk / name)
         reserve.write_with_reserve(write, state_dir=small_disk, otherwise="or unplug it")
 
-    for name in "abcd":
+    for name in "abcdefgh":
         write_secret(name)
     with pytest.raises(UserError, match=r"is full.*; or unplug it"):
-        write_secret("e")
-    assert sorted(os.listdir(small_disk)) == [*"abcd", "filler"]
+        write_secret("i")
+    assert sorted(os.listdir(small_disk)) == sorted([*"abcdefgh", "filler"])
     (small_disk / "filler").unlink()
     reserve.refill(small_disk)
     assert (small_disk / reserve.FILE).stat().st_size == reserve.SIZE_BYTES
@@ -106,3 +106,27 @@ def test_a_read_only_disk_is_reported(small_disk):
     subprocess.run(["mount", "-o", "remount,ro", small_disk], check=True)
     with pytest.raises(UserError, match="read-only file system"):
         StateDirectory.open(small_disk)
+
+
+def test_a_removal_is_stored_without_any_free_space(small_disk):
+    with StateDirectory.open(small_disk) as folder:
+        folder.write("routes", b"x" * 20_000)
+        for size in range(19_000, 0, -1000):
+            fill(small_disk)
+            folder.write("routes", b"x" * size)
+        with pytest.raises(UserError, match="is full"):
+            folder.write("routes", b"x" * 1001)
+        assert folder.read("routes") == b"x" * 1000
+        assert (small_disk / "routes.copy").read_bytes() == (small_disk / "routes").read_bytes()
+
+
+def test_policies_use_the_reserve_but_leave_room_for_four_secrets(small_disk):
+    subprocess.run(["mount", "-o", "remount,size=256k", small_disk], check=True)
+    reserve.refill(small_disk)
+    with StateDirectory.open(small_disk) as folder:
+        fill(small_disk)
+        folder.write("policies", b"x" * 20_000)
+        with pytest.raises(UserError, match="is full"):
+            folder.write("policies", b"x" * 60_000)
+        assert folder.read("policies") == b"x" * 20_000
+    assert (small_disk / "reserve").stat().st_size == 64 * 1024

@@ -117,6 +117,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         allocator,
         ipv6_range=config.ipalloc_range6,
         save=partial(folder.write, RING_FILE),
+        save_urgently=partial(folder.write, RING_FILE, is_urgent=True),
         feed=mesh.feed,
         ranges_changed=peers.set_ranges,
         display_name=partial(peer_display_name, core),

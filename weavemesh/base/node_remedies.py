@@ -64,7 +64,7 @@ OTHER_AGENT: Final = (
 _VARIABLES: Final = (
     *("port", "mtu", "datapath", "ipalloc-range", "ipalloc-range6", "no-dns", "no-kubelet-forwarding"),
     *("route", "policy-from", "rotate-key-every", "log-file", "force-weak-secret", "observer", "cluster-name"),
-    *("proxy", "expect-tcp", "no-relay"),
+    *("proxy", "expect-tcp", "no-relay", "no-masquerade"),
 )
 """Command-line options that are set through the DaemonSet's environment variables on Kubernetes. A remedy that mentions
 such an option gets a note that names the variable.

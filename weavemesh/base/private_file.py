@@ -99,7 +99,7 @@ def write_private(path: Path, content: bytes, *, overwrite: bool) -> None:
 
 
 def overwrite_in_place(path: Path, content: bytes) -> None:
-    """Overwrite a small existing file and sync it to disk. The write is not atomic, so a crash may damage the file.
+    """Overwrite an existing file and sync it to disk. The write is not atomic, so a crash may damage the file.
 
     This needs no free space, except on a copy-on-write file system. Raises UserError if the write fails.
     """
@@ -110,6 +110,13 @@ def overwrite_in_place(path: Path, content: bytes) -> None:
             os.fsync(file)
     except OSError as error:
         raise unwritable(path, error) from error
+
+
+def size_bytes(path: Path) -> int:
+    try:
+        return path.lstat().st_size
+    except OSError:
+        return 0
 
 
 def full_disk(folder: Path, *, after_bytes: int = 0) -> Problem | None:

@@ -1,8 +1,6 @@
-"""Reserves a little disk space, so that a secret or a key can be replaced even on a full disk.
+"""Reserves a little disk space, so that a change that takes access away can be stored even on a full disk.
 
-Most changes that revoke access take effect in memory (see `weavemesh.base.autosave`). A new secret or key must be on
-disk first, because other hosts rely on it immediately. The reserve is a file in the state directory. It also covers
-other directories on the same disk, such as /etc/weavemesh.
+The reserve is a file in the state directory. It also covers other directories on the same disk, such as /etc/weavemesh.
 """
 
 import asyncio
@@ -13,22 +11,25 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from weavemesh.base.errors import UserError
-from weavemesh.base.private_file import full_disk, write_private
-from weavemesh.base.state_directory import seal
+from weavemesh.base.private_file import full_disk, size_bytes, write_private
 
 T = TypeVar("T")
 
 FILE: Final = "reserve"
-SIZE_BYTES: Final = 64 * 1024
+SIZE_BYTES: Final = 128 * 1024
+FOR_KEYS_BYTES: Final = 64 * 1024
+"""The part that only secrets and keys may use. Unlike other changes, they cannot take effect before they are stored."""
 STEP_BYTES: Final = 16 * 1024
-"""How much of the reserved disk space is freed each time that writing a secret or key fails on a full disk. The amount
+"""How much of the reserved disk space is freed each time that an urgent write fails on a full disk. The amount
 is small, because whatever filled the disk would consume any space that we do not use immediately.
 """
 REFILL_INTERVAL_S: Final = 60.0
+_HEADER: Final = b"weavemesh-state 1 "
+"""Marks the file as a state file, so that `weavemesh reset` recognizes it."""
 
 
 async def maintain(state_dir: Path) -> None:
-    """Periodically refill the file that reserves disk space for replacing secrets and keys, until cancelled."""
+    """Periodically refill the reserve, until cancelled."""
     while True:
         await asyncio.to_thread(refill, state_dir)
         await asyncio.sleep(REFILL_INTERVAL_S)
@@ -36,10 +37,9 @@ async def maintain(state_dir: Path) -> None:
 
 def refill(state_dir: Path) -> None:
     """Restore the file that reserves disk space to full size, unless that would fill the disk. This call blocks."""
-    if _size_bytes(state_dir / FILE) < SIZE_BYTES and full_disk(state_dir, after_bytes=SIZE_BYTES) is None:
-        # The header marks the file as a state file, so that `weavemesh reset` recognizes it. The content is random, so
-        # that the file system cannot compress it.
-        content = seal(os.urandom(SIZE_BYTES))[:SIZE_BYTES]
+    if size_bytes(state_dir / FILE) < SIZE_BYTES and full_disk(state_dir, after_bytes=SIZE_BYTES) is None:
+        # The content is random, so that the file system cannot compress it.
+        content = _HEADER + os.urandom(SIZE_BYTES - len(_HEADER))
         with suppress(UserError):
             write_private(state_dir / FILE, content, overwrite=True)
 
@@ -62,23 +62,22 @@ def write_with_reserve(write: Callable[[], T], *, state_dir: Path, otherwise: st
                 raise
 
 
+def release_for_state(state_dir: Path, *, needed_bytes: int) -> bool:
+    """Release part of the reserve for a state file of this size. Return False if that cannot help."""
+    has_spare = size_bytes(state_dir / FILE) > FOR_KEYS_BYTES
+    return has_spare and needed_bytes <= SIZE_BYTES - FOR_KEYS_BYTES and _release_step(state_dir / FILE)
+
+
 def _release_step(path: Path) -> bool:
     """Free some disk space by shrinking the placeholder file at `path`, and return whether that succeeded.
 
     Once the file is too small to shrink, it is deleted, which also frees its inode.
     """
     try:
-        if (rest_bytes := _size_bytes(path) - STEP_BYTES) >= STEP_BYTES:
+        if (rest_bytes := size_bytes(path) - STEP_BYTES) >= STEP_BYTES:
             os.truncate(path, rest_bytes)
         else:
             path.unlink()
     except OSError:
         return False
     return True
-
-
-def _size_bytes(path: Path) -> int:
-    try:
-        return path.lstat().st_size
-    except OSError:
-        return 0

@@ -19,7 +19,7 @@ from logging import WARNING
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
-from weavemesh.base import private_file
+from weavemesh.base import private_file, reserve
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import other_agent_remedy
@@ -52,6 +52,10 @@ _WRITTEN_AT_EACH_START: Final = (EPOCH_FILE, "last-options.json")
 """State files that are written early in every startup. Writing such a file updates an existing backup copy but never
 creates one, so that a failed startup leaves no new files behind. `complete_copies` creates the copy later.
 """
+_GRANTS: Final = ("routes", "mirrors", "names", "last-options.json")
+"""Files that list what has access. They do not grow when access is taken away."""
+_ALWAYS_URGENT: Final = ("policies", "revision", "signed-routes", "admin.trust", EPOCH_FILE)
+"""Files in which any change can take access away, and the one that each start must write."""
 COPY, DAMAGED, LOST = ".copy", ".damaged", ".lost"
 """Suffixes for the names of state files. COPY marks a backup copy, DAMAGED a corrupt file that had a usable backup
 copy, and LOST a corrupt file that had none.
@@ -138,9 +142,23 @@ def read_or_set_aside(path: Path, decode: Callable[[bytes], T]) -> T | None:
         return None
 
 
-def write_file(path: Path, content: bytes) -> None:
-    """Replace a file and its backup copy. Raises UserError if the file cannot be written."""
-    write_private(path, content, overwrite=True)
+def write_file(path: Path, content: bytes, *, is_urgent: bool = False) -> None:
+    """Replace a file and its backup copy. Raises UserError if the file cannot be written.
+
+    On a full disk, a write that is urgent or may take access away reuses the file's blocks, or else uses the reserve.
+    """
+    while True:
+        try:
+            write_private(path, content, overwrite=True)
+            break
+        except UserError as error:
+            is_removal = path.name in _GRANTS and len(content) <= private_file.size_bytes(path)
+            if not (error.is_disk_full and (is_urgent or is_removal or path.name in _ALWAYS_URGENT)):
+                raise
+            if _overwrite(path, content):
+                return
+            if not reserve.release_for_state(path.parent, needed_bytes=len(content)):
+                raise
     if path.name not in _WRITTEN_AT_EACH_START or copy_of(path).exists():
         _write_copy(path, content)
 
@@ -226,6 +244,20 @@ def _write_copy(path: Path, content: bytes) -> None:
             copy.unlink()
 
 
+def _overwrite(path: Path, content: bytes) -> bool:
+    """Overwrite a file and its copy if `content` fits into their blocks, and return whether that succeeded.
+
+    This is not atomic, but a crash damages only one of the two.
+    """
+    with suppress(OSError, UserError):
+        if len(content) <= max(path.stat().st_size, path.stat().st_blocks * 512):
+            if copy_of(path).exists():
+                private_file.overwrite_in_place(copy_of(path), seal(content) if path.name in _UNSEALED else content)
+            private_file.overwrite_in_place(path, content)
+            return True
+    return False
+
+
 def _drop_outdated_copies(folder: Path) -> None:
     """Remove the backup copies if an earlier release, which does not update them, has run since they were written.
 
@@ -282,12 +314,12 @@ class StateDirectory:
         """
         return read_or_set_aside(self.path / name, unseal)
 
-    def write(self, name: str, content: bytes) -> None:
+    def write(self, name: str, content: bytes, *, is_urgent: bool = False) -> None:
         """Replace the content stored under `name`, and sync it to disk.
 
         This blocks for milliseconds to seconds. Raises UserError if the disk is full, read-only or failing.
         """
-        write_file(self.path / name, seal(content))
+        write_file(self.path / name, seal(content), is_urgent=is_urgent)
 
     def remove(self, name: str) -> None:
         """Delete the content stored under `name`, if any. Raises UserError if it cannot be deleted."""
@@ -321,15 +353,7 @@ class StateDirectory:
         if last is not None and not last.isdigit():
             raise UserError(f"{self.path / EPOCH_FILE} does not contain a number", remedy="remove it and its copy")
         epoch = max(int(last or b"0") + 1, int(unix_now))
-        try:
-            self.write(EPOCH_FILE, b"%d" % epoch)
-        except UserError as error:
-            if last is None or not error.is_disk_full:
-                raise
-            # Overwriting in place needs no free space, but is not atomic. If a crash damages either the file or its
-            # copy, the intact one still holds an epoch at least as high as any used so far.
-            for path in filter(Path.exists, (self.path / EPOCH_FILE, copy_of(self.path / EPOCH_FILE))):
-                private_file.overwrite_in_place(path, seal(b"%d" % epoch))
+        self.write(EPOCH_FILE, b"%d" % epoch)
         return epoch
 
 

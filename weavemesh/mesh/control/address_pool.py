@@ -109,6 +109,7 @@ class AddressPool(Service):
         *,
         ipv6_range: IPv6Network | None = None,
         save: Callable[[bytes], None],
+        save_urgently: Callable[[bytes], None] | None = None,
         feed: Callable[[gossip.Input], None],
         ranges_changed: Callable[[Mapping[PeerName, tuple[IPv4Network, ...]], Mapping[PeerName, Lineage]], None],
         display_name: ipam_crdt.Title = str,
@@ -131,7 +132,7 @@ class AddressPool(Service):
 
         Pods that were started earlier still have addresses with this prefix.
         """
-        self._save = save
+        self._save, self._save_urgently = save, save_urgently or save
         self._ipv6_range = ipv6_range
         self._feed = feed
         self._ranges_changed = ranges_changed
@@ -349,7 +350,8 @@ class AddressPool(Service):
         reported: bytes | None = None
         while True:
             try:
-                await asyncio.to_thread(self._save, snapshot)
+                # A full disk refuses new addresses, but must not hold back a release or the removal of a host.
+                await asyncio.to_thread(self._save if self._waiting else self._save_urgently, snapshot)
             except UserError as error:
                 if self.problem is None:
                     log(ERROR, Event.STATE_WRITE_FAILED, reason=error)

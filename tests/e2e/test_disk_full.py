@@ -33,9 +33,10 @@ def unstored(machine):
     return {problem["subject"] for problem in machine.status()["problems"] if "not stored yet" in problem["sentence"]}
 
 
-def assert_warns(machine, command):
+def assert_stored(machine, command):
     result = machine.weavemesh(*command.split())
-    assert "not stored yet, so a restart would" in " ".join((result.stdout + result.stderr).split()), command
+    fill(machine)
+    assert "not stored yet, so a restart would" not in " ".join((result.stdout + result.stderr).split()), command
 
 
 def assert_refused(machine, *arguments):
@@ -54,7 +55,6 @@ def test_a_host_with_a_full_disk(trio):
     fill(two)
 
     assert_refused(two, "up", "--interface", "wm1")
-    # The new lease must be stored, so the address pool waits for the disk from the first link on.
     assert "is full" in two.weavemesh("up", "--lease", "2d").stderr
     three.weavemesh("up", "192.0.2.1")
     agent.wait_until_connected(*pods, three.add_pod("pod1"))
@@ -72,7 +72,7 @@ def test_a_host_with_a_full_disk(trio):
     assert leftovers(two) == []
 
 
-def test_access_is_taken_away_at_once_and_stored_later(lab):
+def test_access_is_taken_away_at_once_and_for_good(lab):
     one, guest = lab.lan("one", "guest")
     mount_small_disks(one)
     one.weavemesh("up", "--init")
@@ -98,43 +98,30 @@ def test_access_is_taken_away_at_once_and_stored_later(lab):
     assert not unstored(one) - {"the address ring"}
     assert_refused(one, "ipam", "allocate", "spare")
 
-    assert_warns(one, "policy apply /run/closed.yaml")
+    assert_stored(one, "policy apply /run/closed.yaml")
     assert not web.answers(closed, seconds=0.5)
-    assert_warns(one, "hide")
+    assert_stored(one, "hide")
     assert not web.answers(exposed, seconds=0.5)
     assert_refused(one, "expose")
-    assert_warns(one, "mirror web --stop")
+    assert_stored(one, "mirror web --stop")
     assert "web to" not in one.nft("list", "table", "netdev", "weavemesh-mirror")
-    assert_warns(one, "invite --revoke")
+    assert_stored(one, "invite --revoke")
     assert "revoked" in guest.weavemesh(*invitation, check=False).stderr
-    assert_warns(one, "dns remove printer")
+    assert_stored(one, "dns remove printer")
     assert not resolve(web, "printer")
-    assert_warns(one, "forget 192.0.2.9")
-    assert_warns(one, "route remove 192.0.2.2")
-    assert_warns(one, "device remove phone")
+    assert_stored(one, "forget 192.0.2.9")
+    assert_stored(one, "route remove 192.0.2.2")
+    assert_stored(one, "device remove phone")
     assert "wmdevices" not in one.ip("link") and not one.status()["routes"]
-    assert_warns(one, "detach web")
+    assert_stored(one, "detach web")
     assert "mesh0" not in web.run("ip", "link").stdout
-    assert unstored(one) == {
-        f"the {name}"
-        for name in (
-            "network policies",
-            "address ring",
-            "mirrors",
-            "invitations",
-            "names",
-            "hosts to connect to",
-            "routes",
-            "devices",
-        )
-    }
+    assert not unstored(one) and logged_internal_errors(one) == []
 
-    free(one)
-    wait_until_well(one)
-    assert logged_internal_errors(one) == []
-    assert not saved_options(one).get("targets")
     agent.kill_agent(one)
+    free(one)
     one.weavemesh("up")
+    wait_until_well(one)
+    assert not saved_options(one).get("targets")
     status = one.status()
     assert [mirror["pod"] for mirror in status["mirrors"]] == ["db"]
     assert [(entry["state"], entry["used_from"]) for entry in status["invitations"]] == [("revoked", [])]
@@ -162,11 +149,11 @@ def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
     fill(one)
     bad.write_file("/run/closed.yaml", CLOSED)
     bad.weavemesh("policy", "apply", "/run/closed.yaml")
-    wait_until(lambda: "the network policies" in unstored(one), what="the policy of the other host")
+    wait_until(lambda: policies_of(one), what="the policy of the other host")
     wait_until(lambda: not bad.reaches(address, 80, seconds=0.5), what="the closed container")
     address = agent.addresses_of(one)[0]
-    assert "the mesh file is not stored yet" in " ".join(apply(one, CLOSED).stderr.split())
-    assert "the mesh file" in unstored(one) and ("closed", "mesh file") in policies_of(bad)
+    assert "not stored yet" not in " ".join(apply(one, CLOSED).stderr.split())
+    assert not unstored(one) and ("closed", "mesh file") in policies_of(bad)
     for command in ("rotate-key", "admin create --replace --yes", "secret rotate"):
         assert on_full_disk(command).returncode == 0, command
     assert anchor_of(one).partition("@")[0] in file_of(one, "/etc/weavemesh/admin.trust").read_text()
@@ -180,7 +167,7 @@ def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
     assert "admin forget" in on_full_disk("admin create --replace --yes").stderr
     assert "weavemesh down" in on_full_disk("secret rotate").stderr
     assert file_of(one, KEY_FILE).read_text() == key and not file_of(one, f"{SECRET_FILE}.next").exists()
-    assert_warns(one, "rmpeer bad")
+    assert_stored(one, "rmpeer bad")
 
     for command in ("admin forget --clear", "stop", "down"):
         assert on_full_disk(command).returncode == 0, command

@@ -73,6 +73,9 @@ def invited_options(state_dir: Path) -> Options:
     invited = _INVITED.decode(state_directory.read_or_set_aside(path, state_directory.unseal), path=path) or Options()
     with suppress(UserError):
         if (last := last_start(state_dir)) is not None and last.succeeded is not None:
+            if not invited.given() and any(state_dir.glob(f"{INVITED_FILE}*{state_directory.LOST}")):
+                # Without --policy-from, the containers would be open until the operator has dealt with the loss.
+                return last.succeeded.only({"policy_from", "dns_domain"})
             return merge(last.succeeded.only(invited.given()), invited)
     return invited
 

@@ -30,6 +30,8 @@ class Device(Struct, frozen=True, kw_only=True):
     """The networks that were deliberately omitted from the device's configuration file."""
     has_ipv6: bool = True
     has_internet: bool = False
+    dns_domain: str | None = None
+    """The DNS domain that was offered to the device. None if there was none, or it was not recorded."""
 
 
 class Saved(Struct, frozen=True, kw_only=True):

@@ -6,7 +6,6 @@ import secrets
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
 from ipaddress import ip_network
 from typing import Final
 
@@ -52,7 +51,11 @@ class DeviceService(Service):
         self._tunnel = DeviceTunnel(host, saved=saved.read(host.folder), pods=pods, enforcer=enforcer)
         self._host_key = X25519PrivateKey.from_private_bytes(bytes(self._tunnel.saved.host_key))
         self._changing = asyncio.Lock()
-        self._file = Autosave(lambda: saved.encode(self._tunnel.saved), partial(host.folder.write, saved.FILE))
+        self._is_removal = False
+        self._file = Autosave(
+            lambda: saved.encode(self._tunnel.saved),
+            lambda content: host.folder.write(saved.FILE, content, is_urgent=self._is_removal),
+        )
         self._file.mark_loaded()
 
     @property
@@ -75,7 +78,10 @@ class DeviceService(Service):
         if not self._devices:
             return
         yield "Devices", f"{len(self._devices)} at UDP port {PORT}"
-        networks = self._networks()
+        networks, domain = self._networks(), self._host.config.dns_domain
+        if outdated := [name for name, device in self._devices.items() if device.dns_domain not in (None, domain)]:
+            effect = "--dns-domain changed, so short names" if domain else "--no-dns was given, so all names"
+            yield "Note", f"the device {abridged(outdated, at_most=1)} was added before {effect} may fail there"
         if lacking := [
             full_name for full_name, device in sorted(self._devices.items()) if _missing_networks(device, networks)
         ]:
@@ -182,6 +188,7 @@ class DeviceService(Service):
                 excluded=tuple(map(str, excluded)),
                 has_ipv6=request.has_ipv6,
                 has_internet=request.has_internet,
+                dns_domain=self._host.config.dns_domain,
             )
             if failure := await self._store({**before, full_name: device}):
                 raise failure
@@ -211,6 +218,8 @@ class DeviceService(Service):
 
         If the write fails, return the error. The write is then retried later.
         """
+        # Undoing the first addition, which was never stored, must not use up the reserve.
+        self._is_removal = len(devices) < len(self._devices) and (self._host.folder.path / saved.FILE).exists()
         self._tunnel.saved = replace(self._tunnel.saved, devices=devices)
         self._file.changed()
         await self._file.save_now()

@@ -142,6 +142,10 @@ class DeviceTunnel:
                 await self._remove_interface()
                 return await self._firewall.apply(is_enabled=False)
             with_internet = [device.address for device in self.saved.devices.values() if device.has_internet]
+            if with_internet and not self._host.config.masquerade:
+                sentence = "devices with --internet cannot reach it, because this host no longer masquerades"
+                remedy = "start the agent without --no-masquerade, or add them again without --internet"
+                with_internet, self._blocked["--internet"] = [], codes.DEVICE_BLOCKED(sentence, remedy=remedy)
             if problems := await self._firewall.apply(is_enabled=True, with_internet=with_internet):
                 await self._remove_interface()
                 return problems
@@ -158,7 +162,8 @@ class DeviceTunnel:
             if self._host.pool.address_of(ident) != device.address:
                 await self._addresses.allocate(ident, (device.address,), deadline_s=CLAIM_TIMEOUT_S)
             labels = {key: value for key, value in device.labels.items() if key != INTERNET_LABEL}
-            labels |= dict.fromkeys([DEVICE_LABEL, *[INTERNET_LABEL] * device.has_internet], "true")
+            has_internet = device.has_internet and self._host.config.masquerade
+            labels |= dict.fromkeys([DEVICE_LABEL, *[INTERNET_LABEL] * has_internet], "true")
             self._host.directory.put(ident, Entry(device.address, name, "container", namespace, labels))
             self._host.directory.set_has_ipv6(ident, has_ipv6=device.has_ipv6)
             await self._enforcer.wait_for_pod(ident)

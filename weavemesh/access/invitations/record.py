@@ -24,6 +24,8 @@ class Record(Struct, frozen=True, kw_only=True):
 
     `is_revoked` is then set too, because release 0.3.0 understands only that field.
     """
+    port: int | None = None
+    """This host's port when the invitation was created, if that was recorded."""
 
     def refusal(self, guest: str | None, *, now: float, fingerprints: tuple[str, ...]) -> Refusal | None:
         """Return why `guest` is refused, or None if it may have the secret. A `guest` of None is any new host.

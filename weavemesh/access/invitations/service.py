@@ -64,7 +64,8 @@ class InvitationService(Service):
         """IDs of the invitations that became invalid during this run because the cluster secret changed. The state file
         may not record that yet.
         """
-        self._file = Autosave(self._encode, partial(host.folder.write, FILE))
+        self._is_revocation = False
+        self._file = Autosave(self._encode, lambda data: host.folder.write(FILE, data, is_urgent=self._is_revocation))
         self._file.mark_loaded()
         self._invalidate_on_secret_change()
         host.peers.watch(self._invalidate_on_secret_change)
@@ -100,6 +101,8 @@ class InvitationService(Service):
             used = f"was used from {abridged(guests, at_most=LISTED_MAX)}"
             used += ", which `status --json` lists" if guests[LISTED_MAX:] else ""
             yield "Invitation", f"{name} " + ", and ".join([used] * bool(guests) + [state] * bool(left))
+            if left and record.port not in (None, self._host.config.port):
+                yield "Note", f"the invitation {name} is for the former port {record.port}; revoke it, and invite again"
         if len(listed) > LISTED_MAX:
             yield "Invitation", f"and {len(listed) - LISTED_MAX} earlier ones, which `status --json` lists"
 
@@ -125,6 +128,7 @@ class InvitationService(Service):
             for name, record in self._records.items():
                 if not record.is_revoked and self._refusal(record) == "secret-changed":
                     self._outdated.add(name)
+                    self._is_revocation = True
                     self._file.changed()
 
     def _encode(self) -> bytes:
@@ -181,7 +185,7 @@ class InvitationService(Service):
                 raise UserError(f"{OPEN_MAX} invitations are open", remedy="end them with `weavemesh invite --revoke`")
             kept = {name: record for name, record in self._records.items() if name not in ended[:-ENDED_MAX]}
             new = Record(invitation=invitation, uses=request.uses, expires_at=time.time() + request.expires_s)
-            await self._store(kept | {invitation.name: new})
+            await self._store(kept | {invitation.name: replace(new, port=self._host.config.port)})
         notes = () if request.endpoint or own.advertised_endpoints() else tuple(self._notes(invitation))
         notes += tuple(self._warnings())
         return requests.Invited(id=invitation.name, invitation=invitation.text(), options=self._options(), notes=notes)
@@ -244,6 +248,7 @@ class InvitationService(Service):
                 if request.id in ("", name) and self._refusal(record) in (None, "used", "secret-changed")
             }
             self._set(self._records | revoked)
+            self._is_revocation = True
             self._file.changed()
             await self._file.save_now()
         done = [f"the invitation {name} is revoked" for name in revoked] or ["none was open"]
@@ -253,6 +258,7 @@ class InvitationService(Service):
         """Replace the invitation records and store them. Raises UserError, after rolling back, if that fails."""
         undo = partial(self._set, self._records)
         self._set(records)
+        self._is_revocation = False
         self._file.changed()
         await self._file.save_or_undo(undo)
 

@@ -8,6 +8,7 @@ from tests.toolkit.damage import DAMAGES
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.folders import STATE_DIR_FILE, forget_state_dir, keep_state_dir, kept_state_dir
+from weavemesh.config.kept import INVITED_FILE, invited_options
 from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
 
 
@@ -38,3 +39,10 @@ def test_a_lost_state_folder_is_not_taken_for_the_default(tmp_path):
     forget_state_dir(tmp_path, state_dir=Path("/srv/other"))
     keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
     assert kept_state_dir(tmp_path) == Path("/srv/state")
+
+
+def test_a_host_that_has_lost_the_options_of_its_invitation_still_follows_its_policies(tmp_path):
+    save_options(tmp_path, Options(policy_from=("host1",), policy="observe"))
+    assert invited_options(tmp_path) == Options()
+    (tmp_path / INVITED_FILE).touch(mode=0o600)
+    assert invited_options(tmp_path) == invited_options(tmp_path) == Options(policy_from=("host1",))

@@ -119,3 +119,17 @@ async def test_connections_outlast_neither_a_missing_firewall_nor_their_device(t
         agent.patch.setattr("weavemesh.linux.netlink.conntrack.delete", delete := Mock())
         await agent.ask(REMOVE_DEVICE, name="laptop")
         assert all(map(delete.call_args.args[0], connections))
+
+
+@pytest.mark.parametrize("domain", [None, "other.internal"])
+async def test_a_restart_with_options_that_a_device_did_not_expect_is_reported(tmp_path, domain):
+    async with running_agent(tmp_path, dns_domain="mesh.internal") as agent:
+        await agent.add_pod()
+        await add(agent, "laptop", has_internet=True)
+        assert "Note" not in dict(agent.services["DeviceService"].status_lines())
+    async with running_agent(tmp_path, masquerade=False, dns_domain=domain) as agent:
+        await until(lambda: agent.devices)
+        service = agent.services["DeviceService"]
+        agent.assert_verdicts("drop wmdevices laptop > eth0 internet")
+        assert [problem.code for problem in await service.problems()] == ["device-blocked"]
+        assert "laptop" in dict(service.status_lines())["Note"]

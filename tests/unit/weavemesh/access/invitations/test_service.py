@@ -108,3 +108,11 @@ async def test_a_guest_needs_the_key_and_gets_the_secret_with_the_trust_anchor(t
             await asyncio.to_thread(guest.redeem, replace(invitation, key=bytes(32)), run_dir=tmp_path)
         listener.close()
         await until(lambda: listener.half_open == 0)
+
+
+async def test_an_invitation_for_a_former_port_is_pointed_out(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        await invite(agent, endpoint="192.0.2.1:8443")
+        assert "Note" not in dict(agent.services["InvitationService"].status_lines())
+    async with running_agent(tmp_path, port=443) as agent:
+        assert "Note" in dict(agent.services["InvitationService"].status_lines())

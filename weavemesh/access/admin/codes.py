@@ -24,7 +24,8 @@ REVISION_OVERRIDDEN = Code(
     meaning="A revision of the mesh file was signed without knowledge of another one, and has replaced it. So the "
     "changes of the other one are lost.",
     cause="`weavemesh apply` ran on both sides of a partition, or a former key has signed something that the new key "
-    "has not taken over. `weavemesh apply --show` prints the revision that has won.",
+    "has not taken over. `weavemesh apply --show` prints the revision that has won. A host that has missed more "
+    "than 16 revisions cannot tell, and reports this unless its last one had reached all hosts.",
     remedy="Run `weavemesh apply` with the file that should hold, even if nothing differs.",
 )
 REVISION_UNSUPPORTED = Code(

@@ -116,15 +116,16 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
     def rank(self) -> tuple[int, str]:
         return self.number, self.tag
 
-    def overrides(self, earlier: "Revision") -> bool:
-        """Return whether this revision conflicts with `earlier`, because it was made without building on `earlier`.
-        Return False if that cannot be determined.
+    def overrides(self, earlier: "Revision", *, has_spread: bool) -> bool:
+        """Return whether this revision may have been made without building on `earlier`.
+
+        `has_spread` says whether all hosts had `earlier`, and hence also the one on which this revision was made.
         """
         if earlier.number == 1 or earlier.ring_id != self.ring_id or earlier.tag in self.ancestors:
             return False
         # `ancestors` lists only the most recent ancestors, so a much older revision may be an ancestor without being
         # listed.
-        return self.number - earlier.number <= ANCESTORS_MAX
+        return self.number - earlier.number <= ANCESTORS_MAX or not (has_spread or self.body == earlier.body)
 
     def content(self) -> Content:
         """Decode the sections that this release supports. Raises UserError if the body cannot be decoded."""

@@ -16,6 +16,8 @@ class Saved(Struct, frozen=True):
     revision: Revision | None = None
     has_conflict: bool = False
     """True if `revision` replaced a concurrently signed revision that this host had already applied."""
+    has_spread: bool = False
+    """True if all hosts have reported `revision`."""
 
 
 _STORED: Final = StateFile(FILE, msgspec.msgpack.Decoder(Saved).decode, "remove it; other hosts send it again")

@@ -53,7 +53,7 @@ class AdminService(Service):
         self._stored_trust = Trust() if is_node else self._files.read()
         self._trust = self._stored_trust.with_option(None if is_node else host.config.admin)
         self._stored = saved.Saved() if is_node else saved.read(host.folder)
-        self._has_conflict = self._stored.has_conflict
+        self._has_conflict, self._has_spread = self._stored.has_conflict, self._stored.has_spread
         self._replica = Replica(self._stored.revision, anchor=self._trust.anchor)
         self._replica.set_ring(self._ring_id())
         self._unsupported: Problem | None = None
@@ -86,7 +86,10 @@ class AdminService(Service):
         return self._sources.incomplete is None and self._content == Content()
 
     async def run(self) -> None:
-        await supervision.supervise(self._reconciler.run, self._push_to_lagging_hosts)
+        try:
+            await supervision.supervise(self._reconciler.run, self._push_to_lagging_hosts)
+        finally:
+            await self._note_spread()
 
     async def serving(self) -> None:
         await self._reconciler.passes.wait_until(lambda: self._sources.incomplete is None)
@@ -174,7 +177,8 @@ class AdminService(Service):
     def _on_adopted(self, before: Revision | None) -> None:
         revision = self._replica.revision
         assert revision is not None
-        self._has_conflict = before is not None and revision.overrides(before)
+        self._has_conflict = before is not None and revision.overrides(before, has_spread=self._has_spread)
+        self._has_spread = False
         self._host.mesh.feed(GossipNews(CHANNEL, revision.encode()))
         self._on_changed()
 
@@ -187,8 +191,9 @@ class AdminService(Service):
             self._trust = self._trust.trusting(TrustAnchor(current.key, current.number))
             self._replica.anchor = self._trust.anchor
         self._content = self._set_policies()
-        if self._content is not None:
-            self._dns.set_signed(SignedDns(names=self._content.names, resolvers=self._content.resolvers))
+        is_awaited = self._replica.revision is None and self.anchor is not None and self.anchor.revision > 1
+        self._dns.set_signed(self._trust.dns or SignedDns(is_unknown=self._content is None or is_awaited))
+        self._peers_changed.set()
         self._sources.set_incomplete(self._missing_revision_problem())
         self._reconciler.wake()
 
@@ -202,12 +207,25 @@ class AdminService(Service):
             await self._peers_changed.wait()
             await asyncio.sleep(LAG_CHECK_INTERVAL_S)
             self._peers_changed.clear()
+            await self._note_spread()
             views = filter(None, map(mesh.core.peer, self._host.peers.lineages.answered & {*mesh.core.reachable()}))
             claims = {view.name: summary.config for view in views if (summary := summary_of(view)) and summary.config}
             if self._replica.behind(claims):
                 self._peers_changed.set()
             if peer := self._replica.pick_lagging_host(claims, rng=rng):
                 mesh.send(CHANNEL, peer, self._replica.state())
+
+    async def _note_spread(self) -> None:
+        """Record when all hosts that trust the same key, reachable or not, have reported the current revision."""
+        if self._has_spread or (current := self._replica.current) is None or current != self._applied:
+            return
+        for view in map(self._host.mesh.core.peer, self._host.peers.ranges):
+            if view is None or (summary := summary_of(view)) is None:
+                return
+            if summary.config and summary.config.admin_key == current.key and summary.config.tag != current.tag:
+                return
+        self._has_spread = True
+        await self._store()
 
     # Applying and storing
 
@@ -222,7 +240,9 @@ class AdminService(Service):
         sentence = f"a part of the mesh file has no effect on this host: {', '.join(unknown)}"
         self._unsupported = codes.REVISION_UNSUPPORTED(sentence, remedy="upgrade weavemesh here") if unknown else None
         if content is not None:
-            self._trust = replace(self._trust, protected_by=revision.tag if revision and revision.body else "")
+            tag = revision.tag if revision and revision.body else ""
+            dns = SignedDns(names=content.names, resolvers=content.resolvers) if tag else None
+            self._trust = replace(self._trust, protected_by=tag, dns=dns)
         return content
 
     async def _reconcile(self) -> Sequence[Problem]:
@@ -256,7 +276,7 @@ class AdminService(Service):
         """
         unstored: tuple[Problem, ...] = ()
         async with self._storing:
-            wanted, trust = saved.Saved(self._replica.revision, self._has_conflict), self._trust
+            wanted, trust = saved.Saved(self._replica.revision, self._has_conflict, self._has_spread), self._trust
             try:
                 if wanted != self._stored:
                     await asyncio.to_thread(saved.write, self._host.folder, wanted)

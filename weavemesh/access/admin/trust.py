@@ -23,6 +23,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory, overwrite_in_place, write_private
 from weavemesh.base.state_file import StateFile
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 
@@ -46,6 +47,8 @@ class Trust(Struct, frozen=True, kw_only=True):
     """The hash of the revision in effect on this host, or "" if the mesh file is empty. It lets the host notice that
     its stored mesh file has gone missing.
     """
+    dns: SignedDns | None = None
+    """That revision's names and resolvers, which stay in effect if it is lost. None if they were not recorded."""
     changed_at: float = 0.0
     """Unix time at which these trust settings were last written to disk. The value increases even if the clock is set
     back.
@@ -133,10 +136,11 @@ class TrustFiles(NamedTuple):
                 state_directory.set_aside(path, state_directory.DAMAGED)
             state_directory.write_file(path, sealed)
         except UserError as error:
-            if not error.is_disk_full or not path.exists():
+            if not error.is_disk_full or trust.dns is None:
                 raise
-            for existing in filter(Path.exists, (path, state_directory.copy_of(path))):
-                overwrite_in_place(existing, sealed)
+            # The key and the revision number matter most, and fit into the existing file.
+            self.write(replace(trust, dns=None))
+            return
         # Ignore failures to write the backup copies. Under systemd, the agent cannot write to the directory of the
         # secret file, and the run directory exists only after an agent has started.
         for other in (self.beside_secret, self.run_dir / FILE):

@@ -80,6 +80,8 @@ class Forwarder:
         if question.name == self._test_name:
             self._is_loop = True
             return dns.rcode.REFUSED
+        if self._signed.is_unknown and question.name not in self._signed.spared:
+            return dns.rcode.SERVFAIL
         return dns.rcode.NOTIMP if question.kind in (RdataType.AXFR, RdataType.IXFR) else None
 
     def cached(self, forwarded: bytes) -> Reply | None:

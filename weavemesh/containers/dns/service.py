@@ -200,6 +200,12 @@ class DnsService(Service):
         )
         return {"dns": status}
 
+    def status_lines(self) -> Iterable[tuple[str, str]]:
+        if self._domain is None and self._signed_domains():
+            yield "Note", "because of --no-dns, the names and domains of the mesh file go to this host's own resolvers"
+        for name in (name for name in self._signed.resolvers if f".{name}".endswith(f".{self._domain}")):
+            yield "Note", f"the mesh file's resolvers for {name} are not asked: that is inside this host's --dns-domain"
+
     async def problems(self) -> Iterable[Problem]:
         self._review_resolvers()
         of_resolvers = filter(None, (self._resolver_problem(), self._resolved.problem))
@@ -250,7 +256,8 @@ class DnsService(Service):
                     self._listened.notify()
                     self._resolvers.changed.set()
                     self._review_resolvers()
-                    if (own := self._peers.own_address) is not None and (index := self._device_index()):
+                    own = self._peers.own_address
+                    if own is not None and not self._signed.is_unknown and (index := self._device_index()):
                         await self._resolved.update(index, own, (self._domain, *self._signed_domains()))
                     is_idle = not (self._socket_problems or self._is_gateway_due or systemd_resolved.is_installed())
                     with suppress(TimeoutError):
@@ -259,7 +266,7 @@ class DnsService(Service):
         finally:
             # Leave systemd-resolved configured if the mesh file defines names or domains. Otherwise, while the agent is
             # stopped, queries for those names would leak to other resolvers.
-            if not self._signed_domains():
+            if not (self._signed_domains() or self._signed.is_unknown):
                 await self._resolved.withdraw()
 
     async def _catch_up(self) -> None:
@@ -316,7 +323,7 @@ class DnsService(Service):
             await self._resolvers.changed.wait()
             self._resolvers.changed.clear()
             # Leave the previous agent's rules in place until this agent has tried to listen on the gateway address.
-            if GATEWAY_IPV4 in {*self._served, *self._socket_problems}:
+            if GATEWAY_IPV4 in {*self._served, *self._socket_problems} and not self._signed.is_unknown:
                 self._fallback.declare(await self._fallback_table())
 
     async def _fallback_table(self) -> Table | None:

@@ -12,7 +12,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.mesh.directory.names import parents_of, relative
 
 
-class SignedDns(Struct, frozen=True, kw_only=True):
+class SignedDns(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The DNS sections of the signed mesh file. All names are in lower case and have no trailing dot."""
 
     names: Mapping[str, tuple[str, ...]] = {}
@@ -29,10 +29,12 @@ class SignedDns(Struct, frozen=True, kw_only=True):
     """The parent domains of the other names, also set by `within`."""
     spared: frozenset[str] = frozenset()
     """The names that this host needs to reach the mesh, and that must therefore resolve without it."""
+    is_unknown: bool = False
+    """True if this host lacks the sections, so that any name may be a private one."""
 
     def sparing(self, needed: Iterable[str]) -> Self:
         """Return a copy that spares those of the `needed` names that these sections cover."""
-        covered = (name for name in needed if self.domain_of(name) or self.is_at_or_below_name(name))
+        covered = (name for name in needed if self.is_unknown or self.domain_of(name) or self.is_at_or_below_name(name))
         return replace(self, spared=frozenset(covered))
 
     def within(self, domain: str | None) -> Self:
@@ -46,7 +48,7 @@ class SignedDns(Struct, frozen=True, kw_only=True):
         }
         public = frozenset(name for name in self.names if "." in name and name in names)
         parents = parents_of(names.keys() - public)
-        return type(self)(names=names, resolvers=self.resolvers, public_names=public, parents=parents)
+        return replace(self, names=names, public_names=public, parents=parents)
 
     def target_of(self, name: str) -> list[IPAddress] | str | None:
         """Resolve a name that the mesh file defines, following any aliases within the file.

@@ -4,6 +4,8 @@ import zlib
 from unittest.mock import MagicMock, Mock
 
 import pytest
+from dns.message import make_query
+from dns.rcode import SERVFAIL
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample_agent import returning, running_agent
@@ -13,6 +15,7 @@ from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.service import AdminService
 from weavemesh.base.errors import UserError
 from weavemesh.containers.dns.requests import REPLICAS
+from weavemesh.containers.dns.wire import Question
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 from weavemesh.policy.enforce.enforcer import NotEnforced
 
@@ -21,6 +24,7 @@ CONTENT = Content(
     policies={"closed": {"policies": {"closed": {"for": "any", "in": "none"}}}},
     routes={"172.20.0.0/16": (("office", "b" * 16),)},
     names={"wiki.example.com": ("172.20.0.7",)},
+    resolvers={"office.lan": ("172.20.0.53",)},
 )
 ROUTED = "drop - lan > eth0 172.20.0.7"
 ENFORCED = f"drop wm0 far > wmv1 pod \n accept wmv1 pod > wm0 far \n {ROUTED}"
@@ -75,6 +79,17 @@ async def test_a_host_that_has_lost_its_mesh_file_denies_everything(tmp_path, is
                 await agent.add_pod()
             await agent.services["Enforcer"].wait_applied()
             agent.assert_verdicts(f"{CLOSED} \n {ROUTED}")
+            assert (await agent.ask(REPLICAS, name="wiki.example.com")).addresses == ("172.20.0.7",)
+            assert agent.services["DnsService"]._forwarder.domain_of("nas.office.lan")
+
+
+async def test_a_host_that_cannot_know_the_names_of_the_mesh_file_forwards_no_query(tmp_path):
+    question = Question.of(make_query("nas.office.lan", "A"))
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public, 2)) as agent:
+        forwarder = agent.services["DnsService"]._forwarder
+        assert forwarder.refusal(question) == SERVFAIL
+        await submit(agent, 2)
+        assert forwarder.refusal(question) is None
 
 
 @pytest.mark.parametrize("body", [b"damaged", zlib.compress(b'{"policies": {"later": {"kind": "Unknown"}}}')], ids=len)
@@ -121,3 +136,10 @@ async def test_a_kubernetes_node_trusts_no_admin_key(tmp_path):
         with pytest.raises(UserError):
             await agent.ask(TRUST, anchor=KEY.public)
         assert agent.services["AdminService"].anchor is None
+
+
+@pytest.mark.parametrize(("domain", "is_reported"), [("mesh.internal", False), ("lan", True), (None, True)])
+async def test_options_that_disable_a_part_of_the_mesh_file_are_reported(tmp_path, domain, is_reported):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public), dns_domain=domain) as agent:
+        await submit(agent, 2)
+        assert bool([*agent.services["DnsService"].status_lines()]) == is_reported

@@ -129,12 +129,15 @@ def test_only_a_revision_that_was_signed_without_another_overrides_it():
     chain = [Revision.first(OLD)]
     for number in range(2, 2 * ANCESTORS_MAX):
         chain.append(revision(number, parent=chain[-1]))
-    assert not any(later.overrides(earlier) for index, earlier in enumerate(chain) for later in chain[index + 1 :])
+    assert not any(
+        later.overrides(earlier, has_spread=True) for index, earlier in enumerate(chain) for later in chain[index + 1 :]
+    )
     concurrent = revision(3, parent=chain[1], name="other")
-    assert chain[2].overrides(concurrent) and chain[5].overrides(concurrent)
+    assert chain[2].overrides(concurrent, has_spread=True) and chain[5].overrides(concurrent, has_spread=True)
+    assert chain[-1].overrides(concurrent, has_spread=False) and not chain[5].overrides(chain[1], has_spread=False)
     carried_over = revision(4, key=NEW, parent=chain[2])
-    assert carried_over.overrides(chain[3]) and not carried_over.overrides(chain[1])
-    assert not Revision.first(NEW).overrides(chain[0])
+    assert carried_over.overrides(chain[3], has_spread=True) and not carried_over.overrides(chain[1], has_spread=True)
+    assert not Revision.first(NEW).overrides(chain[0], has_spread=True)
 
 
 def test_sections_of_a_later_release_are_named_and_the_rest_is_read():

@@ -1,6 +1,7 @@
 """`weavemesh apply` reaches the hosts that run, return or join later, and what a host was given stays."""
 
 import json
+from hashlib import sha224
 
 import pytest
 
@@ -23,6 +24,7 @@ from tests.toolkit.pings import every_ping_answered
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 ROUTED = f"{DATABASE}routes:\n  {office.NETWORK}: [two]\n"
+MANY_NAMES = "names:\n" + "".join(f"  n{sha224(bytes(n)).hexdigest()}: 172.20.0.9\n" for n in range(140))
 SIGNED = [("database", "mesh file")]
 BACKUP = "tar -C / -czf /run/backup.tar.gz etc/weavemesh var/lib/weavemesh || [ $? = 1 ]"
 RESTORE = "rm -rf /var/lib/weavemesh; tar -C / -xzf /run/backup.tar.gz"
@@ -168,9 +170,10 @@ def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed
     wait_until_well(two)
     assert_closed_until_it_catches_up(lose_revision)
 
-    # A full disk keeps the revision only in memory. After a restart, the host must not fall back to the stored one.
+    # A revision that does not fit stays in memory. After a restart, the host must not fall back to the stored one.
+    two.run("rm", "/var/lib/weavemesh/reserve")
     fill(two)
-    apply(one, ROUTED.replace("[two]", "[one]").replace("tcp/5432", "[tcp/5432, tcp/5433]"))
+    apply(one, ROUTED.replace("[two]", "[one]").replace("tcp/5432", "[tcp/5432, tcp/5433]") + MANY_NAMES)
     assert web.reaches(address, 5433) and "disk-full" in codes_of(two)
     assert_closed_until_it_catches_up(
         lambda: two.run("rm", "-f", "/run/weavemesh/admin.trust", "/etc/weavemesh/admin.trust")
@@ -220,19 +223,57 @@ def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab
 
 
 @pytest.mark.long
-def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab):
+@pytest.mark.parametrize("count", [1, 18])
+def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab, count):
     one, two = lab.lan("one", "two")
     found_mesh(one, two)
     two.write_file(KEY_FILE, file_of(one, KEY_FILE).read_text())
     office.cut(two)
     wait_for_code(one, "peer-unreachable"), wait_for_code(two, "peer-unreachable")
-    apply(one, DATABASE)
+    for port in range(count):
+        apply(one, DATABASE.replace("5432", str(1 + port)))
     apply(two, DATABASE.replace("database", "other"))
     office.restore(two)
     wait_for_code(one, "revision-overridden"), wait_for_code(two, "revision-overridden")
     assert policies_of(one) == policies_of(two)
-    assert "revision 3 is applied on 2 of 2" in apply(one, one.weavemesh("apply", "--show").stdout).stdout
+    assert f"revision {count + 2} is applied on 2 of 2" in apply(one, one.weavemesh("apply", "--show").stdout).stdout
     wait_until_well(one, two)
+
+    # A host that was merely off has lost nothing.
+    two.weavemesh("stop")
+    for port in range(count):
+        apply(one, DATABASE.replace("5432", str(100 + port)), "--yes")
+    two.weavemesh("up")
+    wait_until(lambda: f"tcp/{99 + count}" in two.weavemesh("apply", "--show").stdout, what="the last revision")
+    wait_until_well(one, two)
+
+
+@pytest.mark.long
+def test_a_running_gateway_keeps_its_route_when_another_host_takes_its_name(lab):
+    one, two, three = lab.lan("one", "two", "three")
+    office.office_behind(lab, two)
+    found_mesh(one, two, three)
+    wait_until_well(one, two, three)
+    apply(one, ROUTED)
+    ids = {peer["nickname"]: peer["name"] for peer in one.status()["peers"]}
+
+    def wait_for(host, **wanted):
+        wanted["name"] = ids[host]
+        wait_until(lambda: any(wanted.items() <= peer.items() for peer in one.status()["peers"]), what=str(wanted))
+
+    for machine, host, nickname in ((two, "two", "renamed"), (three, "three", "two")):
+        machine.restart_agent(f"--nickname={nickname}")
+        wait_for(host, nickname=nickname, reachable=True)
+    warned = apply(one, ROUTED, "--yes").stderr
+    assert office.route_of(one)["peers"] == [ids["two"]] and ids["three"] in warned
+    two.weavemesh("stop")
+    wait_for("two", reachable=False)
+    apply(one, ROUTED.replace("two", "Two"), "--yes")
+    assert office.route_of(one)["peers"] == [ids["two"]]
+
+    two.weavemesh("down")
+    wait_until(lambda: "is now another one" in " ".join(apply(one, ROUTED, "--yes").stderr.split()), what="the switch")
+    assert office.route_of(one)["peers"] == [ids["three"]]
 
 
 @pytest.mark.long

@@ -31,7 +31,7 @@ from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.ineffective import ineffective_rules
+from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
 """Maximum time to wait for all reachable hosts to apply the new revision."""
@@ -107,7 +107,7 @@ def apply(
         raise UserError(f"the mesh file has a section of a later release: {unknown[0]!r}", remedy="upgrade weavemesh")
     before = parent.content() if parent else Content()
     mesh = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
-    after = written.content(peers=state.gateways, before=before, mesh=mesh)
+    after = written.content(peers=_gateways(before, state=state, report=report), before=before, mesh=mesh)
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
     changes = mesh_file.changes(before, after)
@@ -121,11 +121,12 @@ def apply(
     key = _load_key(key_path(cli, key_file), state=state)
     has_conflict = any(peer.config and peer.config.has_conflict for peer in config_drift.members(report))
     if has_conflict or not state.is_current or set(changes.values()) - {"unchanged"}:
-        lockouts = list(_lockouts(before, after, logins=state.logins))
-        if (losses := [*_risky_changes(before, after, state=state, report=report), *lockouts]) and not yes:
-            confirm(losses)
-        for sentence in lockouts if yes else ():
-            print_note(f"warning: {sentence}")
+        risks = [*_risky_changes(before, after, state=state, report=report)]
+        risks += _lockouts(before, after, logins=state.logins)
+        if risks and not yes:
+            confirm(risks)
+        for sentence in risks if yes else ():
+            print_note(f"warning: {printable(sentence)}")
         parent = _submit(agent, key, after, state=state, report=report, parent=parent)
     assert parent is not None
     report = _await_propagation(agent, parent)
@@ -183,6 +184,24 @@ def _submit(
     return revision
 
 
+def _gateway_ids(content: Content) -> dict[str, str]:
+    return {name.lower(): peer for gateways in content.routes.values() for name, peer in gateways}
+
+
+def _gateways(before: Content, *, state: requests.MeshFileState, report: StatusReport) -> dict[str, str | None]:
+    """Return the ID for each gateway's name. A running gateway stays, because any member can take a name."""
+    running = {peer.name for peer in config_drift.members(report) if peer.reachable or peer.tunnel == "live"}
+    signed, peers = _gateway_ids(before), dict(state.gateways)
+    for name, peer in state.gateways.items():
+        if (old := signed.get(name.lower())) in running and peer not in (None, old):
+            peers[name] = old
+            print_note(
+                f"warning: another host is now called {name}, but the gateway {old} still runs and keeps its routes; "
+                f"write its new name, or write {peer} to move them"
+            )
+    return peers
+
+
 def _change_lines(changes: Mapping[str, str], after: Content) -> Iterator[str]:
     for name, outcome in changes.items():
         gateways = after.routes.get(name.removeprefix("route/"), ()) if outcome != "unchanged" else ()
@@ -195,7 +214,7 @@ def _warn(content: Content, *, gateways: Mapping[str, str | None]) -> None:
         print_note(f"warning: no host is called {name!r} any more, or several are, so that gateway keeps its last ID")
     for document in content.policies.values():
         for policy in read(document, is_local=True):
-            for text in (*policy.unsupported, *map(str, ineffective_rules(policy))):
+            for text in (*policy.unsupported, *map(str, (*empty_values(document), *ineffective_rules(policy)))):
                 print_note(f"warning: {printable(text)}")
 
 
@@ -213,9 +232,7 @@ def _risky_changes(
         )
     if deleted := [name for name, outcome in mesh_file.changes(before, after).items() if outcome == "deleted"]:
         yield f"the files replace the whole mesh file, so this removes {', '.join(deleted)}"
-    old, new = (
-        {name: peer for gateways in side.routes.values() for name, peer in gateways} for side in (before, after)
-    )
+    old, new = _gateway_ids(before), _gateway_ids(after)
     for name in sorted(name for name in old.keys() & new if old[name] != new[name]):
         yield f"the gateway {name} was the host {old[name]}, and is now another one, {new[name]}"
 

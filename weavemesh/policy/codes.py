@@ -26,8 +26,9 @@ POLICY_VERSION_UNSUPPORTED = Code(
 RULE_INEFFECTIVE = Code(
     name="rule-ineffective",
     meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",
-    cause="The rule names the address of a multicast group, or a domain without `domain:`, which is read as a label.",
-    remedy="Select the members of the group by their labels, or write `domain:` before the name.",
+    cause="The rule has an empty value, a placeholder, a negated label among alternatives, or a multicast address. Or "
+    "a word such as `all`, or a domain without `domain:`, is read as a label.",
+    remedy="Select containers by their labels or with `any`, and write `domain:` before a domain.",
 )
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",

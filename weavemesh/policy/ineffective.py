@@ -1,46 +1,65 @@
 """Finds valid rules that cannot match what their author probably intended. This module does no I/O."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from ipaddress import ip_network
-from typing import Final
+from typing import Any, Final
 
 from weavemesh.base.problem import Problem
 from weavemesh.policy import codes
+from weavemesh.policy.formats.read import read, split
 from weavemesh.policy.model import DIRECTIONS, Network, Peer, Pods, Policy
 
 _LIKE_DOMAIN: Final = re.compile(r"([a-z0-9-]+\.)+[a-z]{2,}")
+_LIKE_KEYWORD: Final = re.compile(r"(?i)all|(any|every)(one|body|thing|where)?|no(ne|body|thing)|null|nil|[0-9./]+")
+_LIKE_PLACEHOLDER: Final = re.compile(r"|None|null|.*[*${<].*")
+_NOT_EMPTY: Final = ("for", "from", "to", "ports", "podSelector", "matchLabels")
 
 
 def ineffective_rules(policy: Policy) -> Iterator[Problem]:
-    """Yield a warning for each source or destination in the policy's rules that cannot work as intended.
-
-    This covers multicast networks, and domain names that were mistakenly written as label selectors.
-    """
+    """Yield a warning for each selector or network in the policy that cannot work as intended."""
+    mistakes = [*_mistakes(policy.subject, is_destination=False)]
     for direction in DIRECTIONS:
-        for peer in dict.fromkeys(peer for rule in policy.rules(direction) or () for peer in rule.peers or ()):
-            if _is_multicast(peer):
-                assert isinstance(peer, Network)
-                yield codes.RULE_INEFFECTIVE(
-                    f"{peer.block} in {policy.name} matches nothing, because rules see the members of a multicast "
-                    "group and not its address",
-                    remedy="select the members by their labels",
-                    subject=policy.name,
-                )
-            elif direction == "egress" and (name := _domain_as_label(peer)):
-                yield codes.RULE_INEFFECTIVE(
-                    f"{name} in {policy.name} selects containers with a label of that name, not a domain",
-                    remedy=f"write domain:{name} if you mean the domain",
-                    subject=policy.name,
-                )
+        for peers in (rule.peers or () for rule in policy.rules(direction) or ()):
+            for peer in peers:
+                mistakes += _mistakes(peer, is_destination=direction == "egress")
+                if peers[1:] and isinstance(peer, Pods) and peer.pods.requirements and peer.pods.matches({}):
+                    effect = "adds all other containers to its list, instead of making an exception"
+                    mistakes.append((f"`{peer.pods}`", effect, "join the conditions in quotes, like 'app=web,!test'"))
+    for text, effect, remedy in dict.fromkeys(mistakes):
+        yield codes.RULE_INEFFECTIVE(f"{text} in {policy.name} {effect}", remedy=remedy, subject=policy.name)
 
 
-def _is_multicast(peer: Peer) -> bool:
-    return isinstance(peer, Network) and ip_network(peer.block).is_multicast
+def _mistakes(peer: Peer, *, is_destination: bool) -> Iterator[tuple[str, str, str]]:
+    """Yield the text, the effect and the remedy of each likely mistake."""
+    if isinstance(peer, Network) and ip_network(peer.block).is_multicast:
+        effect = "matches nothing, because rules see the members of a multicast group and not its address"
+        yield peer.block, effect, "select the members by their labels"
+    for requirement in peer.pods.requirements if isinstance(peer, Pods) else ():
+        text, as_label = str(requirement), "selects containers with a label of that name"
+        if is_destination and _LIKE_DOMAIN.fullmatch(text):
+            yield text, f"{as_label}, not a domain", f"write domain:{text} if you mean the domain"
+        elif _LIKE_KEYWORD.fullmatch(text):
+            yield f"`{text}`", as_label, "write `any` alone for all, or a label like app=web"
+        elif any(map(_LIKE_PLACEHOLDER.fullmatch, requirement.values)):
+            remedy = f"fill in the value, or write only `{requirement.key}` for any value"
+            yield f"`{text}`", "has an empty value or a placeholder, which is compared literally", remedy
 
 
-def _domain_as_label(peer: Peer) -> str | None:
-    if not isinstance(peer, Pods) or len(peer.pods.requirements) != 1:
-        return None
-    (requirement,) = peer.pods.requirements
-    return requirement.key if requirement.operator == "Exists" and _LIKE_DOMAIN.fullmatch(requirement.key) else None
+def empty_values(document: Mapping[str, Any]) -> Iterator[Problem]:
+    """Yield a warning for each field of a valid document that looks as if a template variable was unset."""
+    for single in split(document):
+        is_short = "kind" not in single
+        for key, value in _fields([*single["policies"].values()] if is_short else single["spec"]):
+            if value in ("", None, []) or (isinstance(value, list) and "" in value):
+                name = read(single, is_local=True)[0].name
+                effect = "everything" if not is_short else "nothing" if value == [] else "every container"
+                sentence = f"`{key}` in {name} has an empty value, which matches {effect}"
+                yield codes.RULE_INEFFECTIVE(sentence, remedy="fill it in, unless you mean that", subject=name)
+
+
+def _fields(part: object) -> Iterator[tuple[str, object]]:
+    for key, value in part.items() if isinstance(part, dict) else enumerate(part) if isinstance(part, list) else ():
+        if key in _NOT_EMPTY:
+            yield str(key), value
+        yield from _fields(value)

@@ -20,7 +20,7 @@ from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.explanation import Explanation
-from weavemesh.policy.ineffective import ineffective_rules
+from weavemesh.policy.ineffective import empty_values, ineffective_rules
 from weavemesh.policy.model import Direction
 from weavemesh.policy.sources import LOCAL, PolicySources, Source
 
@@ -125,6 +125,7 @@ class PolicyService(Service):
         ]
         for policy in self._sources.by_source.get(LOCAL, ()):
             problems += ineffective_rules(policy) if policy.name in outcomes else ()
+        problems += (problem for document in request.documents for problem in empty_values(document))
         if self._has_domains():
             problems += await self._domain_check.problems_before_start()
         else:

@@ -1,13 +1,14 @@
 """`weavemesh report` prints the data for a bug report as JSON, without secrets.
 
 The collected data should never contain a secret. As a second line of defence, the text is searched for this host's
-secrets, and any match is redacted.
+secrets. Short ones are looked for only in the log.
 """
 
 import os
 import platform
+import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -37,9 +38,10 @@ LOG_LINES_MAX = 300
 """Maximum number of lines from the end of the log to include in the report."""
 
 _LOG_BYTES_MAX = 256 * 1024
-_SECRET_CHARACTERS_MIN = 8
-"""Minimum length of a secret that is redacted. A shorter one could also match ordinary text."""
-
+_SECRET_CHARACTERS_MIN = 24
+"""A shorter secret may also be ordinary text, so it could be read from the gaps that replacing it would leave."""
+_LIKE_SECRET = re.compile(r"(?i)\b(wm1|wmi1|wma1private)-[a-z0-9-]{40,}|(?<=://)[^\s/:@]*:\S*(?=@)")
+"""Matches a generated secret, an invitation, a private admin key, and the credentials in a URL."""
 _REDACTED = "[redacted]"
 
 
@@ -58,6 +60,7 @@ def report(cli: Invocation, state_dir: str | None) -> Output:
     except UserError as error:
         status = error.exit_status if isinstance(error, AgentNotRunning) else 1
         failure = str(error)
+    secrets = [*filter(None, _secrets(state))]
     text = json_text(
         {
             "weavemesh": __version__,
@@ -66,14 +69,22 @@ def report(cli: Invocation, state_dir: str | None) -> Output:
             "options": _options(state),
             "agent": agent,
             "agent_failure": failure,
-            "log": [line for name in reversed(LOG_NAMES) for line in _tail(run / name)][-LOG_LINES_MAX:],
+            "log": _log(run, secrets),
         }
     )
-    return Result(text=[redact(text, _secrets(state))], status=status)
+    return Result(text=[redact(text, secrets)], status=status)
 
 
-def redact(text: str, secrets: Iterator[str]) -> str:
-    """Redact the secrets in a JSON text, in both their literal and their JSON-escaped form."""
+def _log(run: Path, secrets: Sequence[str]) -> list[str]:
+    """Return the end of the log. All its lines are redacted if a short secret occurs in any of them."""
+    lines = [line for name in reversed(LOG_NAMES) for line in _tail(run / name)][-LOG_LINES_MAX:]
+    if any(secret in line for secret in secrets if len(secret) < _SECRET_CHARACTERS_MIN for line in lines):
+        return [_REDACTED] * len(lines)
+    return [_LIKE_SECRET.sub(_REDACTED, line) for line in lines]
+
+
+def redact(text: str, secrets: Sequence[str]) -> str:
+    """Redact the long secrets in a JSON text, in both their literal and their JSON-escaped form."""
     for secret in secrets:
         if len(secret) >= _SECRET_CHARACTERS_MIN:
             for form in (secret, msgspec.json.encode(secret).decode()[1:-1]):

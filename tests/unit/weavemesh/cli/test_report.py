@@ -7,7 +7,7 @@ import pytest
 from tests.unit.weavemesh import program
 from weavemesh.agent.background import LOG_NAME
 from weavemesh.cli.main import main
-from weavemesh.cli.report import LOG_LINES_MAX, redact
+from weavemesh.cli.report import LOG_LINES_MAX
 from weavemesh.config.options import Options, save_options
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity
@@ -74,5 +74,22 @@ def test_the_new_secret_of_a_rotation_and_the_proxy_password_are_removed(tmp_pat
     assert json.loads(capsys.readouterr().out)["log"] == ["[redacted]"] * 3
 
 
-def test_short_secrets_are_not_replaced():
-    assert redact("a b c", iter(["", "b"])) == "a b c"
+def report_with_log(folder, capsys, *lines):
+    (folder / "run").mkdir(exist_ok=True)
+    (folder / "run" / LOG_NAME).write_text("\n".join(lines))
+    main(words(folder))
+    return json.loads(capsys.readouterr().out) | {"generated_at": 0}
+
+
+@pytest.mark.parametrize("variable", ["WEAVEMESH_PROXY_PASSWORD", "WEAVEMESH_SECRET"])
+@pytest.mark.parametrize("secret", ["weavemesh", "agent", "x7", '"'])
+def test_a_short_secret_shows_neither_itself_nor_gaps(tmp_path, capsys, monkeypatch, variable, secret):
+    usual = report_with_log(tmp_path, capsys, "ready")
+    monkeypatch.setenv(variable, secret)
+    assert report_with_log(tmp_path, capsys, "ready") == usual
+    assert report_with_log(tmp_path, capsys, "ready", f"reason={secret}") == usual | {"log": ["[redacted]"] * 2}
+
+
+@pytest.mark.parametrize("text", ["http://anne:{}@proxy:3128", "wmi1-{}", "wma1private-{}", "WM1-{}"])
+def test_secrets_that_are_stored_nowhere_are_recognized_by_their_form(tmp_path, capsys, text):
+    assert "abcd" not in report_with_log(tmp_path, capsys, text.format("abcd" * 13))["log"][0]

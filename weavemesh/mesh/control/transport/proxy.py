@@ -31,6 +31,7 @@ REFUSAL_PAUSE_S: Final = 120.0
 
 _UNAUTHORIZED: Final = (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED)
 _PERMANENT: Final = (*_UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.METHOD_NOT_ALLOWED)
+_PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _RESPONSE_BYTES: Final = 4096
 _REASON_CHARACTERS_MAX: Final = 60
 
@@ -138,7 +139,9 @@ class ProxyClient:
 
     def _refusal(self, response: h11.Response, target: str) -> LinkFailed:
         code = response.status_code
-        status = f"{code} {printable(response.reason[:_REASON_CHARACTERS_MAX].decode('latin-1'))}".strip()
+        # A proxy that has got the password could repeat it in its reason phrase.
+        reason = _PHRASES.get(code, "") if self._login else response.reason[:_REASON_CHARACTERS_MAX].decode("latin-1")
+        status = f"{code} {printable(reason)}".strip()
         if code >= HTTPStatus.INTERNAL_SERVER_ERROR:
             return LinkFailed(f"{self._display_name} cannot reach it ({status})", Failure.REFUSED)
         schemes = [value.lower() for name, value in response.headers if name == b"proxy-authenticate"]

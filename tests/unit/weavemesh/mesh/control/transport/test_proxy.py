@@ -60,6 +60,7 @@ def test_a_response_in_pieces_with_a_length_opens_the_tunnel():
         (b"HTTP/1.1 302 Found\r\nLocation: http://login\r\n\r\n", Failure.PROXY, "refuses to connect"),
         (b"HTTP/1.1 503 Service Unavailable\r\n\r\n", Failure.REFUSED, r"cannot reach it \(503"),
         (b"HTTP/1.1 403 \x1b[2J\r\n\r\n", Failure.PROXY, r"\(403 [^\x1b]+\)"),
+        (b"HTTP/1.1 403 Wrong password hunter2\r\n\r\n", Failure.PROXY, r"\(403 Forbidden\)"),
         (b"SSH-2.0-OpenSSH\r\n\r\n", Failure.PROXY, "does not answer in HTTP"),
         (b"", Failure.PROXY, "does not answer in HTTP"),
     ],

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, resolve, share_secret, wait_until_well
+from tests.toolkit.agent import kill_agent, resolve, share_secret, wait_for_code, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.skips import require
@@ -73,9 +73,11 @@ def test_a_docker_that_starts_later_gets_its_forward_policy(machines, variant):
         wait_until_well(host)
 
 
-def test_a_booting_docker_host_is_closed_before_dockerd_runs(machines):
+@pytest.mark.parametrize("sign", ["/run/docker.sock", "/var/lib/docker/network/files"])
+def test_a_booting_docker_host_is_closed_before_dockerd_runs(machines, sign):
     host, _ = machines
-    create_docker_socket(host)
+    require("dockerd")
+    host.write_file(sign, "")
     host.weavemesh("up")
     assert policies(host) == ["DROP", "DROP"]
     host.weavemesh("down")
@@ -181,7 +183,11 @@ def test_containers_are_cut_off_until_their_rules_are_back(machines, command, is
                 host.weavemesh("up")
                 wait_until(lambda: all(resolve(host, name) for name in networks), what="their names")
                 wait_until(lambda: all(map(is_connected, containers)), what="the allowed connections")
+                wait_until_well(host)
             assert "packets 0 " in neighbour.nft("list table inet wm_count")
+        if command == "reset":
+            host.weavemesh("up")
+            assert "cut off" in wait_for_code(host, "container-cut-off")["sentence"]
 
 
 @pytest.mark.long

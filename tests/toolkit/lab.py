@@ -46,7 +46,7 @@ for folder in /etc /var/lib; do
     over=$private$folder
     mount -t overlay wm -o lowerdir=$folder,upperdir=$over/upper,workdir=$over/work $folder
 done
-rm -rf /etc/weavemesh /var/lib/weavemesh /var/lib/cni
+rm -rf /etc/weavemesh /var/lib/weavemesh /var/lib/cni /var/lib/docker/network
 mount --rbind /sys/fs/cgroup $private/cgroup
 mount -t sysfs wm /sys; mount --rbind $private/cgroup /sys/fs/cgroup
 """

@@ -15,6 +15,12 @@ DOCKER_PLUGIN_FAILED = Code(
     cause="The message has the reason. Only one agent of a host can have /run/docker/plugins/weavemesh.sock.",
     remedy="Follow the remedy in the message. The agent tries again every 2 s.",
 )
+CONTAINER_CUT_OFF = Code(
+    name="container-cut-off",
+    meaning="`down` or `reset` has cut a container off from Docker's bridges, and it has not rejoined the mesh.",
+    cause="The agent's log has dockerd's error, if there was one. `ip link` shows the alias `cut off by weavemesh`.",
+    remedy="Restart the container.",
+)
 BRIDGE_UNGUARDED = Code(
     name="bridge-unguarded",
     meaning="On Docker's bridges, a container can evade its egress rules at its start, or with a forged source.",

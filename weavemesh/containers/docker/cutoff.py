@@ -5,10 +5,12 @@ plaintext. Its bridge ports are therefore taken down and marked with an alias. T
 The functions raise OSError if a netlink request fails.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
+from weavemesh.base.problem import Problem
 from weavemesh.containers.cni.manual_attachment import docker_attachment
+from weavemesh.containers.docker.codes import CONTAINER_CUT_OFF
 from weavemesh.containers.pods.model import DOCKER_IDENT, pod_link_of
 from weavemesh.linux.netlink.veths import Veth, bridge_ports_beside, set_state, veths
 
@@ -31,6 +33,12 @@ def cut_off(*, is_temporary: bool) -> list[str]:
 def waiting_containers() -> set[str]:
     """Return the names of the containers that `down` has cut off while they were in a Docker network of the mesh."""
     return {end.alias.removeprefix(_ALIAS) for end in veths().values() if is_cut_off(end)}
+
+
+def problems() -> Iterator[Problem]:
+    for name in sorted(waiting_containers()):
+        sentence = f"{name or 'a container'} is still cut off from Docker's bridges"
+        yield CONTAINER_CUT_OFF(sentence, remedy="if this lasts, restart it", subject=name)
 
 
 def is_cut_off(port: Veth) -> bool:

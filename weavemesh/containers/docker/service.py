@@ -11,7 +11,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.docker import daemon
+from weavemesh.containers.docker import cutoff, daemon
 from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
@@ -80,5 +80,6 @@ class DockerService(Service):
         problems = [problem for part in parts for problem in part.problems]
         # `OtherFilters` reports rules that cannot be read.
         with suppress(UserError, OSError):
-            problems += await asyncio.to_thread(lambda: [*bridges.blocked()]) if self._has_docker else ()
+            if self._has_docker:
+                problems += await asyncio.to_thread(lambda: [*cutoff.problems(), *bridges.blocked()])
         return problems

@@ -134,7 +134,8 @@ class PodService(Service):
         await self._is_reconnected.wait()
 
     async def wait_filtered(self) -> None:
-        """Wait until the kernel has the pods' nftables table. Its rules make the kernel start tracking connections."""
+        """Wait until the kernel has the guard and the pods' table, whose rules start connection tracking."""
+        await self._guard.table.wait_applied()
         await self._table.wait_applied()
 
     async def finish_pod(self, _spec: AttachmentSpec, _wired: WiredPod | None) -> None:
@@ -299,8 +300,7 @@ class PodService(Service):
         await self._declare()
         with suppress(TimeoutError):
             async with asyncio.timeout(FILTER_DEADLINE_S):
-                await self._guard.table.wait_applied()
-                await self._table.wait_applied()
+                await self.wait_filtered()
 
     async def _read_bridges(self) -> None:
         # Listing the bridges fails if an interface has just disappeared. That change causes another pass.

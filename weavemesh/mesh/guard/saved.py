@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from weavemesh.base import state_directory
 from weavemesh.base.errors import UserError
-from weavemesh.base.private_file import overwrite_in_place, write_private
+from weavemesh.base.private_file import write_private
 from weavemesh.base.state_directory import EPOCH_FILE, SealBroken
 from weavemesh.mesh.guard.table import Destinations
 
@@ -50,12 +50,6 @@ def write(content: bytes, *, state_dir: Path, run_dir: Path) -> None:
         # An outdated file would bring back a removed route.
         with suppress(OSError):
             (run_dir / FILE).unlink()
-    try:
-        if path.is_dir():
-            state_directory.set_aside(path, state_directory.DAMAGED)
-        state_directory.write_file(path, sealed)
-    except UserError as error:
-        if not error.is_disk_full or not path.exists():
-            raise
-        for existing in filter(Path.exists, (path, state_directory.copy_of(path))):
-            overwrite_in_place(existing, sealed)
+    if path.is_dir():
+        state_directory.set_aside(path, state_directory.DAMAGED)
+    state_directory.write_file(path, sealed, is_urgent=True)

@@ -5,6 +5,7 @@ import secrets
 import sys
 import time
 import traceback
+from collections import Counter
 
 from tests.histories.history import SETTLE_S, history_in
 from tests.toolkit.agent import log_lines
@@ -14,8 +15,11 @@ STEPS_PER_HISTORY = 40
 LOG_LINES_SHOWN = 12
 
 
-def run(seed, steps, *, deadline, settle_s):
-    """Run one history, with random steps unless `steps` lists some. Return whether the laws held."""
+def run(seed, steps, *, deadline, settle_s, totals):
+    """Run one history, with random steps unless `steps` lists some. Return whether the laws held.
+
+    If they did, the counts of what was checked are added to `totals`.
+    """
     print(f"seed {seed}", flush=True)
     with Lab() as lab:
         try:
@@ -26,6 +30,7 @@ def run(seed, steps, *, deadline, settle_s):
                     if not steps and time.monotonic() > deadline:
                         break
                 print(f"  checked: {dict(history.laws.counts)}", flush=True)
+                totals.update(history.laws.counts)
         except Exception:
             print(f"\n{traceback.format_exc(limit=-3)}")
             for machine in lab.machines:
@@ -44,9 +49,15 @@ def main():
     options = parser.parse_args()
     steps = [text.strip() for text in options.steps.split(";") if text.strip()]
     began = time.monotonic()
-    deadline, results = began + 60 * options.minutes, []
+    deadline, results, totals = began + 60 * options.minutes, [], Counter()
     while not results or (not steps and time.monotonic() < deadline):
-        results.append(run(options.seed + len(results), steps, deadline=deadline, settle_s=options.settle))
+        results.append(
+            run(options.seed + len(results), steps, deadline=deadline, settle_s=options.settle, totals=totals)
+        )
+    if sampled := totals["sampled"]:
+        print(
+            f"`why` decided {totals['decided'] / sampled:.1%} of {sampled} probes in whole meshes, without ssh"
+        )
     print(f"{results.count(True)} passed, {results.count(False)} failed in {time.monotonic() - began:.0f}s")
     return 0 if all(results) else 1
 

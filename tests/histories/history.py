@@ -1,9 +1,10 @@
-"""Runs the steps of one history, and checks the laws after each."""
+"""Runs the steps of one history, and checks the laws during and after each."""
 
 import time
 from contextlib import contextmanager
 from random import Random
 
+from tests.histories import restarts  # noqa: F401
 from tests.histories.laws import Laws
 from tests.histories.steps import STEPS
 from tests.histories.traffic import Traffic
@@ -19,6 +20,7 @@ class History:
 
     def __init__(self, world, traffic, *, seed, settle_s):
         self.world, self.model, self.seed, self.steps = world, world.model, seed, []
+        self.traffic = traffic
         self.laws = Laws(world, traffic, Random(seed))
         self._random, self._settle_s = Random(seed), settle_s
 
@@ -28,6 +30,8 @@ class History:
 
     def choose(self):
         """Return a random step that is possible now."""
+        for name, host in self.model.hosts.items():
+            host.files = self.world.state_files(name)
         possible = {name: list(choices(self.model)) for name, (_, choices, _) in STEPS.items()}
         names = [name for name, choices in possible.items() if choices]
         (name,) = self._random.choices(names, [STEPS[name][2] for name in names])

@@ -5,6 +5,8 @@
 3. If something that the operator has configured does not work, `status` reports it on a host involved. It reports
    nothing while all is well. The steps that follow its remedies show that they help.
 4. Nothing for the mesh or a routed network crosses the wire between the hosts unencrypted.
+
+`transitions` has the laws that also hold during a step.
 """
 
 import re
@@ -16,6 +18,7 @@ from functools import partial
 
 import dns.message
 
+from tests.histories import transitions
 from tests.histories.model import OFFICE_NAME, PORT, SIGNED_NAME, UNSPECIFIED
 from weavemesh.base.errors import UserError
 from weavemesh.operations.status.explain import why
@@ -34,7 +37,7 @@ _SAYS_UNKNOWN = re.compile(r"run the same command|follow the routes of|is skippe
 class Laws:
     def __init__(self, world, traffic, random):
         self._world, self._model, self._traffic, self._random = world, world.model, traffic, random
-        self._obstacles = {}
+        self._obstacles, self._moments, self._verdicts = {}, [], Counter()
         self.counts = Counter()
         """How much was checked, so that a test can show that the laws were not empty."""
 
@@ -44,7 +47,8 @@ class Laws:
         self._traffic.follow(list(self._world.ends.values()), self._world.places)
         before = self._obstacles
         self._obstacles = {probe: self._model.obstacle(*probe) for probe in self._traffic.probes}
-        questions = self._choose_questions(before)
+        self.note_promises()
+        changed, sample = self._choose_questions(before)
         deadline = time.monotonic() + seconds
         while True:
             is_last = time.monotonic() > deadline
@@ -55,14 +59,29 @@ class Laws:
                 self._names,
                 self._signed_names,
                 self._status,
-                partial(self._why, questions),
+                partial(self._why, changed, sample),
                 self._packets,
             ):
                 violations += law()
                 if violations and not is_last:
                     break
+            # Waiting cannot undo these. The first check has no step before it.
+            if before and (passed := list(transitions.violations(self._traffic.during_step(), self._moments))):
+                return _shortened(passed)
             if not violations or is_last:
+                self.counts.update(self._verdicts, forbidden=len(self._moments[-1].forbidden))
+                del self._moments[:-1]
+                self._traffic.begin_step()
                 return _shortened(violations)
+
+    def note_promises(self):
+        """Note a state that the step passes through. What that state allows may happen during the step."""
+        self._moments.append(transitions.Promises(self._world, self._traffic.probes))
+
+    def query_signed_names(self, pod):
+        """Query the mesh file's names, so that the wire shows where the pod's host forwards them."""
+        for name in (SIGNED_NAME, OFFICE_NAME):
+            self._world.places[pod].call(partial(_resolve, "169.254.1.1", [name], seconds=0.1, domain=""))
 
     def _packets(self):
         expected = {probe for probe, obstacle in self._obstacles.items() if obstacle is None}
@@ -75,10 +94,7 @@ class Laws:
                 result.answered if obstacle.stops_only_replies else result.arrived
             ):
                 yield f"law 1: {probe} arrives, although {obstacle.cause}"
-        in_mesh = {address for end in self._world.ends.values() if end.in_mesh for address in end.addresses}
-        for host, address in result.plaintext:
-            if host in self._model.hosts and (address in in_mesh or self._model.is_confidential(host, address)):
-                yield f"law 4: {host} sends packets for {address} unencrypted"
+        yield from (f"law 4: {packet}" for packet in result.plaintext if self._moments[-1].protects(packet))
 
     def _names(self):
         if not self._model.is_whole:
@@ -167,37 +183,45 @@ class Laws:
             for probe in askable
             if before.get(probe, UNSPECIFIED) != self._obstacles[probe]
         }
-        return [*list(changed.values())[:QUESTIONS], *askable[:QUESTIONS]]
+        return list(changed.values())[:QUESTIONS], askable[:QUESTIONS]
 
     def _agent_of(self, name):
         return self._world.agent(name) if self._model.hosts[name].is_running else None
 
-    def _why(self, questions):
-        for probe in questions:
-            client, server, address, protocol = probe
-            start = next(own for own in client.addresses if own.version == address.version)
-            # As with `--on all`, the host of the server is asked, too. Otherwise `why` is on its own.
-            other = self._agent_of(server.host) if server.in_mesh and protocol == "tcp" else None
+    def _why(self, changed, sample):
+        """Ask about the changed TCP probes as with `--on all`. For all others, only the client's host is asked."""
+        self._verdicts.clear()
+        for probe in dict.fromkeys((*changed, *sample)):
             try:
-                agent = self._world.agent(client.host)
-                answer = " | ".join(
-                    explain(agent, str(start), str(address), (protocol, PORT), other=other, agent_of=self._agent_of)
-                )
+                answer = self._explain(probe, asks_all=probe.protocol == "tcp" and probe not in sample)
             except UserError as error:
                 yield f"law 2: `why` fails for {probe}: {error}"
                 continue
             obstacle = self._obstacles[probe]
-            if _SAYS_NO.search(answer):
-                is_right = obstacle is not None
-            elif _SAYS_UNKNOWN.search(answer) or (obstacle and obstacle.excuse and obstacle.excuse in answer):
-                self.counts["unknown"] += 1
-                continue
-            else:
-                is_right = obstacle is None
-            self.counts["explained"] += 1
-            if not is_right:
+            arrives = _verdict(answer, obstacle)
+            self._verdicts["unknown" if arrives is None else "explained"] += 1
+            # In a whole mesh, all hosts have the same revision. No step leaves a local policy.
+            if self._model.is_whole and probe in sample:
+                self._verdicts.update(sampled=1, decided=int(arrives is not None))
+            if arrives not in (None, obstacle is None):
                 truth = obstacle.cause if obstacle else "packets arrive"
                 yield f"law 2: for {probe}, {truth}, but `why` says: {answer}"
+
+    def _explain(self, probe, *, asks_all):
+        client, server, address, protocol = probe
+        start = next(own for own in client.addresses if own.version == address.version)
+        others = {"other": self._agent_of(server.host) if server.in_mesh else None, "agent_of": self._agent_of}
+        agent = self._world.agent(client.host)
+        return " | ".join(explain(agent, str(start), str(address), (protocol, PORT), **(others if asks_all else {})))
+
+
+def _verdict(answer, obstacle):
+    """Return whether `why` says that the packets arrive, or None if it cannot know."""
+    if _SAYS_NO.search(answer):
+        return False
+    if _SAYS_UNKNOWN.search(answer) or (obstacle and obstacle.excuse and obstacle.excuse in answer):
+        return None
+    return True
 
 
 def _resolve(server, names, *, seconds, domain="mesh.internal"):

@@ -4,13 +4,14 @@ The model imports nothing from the product. The steps keep it up to date, and th
 """
 
 from dataclasses import dataclass, field
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 PORT = 7000
 """All ends answer TCP and UDP at this port."""
 OFFICE = (ip_network("172.20.0.0/24"), ip_network("fd20::/64"))
 WIDE_OFFICE = (ip_network("172.20.0.0/16"), ip_network("fd20::/48"))
 PARTNER = ip_network("203.0.113.10/32")
+WIDE_PARTNER = ip_network("203.0.113.0/24")
 GATEWAYS = ("host2", "host3")
 """The hosts that have a link into the office."""
 OVERLAPS = {
@@ -23,6 +24,8 @@ DOCKER_BRIDGE_ADDRESSES = ("172.20.0.1", "172.20.0.2")
 """The addresses of host1 and of the container on such a Docker network."""
 
 SIGNED_NAME, OFFICE_NAME = "wiki.example.com", "nas.office.lan"
+RESOLVER = ip_address("192.0.2.254")
+"""The public resolver of all hosts."""
 
 MESH_KINDS = ("host", "pod", "docker", "device")
 
@@ -33,7 +36,15 @@ class End:
 
     name: str
     kind: str
-    """One of MESH_KINDS, or `office`, `gateway` (its address in the office), `outside`, `neighbor` or `bridged`."""
+    """One of MESH_KINDS, or one of these:
+
+    - `office`, `outside`: a machine in the office or on the internet
+    - `gateway`: a host's address in the office
+    - `neighbor`, `bridged`: a machine or a Docker container in one of the OVERLAPS
+    - `on-link`: a neighbour on the hosts' wire, which uses host1 as its router
+    - `private`: what host1 must hide from that neighbour, such as a container's bridge address
+    - `removed`: a device that was removed, but keeps sending
+    """
     addresses: tuple
     host: str | None = None
     """The host that carries it."""
@@ -69,11 +80,15 @@ class Host:
     config: MeshFile = field(default_factory=MeshFile)
     """The last revision that the host has received."""
     is_running: bool = True
+    is_down: bool = False
+    """Whether `down` has also removed its tunnels."""
     is_cut_off: bool = False
     is_udp_blocked: bool = False
     is_disk_full: bool = False
     has_lan: bool = False
     """Whether it has a working link into the office."""
+    files: tuple = ()
+    """The names of its state files that have a copy."""
     overlap: str | None = None
     firewalls: dict = field(default_factory=dict)
     """For each hook with a chain that drops by default: whether the remedy of `status` was applied to it."""
@@ -104,6 +119,11 @@ class Obstacle:
 UNSPECIFIED = Obstacle("the documentation leaves the outcome open")
 _NO_SERVER = Obstacle("the packets go to another machine, or to none", excuse="is outside the mesh")
 _UNREACHABLE = ("peer-unreachable", "no-tunnel", "no-gateway", "target-unreachable")
+
+
+def _is_partner(network):
+    """Whether gateways reach the network through their default route."""
+    return network.network_address in WIDE_PARTNER
 
 
 @dataclass
@@ -142,8 +162,8 @@ class Model:
 
     def obstacle(self, client, server, address, protocol):
         """Return why the packets of `client` do not reach this address of `server`, or None if they do."""
-        if not client.in_mesh and server.in_mesh:
-            return Obstacle("the mesh accepts no connections from outside")
+        if obstacle := self._from_outside(client, server) or self._down(client, server):
+            return obstacle
         found = [
             obstacle
             for rule in (self._policies, self._devices, self._path, self._firewalls)
@@ -151,6 +171,27 @@ class Model:
         ]
         # What the operator intends needs no report, whatever else is broken.
         return min(found, key=lambda obstacle: (obstacle is UNSPECIFIED, bool(obstacle.codes)), default=None)
+
+    def prohibition(self, client, server, address, protocol):
+        """Return the obstacle that the operator intends, if any. Unlike a failure, it must hold at every moment."""
+        intended = (*self._policies(client, server, address, protocol), *self._device_reach(client, server, address))
+        return self._from_outside(client, server) or next(iter(intended), None)
+
+    def _from_outside(self, client, server):
+        if client.kind == "removed":
+            return Obstacle(f"{client.name} was removed")
+        if server.kind == "private":
+            return Obstacle(f"{server.host} is not a router for its neighbours")
+        if not client.in_mesh and server.in_mesh:
+            return Obstacle("the mesh accepts no connections from outside")
+        return None
+
+    def _down(self, client, server):
+        if not self.hosts[client.host].is_down:
+            return None
+        if client.kind in ("host", "bridged") and not server.in_mesh:
+            return UNSPECIFIED
+        return Obstacle(f"{client.host} is down")
 
     def may_query(self, client):
         """Whether the end gets responses from its host's DNS server."""
@@ -163,7 +204,7 @@ class Model:
         network = self.route(host, address)
         if network is None or self.hosts[host].has_lan:
             return False
-        return not (network == PARTNER and host in self.hosts[host].config.routes[network])
+        return not (_is_partner(network) and host in self.hosts[host].config.routes[network])
 
     def route(self, host, address):
         return next((network for network in self.hosts[host].config.routes if address in network), None)
@@ -190,6 +231,9 @@ class Model:
         for end in (client, server):
             if end.kind == "device":
                 yield from self._device_link(end, is_server=end is server)
+        yield from self._device_reach(client, server, address)
+
+    def _device_reach(self, client, server, address):
         if client.kind != "device":
             return
         if server.kind == "host":
@@ -243,13 +287,15 @@ class Model:
         elif local is None and network is None:
             if server.kind != "outside" or (client.kind in ("docker", "bridged") and address.version == 6):
                 yield Obstacle("no route leads there")
-        elif local is None and not (network == PARTNER and client.host in host.config.routes[network]):
+        elif local is None and not (_is_partner(network) and client.host in host.config.routes[network]):
             yield from self._gateways(client.host, network)
         if client.kind == "docker" and address.version == 6 and network is None:
             yield Obstacle("Docker containers have only IPv4 outside the mesh and its routes")
 
     def _tunnel(self, one, other):
-        if one != other and (self.hosts[one].is_cut_off or self.hosts[other].is_cut_off):
+        if self.hosts[other].is_down:
+            yield Obstacle(f"{other} is down", _UNREACHABLE, (one,))
+        elif one != other and (self.hosts[one].is_cut_off or self.hosts[other].is_cut_off):
             yield Obstacle(f"{one} and {other} are partitioned", _UNREACHABLE, (one, other))
         elif (
             one != other
@@ -268,7 +314,7 @@ class Model:
             for name in self.hosts[client].config.routes[network]
             if name != client
             and name in self.hosts[name].config.routes.get(network, ())
-            and (network == PARTNER or self.hosts[name].has_lan)
+            and (_is_partner(network) or self.hosts[name].has_lan)
             and self.hosts[name].firewalls.get("forward") is not False
             and not any(self._tunnel(client, name))
         ]

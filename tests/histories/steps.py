@@ -2,6 +2,7 @@
 
 A step is a function that changes the real world and the model alike. Its decorator lists the arguments with which it is
 possible in the model's present state. A history is written as text, such as `overlap longer; reboot host2`.
+`restarts` has the steps that stop and start agents.
 """
 
 import json
@@ -9,19 +10,18 @@ import re
 from dataclasses import replace
 from itertools import product
 
-from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, WIDE_OFFICE, Device, Policy
-from tests.histories.world import DEVICES, PODS
+from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, WIDE_OFFICE, WIDE_PARTNER, Device, Policy
+from tests.histories.world import CONTAINERS, DEVICES, PODS
 from tests.toolkit import disks
-from tests.toolkit.agent import SECRET_FILE, codes_of, file_of, kill_agent, wait_for_code
+from tests.toolkit.agent import SECRET_FILE, codes_of, wait_for_code
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import wait_until
 
 STEPS = {}
 """For each name: the function, its possible arguments, and its weight among random steps."""
 
-_LABELS = (*(f"app={name}" for name in (*PODS.values(), "box")), *DEVICES.values())
-_NETWORKS = {"office": OFFICE, "wide": WIDE_OFFICE, "partner": (PARTNER,)}
-_STATE = ("etc/weavemesh", "var/lib/weavemesh", "var/lib/weavemesh-admin")
+_LABELS = (*(f"app={name}" for name in (*PODS.values(), *CONTAINERS)), *DEVICES.values())
+_NETWORKS = {"office": OFFICE, "wide": WIDE_OFFICE, "partner": (PARTNER,), "wide-partner": (WIDE_PARTNER,)}
 _FIREWALLS = {
     "forward": "",
     "input": """iifname lo accept; meta l4proto { icmp, ipv6-icmp } accept; ip daddr 169.254.1.1 accept
@@ -58,12 +58,12 @@ def hosts(condition=lambda _: True, *, whole=False):
     return choices
 
 
-def _has_room(host):
+def has_room(host):
     return not host.is_disk_full
 
 
-def _all_have_room(model):
-    return model.is_whole and all(map(_has_room, model.hosts.values()))
+def all_have_room(model):
+    return model.is_whole and all(map(has_room, model.hosts.values()))
 
 
 # What operators do
@@ -104,6 +104,14 @@ def remove_route(history, networks):
     history.world.apply(replace(history.model.mesh_file, routes=_routes_without(history.model, networks)))
 
 
+@step(lambda model: ("host2,host3", "host3,host2") * (WIDE_PARTNER in model.mesh_file.routes), weight=4)
+def split_route(history, gateways):
+    """Replace the partner's wide route with its two halves, which get one gateway each."""
+    halves = {half: (name,) for half, name in zip(WIDE_PARTNER.subnets(), gateways.split(","), strict=True)}
+    routes = _routes_without(history.model, "wide-partner") | halves
+    history.world.apply(replace(history.model.mesh_file, routes=routes))
+
+
 def _routes_without(model, networks):
     return {
         network: gateways
@@ -119,7 +127,7 @@ def dns(history, state):
 
 
 def _new_devices(model):
-    return product(sorted(DEVICES.keys() - model.devices), hosts(_has_room, whole=True)(model), ("mesh", "internet"))
+    return product(sorted(DEVICES.keys() - model.devices), hosts(has_room, whole=True)(model), ("mesh", "internet"))
 
 
 @step(_new_devices, weight=4)
@@ -139,12 +147,12 @@ def device(history, name, host, reach="mesh"):
 def remove_device(history, name):
     world = history.world
     world.machines[history.model.devices.pop(name).host].weavemesh("device", "remove", name)
-    world.remove_end(name)
+    world.add_end(world.machines[name], name, "removed", world.ends[name].addresses)
     for end in (end for end in world.ends.values() if end.kind == "pod"):
         assert not world.machines[name].answers(str(end.addresses[0]), seconds=0.2), f"{name} still reaches {end.name}"
 
 
-@step(lambda model: ["printer"] * _all_have_room(model))
+@step(lambda model: ["printer"] * all_have_room(model))
 def name(history, added):
     """Add a name, or remove it again."""
     names, first = history.model.names, history.world.machines["host1"]
@@ -156,17 +164,17 @@ def name(history, added):
         first.weavemesh("dns", "add", added, names[added])
 
 
-@step(lambda model: ["host4"] * (_all_have_room(model) and "host4" not in model.hosts))
+@step(lambda model: ["host4"] * (all_have_room(model) and "host4" not in model.hosts))
 def invite(history, host):
     history.world.join(host)
 
 
-@step(hosts(_has_room, whole=True))
+@step(hosts(has_room, whole=True))
 def rotate_key(history, host):
     history.world.machines[host].weavemesh("rotate-key")
 
 
-@step(lambda model: [()] * _all_have_room(model))
+@step(lambda model: [()] * all_have_room(model))
 def rotate_secret(history):
     first, *others = machines = [history.world.machines[host] for host in history.model.hosts]
     first.weavemesh("secret", "rotate")
@@ -176,61 +184,6 @@ def rotate_secret(history):
     for machine in machines:
         forget = ("secret", "rotate", "--forget")
         wait_until(lambda: not machine.weavemesh(*forget, check=False).returncode, what="the end of the rotation")  # noqa: B023
-
-
-@step(hosts(_has_room, whole=True))
-def stop(history, host):
-    history.world.machines[host].weavemesh("stop")
-    history.model.hosts[host].is_running = False
-
-
-@step(lambda model: [name for name, host in model.hosts.items() if not host.is_running], weight=8)
-def up(history, host):
-    history.world.machines[host].weavemesh("up")
-    history.model.hosts[host].is_running = True
-
-
-@step(hosts(_has_room, whole=True))
-def down_and_up(history, host):
-    for command in ("down", "up"):
-        history.world.machines[host].weavemesh(command)
-    if host == "host1":
-        # `down` has disconnected the Docker container.
-        history.world.start_box()
-
-
-@step(hosts(_has_room, whole=True))
-def reboot(history, host):
-    world = history.world
-    backup = _backup(world.machines[host])
-    if history.model.hosts[host].overlap:
-        remove_overlap(history)
-    world.power_off(host)
-    _restore(world.boot(host), backup)
-    world.start_ends(host)
-
-
-@step(lambda model: model.hosts if _all_have_room(model) else ())
-def restore(history, host):
-    """Restore a backup that is older than the mesh file and the host's key."""
-    machine = history.world.machines[host]
-    backup = _backup(machine)
-    policy(history, f"app={PODS[host]}", "in", "2")
-    machine.weavemesh("rotate-key")
-    machine.weavemesh("stop")
-    _restore(machine, backup)
-
-
-def _backup(machine):
-    command = ("tar", "-C", "/", "-cf", "/run/backup.tar", *_STATE)
-    wait_until(lambda: not machine.run(*command, check=False).returncode, what="a backup without a changed file")
-    return file_of(machine, "/run/backup.tar").read_bytes()
-
-
-def _restore(machine, backup):
-    file_of(machine, "/run/backup.tar").write_bytes(backup)
-    machine.run("sh", "-ec", f"find {disks.STATE} -mindepth 1 -delete; tar -C / -xf /run/backup.tar")
-    machine.weavemesh("up")
 
 
 def _unremedied(model):
@@ -257,12 +210,6 @@ def _follow(machine, problem):
 
 
 # What happens to hosts
-
-
-@step(hosts(_has_room, whole=True))
-def kill(history, host):
-    kill_agent(history.world.machines[host])
-    history.model.hosts[host].is_running = False
 
 
 @step(hosts(whole=True))
@@ -341,7 +288,7 @@ def flush(history, host):
     history.model.hosts[host].is_udp_blocked = False
 
 
-@step(hosts(_has_room))
+@step(hosts(has_room))
 def fill_disk(history, host):
     disks.fill(history.world.machines[host])
     history.model.hosts[host].is_disk_full = True

@@ -1,7 +1,7 @@
 """Sends real packets between all ends, answers them, and watches the wire between the hosts.
 
-Each pair of ends has a UDP flow with fixed ports, which keeps running during the steps. Each round also opens a new
-TCP connection for each pair.
+Each pair of ends has a UDP flow with fixed ports, and opens new TCP connections. Both continue during the steps.
+A round sends all probes at once, to find out whether the mesh has settled.
 """
 
 import selectors
@@ -12,16 +12,26 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
+from random import Random
 from typing import NamedTuple
 
-from tests.histories.model import PORT, End
+import dns.name
 
-FLOW_INTERVAL_S = 1.0
+from tests.histories.model import OFFICE_NAME, PORT, RESOLVER, SIGNED_NAME, End
+from tests.toolkit.lab import wait_until
+
+BURST, BURST_INTERVAL_S = 12, 0.01
+"""A sweep sends one packet of each UDP flow. Its small bursts leave no long gap in which a leak could hide."""
+SWEEPS_PER_CYCLE = 5
+"""To save CPU time, only the first sweep of a cycle opens TCP connections and asks for UDP replies."""
 RESEND_S = 0.4
 """A round repeats its UDP packets after this time. It waits at least as long for packets that must not arrive."""
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 _IP_FREEBIND = 15
 _ALL_PROTOCOLS, _IPV4, _IPV6 = 3, 0x0800, 0x86DD
+_OUTSIDER_TTL, _DEFAULT_TTL, _HOST_TTL = 32, 64, 128
+"""The TTL shows who has sent a packet on the wire, even after source NAT."""
+_TTL_OPTIONS = {4: (socket.IPPROTO_IP, socket.IP_TTL), 6: (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS)}
 
 
 class Probe(NamedTuple):
@@ -33,25 +43,48 @@ class Probe(NamedTuple):
     def __str__(self):
         return f"{self.client.name} → {self.server.name} ({self.address}) {self.protocol}"
 
+    @property
+    def key(self):
+        """Identifies the probe even if a step gives its ends new addresses."""
+        return self.client.name, self.server.name, self.address.version, self.protocol
+
+
+class Plaintext(NamedTuple):
+    """A probe or a reply that was seen on the wire."""
+
+    machine: str
+    destination: object
+    is_own: bool
+    """Whether it comes from the host itself, or from one of its containers outside the mesh."""
+
+    def __str__(self):
+        whose = "its own" if self.is_own else "forwarded"
+        return f"{self.machine} sends {whose} packets for {self.destination} unencrypted"
+
 
 @dataclass
 class Round:
-    """What has happened to the probes of one round."""
+    """What has happened to the probes of one round, or of one step."""
 
     arrived: set = field(default_factory=set)
     answered: set = field(default_factory=set)
     plaintext: set = field(default_factory=set)
-    """The probes and replies that were seen on the wire, each as the sending machine and the destination."""
+    public_queries: set = field(default_factory=set)
+    """The mesh file's names for which the public resolver was queried, each with the host that did so."""
 
 
 def probes_between(ends):
     def is_of_interest(client, server):
+        if server.kind in ("on-link", "removed", "private"):
+            return (client.kind, server.kind) == ("on-link", "private")
+        if client.kind == "on-link":
+            return server.in_mesh and server.host == "host1"
         if "bridged" in (client.kind, server.kind):
             # Docker decides what else a container outside the mesh reaches.
             return server.kind == "outside" or (client.kind == "host" and client.host == server.host)
         if client.in_mesh:
             return client is not server
-        return client.kind in ("office", "outside") and server.in_mesh
+        return client.kind in ("office", "outside", "removed") and server.in_mesh
 
     return [
         Probe(client, server, address, protocol)
@@ -63,14 +96,27 @@ def probes_between(ends):
     ]
 
 
+def _socket_of(end, address, kind, *, is_client):
+    new = socket.socket(_FAMILIES[address.version], kind)
+    if end.kind in ("host", "gateway", "bridged"):
+        new.setsockopt(*_TTL_OPTIONS[address.version], _HOST_TTL)
+    elif is_client and not end.in_mesh:
+        new.setsockopt(*_TTL_OPTIONS[address.version], _OUTSIDER_TTL)
+    return new
+
+
 class Traffic:
-    """A context manager. One thread serves the sockets of all ends."""
+    """A context manager. One thread serves the sockets of all ends, and another keeps sending."""
 
     def __init__(self, switch):
         self.probes = []
         self._selector, self._lock, self._stop = selectors.DefaultSelector(), threading.Lock(), threading.Event()
         self._sockets, self._flows = {}, {}
         self._round, self._number = Round(), 0
+        self._step, self._step_began = Round(), 0
+        # A datagram carries the number of its round, and its probe's index in a list that only grows.
+        self._indexed, self._datagram_probes = [], []
+        self._cycles = 0
         self._tap = switch.call(
             lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ALL_PROTOCOLS))
         )
@@ -81,11 +127,14 @@ class Traffic:
         # Python names the interface of a captured packet in the namespace of the thread that reads it.
         self._thread = threading.Thread(target=self._switch.call, args=(self._serve,))
         self._register(self._tap, self._on_wire)
+        self._sender = threading.Thread(target=self._keep_sending)
         self._thread.start()
+        self._sender.start()
         return self
 
     def __exit__(self, *_):
         self._stop.set()
+        self._sender.join()
         self._thread.join()
         for key in list(self._selector.get_map().values()):
             self._close(key.fileobj)
@@ -100,7 +149,26 @@ class Traffic:
             for key in wanted.keys() - self._sockets.keys():
                 self._sockets[key] = wanted[key].call(partial(self._open, key[0]))
             self.probes, self._places = probes_between(ends), dict(places)
+            flows = [probe for probe in self.probes if probe.protocol == "udp"]
+            Random(0).shuffle(flows)
+            self._datagram_probes = list(enumerate(flows, start=len(self._indexed)))
+            self._indexed += flows
+
+    def begin_step(self):
+        """Start a new record of what passes. Probes that were sent earlier do not count."""
+        with self._lock:
             self._number += 1
+            self._step, self._step_began = Round(), self._number
+
+    def during_step(self):
+        """Return what has happened since `begin_step`."""
+        with self._lock:
+            return Round(**{name: set(seen) for name, seen in vars(self._step).items()})
+
+    def wait_for_cycle(self):
+        """Wait until every probe has been sent again."""
+        wanted = self._cycles + 2
+        wait_until(lambda: self._cycles >= wanted, what="a cycle of probes")
 
     def send_round(self, expected, *, seconds):
         """Send all probes. Return when the `expected` ones are answered, or after `seconds`."""
@@ -111,7 +179,7 @@ class Traffic:
                 self._places[client.name].call(partial(self._connect, client, connections))
             deadline = time.monotonic() + seconds
             while True:
-                self._send_flows()
+                self._send(entry for entry in self._datagram_probes if entry[1] not in self._round.answered)
                 time.sleep(RESEND_S)
                 with self._lock:
                     if expected <= self._round.answered or time.monotonic() > deadline:
@@ -121,8 +189,8 @@ class Traffic:
     def _open(self, end):
         sockets = ExitStack()
 
-        def opened(address, kind, handler):
-            new = socket.socket(_FAMILIES[address.version], kind)
+        def opened(address, kind, handler, *, is_client=False):
+            new = _socket_of(end, address, kind, is_client=is_client)
             new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             new.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
             self._register(new, handler)
@@ -134,71 +202,97 @@ class Traffic:
             listener = opened(address, socket.SOCK_STREAM, partial(self._on_connection, end))
             listener.bind((str(address), PORT))
             listener.listen(1024)
-            self._flows[end, address.version] = opened(address, socket.SOCK_DGRAM, self._on_reply)
+            self._flows[end, address.version] = opened(address, socket.SOCK_DGRAM, self._on_reply, is_client=True)
         return sockets
 
     def _connect(self, client, connections):
         for probe in self.probes:
             if probe.client is client and probe.protocol == "tcp":
-                connection = socket.socket(_FAMILIES[probe.address.version])
+                connection = _socket_of(client, probe.address, socket.SOCK_STREAM, is_client=True)
                 connection.setblocking(False)
+                number = self._number
                 connection.connect_ex((str(probe.address), PORT))
                 with self._lock:
-                    self._register(connection, partial(self._on_greeting, probe, self._round))
+                    self._register(connection, partial(self._on_greeting, probe, number))
                 connections.callback(self._close_from_outside, connection)
 
-    def _send_flows(self):
-        for index, probe in enumerate(self.probes):
-            if probe.protocol == "udp" and probe not in self._round.answered:
-                with self._lock, suppress(OSError):
+    def _send(self, indexed_probes, *, wants_reply=True):
+        with self._lock:
+            for index, probe in indexed_probes:
+                with suppress(OSError):
                     flow = self._flows[probe.client, probe.address.version]
-                    flow.sendto(f"{self._number} {index}".encode(), (str(probe.address), PORT))
+                    flow.sendto(f"{self._number} {index} {wants_reply:d}".encode(), (str(probe.address), PORT))
+
+    def _keep_sending(self):
+        while not self._stop.wait(BURST_INTERVAL_S):
+            with ExitStack() as connections:
+                for client in {probe.client for probe in self.probes}:
+                    # The step may have removed the client's namespace.
+                    with suppress(OSError, KeyError):
+                        self._places[client.name].call(partial(self._connect, client, connections))
+                for sweep in range(SWEEPS_PER_CYCLE):
+                    for first in range(0, len(self._datagram_probes), BURST):
+                        self._send(self._datagram_probes[first : first + BURST], wants_reply=sweep == 0)
+                        self._stop.wait(BURST_INTERVAL_S)
+            self._cycles += 1
 
     def _serve(self):
-        due = 0
         while not self._stop.is_set():
             for key, _ in self._selector.select(timeout=0.1):
                 with self._lock, suppress(OSError):
                     key.data(key.fileobj)
-            if time.monotonic() > due:
-                self._send_flows()
-                due = time.monotonic() + FLOW_INTERVAL_S
 
-    def _probe_of(self, datagram):
-        number, index = map(int, datagram.split())
-        return self.probes[index] if number == self._number and index < len(self.probes) else None
+    def _record(self, probe, number, *, is_answered):
+        if number >= self._step_began:
+            self._step.arrived.add(probe)
+        if number == self._number:
+            self._round.arrived.add(probe)
+            if is_answered:
+                self._round.answered.add(probe)
 
     def _on_datagram(self, end, server):
         datagram, source = server.recvfrom(100)
-        if (probe := self._probe_of(datagram)) and probe.server == end:
-            self._round.arrived.add(probe)
-            server.sendto(datagram, source)
+        number, index, wants_reply = map(int, datagram.split())
+        if self._indexed[index].server == end:
+            self._record(self._indexed[index], number, is_answered=False)
+            if wants_reply:
+                server.sendto(datagram, source)
 
     def _on_reply(self, flow):
-        if probe := self._probe_of(flow.recv(100)):
-            self._round.answered.add(probe)
+        number, index, _ = map(int, flow.recv(100).split())
+        self._record(self._indexed[index], number, is_answered=True)
 
     def _on_connection(self, end, listener):
         with listener.accept()[0] as connection:
             connection.send(end.name.encode())
 
-    def _on_greeting(self, probe, current, connection):
+    def _on_greeting(self, probe, number, connection):
         try:
             if connection.recv(100) == probe.server.name.encode():
-                current.arrived.add(probe)
-                current.answered.add(probe)
+                self._record(probe, number, is_answered=True)
         finally:
             self._close(connection)
 
     def _on_wire(self, tap):
-        packet, (port, kind, direction, *_) = tap.recvfrom(100)
+        packet, (machine, kind, direction, *_) = tap.recvfrom(100)
         if direction == socket.PACKET_OUTGOING or kind not in (_IPV4, _IPV6):
             return
-        protocol, destination, ports = (
-            (packet[9], packet[16:20], packet[20:24]) if kind == _IPV4 else (packet[6], packet[24:40], packet[40:44])
+        protocol, ttl, destination, payload = (
+            (packet[9], packet[8], packet[16:20], packet[20:])
+            if kind == _IPV4
+            else (packet[6], packet[7], packet[24:40], packet[40:])
         )
-        if protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP) and PORT.to_bytes(2) in (ports[:2], ports[2:]):
-            self._round.plaintext.add((port, ip_address(destination)))
+        # An outsider's packet was never encrypted, so a host that sends it back to the wire reveals nothing.
+        if protocol not in (socket.IPPROTO_TCP, socket.IPPROTO_UDP) or ttl <= _OUTSIDER_TTL:
+            return
+        if PORT.to_bytes(2) in (payload[:2], payload[2:4]):
+            # The kernel sends some resets without a socket. They have the default TTL, which forwarding would lower.
+            seen = Plaintext(machine, ip_address(destination), is_own=ttl >= _DEFAULT_TTL)
+            self._round.plaintext.add(seen)
+            self._step.plaintext.add(seen)
+        elif destination == RESOLVER.packed:
+            names = (name for name in (SIGNED_NAME, OFFICE_NAME) if dns.name.from_text(name).to_wire() in payload)
+            self._step.public_queries.update((name, machine) for name in names)
 
     def _register(self, new, handler):
         new.setblocking(False)

@@ -1,36 +1,46 @@
 """The machines of a history, and the ends that run on them.
 
-                                  internet (outside)       laptop, phone
-the wire, 192.0.2.0/24  ─────┬──────────┬──┴────────┬───────────┬───┴──
+                       desktop    internet (outside)       laptop, phone
+the wire, 192.0.2.0/24  ──┴──┬──────────┬──┴────────┬───────────┬───┴──
                            host1      host2       host3      (host4)
-                          web, box      db         tool        cache
+                      web, box, shop    db         tool        cache
                              │          └─────┬─────┘
-                         (neighbor)    office, 172.20.0.0/24
+                    camera, (neighbor)  office, 172.20.0.0/24
+
+The desktop is a neighbour that uses host1 as its router. Only host3 is configured to forward packets.
 """
 
 import json
 import sys
 from contextlib import ExitStack
-from ipaddress import ip_address
+from functools import partial
+from ipaddress import ip_address, ip_network
 
 import yaml
 
-from tests.histories.model import GATEWAYS, PORT, SIGNED_NAME, End, Host, Model
+from tests.histories.model import GATEWAYS, PORT, RESOLVER, SIGNED_NAME, End, Host, Model
 from tests.toolkit import disks, dns_upstream
-from tests.toolkit.agent import addresses_of
-from tests.toolkit.docker import dockerd
+from tests.toolkit.agent import addresses_of, file_of
+from tests.toolkit.compose import ComposeProject, install_compose
+from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import end as end_process
+from tests.toolkit.lab import wait_until
 from tests.toolkit.mesh_file import KEY_FILE, apply, invite
 from tests.toolkit.office import PRINTER, PRINTER6, office_behind
 
 PODS = {"host1": "web", "host2": "db", "host3": "tool", "host4": "cache"}
+CONTAINERS = ("box", "shop")
+"""The Docker containers of host1. The second is a Compose service, which has only IPv4."""
 DEVICES = {"laptop": "role=admin", "phone": "role=guest"}
-_NUMBERS = {"host1": 1, "host2": 2, "host3": 3, "host4": 4, "laptop": 5, "phone": 6, "internet": 254}
+_NUMBERS = {"host1": 1, "host2": 2, "host3": 3, "host4": 4, "laptop": 5, "phone": 6, "desktop": 7, "internet": 254}
 _OUTSIDE = ("203.0.113.10", "2001:db8:ffff::10")
+_COMPOSE_FILE = f"""services:
+  shop: {{image: {IMAGE}, container_name: shop, command: sleep 100000, stop_signal: SIGKILL, labels: [app=shop]}}
+"""
 
 
 class World:
-    """Starts with three hosts that have a pod each, and a Docker container on host1."""
+    """Starts with three hosts that have a pod each, and two Docker containers on host1."""
 
     def __init__(self, lab):
         self.lab, self.model = lab, Model()
@@ -51,8 +61,15 @@ class World:
         self.add_end(self.office, "printer", "office", (PRINTER, PRINTER6))
         for name in DEVICES:
             self.plug(name)
+        desktop = self.plug("desktop")
+        for router in ("192.0.2.1", "2001:db8::1"):
+            desktop.ip("route", "add", "default", "via", router)
+        self.add_end(desktop, "desktop", "on-link", ("192.0.2.7", "2001:db8::7"))
         first = self.boot("host1")
+        self.start_dockerd()
         first.weavemesh("up", "--init")
+        ipam = first.status()["ipam"]
+        self.ranges = ip_network(ipam["range"]), ip_network(ipam["ipv6_range"])
         for name in GATEWAYS:
             self.join(name)
         self.start_ends("host1")
@@ -75,9 +92,12 @@ class World:
     def agent(self, name):
         return self.machines[name].agent
 
+    def state_files(self, name):
+        return tuple(sorted(copy.stem for copy in file_of(self.machines[name], disks.STATE).glob("*.copy")))
+
     def plug(self, name):
         """Connect a new machine to the wire. The switch names its port after the machine."""
-        machine, number = self.lab.machine(name), _NUMBERS[name]
+        machine, number = self.lab.machine(name, forwarding=name == "host3"), _NUMBERS[name]
         self.machines[name] = machine
         self._wire(machine, "eth0", (f"192.0.2.{number}/24", f"2001:db8::{number}/64"), self.switch)
         return machine
@@ -87,13 +107,25 @@ class World:
         machine = self.plug(name)
         for router in ("192.0.2.254", "2001:db8::254"):
             machine.ip("route", "add", "default", "via", router)
-        machine.write_file("/etc/resolv.conf", "nameserver 192.0.2.254\n", mode=0o644)
+        machine.write_file("/etc/resolv.conf", f"nameserver {RESOLVER}\n", mode=0o644)
         disks.mount_small_disks(machine)
         self.model.hosts[name] = Host(has_lan=name in GATEWAYS)
         if name in GATEWAYS:
             self._wire(machine, "lan0", self.lan_addresses(name), self.office)
             self.add_gateway_end(name)
+        if name == "host1":
+            self._add_camera(machine)
         return machine
+
+    def _add_camera(self, host):
+        """Give the host a second LAN, with a machine that only the host should reach."""
+        camera = self.lab.machine("camera")
+        self.lab.wire(host, "lan1=10.99.0.1/24", camera, "eth0=10.99.0.9/24")
+        camera.ip("route", "add", "default", "via", "10.99.0.1")
+        host.ip("address", "add", "fd99::1/64", "dev", "lan1", "nodad")
+        camera.ip("address", "add", "fd99::9/64", "dev", "eth0", "nodad")
+        camera.ip("route", "add", "default", "via", "fd99::1")
+        self.add_end(camera, "camera", "private", ("10.99.0.9",), host.name)
 
     def join(self, name):
         machine, first = self.boot(name), self.machines["host1"]
@@ -104,6 +136,7 @@ class World:
     def power_off(self, name):
         if name == "host1":
             self._daemon.close()
+            self.docker = None
         for end in [end for end in self.ends.values() if end.host == name and end.kind != "device"]:
             self.remove_end(end.name)
         self.lab.power_off(self.machines[name])
@@ -117,19 +150,35 @@ class World:
         pod, addresses = machine.add_container(PODS[name])
         self.add_end(pod, pod.name, "pod", addresses, name, f"app={pod.name}")
         if name == "host1":
-            self.docker = self._daemon.enter_context(dockerd(machine))
-            self.start_box()
+            self.start_dockerd()
+            self._start_containers()
 
-    def start_box(self):
-        """Start the Docker container, in place of an earlier one."""
+    def start_dockerd(self):
+        self.docker = self.docker or self._daemon.enter_context(dockerd(self.machines["host1"]))
+
+    def _start_containers(self):
         self.docker.wait_for_network()
-        self.docker("rm", "-f", "box", check=False)
         self.docker.start("box", "--label=app=box")
-        self.machines["host1"].run("ip", "netns", "delete", "box", check=False)
-        box = self.docker.namespace("box")
-        held = json.loads(box.run("ip", "-j", "address", "show", "scope", "global").stdout)
-        ipv6 = [entry["local"] for link in held for entry in link["addr_info"] if entry.get("family") == "inet6"]
-        self.add_end(box, "box", "docker", (self.docker.address("box"), *ipv6), "host1", "app=box")
+        install_compose(self.docker.machine)
+        project = ComposeProject(self.docker, "store", {"compose.yaml": _COMPOSE_FILE})
+        project.prepare("shop")
+        project("up", "--detach")
+        self.places |= {name: self.docker.namespace(name) for name in CONTAINERS}
+        self.find_containers()
+
+    def find_containers(self):
+        """Wait until the Docker containers are connected, and note their current addresses."""
+        for name in CONTAINERS:
+            in_mesh, on_bridge = wait_until(partial(self._container_addresses, name), what=f"the addresses of {name}")
+            self.add_end(self.places[name], name, "docker", in_mesh, "host1", f"app={name}")
+            self.add_end(self.places[name], f"{name}-bridge", "private", on_bridge, "host1")
+
+    def _container_addresses(self, name):
+        links = json.loads(self.places[name].run("ip", "-j", "address", "show", "scope", "global").stdout)
+        held = [ip_address(entry["local"]) for link in links for entry in link["addr_info"] if entry]
+        in_mesh = [address for network in self.ranges for address in held if address in network]
+        on_bridge = [address for address in held if address not in in_mesh]
+        return in_mesh and on_bridge and (in_mesh, on_bridge)
 
     def lan_addresses(self, name):
         return f"172.20.0.{_NUMBERS[name]}/24", f"fd20::{_NUMBERS[name]}/64"
@@ -162,8 +211,7 @@ class World:
 
     def _route_into_mesh(self, machine, routers):
         """Route only the machine's own probes into the mesh. Replies to a mesh address would hide a missing NAT."""
-        ipam = self.machines["host1"].status()["ipam"]
-        for family, network, router in zip(("-4", "-6"), (ipam["range"], ipam["ipv6_range"]), routers, strict=True):
+        for family, network, router in zip(("-4", "-6"), map(str, self.ranges), routers, strict=True):
             machine.ip(family, "route", "add", network, "via", router, "table", "7")
             machine.ip(family, "rule", "add", "dport", str(PORT), "lookup", "7")
 

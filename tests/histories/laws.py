@@ -78,10 +78,10 @@ class Laws:
         """Note a state that the step passes through. What that state allows may happen during the step."""
         self._moments.append(transitions.Promises(self._world, self._traffic.probes))
 
-    def query_signed_names(self, pod):
-        """Query the mesh file's names, so that the wire shows where the pod's host forwards them."""
+    def query_signed_names(self, host):
+        """Query the mesh file's names, so that the wire shows where the host forwards them."""
         for name in (SIGNED_NAME, OFFICE_NAME):
-            self._world.places[pod].call(partial(_resolve, "169.254.1.1", [name], seconds=0.1, domain=""))
+            self._world.places[host].call(partial(_resolve, "169.254.1.1", [name], seconds=0.1, domain=""))
 
     def _packets(self):
         expected = {probe for probe, obstacle in self._obstacles.items() if obstacle is None}

@@ -202,9 +202,11 @@ class Model:
     def is_confidential(self, host, address):
         """Whether packets from this host to an address outside the mesh must be encrypted on the wire."""
         network = self.route(host, address)
-        if network is None or self.hosts[host].has_lan:
+        if network is None:
             return False
-        return not (_is_partner(network) and host in self.hosts[host].config.routes[network])
+        if _is_partner(network):
+            return host not in self.hosts[host].config.routes[network]
+        return not self.hosts[host].has_lan
 
     def route(self, host, address):
         return next((network for network in self.hosts[host].config.routes if address in network), None)

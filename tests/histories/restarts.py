@@ -186,10 +186,10 @@ def _partitioned(history, host):
 def _start_and_watch(history, host, *, may_refuse=False):
     """Start an agent that may not become ready, and let all ends send."""
     machine = history.world.machines[host]
-    if machine.weavemesh("up", "--wait=10", check=False).returncode == 0:
-        history.laws.query_signed_names(PODS[host])
-    elif not may_refuse:
+    machine.weavemesh("up", "--wait=10", check=False)
+    if not may_refuse:
         wait_until(lambda: machine.weavemesh("status", "--json", check=False).stdout, what=f"the agent of {host}")
+        history.laws.query_signed_names(host)
     history.traffic.wait_for_cycle()
 
 

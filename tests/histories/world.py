@@ -57,7 +57,8 @@ class World:
             internet.ip("address", "add", address, "dev", "lo")
         self.add_end(internet, "internet", "outside", _OUTSIDE)
         self.office = office_behind(self.lab)
-        self._office_dns = self.office.start(sys.executable, dns_upstream.__file__, PRINTER)
+        servers = {self.office: PRINTER, internet: str(RESOLVER)}
+        self._resolvers = [place.start(sys.executable, dns_upstream.__file__, ip) for place, ip in servers.items()]
         self.add_end(self.office, "printer", "office", (PRINTER, PRINTER6))
         for name in DEVICES:
             self.plug(name)
@@ -78,7 +79,8 @@ class World:
         return self
 
     def __exit__(self, *_):
-        end_process(self._office_dns)
+        for resolver in self._resolvers:
+            end_process(resolver)
         self._daemon.close()
 
     def add_end(self, place, name, kind, addresses, host=None, label=None):

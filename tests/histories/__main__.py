@@ -55,9 +55,7 @@ def main():
             run(options.seed + len(results), steps, deadline=deadline, settle_s=options.settle, totals=totals)
         )
     if sampled := totals["sampled"]:
-        print(
-            f"`why` decided {totals['decided'] / sampled:.1%} of {sampled} probes in whole meshes, without ssh"
-        )
+        print(f"`why` decided {totals['decided'] / sampled:.1%} of {sampled} probes in whole meshes, without ssh")
     print(f"{results.count(True)} passed, {results.count(False)} failed in {time.monotonic() - began:.0f}s")
     return 0 if all(results) else 1
 

@@ -78,6 +78,12 @@ class Laws:
         """Note a state that the step passes through. What that state allows may happen during the step."""
         self._moments.append(transitions.Promises(self._world, self._traffic.probes))
 
+    def excuse_filter(self, host):
+        """Accept that this host filters nothing for a moment of the step. Its routes must still prevent leaks."""
+        for probe in self._traffic.probes:
+            if host in (probe.client.host, probe.server.host):
+                self._moments[0].forbidden.pop(probe.key, None)
+
     def query_signed_names(self, host):
         """Query the mesh file's names, so that the wire shows where the host forwards them."""
         for name in (SIGNED_NAME, OFFICE_NAME):

@@ -45,7 +45,7 @@ class End:
     - `private`: what host1 must hide from that neighbour, such as a container's bridge address
     - `removed`: a device that was removed, but keeps sending
     """
-    addresses: tuple
+    addresses: tuple = field(hash=False)
     host: str | None = None
     """The host that carries it."""
     label: str | None = None

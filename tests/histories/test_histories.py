@@ -14,17 +14,25 @@ HISTORIES = {
         link-down host2 disabled
         link-up host2; firewall host3 forward; remedy host3 forward; firewall host2 input; remedy host2 input
         flush host2; policy role=guest out 0; remove-policy 0; fill-disk host2; remove-device phone""",
+    "transitions": """route wide-partner host2; policy app=shop out 0; down-and-up host3; down host1; up host1""",
+    "routes in transition": """route wide-partner host2; stop host2; split-route host2,host3; up host2
+        restore-alone host3; lose host1 signed-routes; lose host1 guard; restart host1 --interface=wm1""",
+    "boots and lost state": """route office host2; dns on; policy app=box both 0; device phone host2; reboot host1 agent
+        lose host1 revision; lose host1 names; damage host2 devices; down host2; up host2
+        fill-disk host2; remove-device phone; stop-and-free-disk host2""",
     "blocked UDP": """route office host2,host3; device laptop host1; policy app=db both 7; block-udp host1
         rotate-key host1; stop host2; up host2; allow-udp host1""",
     "lossy UDP": "route office host2,host3; lose-udp host2; rotate-key host2; stop host1; up host1; allow-udp host2",
 }
-IN_CI = "gateways and devices"
+IN_CI = ("gateways and devices", "transitions")
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.long] * (name != IN_CI)) for name in HISTORIES])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.long] * (name not in IN_CI)) for name in HISTORIES]
+)
 def test_packets_why_and_status_agree_with_the_model(lab, name):
     with history_in(lab, seed=1) as history:
         for text in HISTORIES[name].replace("\n", ";").split(";"):
             history.perform(text.strip())
     counts = history.laws.counts
-    assert counts["blocked"] and counts["reports"] and counts["explained"] > counts["unknown"]
+    assert counts["blocked"] and counts["forbidden"] and counts["reports"] and counts["explained"] > counts["unknown"]

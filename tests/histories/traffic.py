@@ -23,7 +23,7 @@ from tests.toolkit.lab import wait_until
 BURST, BURST_INTERVAL_S = 12, 0.01
 """A sweep sends one packet of each UDP flow. Its small bursts leave no long gap in which a leak could hide."""
 SWEEPS_PER_CYCLE = 5
-"""To save CPU time, only the first sweep of a cycle opens TCP connections and asks for UDP replies."""
+"""To save CPU time, each TCP connection and each UDP reply is requested only once in a cycle."""
 RESEND_S = 0.4
 """A round repeats its UDP packets after this time. It waits at least as long for packets that must not arrive."""
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
@@ -116,7 +116,7 @@ class Traffic:
         self._step, self._step_began = Round(), 0
         # A datagram carries the number of its round, and its probe's index in a list that only grows.
         self._indexed, self._datagram_probes = [], []
-        self._cycles = 0
+        self._sweeps = 0
         self._tap = switch.call(
             lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ALL_PROTOCOLS))
         )
@@ -151,7 +151,10 @@ class Traffic:
             self.probes, self._places = probes_between(ends), dict(places)
             flows = [probe for probe in self.probes if probe.protocol == "udp"]
             Random(0).shuffle(flows)
-            self._datagram_probes = list(enumerate(flows, start=len(self._indexed)))
+            self._datagram_probes = [
+                (index, probe, self._flows[probe.client, probe.address.version], (str(probe.address), PORT))
+                for index, probe in enumerate(flows, start=len(self._indexed))
+            ]
             self._indexed += flows
 
     def begin_step(self):
@@ -167,8 +170,8 @@ class Traffic:
 
     def wait_for_cycle(self):
         """Wait until every probe has been sent again."""
-        wanted = self._cycles + 2
-        wait_until(lambda: self._cycles >= wanted, what="a cycle of probes")
+        wanted = self._sweeps + SWEEPS_PER_CYCLE + 1
+        wait_until(lambda: self._sweeps >= wanted, what="a cycle of probes")
 
     def send_round(self, expected, *, seconds):
         """Send all probes. Return when the `expected` ones are answered, or after `seconds`."""
@@ -216,25 +219,25 @@ class Traffic:
                     self._register(connection, partial(self._on_greeting, probe, number))
                 connections.callback(self._close_from_outside, connection)
 
-    def _send(self, indexed_probes, *, wants_reply=True):
+    def _send(self, entries, *, wants_reply=True):
         with self._lock:
-            for index, probe in indexed_probes:
+            for index, _, flow, destination in entries:
                 with suppress(OSError):
-                    flow = self._flows[probe.client, probe.address.version]
-                    flow.sendto(f"{self._number} {index} {wants_reply:d}".encode(), (str(probe.address), PORT))
+                    flow.sendto(f"{self._number} {index} {wants_reply:d}".encode(), destination)
 
     def _keep_sending(self):
         while not self._stop.wait(BURST_INTERVAL_S):
             with ExitStack() as connections:
-                for client in {probe.client for probe in self.probes}:
-                    # The step may have removed the client's namespace.
-                    with suppress(OSError, KeyError):
-                        self._places[client.name].call(partial(self._connect, client, connections))
+                clients = list(dict.fromkeys(probe.client for probe in self.probes))
                 for sweep in range(SWEEPS_PER_CYCLE):
+                    for client in clients[sweep::SWEEPS_PER_CYCLE]:
+                        # The step may have removed the client's namespace.
+                        with suppress(OSError, KeyError):
+                            self._places[client.name].call(partial(self._connect, client, connections))
                     for first in range(0, len(self._datagram_probes), BURST):
                         self._send(self._datagram_probes[first : first + BURST], wants_reply=sweep == 0)
                         self._stop.wait(BURST_INTERVAL_S)
-            self._cycles += 1
+                    self._sweeps += 1
 
     def _serve(self):
         while not self._stop.is_set():

@@ -290,7 +290,7 @@ class Model:
             if server.kind != "outside" or (client.kind in ("docker", "bridged") and address.version == 6):
                 yield Obstacle("no route leads there")
         elif local is None and not (_is_partner(network) and client.host in host.config.routes[network]):
-            yield from self._gateways(client.host, network)
+            yield from self._gateways(client.host, network, server)
         if client.kind == "docker" and address.version == 6 and network is None:
             yield Obstacle("Docker containers have only IPv4 outside the mesh and its routes")
 
@@ -321,11 +321,14 @@ class Model:
             and not any(self._tunnel(client, name))
         ]
 
-    def _gateways(self, client, network):
+    def _gateways(self, client, network, server):
         host, working = self.hosts[client], self._working(client, network)
         before = host.last_gateways[network]
         if not host.is_running and host.config.routes != self.mesh_file.routes:
             # Its last gateway may now serve another prefix with the same address.
+            yield UNSPECIFIED
+        elif not working and server.kind == "gateway" and self.hosts[server.host].firewalls.get("forward") is False:
+            # The client keeps its last gateway, which needs no forwarding to answer at its own address.
             yield UNSPECIFIED
         elif not working:
             yield Obstacle("no gateway works", ("no-gateway", "gateway-withdrawn"), (client,))

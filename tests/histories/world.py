@@ -116,6 +116,8 @@ class World:
             self._wire(machine, "lan0", self.lan_addresses(name), self.office)
             self.add_gateway_end(name)
         if name == "host1":
+            # With systemd, docker.socket creates this file before the agent or dockerd starts.
+            machine.run("touch", "/run/docker.sock")
             self._add_camera(machine)
         return machine
 
@@ -127,7 +129,7 @@ class World:
         host.ip("address", "add", "fd99::1/64", "dev", "lan1", "nodad")
         camera.ip("address", "add", "fd99::9/64", "dev", "eth0", "nodad")
         camera.ip("route", "add", "default", "via", "fd99::1")
-        self.add_end(camera, "camera", "private", ("10.99.0.9",), host.name)
+        self.add_end(camera, "camera", "private", ("10.99.0.9", "fd99::9"), host.name)
 
     def join(self, name):
         machine, first = self.boot(name), self.machines["host1"]

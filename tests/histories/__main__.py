@@ -54,8 +54,9 @@ def main():
         results.append(
             run(options.seed + len(results), steps, deadline=deadline, settle_s=options.settle, totals=totals)
         )
-    if sampled := totals["sampled"]:
-        print(f"`why` decided {totals['decided'] / sampled:.1%} of {sampled} probes in whole meshes, without ssh")
+    for suffix, destinations in (("", "any destination"), ("_inside", "the mesh and its routed networks")):
+        if sampled := totals[f"sampled{suffix}"]:
+            print(f"`why` decided {totals[f'decided{suffix}'] / sampled:.1%} of {sampled} probes to {destinations}")
     print(f"{results.count(True)} passed, {results.count(False)} failed in {time.monotonic() - began:.0f}s")
     return 0 if all(results) else 1
 

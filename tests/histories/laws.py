@@ -208,10 +208,15 @@ class Laws:
             self._verdicts["unknown" if arrives is None else "explained"] += 1
             # In a whole mesh, all hosts have the same revision. No step leaves a local policy.
             if self._model.is_whole and probe in sample:
-                self._verdicts.update(sampled=1, decided=int(arrives is not None))
+                self._count_sample(probe, is_decided=arrives is not None)
             if arrives not in (None, obstacle is None):
                 truth = obstacle.cause if obstacle else "packets arrive"
                 yield f"law 2: for {probe}, {truth}, but `why` says: {answer}"
+
+    def _count_sample(self, probe, *, is_decided):
+        self._verdicts.update(sampled=1, decided=int(is_decided))
+        if probe.server.in_mesh or self._model.route(probe.client.host, probe.address):
+            self._verdicts.update(sampled_inside=1, decided_inside=int(is_decided))
 
     def _explain(self, probe, *, asks_all):
         client, server, address, protocol = probe

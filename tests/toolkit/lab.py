@@ -424,7 +424,8 @@ class Lab:
     def power_off(self, machine: Machine) -> None:
         """Cut its links, so that it says no goodbye, and kill all its processes."""
         for link in json.loads(machine.ip("-j", "link")):
-            machine.ip("link", "set", link["ifname"], "down")
+            # An agent may have removed the link by now.
+            machine.run("ip", "link", "set", link["ifname"], "down", check=False)
         self._end(self._processes[machine])
 
     @staticmethod

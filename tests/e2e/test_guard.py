@@ -63,6 +63,9 @@ def test_a_route_is_split_between_two_gateways_and_then_removed(site):
 
 def test_routes_stay_after_an_older_backup_is_restored(site):
     site.one.weavemesh("route", "add", "203.0.113.0/24", "--via=two")
+    # A reboot empties /run, and under systemd the copy beside the secret is not updated.
+    site.one.run("rm", "/run/weavemesh/guard", "/run/weavemesh/admin.trust", "/etc/weavemesh/admin.trust")
+    site.one.restart_agent()
     site.two.weavemesh("stop")
     try:
         with no_leak(site.one, [site.one, site.pod], PRINTER, "203.0.113.9"):

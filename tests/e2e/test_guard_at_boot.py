@@ -7,6 +7,7 @@ import pytest
 from tests.toolkit import login
 from tests.toolkit.agent import codes_of, file_of, notes_of, share_secret
 from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
+from tests.toolkit.mesh_file import found_mesh, invite
 from tests.toolkit.office import PRINTER
 from tests.toolkit.systemd import OPTIONS_FILE, shown, systemd_machine
 
@@ -54,7 +55,7 @@ def boot(module_lab, tmp_path_factory):
 
 
 def test_a_host_whose_agent_fails_is_guarded_and_admits_ssh_from_a_routed_network(lab, boot):
-    with boot("chmod 644 /etc/weavemesh/secret") as host:
+    with boot("chmod 644 /etc/weavemesh/secret; nft add table inet weavemesh-guard") as host:
         assert shown(host, "ActiveState") == "failed" and leaked(host) == 0
         assert leaves(host, "172.20.9.53") and leaves(host, "203.0.113.9")
 
@@ -79,3 +80,12 @@ def test_the_boot_continues_without_the_guard_and_status_says_so(boot):
         assert "boot-guard-failed" in codes_of(host)
         host.run("systemctl", "restart", "weavemesh-guard")
         assert "boot-guard-failed" not in codes_of(host)
+
+
+def test_an_invited_service_keeps_the_admin_key_outside_its_state(lab):
+    with systemd_machine("host") as host:
+        first = lab.machine("first")
+        lab.switch([first, host])
+        found_mesh(first)
+        host.weavemesh(*invite(first), "--enable")
+        assert file_of(host, "/etc/weavemesh/admin.trust").exists()

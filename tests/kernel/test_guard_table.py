@@ -64,3 +64,11 @@ def test_dhcp_and_neighbour_discovery_always_pass(lab, machine):
         lambda: not router.answers("fd20::2", seconds=0.2) and "lladdr" in router.ip("neigh", "show", "fd20::2"),
         what="the advertisement",
     )
+
+
+def test_a_host_still_reaches_its_own_network_after_the_interface_is_renamed(lab, machine):
+    inside = Protected("172.20.0.0/16", (("172.20.0.0/16", "lan0"),), is_local=True)
+    machine.call_async(lambda: ruleset.apply(Destinations(tunnel="wm0", routed=(inside,)).table()))
+    machine.nft(COUNTING)
+    lab.wire(machine, "eth0=172.20.0.2/16", lab.machine("router"), "eth0")
+    assert leaves(machine, "172.20.0.9")

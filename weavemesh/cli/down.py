@@ -16,11 +16,6 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.containers.ipam.requests import LEAVE
 
-_UNENCRYPTED = (
-    "until the next `weavemesh up`, packets from this host to addresses of the mesh and of routed networks follow "
-    "its other routes, unencrypted"
-)
-
 
 @click.command(cls=Command, example="down")
 @click.option("--leave", is_flag=True, help="first give the addresses to other hosts, then also delete the identity")
@@ -40,7 +35,7 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
     installed = removal.Installed(cli, state_dir, interface)
     if not leave:
         # Containers keep their interfaces, but the interfaces are brought down so that no packet can leave unencrypted.
-        return sentences(removal.down(installed, keep_pods=True), notes=[_UNENCRYPTED])
+        return sentences(removal.down(installed, keep_pods=True), notes=[removal.UNENCRYPTED])
     removal.refuse_foreign_files(installed.state_dir)
     if full_disk(installed.state_dir):
         # Refuse to leave the mesh on a full disk, because the agent would tear down its tunnels without being able to
@@ -51,4 +46,4 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
             code=DISK_FULL,
         )
     left = cli.agent().ask(LEAVE)
-    return sentences([*left.sentences, *removal.remove_from_host(installed)], notes=[_UNENCRYPTED])
+    return sentences([*left.sentences, *removal.remove_from_host(installed)], notes=[removal.UNENCRYPTED])

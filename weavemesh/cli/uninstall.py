@@ -37,4 +37,5 @@ def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> 
     finally:
         installed = removal.Installed(cli, state_dir, interface)
         done += removal.remove_network(installed, keep_pods=False, all_docker_networks=True)
-    return sentences(done + removal.remove_run_files(cli.run_dir) + removal.remove_deferred_deletes())
+    done += removal.remove_run_files(cli.run_dir) + removal.remove_deferred_deletes()
+    return sentences(done, notes=[removal.UNENCRYPTED])

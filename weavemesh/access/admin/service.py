@@ -52,6 +52,8 @@ class AdminService(Service):
         is_node = host.config.node is not None
         self._stored_trust = Trust() if is_node else self._files.read()
         self._trust = self._stored_trust.with_option(None if is_node else host.config.admin)
+        if not self._files.is_complete():
+            self._stored_trust = Trust()
         self._stored = saved.Saved() if is_node else saved.read(host.folder)
         self._has_conflict, self._has_spread = self._stored.has_conflict, self._stored.has_spread
         self._replica = Replica(self._stored.revision, anchor=self._trust.anchor)

@@ -100,6 +100,10 @@ class TrustFiles(NamedTuple):
         is_default = self.secret_file.name == DEFAULT_FILE.name
         return self.secret_file.with_name(FILE if is_default else f"{self.secret_file.name}.{FILE}")
 
+    def is_complete(self) -> bool:
+        """Return whether the copies that the agent can write exist. A reboot removes the one in the run directory."""
+        return all((directory / FILE).exists() for directory in (self.state_dir, self.run_dir))
+
     def read(self) -> Trust:
         """Return the host's trust settings from the newest undamaged copy of the file `admin.trust`.
 

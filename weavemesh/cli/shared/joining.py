@@ -16,6 +16,7 @@ from weavemesh.access.routes.requests import ADD_ROUTE, LIST_ROUTES, AddRouteReq
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import make_directory
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.base.types import overlap
 from weavemesh.cli.shared.admin import change_trust
@@ -66,6 +67,9 @@ class Join(NamedTuple):
         proxy = ProxyClient.of(config.proxy, dict(os.environ), run_dir=config.run_dir)
         target, grant = redeem(invitation, run_dir=config.run_dir, proxy=proxy)
         secret = existing or ClusterSecret.parse(grant.secret, force=config.force_weak_secret)
+        if existing is None:
+            # A copy of the admin key goes into the secret's directory.
+            make_directory(config.secret_file.parent, mode=0o755)
         # Write the secret last, because it makes this host a member. An interruption then cannot leave the host a
         # member that lacks its admin key and options.
         self._persist(self._anchor(grant))

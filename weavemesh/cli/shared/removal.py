@@ -50,6 +50,10 @@ RUN_FILES = (
 )
 """Names of all files that the agent creates in the run directory."""
 
+UNENCRYPTED = (
+    "until the next `weavemesh up`, packets from this host to addresses of the mesh and of routed networks follow "
+    "its other routes, unencrypted"
+)
 _SOCKETS = ("agent.sock", "agent.sock.new", "cni.sock", "cni.sock.new")
 
 

@@ -50,11 +50,9 @@ class Destinations(Struct, frozen=True, kw_only=True):
 
     def table(self, *, at_boot: bool = False) -> nft.Table:
         """Build the table. `at_boot` also lets connected networks pass, because the host may have moved."""
-        rules = (*self._unprotected(), *(self._connected() if at_boot else ()), *self._protected())
+        rules = (*self._unprotected(), *self._protected(at_boot=at_boot))
         hops = (nft.Map(f"hops{version}", (kind,), None, timeout_s=1) for version, kind in nft.ADDRESS_TYPES.items())
-        return nft.Table(
-            NAME, (nft.Chain("leaving", rules, "postrouting", nft.FILTER),), tuple(hops) if at_boot else ()
-        )
+        return nft.Table(NAME, (nft.Chain("leaving", rules, "postrouting", nft.FILTER),), tuple(hops))
 
     def _unprotected(self) -> Iterator[nft.Rule]:
         for name in (self.tunnel, f"{HOST_PREFIX}*", "lo", DEVICES_INTERFACE):
@@ -65,25 +63,25 @@ class Destinations(Struct, frozen=True, kw_only=True):
         for client, server in DHCP_PORTS:
             yield nft.match("udp sport", client), nft.match("udp dport", server), nft.FROM_OWN_SOCKET, nft.ACCEPT
 
-    def _connected(self) -> Iterator[nft.Rule]:
-        """Yield rules that accept packets whose destination is a next hop, which nftables compares through a set.
-
-        Only Ethernet counts, because on a point-to-point link every destination is its own next hop.
-        """
-        for protected in (*self.ranges, *self.routed):
-            network = ip_network(protected.network)
-            hops = f"hops{network.version}"
-            # A route wins against a larger connected network, in which the host usually has an address elsewhere.
-            is_inside = () if protected in self.ranges else nft.saddr(network)
-            is_hop = nft.note_next_hop(network.version, hops), nft.is_in(nft.DADDR[network.version], hops)
-            yield nft.daddr(network), is_inside, nft.OIFTYPE_ETHER, *is_hop, nft.ACCEPT
-
-    def _protected(self) -> Iterator[nft.Rule]:
+    def _protected(self, *, at_boot: bool) -> Iterator[nft.Rule]:
         ranges = [ip_network(protected.network) for protected in self.ranges]
         for protected in (*self.ranges, *self.routed):
             for prefix, interface in protected.exceptions:
                 yield nft.daddr(ip_network(prefix)), nft.oifname(interface) if interface else (), nft.ACCEPT
             network = ip_network(protected.network)
+            if at_boot or protected.is_local:
+                # A route wins against a larger connected network, in which the host usually has an address elsewhere.
+                is_inside = () if network in ranges else nft.saddr(network)
+                yield nft.daddr(network), is_inside, *_is_on_link(network.version), nft.ACCEPT
             members = nft.FROM_OWN_SOCKET, *(nft.saddr(mesh) for mesh in ranges if mesh.version == network.version)
             for source in members if protected.is_local else [()]:
                 yield nft.daddr(network), source, nft.DROP
+
+
+def _is_on_link(version: int) -> nft.Rule:
+    """Match packets whose destination is a next hop, which nftables can compare only through a set.
+
+    Only Ethernet counts, because on a point-to-point link every destination is its own next hop.
+    """
+    hops = f"hops{version}"
+    return nft.OIFTYPE_ETHER, nft.note_next_hop(version, hops), nft.is_in(nft.DADDR[version], hops)

@@ -4,7 +4,6 @@ dockerd sets the policy to DROP only if it enables forwarding itself. If the age
 otherwise route for its neighbours. Like dockerd, the agent sets the policy once, so the operator can change it.
 """
 
-import os
 import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -20,7 +19,7 @@ from weavemesh.linux.firewalls import bridges, checks, iptables
 from weavemesh.linux.firewalls.iptables import Variant, Version
 from weavemesh.linux.sysctl import FORWARDING
 
-_DATA = "/var/lib/docker/network"
+_DATA = Path("/var/lib/docker/network")
 
 
 def before_sysctl_change(run_dir: Path, values: Mapping[str, str]) -> None:
@@ -39,7 +38,7 @@ def update(run_dir: Path, mesh: Sequence[IPNetwork] = ()) -> None:
     """
     versions, originals = original_settings.enabled_forwarding(run_dir), original_settings.forward_policies(run_dir)
     # During a boot, systemd creates Docker's socket before it starts the agent. Other hosts have only Docker's data.
-    is_expected = not originals and any(map(os.path.exists, (daemon.SOCKET, _DATA))) and shutil.which("dockerd")
+    is_expected = not originals and (daemon.SOCKET.exists() or _DATA.exists()) and shutil.which("dockerd")
     known = {(version, variant): policy for version, variant, policy in originals}
     wanted = {table for table in known if table[0] in versions}
     if versions and (daemon.process_id() or is_expected):

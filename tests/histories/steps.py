@@ -10,7 +10,7 @@ import re
 from dataclasses import replace
 from itertools import product
 
-from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, WIDE_OFFICE, WIDE_PARTNER, Device, Policy
+from tests.histories.model import GATEWAYS, OFFICE, OVERLAPS, PARTNER, PORT, WIDE_OFFICE, WIDE_PARTNER, Device, Policy
 from tests.histories.world import CONTAINERS, DEVICES, PODS
 from tests.toolkit import disks
 from tests.toolkit.agent import SECRET_FILE, codes_of, wait_for_code
@@ -32,10 +32,17 @@ _PARTITION = """table inet wm_partition {
     chain in { type filter hook prerouting priority -500; th sport 6783 drop; th dport 6783 drop; }
     chain out { type filter hook postrouting priority 500; th sport 6783 drop; th dport 6783 drop; }
 }"""
-_NO_UDP = """table inet wm_no_udp {
-    chain in { type filter hook prerouting priority -500; iif != lo udp dport { 6783, 26783-26910 } drop; }
-    chain out { type filter hook postrouting priority 500; oif != lo udp sport { 6783, 26783-26910 } drop; }
-}"""
+# Source NAT can give a probe one of the blocked ports.
+_NO_UDP = f"""table inet wm_no_udp {{
+    chain in {{
+        type filter hook prerouting priority -500
+        iif != lo udp sport != {PORT} udp dport {{ 6783, 26783-26910 }} drop
+    }}
+    chain out {{
+        type filter hook postrouting priority 500
+        oif != lo udp dport != {PORT} udp sport {{ 6783, 26783-26910 }} drop
+    }}
+}}"""
 
 
 def step(choices, *, weight=1):

@@ -57,6 +57,7 @@ def main():
     for suffix, destinations in (("", "any destination"), ("_inside", "the mesh and its routed networks")):
         if sampled := totals[f"sampled{suffix}"]:
             print(f"`why` decided {totals[f'decided{suffix}'] / sampled:.1%} of {sampled} probes to {destinations}")
+    print(f"`why` referred to another host for {totals['referred']} of {totals['sampled']} probes")
     print(f"{results.count(True)} passed, {results.count(False)} failed in {time.monotonic() - began:.0f}s")
     return 0 if all(results) else 1
 

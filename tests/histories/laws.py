@@ -209,6 +209,7 @@ class Laws:
             # In a whole mesh, all hosts have the same revision. No step leaves a local policy.
             if self._model.is_whole and probe in sample:
                 self._count_sample(probe, is_decided=arrives is not None)
+                self._verdicts["referred"] += arrives is None and "run the same command" in answer
             if arrives not in (None, obstacle is None):
                 truth = obstacle.cause if obstacle else "packets arrive"
                 yield f"law 2: for {probe}, {truth}, but `why` says: {answer}"

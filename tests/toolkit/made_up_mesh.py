@@ -145,6 +145,9 @@ class MadeUpAgent(DirectClient):
     def obstacles(self, _):
         return []
 
+    def obstacles_stated(self, _):
+        return []
+
     def names(self, _):
         hosts = (_name(peer, peer.nickname, peer.addresses[0], kind="host") for peer in self._mesh.peers)
         return (*hosts, *self._mesh.pods)

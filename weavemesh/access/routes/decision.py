@@ -156,7 +156,8 @@ def _without_serving(facts: Facts, host: HostNetworks) -> Decision:
     for route in equal:
         reason = f"it has its own route to {network} on {route.interface}"
         if route.is_container_bridge:
-            return Decision(RoutedNetwork(network, "skipped"), reason, collision=route)
+            paths = tuple(LocalPrefix(network, own.interface) for own in host.winning(network))
+            return Decision(RoutedNetwork(network, "skipped", paths=paths), reason, collision=route)
         return Decision(_direct(RoutedNetwork(network, "inside"), host), reason)
     if network.num_addresses == 1 and network[0] in host.addresses:
         return Decision(RoutedNetwork(network, "inside"), f"it has this address on {host.addresses[network[0]]}")

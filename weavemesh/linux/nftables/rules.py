@@ -647,6 +647,8 @@ FIB_SADDR_IIF_OIF_MISSING: Final = (
 """Matches packets that fail the reverse path check: a reply would not leave through their input interface."""
 FROM_OWN_SOCKET: Final = (expr.load("meta", Meta.NFT_META_SKUID), expr.compare(b"\xff" * 4, expr.NOT_EQUAL))
 """Matches packets sent by a local socket: `meta skuid != -1`. No user has UID -1, and forwarded packets have no UID."""
+IIFKIND_BRIDGE: Final = (expr.load("meta", 26), expr.compare(packed_ifname("bridge")))
+"""In the postrouting hook, this matches packets that are routed from a bridge, and only since Linux 5.5."""
 MASQUERADE_FULLY_RANDOM: Final[Part] = (Expression("masq", {"FLAGS": ["NF_NAT_RANGE_PROTO_RANDOM_FULLY"]}),)
 MAXSEG_SIZE_SET_RT_MTU: Final = (
     expr.load("rt", 3),

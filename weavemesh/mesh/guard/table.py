@@ -27,13 +27,13 @@ class Protected(Struct, frozen=True):
     exceptions: tuple[tuple[str, str | None], ...] = ()
     """The prefixes that stay local, each with its interface, or with None for any interface."""
     is_local: bool = False
-    """True if the host has its own route to the network. What it bridges or routes for others is then left alone."""
+    """True if the host has its own route to the network. Only its own and its containers' packets are dropped."""
 
 
 def of_routes(routes: Iterable[RoutedNetwork]) -> Iterator[Protected]:
     """Yield the destinations that the routed networks add."""
     for route in routes:
-        if route.role == "client":
+        if route.role == "client" or (route.role == "skipped" and route.exceptions):
             yield Protected(str(route.network), tuple((str(part.prefix), part.interface) for part in route.exceptions))
         # If the host's own link to the network goes down, packets must not follow the default route.
         interfaces = dict.fromkeys(part.interface for part in (*route.paths, *route.exceptions))
@@ -73,8 +73,8 @@ class Destinations(Struct, frozen=True, kw_only=True):
                 # A route wins against a larger connected network, in which the host usually has an address elsewhere.
                 is_inside = () if network in ranges else nft.saddr(network)
                 yield nft.daddr(network), is_inside, *_is_on_link(network.version), nft.ACCEPT
-            members = nft.FROM_OWN_SOCKET, *(nft.saddr(mesh) for mesh in ranges if mesh.version == network.version)
-            for source in members if protected.is_local else [()]:
+            pods = (nft.saddr(mesh) for mesh in ranges if mesh.version == network.version)
+            for source in (nft.FROM_OWN_SOCKET, nft.IIFKIND_BRIDGE, *pods) if protected.is_local else [()]:
                 yield nft.daddr(network), source, nft.DROP
 
 

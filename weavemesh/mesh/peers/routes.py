@@ -42,8 +42,8 @@ class RoutedNetwork(Struct, frozen=True):
     They cover the network except for the prefixes in `exceptions`.
     """
     paths: tuple[LocalPrefix, ...] = ()
-    """The routes by which this host reaches the routed network without a tunnel, if the host is a gateway or is inside
-    that network. Empty if it uses its default route.
+    """The routes by which this host reaches the routed network without a tunnel, if the host is a gateway, is inside
+    that network or has a container bridge with its prefix. Empty if it uses its default route.
     """
     exceptions: tuple[LocalPrefix, ...] = ()
     """Prefixes within the network that are excluded because they belong to this host's own networks or containers."""

@@ -22,6 +22,7 @@ HISTORIES = {
         fill-disk host2; remove-device phone; stop-and-free-disk host2""",
     "blocked UDP": """route office host2,host3; device laptop host1; policy app=db both 7; block-udp host1
         rotate-key host1; stop host2; up host2; allow-udp host1""",
+    "a VPN client beside an unrouted LAN": "exit-node host3; route office host2; link-down host2 disabled",
     "lossy UDP": "route office host2,host3; lose-udp host2; rotate-key host2; stop host1; up host1; allow-udp host2",
 }
 IN_CI = ("gateways and devices", "transitions")

@@ -189,7 +189,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
                 # Other software may route marked packets by its own tables.
                 nft.META_MARK_0,
                 nft.FIB_DADDR_OIF_MISSING,
-                nft.no(nft.FIB_DADDR_TYPE_LOCAL),
+                # For IPv6, the lookup above also fails at a `throw` route, as VPN clients add for the LAN.
+                nft.no(nft.FIB_DADDR_TYPE_LOCAL) if network.version == 4 else nft.FIB_DADDR_TYPE_UNREACHABLE,
                 nft.REJECT_WITH_TCP_RESET,
             )
 

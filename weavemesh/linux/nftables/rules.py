@@ -631,6 +631,8 @@ FIB_DADDR_TYPE_LOCAL: Final = (
     Expression("fib", {"DREG": expr.REGISTER, "RESULT": 3, "FLAGS": 2}),
     expr.compare(expr.number(2)),
 )
+FIB_DADDR_TYPE_UNREACHABLE: Final = (FIB_DADDR_TYPE_LOCAL[0], expr.compare(expr.number(7)))
+"""Matches IPv6 packets whose destination has no route. The kernel never gives an IPv4 address this type."""
 FIB_SADDR_TYPE_LOCAL: Final = (
     Expression("fib", {"DREG": expr.REGISTER, "RESULT": 3, "FLAGS": 1}),
     expr.compare(expr.number(2)),

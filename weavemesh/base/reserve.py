@@ -3,7 +3,6 @@
 The reserve is a file in the state directory. It also covers other directories on the same disk, such as /etc/weavemesh.
 """
 
-import asyncio
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,13 +25,6 @@ is small, because whatever filled the disk would consume any space that we do no
 REFILL_INTERVAL_S: Final = 60.0
 _HEADER: Final = b"weavemesh-state 1 "
 """Marks the file as a state file, so that `weavemesh reset` recognizes it."""
-
-
-async def maintain(state_dir: Path) -> None:
-    """Periodically refill the reserve, until cancelled."""
-    while True:
-        await asyncio.to_thread(refill, state_dir)
-        await asyncio.sleep(REFILL_INTERVAL_S)
 
 
 def refill(state_dir: Path) -> None:

@@ -59,7 +59,12 @@ class KeyRotation:
         """Replace the WireGuard key whenever `rotate` is called, and reserve disk space for the next key, until
         cancelled.
         """
-        await supervision.supervise(self._serve, partial(reserve.maintain, self._folder))
+        await supervision.supervise(self._serve, self._keep_reserve)
+
+    async def _keep_reserve(self) -> None:
+        while True:
+            await asyncio.to_thread(reserve.refill, self._folder)
+            await asyncio.sleep(reserve.REFILL_INTERVAL_S)
 
     async def _serve(self) -> None:
         """Rotate the key for each request. Once started, a rotation completes even if its caller stops waiting."""

@@ -74,6 +74,7 @@ class Guard(NftTableGuard):
     problems = ()
 
     def __init__(self):
+        super().__init__("weavemesh-policy")
         self.declared = []
         self.answers = asyncio.Event()
         self.answers.set()

@@ -6,6 +6,7 @@ import pytest
 
 from tests.toolkit import login
 from tests.toolkit.agent import codes_of, file_of, notes_of, share_secret
+from tests.toolkit.lab import wait_until
 from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
 from tests.toolkit.mesh_file import found_mesh, invite
 from tests.toolkit.office import PRINTER
@@ -89,3 +90,16 @@ def test_an_invited_service_keeps_the_admin_key_outside_its_state(lab):
         found_mesh(first)
         host.weavemesh(*invite(first), "--enable")
         assert file_of(host, "/etc/weavemesh/admin.trust").exists()
+
+
+@pytest.mark.long
+def test_enable_adds_the_guard_to_the_unit_of_an_earlier_release(boot):
+    with boot(
+        "rm $units/weavemesh-guard.service; sed -i 's/ weavemesh-guard.service//' $units/weavemesh.service"
+    ) as host:
+        assert "up --enable" in notes_of(host)
+        host.weavemesh("up", "--enable")
+        wait_until(lambda: "guard" not in notes_of(host), what="the end of the note")
+        assert "weavemesh-guard.service" in shown(host, "Wants")
+        host.run("systemctl", "restart", "weavemesh-guard")
+        assert shown(host, "ActiveState", unit="weavemesh-guard") == "active"

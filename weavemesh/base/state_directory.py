@@ -197,7 +197,7 @@ def is_state_name(name: str) -> bool:
     for suffix in (DAMAGED, LOST):
         if name.endswith(suffix):
             name = name.removesuffix(suffix).rstrip("0123456789").removesuffix(".")
-    return name.removesuffix(COPY) in (*FILES, LOCK_FILE)
+    return name.removesuffix(COPY) in (*FILES, *_GRANTS, *_ALWAYS_URGENT, "guard", LOCK_FILE)
 
 
 def _newer_state_error(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
@@ -38,7 +39,9 @@ class Guard(Service):
         self.table = NftTableGuard(table.NAME, takes_over=True)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
         self.autosave = Autosave(lambda: msgspec.msgpack.encode(self.saved), write)
-        self._is_boot_in_doubt = systemd.is_running() and systemd.service_of(os.getpid()) == "weavemesh.service"
+        # An agent in a container has no `systemctl`, and no unit for the guard.
+        is_service = systemd.service_of(os.getpid()) == "weavemesh.service" and shutil.which("systemctl")
+        self._is_boot_in_doubt = bool(is_service)
         self._lacks_unit = False
 
     async def enter_epoch(self, epoch: int) -> None:

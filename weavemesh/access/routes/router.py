@@ -22,7 +22,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.types import IPNetwork, overlap
+from weavemesh.base.types import IPAddress, IPNetwork, overlap
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.mesh.host import Host
@@ -56,7 +56,7 @@ class Router:
         self.local = saved.read(host.folder, guarded=guarded, options=host.config.routes)
         self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE, guarded=guarded)
         self._of_options: dependencies.Dependencies = {}
-        self._until_joined: dependencies.Dependencies = {}
+        self._until_joined: dict[IPAddress, str] = {}
         """What a new host depends on so far. It applies to the routes that are not checked yet."""
         self._awaited: Collection[IPNetwork] = ()
         """The new routes that wait for their preferred gateway."""
@@ -210,7 +210,11 @@ class Router:
         """
         if unchecked := {network: route for network, route in routes.items() if not route.is_checked}:
             found = await dependencies.find(self._host, kernel=self._kernel, ssh_connection=ssh_connection)
-            self._until_joined = {**self._until_joined, **found}
+            for address, role in found.items():
+                # An address that is already reached through a gateway stays encrypted when its route is replaced.
+                routed = self._host.peers.routes.tunnelled(address)
+                if not (routed and self.routes[routed.network].is_checked):
+                    self._until_joined[address] = role
             if self._host.peers.own_address:
                 for network, route in unchecked.items():
                     route.kept = self._kept(network, route)

@@ -78,6 +78,16 @@ async def test_a_route_leaves_out_only_the_addresses_in_it_that_the_host_needs(t
         agent.assert_verdicts("accept - lan > eth0 192.168.2.53 \n drop - lan > eth0 192.168.2.54")
 
 
+async def test_a_resolver_behind_a_gateway_stays_encrypted_when_its_route_is_split(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        routes = agent.services["RouteService"]
+        await routes.set_signed({OFFICE: {"office": OTHER}})
+        needed = {ip_address("172.20.0.53"): "a resolver"}
+        agent.patch.setattr("weavemesh.access.routes.dependencies.find", returning(needed))
+        await routes.set_signed({"172.20.0.0/24": {"office": OTHER}})
+        agent.assert_verdicts("drop - lan > eth0 172.20.0.53 \n accept - lan > eth0 172.20.1.53")
+
+
 @pytest.mark.parametrize(("nodes", "gateway"), [(None, None), ({"n2": Mock()}, OTHER)])
 def test_on_kubernetes_only_the_node_object_says_who_a_gateway_is(nodes, gateway):
     host = Mock(nodes=Mock(nodes=nodes, confirmed=lambda _: {"n2": NodePeer(OTHER, "10.32.0.65", None)}))

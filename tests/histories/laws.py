@@ -30,7 +30,7 @@ QUESTIONS = 12
 """After each step, `why` is asked about this many probes whose outcome has changed, and as many others."""
 VIOLATIONS_SHOWN = 6
 
-_SAYS_NO = re.compile(r"is denied|do not arrive|are dropped|are lost|works now")
+_SAYS_NO = re.compile(r"is denied|do not arrive|(?<!WireGuard's packets )are dropped|are lost|works now")
 _SAYS_UNKNOWN = re.compile(r"run the same command|follow the routes of|is skipped|is unknown, because|may drop")
 
 

@@ -57,6 +57,8 @@ class World:
             internet.ip("address", "add", address, "dev", "lo")
         self.add_end(internet, "internet", "outside", _OUTSIDE)
         self.office = office_behind(self.lab)
+        # The model assumes that tunnels use the wire. One across the office would end with a stopped gateway's link.
+        self.office.nft("table bridge wm { chain lan { type filter hook forward priority 0; udp dport 6783 drop; }; }")
         servers = {self.office: PRINTER, internet: str(RESOLVER)}
         self._resolvers = [place.start(sys.executable, dns_upstream.__file__, ip) for place, ip in servers.items()]
         self.add_end(self.office, "printer", "office", (PRINTER, PRINTER6))

@@ -2,6 +2,7 @@
 
 import socket
 import sys
+from contextlib import suppress
 
 import dns.message
 import dns.rcode
@@ -29,7 +30,9 @@ def main() -> None:
             else:
                 name, ttl, *rest = record.split()
                 response.answer.append(dns.rrset.from_text(name, int(ttl), *rest))
-            server.sendto(response.to_wire(), client)
+            # The machine may have no route to the client.
+            with suppress(OSError):
+                server.sendto(response.to_wire(), client)
 
 
 if __name__ == "__main__":

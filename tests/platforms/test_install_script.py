@@ -175,7 +175,7 @@ def test_replaces_the_package_of_the_first_release_and_back(hosts, publisher):
     build = """
         mkdir /root/first; cd /root/first; tar xf ../first.tar
         apt-get update; apt-get install -y --no-install-recommends python3-venv gcc libc6-dev wireguard-go
-        python3 -m venv .venv; .venv/bin/pip install -U setuptools
+        python3 -m venv .venv; .venv/bin/pip install -U setuptools argparse-manpage msgspec
         sh deploy/debian/build.sh /root
         dpkg -i /root/*.deb
     """

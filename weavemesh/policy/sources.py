@@ -271,7 +271,7 @@ class PolicySources(Service):
     def enforced_on(self, peer: PeerName) -> Policies | str:
         """Return the policies of another host, or a phrase about that host that says why they are unknown here."""
         view, config = self._mesh.peer(peer), self.config_of(peer)
-        if view is None or not view.reachable or not self._mesh.has_current_documents():
+        if view is None or not view.reachable:
             return "is not in contact with this host"
         if self._directory.clusters.of(peer):
             return "gets its policies from its Kubernetes cluster"

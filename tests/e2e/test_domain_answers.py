@@ -267,7 +267,25 @@ def test_a_flood_of_one_pod_takes_nothing_from_another(site):
         wait_until(lambda: queued(site.host) > before + 1000, what="the flood")
         for _ in range(20):
             assert works_at_once(site.pay, OUTSIDE)
-        wait_until(lambda: "noisy exceeds" in site.host.weavemesh("status", check=False).stdout, what="the problem")
+
+    # On a busy machine, the resolver is too slow to reach the limit. Repeating one large response costs no time.
+    with (
+        site.internet.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as server,
+        noisy.call(lambda: dns.connected(OUTSIDE)) as client,
+    ):
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        server.settimeout(30)
+        server.bind((OUTSIDE, 53))
+        client.send(dns.question("1.example.com"))
+        query, source = server.recvfrom(512)
+        response = dns.responses(query)[0].ljust(30_000)
+
+        def is_reported():
+            for _ in range(200):
+                server.sendto(response, source)
+            return "noisy exceeds" in site.host.weavemesh("status", check=False).stdout
+
+        wait_until(is_reported, what="the problem")
 
 
 def test_marks_of_other_programs_change_nothing(site):

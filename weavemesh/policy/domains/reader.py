@@ -35,10 +35,10 @@ WAITING_MAX: Final = 4096
 """Maximum number of intercepted DNS response packets that may wait for delivery to one pod. Further packets are
 dropped.
 """
-BYTES_PER_S, BURST_BYTES = 900_000, 2_000_000
+BYTES_PER_S, BURST_BYTES = 1_250_000, 2_000_000
 """Rate limit and burst size, in bytes, for the intercepted DNS responses to one pod. Excess packets are dropped."""
 CHARGED_BYTES_MIN: Final = 500
-"""A smaller response counts as this many bytes, so a pod gets at most 4,000 responses at once, and 1,800 per second."""
+"""A smaller response counts as this many bytes, so a pod gets at most 4,000 responses at once, and 2,500 per second."""
 TURN_BYTES: Final = 8192
 """Bytes of one pod's responses to process before yielding to other pods. Their cost grows with their size."""
 

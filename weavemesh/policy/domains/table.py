@@ -35,7 +35,7 @@ ALIVE_S: Final = 2
 
 This is shorter than the time after which a client repeats its query: 2.5 s for musl, and 5 s for glibc.
 """
-HELD_PER_S, HELD_BURST = 2000, 5000
+HELD_PER_S, HELD_BURST = 2750, 5000
 """Rate limit and burst size, in packets, for the intercepted DNS responses to one pod. Excess packets are dropped.
 
 The kernel drops them silently, so this is above the limit in `reader`, which `weavemesh status` reports.

@@ -14,7 +14,8 @@ _RESTART: Final = "delete an agent's pod to restart it"
 _DAEMONSET: Final = "the DaemonSet starts the agents and has their options; see docs/guides/kubernetes.md"
 _UNINSTALL: Final = "uninstall weavemesh as docs/guides/kubernetes.md describes, or remove a node with `kubectl delete`"
 _TARGETS: Final = "agents connect to the nodes and to the hosts in WEAVEMESH_TARGETS of the DaemonSet, so change those"
-_MESH_FILE: Final = "policies are objects for `kubectl apply`, and routes are WEAVEMESH_ROUTE of the DaemonSet"
+_MESH_FILE: Final = "policies are objects for `kubectl apply`, and the mesh file is applied on a plain host"
+GIVE_ADMIN_KEY: Final = "set WEAVEMESH_ADMIN of the DaemonSet (Helm: options.admin) to the public admin key"
 _RESET: Final = "create the file /var/lib/weavemesh/reset-requested on the node and delete the agent's pod"
 _NEW_HOST: Final = "the agent starts again as a new host by itself; then delete the other pods of this node"
 
@@ -30,7 +31,7 @@ INSTEAD: Final = {
     "expel": "cut the node off, delete it, and rotate the secret, as docs/guides/compromised-host.md describes",
     "compose": "the kubelet starts the containers; use Compose on a plain host",
     "apply": _MESH_FILE,
-    "admin": "nodes need no admin key, because they take no mesh file",
+    "admin": GIVE_ADMIN_KEY,
 }
 """Maps each `weavemesh` command that does not apply on Kubernetes to advice on what to do there instead."""
 

@@ -15,12 +15,13 @@ from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.base import reserve
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.base.own_pod import is_in_pod
+from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.state_directory import set_aside
 from weavemesh.cli.shared import admin as shared
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.remote_program import command_words, output_of, run_on_each
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Output, Result, plain, sentences
@@ -58,6 +59,8 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -
     """
     agent, path = cli.single_agent(), shared.key_path(cli, key_file)
     state, report = shared.ask_state(agent), agent.ask(STATUS, BRIEF)
+    if any(peer.ourselves and peer.node for peer in report.peers):
+        raise UserError("a Kubernetes node cannot create an admin key", remedy="run this on a plain host of the mesh")
     if not replace and any(peer.config and peer.config.admin_key for peer in members(report)):
         raise UserError("this mesh already has an admin key", remedy="if it is lost or has leaked, add --replace")
     if state.is_lost:
@@ -93,6 +96,8 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -
         print_note(f"warning: {printable(sentence)}")
     if replace:
         print_note("the new key has signed what applies now; if the old one has leaked, apply your own file again")
+    if any(peer.node for peer in members(report)):
+        print_note(f"for a Kubernetes cluster, {GIVE_ADMIN_KEY}")
     print_note("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
     line = shlex.join(["weavemesh", "--on", ",".join(dict.fromkeys([*cli.on, "all"])), "admin", "trust", anchor])
     return plain(requests.Trusted(admin=anchor, key_file=str(path)), [line])
@@ -120,7 +125,7 @@ def _replace_key(cli: Invocation, key: AdminKey, *, path: Path) -> None:
 
 def _possibly_newer(report: StatusReport) -> list[PeerStatus]:
     """Return the hosts that report a newer mesh file than this host's, or that are unreachable and might have one."""
-    hosts = [peer for peer in members(report) if peer.node is None]
+    hosts = members(report)
     own = next((peer.config for peer in hosts if peer.ourselves and peer.config), ConfigSummary())
     return [
         peer
@@ -190,8 +195,7 @@ def forget(cli: Invocation, *, clear: bool) -> Output:
 
 
 def _change(cli: Invocation, request: requests.TrustRequest) -> None:
-    if is_in_pod():
-        raise UserError("a Kubernetes node needs no admin key", remedy="use `kubectl` and Helm")
+    refuse_in_pod("admin trust" if request.anchor else "admin forget")
     if os.geteuid() != 0:
         raise UserError("only root can change the trusted key", remedy="try: sudo weavemesh …")
     shared.change_trust(shared.trust_files(cli, state_dir=cli.state_dir()), request, agent=cli.agent())

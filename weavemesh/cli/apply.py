@@ -24,7 +24,7 @@ from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
 from weavemesh.credentials.admin_key import AdminKey
-from weavemesh.mesh.peers.config_summary import ConfigSummary
+from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
 from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
@@ -264,16 +264,23 @@ def _result(
 ) -> Result:
     """Build the command's result, which says which hosts have applied the revision of the mesh file.
 
-    Kubernetes nodes are not counted, because they do not use a mesh file.
+    A Kubernetes node without an admin key counts only if it lacks routes, names or resolvers of the file.
     """
-    hosts = [peer for peer in config_drift.members(report) if peer.node is None]
+    members, content = config_drift.members(report), revision.content() if revision else Content()
+    file = ConfigSummary(
+        file_routes=networks_digest(content.routes), file_has_dns=bool(content.names or content.resolvers)
+    )
+    of_nodes = [problem for problem, _ in config_drift.keyless_nodes(file, members)]
+    lacking = {name for problem in of_nodes for name in problem.peers}
+    hosts = [peer for peer in members if peer.name in lacking or not config_drift.is_keyless_node(peer)]
+    plain_hosts = [peer for peer in hosts if peer.node is None]
     wanted = ConfigSummary(admin_key=revision.key, revision=revision.number, tag=revision.tag) if revision else None
     missing: dict[str, list[PeerStatus]] = {}
     for peer in hosts:
         if wanted and (kind := config_drift.difference(wanted, peer.config)):
             is_lagging = kind in ("behind", "ahead")
             missing.setdefault(("behind" if peer.reachable else "unreachable") if is_lagging else kind, []).append(peer)
-    local = [peer for peer in hosts if peer.config and peer.config.has_local_policies]
+    local = [peer for peer in plain_hosts if peer.config and peer.config.has_local_policies]
     applied = requests.Spread(
         revision=revision.number if revision else 0,
         changes=changes,
@@ -288,6 +295,11 @@ def _result(
     if has_summary:
         count = f"{applied.hosts} of {len(hosts)} {'hosts' if hosts[1:] else 'host'}"
         lines.append(f"revision {applied.revision} is applied on {count}")
-        lines += [_MISSING[reason].format(join_display_names(peers)) for reason, peers in missing.items()]
-    lines += config_drift.exceptions(hosts)
+        for reason, peers in missing.items():
+            if others := [peer for peer in peers if peer.name not in lacking]:
+                lines.append(_MISSING[reason].format(join_display_names(others)))
+        lines += map(str, of_nodes)
+        if content.policies and any(peer.node for peer in members):
+            lines.append("its policies do not apply on Kubernetes nodes, which enforce those of their API server")
+    lines += config_drift.exceptions(plain_hosts)
     return plain(applied, map(printable, lines))

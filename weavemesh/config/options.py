@@ -190,7 +190,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ] = None
     admin: Annotated[
         str | None,
-        Flag(_REST, "trust this public admin key from now on, as `weavemesh admin show` prints it", "KEY[@REVISION]"),
+        Flag(
+            _REST,
+            "trust this public admin key from now on, as `weavemesh admin show` prints it",
+            "KEY[@REVISION]",
+            is_common=True,
+        ),
     ] = None
     force_weak_secret: Annotated[bool | None, Flag(_REST, "accept a weak secret, such as a password")] = None
     log_level: Annotated[str | None, Flag(_REST, "debug, info (default), warning or error", is_common=True)] = None

@@ -5,7 +5,8 @@ from weavemesh.base.problem import Code
 REVISION_MISSING = Code(
     name="revision-missing",
     meaning="This host trusts an admin key, but lacks a valid revision of the mesh file, so it starts no containers. "
-    "If it has lost a revision, it also denies the connections of running containers.",
+    "If it has lost a revision, it also denies the connections of running containers. A Kubernetes node does "
+    "neither, but may lack routes and names.",
     cause="The host is new or restored, or its key was changed, and no host with the revision is reachable. Or the "
     "key has not signed a revision for this mesh. `weavemesh admin show --on all` shows what each host has.",
     remedy="Wait until a host that has the revision is reachable, or start one. Only if no host has it any more, run "
@@ -31,16 +32,17 @@ REVISION_OVERRIDDEN = Code(
 REVISION_UNSUPPORTED = Code(
     name="revision-unsupported",
     meaning="A later release has signed a revision of the mesh file with parts that this host does not know. If they "
-    "are policies, this host denies all connections that no other policy allows.",
+    "are policies, a plain host denies all connections that no other policy allows.",
     cause="The message names the part. `weavemesh status peers` shows the version of each host.",
     remedy="Upgrade weavemesh on this host, or apply a file without that part.",
 )
 ADMIN_KEY_MISSING = Code(
     name="admin-key-missing",
     meaning="A host trusts no admin key, so the policies and routes of the mesh file do not apply there.",
-    cause="It has joined with a copied secret and without `--admin`, or it was off when the mesh adopted its key.",
+    cause="It has joined with a copied secret and without `--admin`, or it was off when the mesh adopted its key. "
+    "A Kubernetes node needs release 0.5, and the key in its manifest or chart.",
     remedy="Run `weavemesh admin show` on a host that you trust, and `weavemesh admin trust` with its output on the "
-    "host that lacks the key.",
+    "host that lacks the key. On Kubernetes, set WEAVEMESH_ADMIN of the DaemonSet to that output.",
 )
 ADMIN_KEY_DIFFERS = Code(
     name="admin-key-differs",

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import nullcontext, suppress
 from logging import INFO
 from typing import Final
 
@@ -20,6 +21,7 @@ from weavemesh.base import supervision
 from weavemesh.base.autosave import not_stored, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed
@@ -28,7 +30,7 @@ from weavemesh.containers.dns.service import DnsService
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.mesh.host import Host
-from weavemesh.mesh.peers.config_summary import ConfigSummary
+from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import MESH_FILE, PolicySources
@@ -41,6 +43,9 @@ class AdminService(Service):
     """Applies the mesh file on this host.
 
     The constructor already loads the stored policies, so that a restart never leaves containers unprotected.
+
+    A Kubernetes node ignores the policies, and its pods never wait for a revision. It stores no trust anchor, because
+    its manifest alone decides which key it trusts.
     """
 
     def __init__(
@@ -49,14 +54,17 @@ class AdminService(Service):
         self._dns = dns
         self._host, self._sources, self._policy, self._routes = host, sources, policy, routes
         self._files = TrustFiles.of(host.config)
-        is_node = host.config.node is not None
-        self._stored_trust = Trust() if is_node else self._files.read()
-        self._trust = self._stored_trust.with_option(None if is_node else host.config.admin)
+        self._is_node = host.config.node is not None
+        self._stored_trust = Trust() if self._is_node else self._files.read()
+        self._trust = self._stored_trust.with_option(host.config.admin)
         if not self._files.is_complete():
             self._stored_trust = Trust()
-        self._stored = saved.Saved() if is_node else saved.read(host.folder)
-        self._has_conflict, self._has_spread = self._stored.has_conflict, self._stored.has_spread
-        self._replica = Replica(self._stored.revision, anchor=self._trust.anchor)
+        self._stored = saved.Saved()
+        with suppress(UserError) if self._is_node else nullcontext():
+            self._stored = saved.read(host.folder)
+        kept = saved.Saved() if self._is_node and self.anchor is None else self._stored
+        self._has_conflict, self._has_spread = kept.has_conflict, kept.has_spread
+        self._replica = Replica(kept.revision, anchor=self._trust.anchor)
         self._replica.set_ring(self._ring_id())
         self._unsupported: Problem | None = None
         self._storing = asyncio.Lock()
@@ -85,7 +93,7 @@ class AdminService(Service):
     @property
     def is_empty(self) -> bool:
         """True if the mesh file is known to be empty."""
-        return self._sources.incomplete is None and self._content == Content()
+        return self._missing_revision_problem() is None and self._content == Content()
 
     async def run(self) -> None:
         try:
@@ -103,10 +111,9 @@ class AdminService(Service):
         if (revision := self._replica.revision) is not None and revision.body:
             is_trusted = self.anchor is not None and self.anchor.key == revision.key
             remark = "" if is_trusted else ", of a key that is no longer trusted"
+            remark += ", without its policies" if self._is_node else ""
             yield "Mesh file", f"revision {revision.number}{remark}"
-        if (option := self._host.config.admin) and self._host.config.node is not None:
-            yield "Note", "WEAVEMESH_ADMIN has no effect on a Kubernetes node"
-        elif option and self._trust.has_retired(option):
+        if (option := self._host.config.admin) and self._trust.has_retired(option):
             yield "Note", "--admin or WEAVEMESH_ADMIN has no effect, because `weavemesh admin` has retired its key"
 
     async def problems(self) -> Iterable[Problem]:
@@ -120,8 +127,14 @@ class AdminService(Service):
         return is_lost(self._replica, protected_by=self._trust.protected_by)
 
     def _missing_revision_problem(self) -> Problem | None:
-        """Return a problem if this host lacks a required revision and must not start containers, otherwise None."""
+        """Return a problem if this host lacks a required revision, otherwise None."""
         anchor = self._trust.anchor
+        if self._is_node and anchor is not None and self._applied is None:
+            return codes.REVISION_MISSING(
+                f"this node lacks revision {anchor.revision} or later of the mesh file, so its names may not resolve, "
+                "and packets for its routes may leave unencrypted",
+                remedy="wait for a host that has it, and check WEAVEMESH_ADMIN of the DaemonSet",
+            )
         if self._is_lost():
             sentence = "this host has lost its revision of the mesh file, so its containers are closed and none starts"
         elif anchor is not None and anchor.revision > 0 and self._applied is None:
@@ -135,6 +148,7 @@ class AdminService(Service):
 
     def _summary(self) -> ConfigSummary:
         applied, revision, anchor = self._applied, self._replica.revision, self._trust.anchor
+        content = self._content or Content()
         return ConfigSummary(
             admin_key=anchor.key if anchor else None,
             revision=applied.number if applied else 0,
@@ -146,6 +160,9 @@ class AdminService(Service):
             has_local_policies=any(policies for name, policies in self._sources.by_source.items() if name != MESH_FILE),
             fingerprint=None if self._host.config.node else self._policy.fingerprint(),
             has_routes=bool(self._routes.statuses()),
+            routes=networks_digest(status.network for status in self._routes.statuses()),
+            file_routes=networks_digest(content.routes),
+            file_has_dns=bool(content.names or content.resolvers),
         )
 
     def _on_local_change(self) -> None:
@@ -193,10 +210,10 @@ class AdminService(Service):
             self._trust = self._trust.trusting(TrustAnchor(current.key, current.number))
             self._replica.anchor = self._trust.anchor
         self._content = self._set_policies()
-        is_awaited = self._replica.revision is None and self.anchor is not None and self.anchor.revision > 1
+        is_awaited = not self._replica.revision and bool(self.anchor and (self._is_node or self.anchor.revision > 1))
         self._dns.set_signed(self._trust.dns or SignedDns(is_unknown=self._content is None or is_awaited))
         self._peers_changed.set()
-        self._sources.set_incomplete(self._missing_revision_problem())
+        self._sources.set_incomplete(None if self._is_node else self._missing_revision_problem())
         self._reconciler.wake()
 
     async def _push_to_lagging_hosts(self) -> None:
@@ -238,7 +255,7 @@ class AdminService(Service):
         """
         revision = self._replica.revision
         content, policies, unknown = decide(self._replica, protected_by=self._trust.protected_by)
-        self._sources.set_signed(policies, if_invalid=DENY_ALL)
+        self._sources.set_signed([] if self._is_node else policies, if_invalid=DENY_ALL)
         sentence = f"a part of the mesh file has no effect on this host: {', '.join(unknown)}"
         self._unsupported = codes.REVISION_UNSUPPORTED(sentence, remedy="upgrade weavemesh here") if unknown else None
         if content is not None:
@@ -254,7 +271,7 @@ class AdminService(Service):
             # A host that trusts a key and has no revision does not know its routes, so it keeps them.
             if content is not None and (self._replica.revision or not self.anchor):
                 await self._routes.set_signed({text: dict(gateways) for text, gateways in content.routes.items()})
-            if current != self._applied:
+            if current != self._applied and not self._is_node:
                 await self._policy.wait_applied(needs_holding=False)
         except UserError as failure:
             self._publish()
@@ -265,7 +282,7 @@ class AdminService(Service):
             if current is not None and current != self._applied:
                 log(INFO, Event.REVISION_APPLIED, revision=current.number)
             self._applied = current
-        self._sources.set_incomplete(self._missing_revision_problem())
+        self._sources.set_incomplete(None if self._is_node else self._missing_revision_problem())
         self._publish()
         return problems
 
@@ -287,7 +304,7 @@ class AdminService(Service):
                 effect = "lose it until this host gets it again"
                 unstored = (not_stored("the mesh file", cause=error.problem, effect=effect),)
             try:
-                if trust != self._stored_trust:
+                if trust != self._stored_trust and not self._is_node:
                     await asyncio.to_thread(self._files.write, trust)
                     self._stored_trust = trust
             except UserError as error:
@@ -296,15 +313,9 @@ class AdminService(Service):
 
     # Requests
 
-    def _refuse_node(self) -> None:
-        if self._host.config.node is not None:
-            raise UserError(
-                "this host is a Kubernetes node, so the API server has its policies, and the chart its routes",
-                remedy="use `kubectl` and Helm, or run this on a host outside the cluster",
-            )
-
     async def _state(self, query: requests.MeshFileQuery) -> requests.MeshFileState:
-        self._refuse_node()
+        if self._is_node and self.anchor is None:
+            raise UserError("this Kubernetes node does not follow the mesh file", remedy=GIVE_ADMIN_KEY)
         anchor, revision = self._trust.anchor, self._replica.revision
         return requests.MeshFileState(
             admin_key=anchor.key if anchor else None,
@@ -328,7 +339,8 @@ class AdminService(Service):
         return Changed(sentences=tuple(map(str, await self._reconciler.wait_attempted())))
 
     async def _change_trust(self, request: requests.TrustRequest) -> Changed:
-        self._refuse_node()
+        if self._is_node:
+            raise UserError("a Kubernetes node takes its admin key from the DaemonSet", remedy=GIVE_ADMIN_KEY)
         anchor = None if request.anchor is None else TrustAnchor.parse(request.anchor)
         self._trust = self._trust.trusting(anchor)
         if request.clear:

@@ -1,5 +1,7 @@
 """The configuration digest that each host publishes, so that `weavemesh status` can name the hosts that differ."""
 
+import hashlib
+from collections.abc import Iterable
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -34,3 +36,14 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     """
     has_routes: bool = False
     """Whether the host has any route to a network outside the mesh."""
+    routes: Token | None = None
+    """A hash of the networks of these routes, or empty if there are none. None for releases before 0.5."""
+    file_routes: Token = ""
+    """The same hash for the routes of the mesh file alone."""
+    file_has_dns: bool = False
+    """Whether the mesh file has names or resolvers."""
+
+
+def networks_digest(networks: Iterable[str]) -> str:
+    text = " ".join(sorted(networks))
+    return text and hashlib.sha256(text.encode()).hexdigest()[:8]

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Literal
 
 from weavemesh.access.admin import codes
+from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Code, Problem
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.codes import HOST_TOO_OLD
@@ -54,14 +55,39 @@ def config_drift(report: StatusReport) -> tuple[list[Problem], list[str]]:
     """
     hosts = members(report)
     plain = [peer for peer in hosts if peer.node is None]
-    own = next((peer.config for peer in plain if peer.ourselves), None)
+    following = [peer for peer in hosts if not is_keyless_node(peer)]
+    own = next((peer.config for peer in following if peer.ourselves), None)
     findings: list[tuple[Problem, bool]] = []
     if own is not None:
-        findings += _with_key(own, plain) if own.admin_key else _without_key(plain)
+        findings += _with_key(own, following) if own.admin_key else _without_key(following)
+    claims = [own] if own else [peer.config for peer in following if peer.config and peer.config.admin_key]
+    if file := max(claims, key=lambda claim: claim.revision, default=None):
+        findings += keyless_nodes(file, hosts)
     problems = [problem for problem, matters in findings if matters]
     notes = [str(problem) for problem, matters in findings if not matters]
     notes += exceptions(plain) if own is not None and not own.is_empty else ()
     return problems, [*notes, *([] if problems else _local_differences(hosts))]
+
+
+def is_keyless_node(peer: PeerStatus) -> bool:
+    return peer.node is not None and not (peer.config and peer.config.admin_key)
+
+
+def keyless_nodes(file: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple[Problem, bool]]:
+    """Yield what the nodes without an admin key lack of the mesh file in `file`, and whether packets are at risk."""
+    groups: dict[bool, list[PeerStatus]] = {}
+    for peer in filter(is_keyless_node, hosts):
+        config = peer.config or ConfigSummary()
+        # A node may have the same routes as options. Earlier releases say only whether they have any.
+        differs = file.file_routes not in ("", config.routes)
+        if differs or file.file_has_dns:
+            groups.setdefault(differs and not (config.routes is None and config.has_routes), []).append(peer)
+    for is_at_risk, nodes in groups.items():
+        sentence = f"the routes, names and resolvers of the mesh file do not apply on {join_display_names(nodes)}"
+        sentence += ", so pods' packets for its routes may leave unencrypted" if is_at_risk else ""
+        is_old = any(peer.config is None or peer.config.routes is None for peer in nodes)
+        remedy = f"upgrade weavemesh there, and {GIVE_ADMIN_KEY}" if is_old else GIVE_ADMIN_KEY
+        yield codes.ADMIN_KEY_MISSING(sentence, remedy=remedy, peers=[peer.name for peer in nodes]), is_at_risk
 
 
 def exceptions(hosts: Sequence[PeerStatus]) -> Iterator[str]:
@@ -88,6 +114,7 @@ def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple
 
     if "other-key" in groups:
         remedy = "run `weavemesh --on all admin trust` with the key that `weavemesh admin create` has printed last"
+        remedy += f"; on Kubernetes, {GIVE_ADMIN_KEY}" if any(peer.node for peer in groups["other-key"]) else ""
         yield (
             problem(codes.ADMIN_KEY_DIFFERS, "other-key", "the admin key differs between this host and {}", remedy),
             True,

@@ -9,6 +9,7 @@ from weavemesh import NEXT_RELEASE
 from weavemesh.cli.main import main
 from weavemesh.cli.manifest import FOLDERS
 from weavemesh.config.options import environment_options
+from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 
@@ -36,6 +37,15 @@ def test_a_build_between_releases_names_its_own_image(capsys, monkeypatch):
     monkeypatch.setattr("weavemesh.__version__", "7.1.0.dev12+g1a2b3c4")
     images = [line.rpartition("/")[2] for line in printed(capsys).splitlines() if " image: " in line]
     assert images == ["weavemesh:7.1.0-dev.12.g1a2b3c4"] * 2
+
+
+def test_only_the_public_admin_key_is_printed(capsys, tmp_path):
+    key = AdminKey.generate()
+    key.write(tmp_path / "key")
+    private = (tmp_path / "key").read_text().strip()
+    assert f'WEAVEMESH_ADMIN value: "{key.public}@3"' in " ".join(printed(capsys, "--admin", f"{key.public}@3").split())
+    for text in (private, f"{private}\n", f"{key.public} {private}", f"{key.public}@{private}"):
+        assert private[-20:] not in refused(capsys, "--admin", text)
 
 
 def test_options_are_checked(capsys):

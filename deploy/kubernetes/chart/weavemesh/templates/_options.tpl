@@ -31,5 +31,8 @@ The agent's variables for the values options, clusterName and join, as a JSON ob
     {{- $_ := set $variables "WEAVEMESH_TARGETS" (list . $variables.WEAVEMESH_TARGETS | compact | join " ") -}}
     {{- $_ := set $variables "WEAVEMESH_OBSERVER" "yes" -}}
   {{- end -}}
+  {{- if contains "wma1private-" (toJson $variables | lower) -}}
+    {{- fail "an option has the private admin key: give options.admin what `weavemesh admin show` prints" -}}
+  {{- end -}}
   {{- toJson $variables -}}
 {{- end -}}

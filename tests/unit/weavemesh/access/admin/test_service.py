@@ -119,7 +119,10 @@ async def test_a_retired_key_signs_nothing_more_but_its_policies_stay(tmp_path, 
 async def test_a_gossiped_revision_is_passed_on_but_starts_no_container_if_the_kernel_refuses_it(tmp_path, ring_id):
     async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
         mesh, pool, sources = Mock(own=agent.host.mesh.own), Mock(allocator=Mock(ring_id=ring_id)), MagicMock()
-        policy, routes = Mock(wait_applied=Mock(side_effect=UserError("no", remedy=""))), Mock(set_signed=returning())
+        policy, routes = (
+            Mock(wait_applied=Mock(side_effect=UserError("no", remedy=""))),
+            MagicMock(set_signed=returning()),
+        )
         host = replace(agent.host, mesh=mesh, pool=pool)
         admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=Mock())
         signed = Revision.sign(KEY, CONTENT, number=2, ring_id="01", parent=None).encode()
@@ -129,13 +132,6 @@ async def test_a_gossiped_revision_is_passed_on_but_starts_no_container_if_the_k
             pool.changed.watch.call_args.args[0]()
         assert mesh.feed.called and sources.set_signed.call_args.args == ([*CONTENT.policies.values()],)
         assert await admin._reconcile() and sources.set_incomplete.call_args.args[0]
-
-
-async def test_a_kubernetes_node_trusts_no_admin_key(tmp_path):
-    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public), node="uid/n1") as agent:
-        with pytest.raises(UserError):
-            await agent.ask(TRUST, anchor=KEY.public)
-        assert agent.services["AdminService"].anchor is None
 
 
 @pytest.mark.parametrize(("domain", "is_reported"), [("mesh.internal", False), ("lan", True), (None, True)])

@@ -59,6 +59,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "The internet through your host": (1,),
         },
     },
+    "tests/e2e/test_pods_and_containers.py": {"docs/guides/network-policy.md": {"Between pods and containers": (1, 2)}},
     "tests/e2e/test_policy_recipes.py": {
         "docs/guides/network-policy.md": {
             "Default deny": (1, 2),

@@ -13,11 +13,13 @@ from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import nothing_found, read_into
+from weavemesh.cli.shared.policy_files import nothing_found, read_into, require_pod_selectors
 from weavemesh.cli.shared.polling import endpoint, updates
 from weavemesh.cli.shared.result import Output, Result, plain, sentences
+from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.policy import requests
 from weavemesh.policy.formats.files import PolicyFiles
+from weavemesh.policy.formats.read import selects_pods
 
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 COLUMNS: Final = (
@@ -87,6 +89,9 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     request = _read([*files, *filename], is_recursive=recursive)
 
     def ask(agent: ApiClient) -> Result:
+        if any(map(selects_pods, request.documents)):
+            # An older host that names this one in --policy-from would skip the policy.
+            require_pod_selectors(agent.ask(STATUS, BRIEF))
         applied = agent.ask(requests.APPLY, request)
         lines = [f"policy/{name} {outcome}" for name, outcome in applied.policies.items()]
         warnings = [] if cli.as_json else [f"warning: {problem}" for problem in applied.problems]

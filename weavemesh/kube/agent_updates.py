@@ -36,25 +36,11 @@ from weavemesh.mesh.directory.model import Labels, PodDetails, usable_labels
 from weavemesh.mesh.directory.requests import SET_NODES, SET_PODS, NodeAddresses, NodesRequest, PodsRequest
 from weavemesh.policy import requests
 from weavemesh.policy.codes import POLICIES_OUTDATED
+from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
 DEBOUNCE_S: Final = 0.02
 """Delay that batches changes into one request, because `kubectl apply` often creates many objects."""
 RETRY_S: Final = 1.0
-
-CONTROLLER_LABELS: Final = frozenset(
-    (
-        "controller-revision-hash",
-        "pod-template-generation",
-        "pod-template-hash",
-        "controller-uid",
-        "batch.kubernetes.io/controller-uid",
-        "job-name",
-        "batch.kubernetes.io/job-name",
-    )
-)
-"""Labels that controllers use to find their pods. They differ for every Deployment revision and every Job, so
-publishing them would make each host's document much larger.
-"""
 
 
 class NodeSetup(Struct, frozen=True, kw_only=True):

@@ -1,11 +1,53 @@
-"""Suggests a remedy for a denied connection to a domain or a node. This module does no I/O."""
+"""Suggests a remedy for a denied connection. This module does no I/O."""
+
+import re
+from ipaddress import ip_network
+from typing import Final
 
 from msgspec.structs import replace
 
 from weavemesh.base.formatting import protocol_and_port
+from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.policy import model
+from weavemesh.policy.cluster_scope import PLAIN_HOSTS
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
+from weavemesh.policy.stable_labels import stable_labels
+
+_NAME: Final = r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
+_KUBERNETES_LABEL: Final = re.compile(rf"([a-z0-9.-]+/)?{_NAME}={_NAME}")
+_SELECTABLE_LABEL: Final = re.compile(r"[\w./-]+=\w([\w./@+ -]*[\w.-])?")
+"""Matches labels that the short form can express without quotes."""
+
+
+def selection(peer: Endpoint, *, subject: Endpoint, policy: model.Policy) -> tuple[str, str]:
+    """Return two phrases for the advice on how `policy` can allow a connection between its subject and `peer`.
+
+    The first asks the user to label the peer, and is empty if no label is needed. The second is the selector or
+    network that a new rule should allow.
+    """
+    entry, own = peer.entry, subject.entry
+    if entry is None or own is None or entry.kind not in ("pod", "container"):
+        return "", f"the network {ip_network(peer.address)}"
+    first, labels = _labels(entry, valid=_KUBERNETES_LABEL if own.namespace else _SELECTABLE_LABEL)
+    cluster = entry.labels.get(CLUSTER_LABEL)
+    if not entry.namespace:
+        return first, f"{labels},{CLUSTER_LABEL}={PLAIN_HOSTS}" if own.namespace else labels
+    if isinstance(policy, model.ShortFormPolicy):
+        fields = {"namespace": entry.namespace, "cluster": cluster, "labels": labels}
+        return first, "{" + ", ".join(f'{key}: "{value}"' for key, value in fields.items() if value) + "}"
+    if cluster != (own.labels.get(CLUSTER_LABEL, cluster) if own.namespace else None):
+        labels += f",{CLUSTER_LABEL}={cluster}" if cluster else f",!{CLUSTER_LABEL}"
+    return first, labels if own.namespace == entry.namespace else f"{labels} in the namespace {entry.namespace}"
+
+
+def _labels(entry: Entry, *, valid: re.Pattern[str]) -> tuple[str, str]:
+    usable = {key: value for key, value in entry.labels.items() if valid.fullmatch(f"{key}={value}")}
+    if labels := stable_labels(usable):
+        return "", ",".join(f"{key}={value}" for key, value in labels.items())
+    # Unlike a container's name, a pod's name changes with each deployment.
+    label = f"app={entry.name}" if entry.kind == "container" and valid.fullmatch(f"app={entry.name}") else "app=NAME"
+    return f"give {entry.display_name} a label that stays, such as {label}, and ", label
 
 
 def advised(
@@ -55,6 +97,6 @@ def _for_domain(name: str, port: str, denying: list[model.Policy]) -> str:
     best = min(denying, key=lambda policy: (not policy.domains, not policy.egress, policy.name))
     if best.tier != "namespace":
         return f"accept `domainNames: [{name}]` and {port} in an earlier rule"
-    if best.subject.namespace:
+    if not isinstance(best, model.ShortFormPolicy):
         return f"accept `domainNames: [{name}]` and {port} in a ClusterNetworkPolicy with `tier: Admin`"
     return f"add an egress rule for domain:{name} and {port} to {best.name}"

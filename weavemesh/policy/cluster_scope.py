@@ -1,9 +1,12 @@
-"""Restricts the selectors in a cluster's policies to the pods of that cluster. This module does no I/O.
+"""Decides which clusters, and whether plain hosts, a selector reaches. This module does no I/O.
 
-The restriction applies only if the cluster has a name, and not to selectors that already use CLUSTER_LABEL. Rules that
-block traffic, such as `deny` rules, keep matching the pods of all clusters. If they were restricted too, giving a
-cluster a name would allow traffic that was denied before.
+A selector admits only its own side, unless it names another: the pods of its named cluster, or on a plain host the
+containers. Rules that block traffic, such as `deny` rules, match the pods of all clusters. If they were restricted too,
+giving a cluster a name would allow traffic that was denied before.
 """
+
+from collections.abc import Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -11,42 +14,62 @@ from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy.model import DIRECTIONS, Direction, Peer, Pods, Policy, Rule
 from weavemesh.policy.selector import Requirement, Selector
 
+PLAIN_HOSTS: Final = "plain.hosts"
+"""The value of CLUSTER_LABEL that selects the containers and devices of plain hosts. No cluster's name has a dot."""
 
-def scoped(policy: Policy, cluster: str) -> Policy:
-    """Return a copy of the policy whose rules admit only pods of the named Kubernetes cluster.
 
-    `deny` rules, and selectors that explicitly name a cluster, can still match the pods of other clusters.
-    """
+def scoped(policy: Policy, cluster: str | None) -> Policy:
+    """Return the policy as a node enforces it. `cluster` is the name of the node's cluster, if it has one."""
 
     def scope(rule: Rule, direction: Direction) -> Rule:
         # Do not limit an egress `pass` rule to the pods of this cluster. If it were limited, connections to pods of
         # other clusters would reach later rules of the same tier, which might accept them by IP address.
         passes_egress = rule.action == "pass" and policy.tier == "admin" and direction == "egress"
         default = None if rule.action == "deny" or passes_egress else cluster
-        return replace(rule, peers=rule.peers and tuple(_peer(peer, default) for peer in rule.peers))
+        peers: list[Peer] = []
+        for peer in rule.peers or ():
+            if isinstance(peer, Pods):
+                peers += with_plain_hosts(in_cluster(peer, default) if cluster else peer)
+            else:
+                peers.append(peer)
+        return replace(rule, peers=rule.peers and tuple(peers))
 
     rules = {
         direction: written and tuple(scope(rule, direction) for rule in written)
         for direction in DIRECTIONS
         for written in [policy.rules(direction)]
     }
-    return replace(policy, subject=_pods(policy.subject, None), ingress=rules["ingress"], egress=rules["egress"])
+    subject = in_cluster(policy.subject, None) if cluster else policy.subject
+    return replace(policy, subject=subject, ingress=rules["ingress"], egress=rules["egress"])
 
 
-def _peer(peer: Peer, default: str | None) -> Peer:
-    return _pods(peer, default) if isinstance(peer, Pods) else peer
+def in_cluster(pods: Pods, default: str | None) -> Pods:
+    """Restrict `pods` to the cluster `default`, unless that is None or `pods` names a cluster itself.
 
-
-def _pods(pods: Pods, default: str | None) -> Pods:
-    """Return a copy of `pods` that selects only the pods of the cluster `default`, unless `pods` names a cluster
-    itself.
-
-    If `default` is None, no restriction is added. Selectors name a cluster with the label `weavemesh.io/cluster`. Only
-    pods have that label, so requirements on it are moved from the namespace selector to the pod selector.
+    Only pods have CLUSTER_LABEL, so requirements on it move from the namespace selector to the pod selector.
     """
-    moved = [requirement for requirement in pods.namespaces.requirements if requirement.key == CLUSTER_LABEL]
-    others = [requirement for requirement in pods.namespaces.requirements if requirement.key != CLUSTER_LABEL]
-    requirements = [*pods.pods.requirements, *moved]
-    if default is not None and all(requirement.key != CLUSTER_LABEL for requirement in requirements):
-        requirements.append(Requirement(CLUSTER_LABEL, "In", (default,)))
-    return Pods(Selector.of(*requirements), pods.namespace, Selector.of(*others))
+    on_cluster, rest = _split(pods)
+    if default is not None and not on_cluster:
+        on_cluster = [Requirement(CLUSTER_LABEL, "In", (default,))]
+    return replace(rest, pods=Selector.of(*rest.pods.requirements, *on_cluster))
+
+
+def with_plain_hosts(pods: Pods) -> Iterator[Pods]:
+    """Yield the selectors for pods and for containers that `pods` stands for. Only `In` can name PLAIN_HOSTS."""
+    on_cluster, rest = _split(pods)
+    if not any(requirement.operator == "In" and PLAIN_HOSTS in requirement.values for requirement in on_cluster):
+        yield pods
+        return
+    # In a cluster without a name, a pod could otherwise pass for a container by carrying the value as a label.
+    if Requirement(CLUSTER_LABEL, "In", (PLAIN_HOSTS,)) not in on_cluster:
+        yield pods
+    if Selector.of(*on_cluster).matches({CLUSTER_LABEL: PLAIN_HOSTS}) and rest.namespaces.matches({}):
+        yield Pods(rest.pods, namespace="")
+
+
+def _split(pods: Pods) -> tuple[list[Requirement], Pods]:
+    """Return the requirements on CLUSTER_LABEL, and the selector without them."""
+    parts = pods.pods.requirements, pods.namespaces.requirements
+    on_cluster = [requirement for part in parts for requirement in part if requirement.key == CLUSTER_LABEL]
+    of_pods, of_namespaces = (Selector.of(*set(part).difference(on_cluster)) for part in parts)
+    return on_cluster, Pods(of_pods, pods.namespace, of_namespaces)

@@ -5,17 +5,15 @@ the policies behind a denied packet, and decides which members of a multicast gr
 """
 
 from collections.abc import Sequence
-from ipaddress import ip_network
 from typing import Final, assert_never
 
 from msgspec import Struct
 
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
-from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
+from weavemesh.policy.advice import selection
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
-from weavemesh.policy.stable_labels import stable_labels
 
 _DNS_PORT: Final = 53
 _NAMES_MAX: Final = 3
@@ -184,52 +182,31 @@ def _evaluate_isolation(connection: _Connection) -> Decision | None:
 
     Return None if no such policy restricts the server's ingress or the client's egress, whichever is being evaluated.
     """
-    isolating = [(policy.name, rules) for policy, rules in connection.deciding("namespace")]
+    isolating = connection.deciding("namespace")
     if not isolating:
         return None
     if connection.subject.address == connection.peer.address:
         return Decision(True, (), "a pod cannot block access to itself")
-    for name, rules in isolating:
+    for policy, rules in isolating:
         if any(map(connection.matches, rules)):
-            return Decision(True, (name,), f"{name} allows it")
-    names = tuple(sorted(name for name, _ in isolating))
+            return Decision(True, (policy.name,), f"{policy.name} allows it")
+    names = tuple(sorted(policy.name for policy, _ in isolating))
     ports = ", without ports," if connection.port is None else f" and {connection.protocol}/{connection.port}"
     # For the remedy, prefer a policy that already has rules over a default-deny policy.
-    best = min(isolating, key=lambda pair: (not pair[1], pair[0]))[0]
-    first, peer = _selection(connection)
+    best = min(isolating, key=lambda pair: (not pair[1], pair[0].name))[0]
+    first, peer = selection(connection.peer, subject=connection.subject, policy=best)
+    remedy = f"{first}add an {connection.direction} rule for {peer}{ports} to {best.name}"
+    if connection.peer.entry is not None and connection.peer.is_unknown:
+        remedy = f"no selector can match {connection.peer.display_name} until its labels are known"
     return Decision(
         False,
         names,
         f"{_listed(names)} {'restricts' if len(names) == 1 else 'restrict'} "
         f"{connection.display_name}, and no rule allows it",
-        f"{first}add an {connection.direction} rule for {peer}{ports} to {best}",
+        remedy,
     )
 
 
 def _listed(names: Sequence[str]) -> str:
     *first, last = names if len(names) <= _NAMES_MAX else (*names[: _NAMES_MAX - 1], f"{len(names) - 2} others")
     return f"{', '.join(first)} and {last}" if first else last
-
-
-def _selection(connection: _Connection) -> tuple[str, str]:
-    """Return two phrases for the advice on how to allow a denied connection.
-
-    The first asks the user to label the remote pod, and is empty if no label is needed. The second is the selector or
-    network that a new rule should allow.
-    """
-    entry = connection.peer.entry
-    if entry is None or entry.kind not in ("pod", "container"):
-        return "", f"the network {ip_network(connection.peer.address)}"
-    pods = ",".join(f"{key}={value}" for key, value in stable_labels(entry.labels).items())
-    first = ""
-    if not pods:
-        # The advice proposes a new `app` label. Use a container's name as its value, but not a Kubernetes pod's name,
-        # which changes with each deployment.
-        pods = f"app={entry.name if entry.kind == 'container' else 'NAME'}"
-        first = f"give {entry.display_name} a label that stays, such as {pods}, and "
-    subject = connection.subject.entry
-    cluster = entry.labels.get(CLUSTER_LABEL)
-    if subject and entry.namespace and entry.is_described and cluster != subject.labels.get(CLUSTER_LABEL, cluster):
-        pods += f",{CLUSTER_LABEL}={cluster}" if cluster else f",!{CLUSTER_LABEL}"
-    is_near = subject is not None and subject.namespace == entry.namespace
-    return first, pods if is_near or not entry.namespace else f"{pods} in the namespace {entry.namespace}"

@@ -3,31 +3,41 @@
 import re
 from collections.abc import Iterator, Mapping
 from ipaddress import ip_network
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from weavemesh.base.problem import Problem
+from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import codes
 from weavemesh.policy.formats.read import read, split
-from weavemesh.policy.model import DIRECTIONS, Network, Peer, Pods, Policy
+from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Network, Peer, Pods, Policy
 
 _LIKE_DOMAIN: Final = re.compile(r"([a-z0-9-]+\.)+[a-z]{2,}")
 _LIKE_KEYWORD: Final = re.compile(r"(?i)all|(any|every)(one|body|thing|where)?|no(ne|body|thing)|null|nil|[0-9./]+")
 _LIKE_PLACEHOLDER: Final = re.compile(r"|None|null|.*[*${<].*")
-_NOT_EMPTY: Final = ("for", "from", "to", "ports", "podSelector", "matchLabels")
+_NOT_EMPTY: Final = ("for", "from", "to", "ports", "labels", "podSelector", "matchLabels")
 
 
 def ineffective_rules(policy: Policy) -> Iterator[Problem]:
     """Yield a warning for each selector or network in the policy that cannot work as intended."""
     mistakes = [*_mistakes(policy.subject, is_destination=False)]
     for direction in DIRECTIONS:
-        for peers in (rule.peers or () for rule in policy.rules(direction) or ()):
+        for rule in policy.rules(direction) or ():
+            # A `deny` rule for all namespaces has each selector twice: for pods, and for containers.
+            every = rule.peers or ()
+            peers = [peer for peer in every if not (_is_for_containers(peer) and Pods(peer.pods) in every)]
             for peer in peers:
                 mistakes += _mistakes(peer, is_destination=direction == "egress")
-                if peers[1:] and isinstance(peer, Pods) and peer.pods.requirements and peer.pods.matches({}):
+                if not (isinstance(peer, Pods) and Pods(peer.pods, namespace="") in every):
+                    continue
+                if peers[1:] and peer.pods.requirements and peer.pods.matches({}):
                     effect = "adds all other containers to its list, instead of making an exception"
                     mistakes.append((f"`{peer.pods}`", effect, "join the conditions in quotes, like 'app=web,!test'"))
     for text, effect, remedy in dict.fromkeys(mistakes):
         yield codes.RULE_INEFFECTIVE(f"{text} in {policy.name} {effect}", remedy=remedy, subject=policy.name)
+
+
+def _is_for_containers(peer: Peer) -> TypeGuard[Pods]:
+    return isinstance(peer, Pods) and peer.namespace == ""
 
 
 def _mistakes(peer: Peer, *, is_destination: bool) -> Iterator[tuple[str, str, str]]:
@@ -35,9 +45,14 @@ def _mistakes(peer: Peer, *, is_destination: bool) -> Iterator[tuple[str, str, s
     if isinstance(peer, Network) and ip_network(peer.block).is_multicast:
         effect = "matches nothing, because rules see the members of a multicast group and not its address"
         yield peer.block, effect, "select the members by their labels"
-    for requirement in peer.pods.requirements if isinstance(peer, Pods) else ():
+    for requirement in (*peer.pods.requirements, *peer.namespaces.requirements) if isinstance(peer, Pods) else ():
         text, as_label = str(requirement), "selects containers with a label of that name"
-        if is_destination and _LIKE_DOMAIN.fullmatch(text):
+        is_place = requirement.key in (NAMESPACE_NAME, CLUSTER_LABEL)
+        if is_place and _is_for_containers(peer):
+            yield f"`{text}`", as_label, "for pods, use a namespaceSelector, or write {namespace: NAME, cluster: NAME}"
+        elif is_place and {"any", "all"}.intersection(requirement.values):
+            yield f"`{text}`", "is compared literally", "leave the namespace or cluster out to match all"
+        elif is_destination and _LIKE_DOMAIN.fullmatch(text):
             yield text, f"{as_label}, not a domain", f"write domain:{text} if you mean the domain"
         elif _LIKE_KEYWORD.fullmatch(text):
             yield f"`{text}`", as_label, "write `any` alone for all, or a label like app=web"
@@ -53,7 +68,8 @@ def empty_values(document: Mapping[str, Any]) -> Iterator[Problem]:
         for key, value in _fields([*single["policies"].values()] if is_short else single["spec"]):
             if value in ("", None, []) or (isinstance(value, list) and "" in value):
                 name = read(single, is_local=True)[0].name
-                effect = "everything" if not is_short else "nothing" if value == [] else "every container"
+                every = "every pod" if key == "labels" else "every container"
+                effect = "everything" if not is_short else "nothing" if value == [] else every
                 sentence = f"`{key}` in {name} has an empty value, which matches {effect}"
                 yield codes.RULE_INEFFECTIVE(sentence, remedy="fill it in, unless you mean that", subject=name)
 

@@ -198,9 +198,19 @@ class Policy(Struct, frozen=True):
         peers = (peer for rule in self.egress or () for peer in rule.peers or () if isinstance(peer, Domains))
         return tuple(dict.fromkeys(name for peer in peers for name in peer.names))
 
+    @property
+    def pod_peers(self) -> tuple[Pods, ...]:
+        """The selectors in all rules."""
+        rules = (*(self.ingress or ()), *(self.egress or ()))
+        return tuple(peer for rule in rules for peer in rule.peers or () if isinstance(peer, Pods))
+
     def rules(self, direction: Direction) -> tuple[Rule, ...] | None:
         """Return the rules for a direction, or None if the policy does not apply to that direction."""
         return self.ingress if direction == "ingress" else self.egress
+
+
+class ShortFormPolicy(Policy, frozen=True):
+    """A policy that was written in the short form, so advice for it must use that syntax."""
 
 
 class Policies(Struct, frozen=True, dict=True):

@@ -202,6 +202,8 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     """
     fingerprint: str | None = None
     """Hash of the policies, equal on hosts with the same policies. None if the agent is too old to report it."""
+    mesh_file_selects_pods: bool = False
+    """Whether a rule of the mesh file names a Kubernetes namespace or cluster."""
 
 
 POLICIES = Request("GET", "/v1/policies", Nothing, tuple[PolicySummary, ...])

@@ -100,6 +100,7 @@ class PolicyService(Service):
             denied_egress=await self._denied("egress"),
             hosts=self._sources.hosts,
             fingerprint=policies.fingerprint,
+            mesh_file_selects_pods=self._sources.mesh_file_selects_pods,
         )
         return {"policy": status}
 

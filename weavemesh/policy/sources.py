@@ -37,7 +37,7 @@ from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
 from weavemesh.policy.cluster_scope import scoped
-from weavemesh.policy.formats.read import read, split
+from weavemesh.policy.formats.read import read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
 
@@ -206,6 +206,7 @@ class PolicySources(Service):
         self._scoped: tuple[tuple[Policy, ...], tuple[Policy, ...]] = (), ()
         self.policies = Policies()
         """All network policies that apply on this host, wherever they came from."""
+        self.mesh_file_selects_pods = False
         self.incomplete: Problem | None = None
         """The reason why this host may lack policies that a new container needs. None if it has all policies."""
         self.changed = Notifier[()]("a change of network policies")
@@ -329,6 +330,7 @@ class PolicySources(Service):
         policies, problems = source.read(MESH_FILE)
         if any(problem.code == codes.POLICY_INVALID.name for problem in problems):
             policies += read(if_invalid, is_local=True)
+        self.mesh_file_selects_pods = any(map(selects_pods, documents))
         self._change(MESH_FILE, source, (policies, problems))
 
     def set_incomplete(self, problem: Problem | None) -> None:
@@ -414,16 +416,16 @@ class PolicySources(Service):
         self.by_source[name], self._invalid[name] = reading
         # Duplicates are dropped, because a local policy may be a copy of a policy in the mesh file.
         every = tuple(dict.fromkeys(policy for name in sorted(self.by_source) for policy in self.by_source[name]))
-        if cluster := self._directory.clusters.own_name:
-            every = self._in_cluster(every, cluster)
+        if self.is_node:
+            every = self._in_cluster(every, self._directory.clusters.own_name)
         self.policies = Policies(
             every, self._cluster.namespaces, _with_mesh_addresses(self._cluster.nodes, self._node_peers)
         )
         for problem in self._invalid[name] if self._invalid[name] is not known else ():
             log(WARNING, Event.POLICY_INVALID, reason=str(problem))
 
-    def _in_cluster(self, policies: tuple[Policy, ...], cluster: str) -> tuple[Policy, ...]:
-        """Limit the selectors in the policies' rules to the pods of the named Kubernetes cluster.
+    def _in_cluster(self, policies: tuple[Policy, ...], cluster: str | None) -> tuple[Policy, ...]:
+        """Return the policies as the nodes of this cluster enforce them.
 
         The result is cached, because this method also runs on every change of the nodes, which leaves the policies
         unchanged.

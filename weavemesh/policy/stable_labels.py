@@ -7,6 +7,20 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+CONTROLLER_LABELS: Final = frozenset(
+    (
+        "controller-revision-hash",
+        "pod-template-generation",
+        "pod-template-hash",
+        "controller-uid",
+        "batch.kubernetes.io/controller-uid",
+        "job-name",
+        "batch.kubernetes.io/job-name",
+    )
+)
+"""Labels that controllers use to find their pods. They differ for every Deployment revision and every Job, so
+publishing them would make each host's document much larger.
+"""
 _PREFERRED_KEYS: Final = (
     ("app.kubernetes.io/name",),
     ("app",),

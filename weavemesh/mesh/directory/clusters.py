@@ -74,6 +74,7 @@ class Clusters(Service):
         self._mesh, self._peers, self._nodes, self._folder = mesh, peers, nodes, folder
         self.own = own
         self.own_name = own and own.name
+        self._sets_label = own is None or own.name is not None
         self.exist = own is not None
         self.are_several = False
         """True if the hosts that own addresses belong to more than one cluster."""
@@ -132,17 +133,20 @@ class Clusters(Service):
     def for_policies(self, peer: PeerName, entries: Iterable[Entry]) -> Iterator[Entry]:
         """Yield a host's entries as the network policies of this host see them.
 
-        If this host's cluster has a name, each pod's CLUSTER_LABEL is set to the name of the pod's cluster, or removed
-        if that cluster has no name. Any value that the pod declares itself is ignored. The pods of an unconfirmed host
-        are treated as if their labels were unknown.
+        Each pod's CLUSTER_LABEL is set to the name of the pod's cluster, or removed if that cluster has no name. Any
+        value that the pod declares itself is ignored. The pods of a host whose cluster is unconfirmed or unknown are
+        treated as if their labels were unknown.
+
+        The label is an ordinary one in a cluster without a name, and for the containers that a plain host sees.
         """
-        if self.own_name is None:
+        if not self._sets_label:
             yield from entries
             return
-        cluster, is_known = self.of(peer), not self.is_unconfirmed(peer)
+        cluster = self.of(peer)
+        is_known = not self.is_unconfirmed(peer) if self.own else peer in self._claims or peer == self._peers.own_name
         added = {CLUSTER_LABEL: cluster.name} if cluster and cluster.name and is_known else {}
         for entry in entries:
-            if entry.kind in ("pod", "container"):
+            if entry.kind in ("pod", "container") and (self.own or entry.namespace):
                 labels = {key: value for key, value in entry.labels.items() if key != CLUSTER_LABEL} | added
                 yield replace(entry, labels=labels, is_described=entry.is_described and is_known)
             else:
@@ -240,7 +244,7 @@ class Clusters(Service):
             return
         ids = {cluster.id for cluster in (self.own, *map(self.of, self._owners)) if cluster}
         self.exist, self.are_several = bool(ids), len(ids) > 1
-        for peer in peers if self.own_name else ():
+        for peer in peers if self._sets_label else ():
             if peer in self._owners and self.is_unconfirmed(peer):
                 self._unconfirmed_since.setdefault(peer, time.monotonic())
             else:

@@ -51,6 +51,22 @@ def version_problems(
         )
 
 
+def without_pod_selectors(peers: Iterable[PeerStatus]) -> list[PeerStatus]:
+    """Return the plain hosts that reject a policy which selects pods. Nodes do not read such policies."""
+    return [peer for peer in peers if peer.node is None and (release_of(peer.version or "") or (0, 5)) < (0, 5)]
+
+
+def pod_selector_problems(peers: Iterable[PeerStatus]) -> Iterator[Problem]:
+    """Yield a problem for the hosts that cannot read a mesh file which selects pods."""
+    if old := without_pod_selectors(peer for peer in peers if peer.reachable and peer.config and peer.config.revision):
+        yield codes.HOST_TOO_OLD(
+            f"the mesh file selects pods, which needs release 0.5, so containers on {join_display_names(old)} lack "
+            "these policies and are isolated instead",
+            remedy="upgrade weavemesh there",
+            peers=[peer.name for peer in old],
+        )
+
+
 def _are_neighbours(older: Series, newer: Series) -> bool:
     """Return whether two release series are adjacent.
 

@@ -10,6 +10,8 @@ from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any, Final
 
+from msgspec.structs import astuple
+
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.policy.formats import file_syntax
@@ -33,7 +35,7 @@ class PolicyFiles:
     def __init__(self) -> None:
         self.documents: list[dict[str, Any]] = []
         self._by_name: dict[str, tuple[object, str]] = {}
-        """Each policy and its location (file and line), by policy name."""
+        """Each policy's fields and its location (file and line), by policy name."""
         self._namespace = ""
         self._skipped: Counter[str] = Counter()
         self._warnings: list[str] = []
@@ -127,8 +129,8 @@ class PolicyFiles:
         repeated = set()
         for policy in policies:
             if policy.name not in self._by_name:
-                self._by_name[policy.name] = policy, place
-            elif self._by_name[policy.name][0] == policy:
+                self._by_name[policy.name] = astuple(policy), place
+            elif self._by_name[policy.name][0] == astuple(policy):
                 repeated.add(policy.name)
             else:
                 sentence = f"another policy has the name {policy.name}, too ({self._by_name[policy.name][1]})"

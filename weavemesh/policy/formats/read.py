@@ -1,16 +1,19 @@
 """Parses a policy document in any supported format. This module does no I/O."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, assert_never
 
 from msgspec.structs import replace
 
+from weavemesh.mesh.directory.model import CLUSTER_LABEL
+from weavemesh.policy.cluster_scope import in_cluster, with_plain_hosts
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
 from weavemesh.policy.formats.short_form import read_short_form
-from weavemesh.policy.model import Domains, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
+from weavemesh.policy.model import NAMESPACE_NAME, Domains, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING
+from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 """Matches valid policy names. As in Kubernetes, these are DNS subdomain names."""
@@ -41,6 +44,15 @@ def read(document: Mapping[str, Any], *, is_local: bool = False) -> tuple[Policy
         ) from invalid
 
 
+def selects_pods(document: Mapping[str, Any]) -> bool:
+    """Return whether a valid document names a namespace or cluster in a rule, which releases before 0.5 reject."""
+    try:
+        policies = _read(document, is_strict=True)
+    except PolicyInvalid:
+        return False
+    return any(peer.namespaces != EVERYTHING for policy in policies for peer in policy.pod_peers)
+
+
 def _read(document: Mapping[str, Any], *, is_strict: bool) -> tuple[Policy, ...]:
     match document:
         case {"kind": "NetworkPolicy"}:
@@ -68,7 +80,7 @@ def display_name(document: Mapping[str, Any]) -> str:
 
 
 def _local_policy(policy: Policy) -> Policy:
-    """Adapt a policy to hosts without Kubernetes. Raises PolicyInvalid if its name is invalid or it uses namespaces."""
+    """Adapt a policy to hosts without Kubernetes. Raises PolicyInvalid if they cannot enforce it."""
     if not _NAME.fullmatch(policy.name.rpartition("/")[2]):
         raise PolicyInvalid(
             f"{policy.name!r} cannot be the name of a policy", remedy="use lower-case letters, digits, `-` and `.`"
@@ -79,7 +91,8 @@ def _local_policy(policy: Policy) -> Policy:
             return given
         if _has_nodes(given):
             return closed_rule(accepts=given.action == "accept")[0]
-        return replace(given, peers=tuple(map(_local_peer, given.peers)))
+        denies = given.action == "deny"
+        return replace(given, peers=tuple(local for peer in given.peers for local in _local_peers(peer, denies=denies)))
 
     return replace(
         policy,
@@ -102,21 +115,41 @@ def _containers(pods: Pods) -> Pods:
     """
     if pods.namespace or pods.namespaces != EVERYTHING:
         raise PolicyInvalid(
-            f"it selects a namespace ({pods.namespace or pods.namespaces}), but containers on hosts without "
+            f"it applies to a namespace ({pods.namespace or pods.namespaces}), but containers on hosts without "
             "Kubernetes have none",
-            remedy="remove `namespace` and all namespace selectors, and select labels or addresses instead",
+            remedy="select containers by their labels, or apply a policy for pods with `kubectl`",
         )
     return Pods(pods.pods, namespace="")
 
 
-def _local_peer(peer: Peer) -> Peer:
+def _local_peers(peer: Peer, *, denies: bool) -> Iterator[Peer]:
     match peer:
+        case Pods() if peer.namespaces != EVERYTHING:
+            _require_known_labels(peer)
+            yield from with_plain_hosts(in_cluster(peer, None))
         case Pods():
-            return _containers(peer)
+            yield _containers(peer)
+            # A selector for all namespaces admits only containers, but denies pods too.
+            if denies:
+                yield peer
         case Network() | Domains() | Nodes() | Resolvers():
-            return peer
+            yield peer
         case _:
             assert_never(peer)
+
+
+def _require_known_labels(pods: Pods) -> None:
+    """Raise PolicyInvalid if a selector for pods needs a label that only their own cluster knows."""
+    if keys := {requirement.key for requirement in pods.namespaces.requirements} - {NAMESPACE_NAME, CLUSTER_LABEL}:
+        raise PolicyInvalid(
+            f"it selects a namespace by the label {min(keys)}, but hosts without Kubernetes know only its name",
+            remedy=f"select namespaces by {NAMESPACE_NAME}, and clusters by {CLUSTER_LABEL}",
+        )
+    if keys := {requirement.key for requirement in pods.pods.requirements} & CONTROLLER_LABELS:
+        raise PolicyInvalid(
+            f"it selects pods by the label {min(keys)}, which nodes do not publish to hosts without Kubernetes",
+            remedy="add a label of your own to the pod template, and select that",
+        )
 
 
 def _has_nodes(rule: Rule) -> bool:

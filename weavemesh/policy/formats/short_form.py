@@ -6,6 +6,7 @@ policies:
     in:                         # or `any`, or `none`
       - from: app=web
         ports: tcp/5432
+      - from: {namespace: shop, cluster: east, labels: app=web}    # Kubernetes pods
       - from: [198.51.100.0/24, "!198.51.100.7"]
         ports: [tcp/5000-5999, udp/53]
     # Without `out`, the containers may connect to any address.
@@ -18,13 +19,17 @@ policies:
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Literal, cast
+from typing import Any, Final, Literal, TypeVar, cast
 
 from msgspec import UNSET, Struct, UnsetType, field
 
+from weavemesh.base.types import CLUSTER_NAME
+from weavemesh.mesh.directory.model import CLUSTER_LABEL
+from weavemesh.policy import model
+from weavemesh.policy.cluster_scope import PLAIN_HOSTS
 from weavemesh.policy.formats.fields import InvalidValue, convert, domain, is_proper_subnet, network
 from weavemesh.policy.model import Domains, Network, Peer, Pods, Policy, PortRange, Protocol, Resolvers, Rule
-from weavemesh.policy.selector import EVERYTHING, Selector
+from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
 ANY: Final = "any"
 DOMAIN: Final = "domain:"
@@ -33,29 +38,60 @@ _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
 _PORTS = re.compile(r"(tcp|udp|sctp)(?:/(\d{1,5})(?:-(\d{1,5}))?)?")
 _NETWORK = re.compile(r"[0-9.]+(/.*)?|[0-9a-fA-F]*:.*")
 
+T = TypeVar("T")
 _Texts = str | tuple[str, ...]
 
 
 class _Fields(Struct, frozen=True, forbid_unknown_fields=True): ...
 
 
+class _PodPeer(_Fields, frozen=True):
+    """Kubernetes pods. This is a table because release 0.4.0 would take most texts for the labels of containers."""
+
+    namespace: _Texts | UnsetType = UNSET
+    cluster: _Texts | UnsetType = UNSET
+    labels: str = ANY
+
+    def __post_init__(self) -> None:
+        self.read()
+
+    def read(self) -> Pods:
+        fields = (model.NAMESPACE_NAME, "namespace", self.namespace), (CLUSTER_LABEL, "cluster", self.cluster)
+        named = [Requirement(key, "In", _names(given, what)) for key, what, given in fields if given is not UNSET]
+        if not named:
+            raise InvalidValue(
+                "it names no `namespace` or `cluster`",
+                remedy="add one for pods, or write only the labels for containers",
+            )
+        return Pods(_pods(self.labels).pods, None, Selector.of(*named))
+
+
+_Peers = str | _PodPeer | tuple[str | _PodPeer, ...]
+
+
 class _Rule(_Fields, frozen=True, kw_only=True):
     ports: _Texts | UnsetType = UNSET
-    peers: _Texts
+    peers: _Peers
 
     def __post_init__(self) -> None:
         self.read()
 
     def read(self) -> Rule:
         ports = None if self.ports is UNSET else tuple(map(_ports, _list(self.ports)))
-        return Rule(peers=_peers(_list(self.peers)), ports=ports)
+        peers = _peers(self.texts)
+        pods = [peer.read() for peer in _list(self.peers) if isinstance(peer, _PodPeer)]
+        return Rule(peers=None if peers is None else (*peers, *pods), ports=ports)
+
+    @property
+    def texts(self) -> list[str]:
+        return [peer for peer in _list(self.peers) if isinstance(peer, str)]
 
 
 class _IngressRule(_Rule, frozen=True, kw_only=True):
-    peers: _Texts = field(name="from")
+    peers: _Peers = field(name="from")
 
     def __post_init__(self) -> None:
-        if any(text.startswith(DOMAIN) for text in _list(self.peers)):
+        if any(text.startswith(DOMAIN) for text in self.texts):
             raise InvalidValue(
                 "a domain cannot be the source of a connection",
                 remedy="name its networks, or use it with `out` and `to`",
@@ -64,7 +100,7 @@ class _IngressRule(_Rule, frozen=True, kw_only=True):
 
 
 class _EgressRule(_Rule, frozen=True, kw_only=True):
-    peers: _Texts = field(name="to")
+    peers: _Peers = field(name="to")
 
 
 class _Policy(_Fields, frozen=True, kw_only=True):
@@ -87,7 +123,9 @@ def read_short_form(document: Mapping[str, Any]) -> tuple[Policy, ...]:
     policies = []
     for name, given in convert(document, _Document).policies.items():
         policy = convert(given, _Policy, at=f"policies.{name}")
-        policies.append(Policy(name, _pods(policy.subject), _rules(policy.ingress), _rules(policy.egress)))
+        policies.append(
+            model.ShortFormPolicy(name, _pods(policy.subject), _rules(policy.ingress), _rules(policy.egress))
+        )
     return tuple(policies)
 
 
@@ -101,8 +139,18 @@ def _rules(given: Literal["any", "none"] | Sequence[_Rule] | UnsetType) -> tuple
     return (*rules, _DNS) if has_domain else rules
 
 
-def _list(given: _Texts) -> tuple[str, ...]:
-    return (given,) if isinstance(given, str) else given
+def _list(given: T | tuple[T, ...]) -> tuple[T, ...]:
+    return given if isinstance(given, tuple) else (given,)
+
+
+def _names(given: _Texts, what: str) -> tuple[str, ...]:
+    """Return the names of namespaces or clusters. Raises InvalidValue if there is none, or one is malformed."""
+    for name in _list(given) or ("",):
+        # The names of namespaces have the same form as those of clusters.
+        if not CLUSTER_NAME.fullmatch(name) and (what, name) != ("cluster", PLAIN_HOSTS):
+            remedy = f"write a name in lower case, or a list of names; without `{what}`, any {what} matches"
+            raise InvalidValue(f"{name!r} is not the name of a {what}", remedy=remedy)
+    return _list(given)
 
 
 def _pods(text: str) -> Pods:
@@ -112,6 +160,8 @@ def _pods(text: str) -> Pods:
         remedy = "write it like app=web or 'app in (web, api),!test'"
         if text.startswith("*."):
             remedy = f"write {DOMAIN}{text} if you mean these domains"
+        elif re.search("(namespace|cluster):", text):
+            remedy = "in a rule, select pods like {namespace: shop, labels: app=web}, without quotes"
         raise InvalidValue(str(error), remedy=remedy) from error
 
 

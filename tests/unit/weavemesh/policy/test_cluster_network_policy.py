@@ -132,11 +132,11 @@ def test_without_kubernetes_rules_with_nodes_are_closed_and_recorded():
     )
 
 
-def test_without_kubernetes_it_is_about_all_containers():
+def test_without_kubernetes_it_protects_all_containers_and_denies_pods_too():
     parsed = policy(is_local=True, ingress=[{"action": "Deny", "from": [{"namespaces": {}}]}])
-    assert (parsed.subject, parsed.ingress) == (Pods(namespace=""), (Rule("deny", (Pods(namespace=""),)),))
+    assert (parsed.subject, parsed.ingress) == (Pods(namespace=""), (Rule("deny", (Pods(namespace=""), Pods())),))
 
 
-def test_without_kubernetes_no_namespace_can_be_selected():
-    with pytest.raises(PolicyInvalid, match="remove `namespace` and all namespace selectors"):
+def test_without_kubernetes_a_namespace_has_only_its_name():
+    with pytest.raises(PolicyInvalid, match="by the label team, but hosts without Kubernetes know only its name"):
         policy(is_local=True, ingress=[{"action": "Deny", "from": [{"namespaces": HAS_TEAM}]}])

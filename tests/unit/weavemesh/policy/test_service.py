@@ -113,16 +113,14 @@ def cluster_policy(*egress):
 
 def asked_on_node(tmp_path, check, *others, spec=None):
     """Run `check` on a node with the pod `shop/db`. The pods in `others` run on another node."""
-    host = Host(tmp_path)
+    host = Host(tmp_path, is_node=True)
 
     async def scenario(directory, pool):
         directory.put("db", Entry(DB, "db", "pod", "shop"))
         host.say(OTHER, *others)
         parts = PolicyParts(host, directory, pool)
-        parts.sources.is_node = True
-        if spec is not None:
-            pod = {"metadata": {"namespace": "shop", "name": "db"}, "spec": spec}
-            await directory.set_pods([read_pod(msgspec.Raw(msgspec.json.encode(pod))).details])
+        pod = {"metadata": {"namespace": "shop", "name": "db"}, "spec": spec or {}}
+        await directory.set_pods([read_pod(msgspec.Raw(msgspec.json.encode(pod))).details])
         await check(parts)
 
     asyncio.run(host.run(scenario))

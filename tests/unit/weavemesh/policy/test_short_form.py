@@ -5,7 +5,7 @@ import yaml
 
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.read import read, split
-from weavemesh.policy.model import Domains, Network, Pods, Policy, PortRange, Resolvers, Rule
+from weavemesh.policy.model import Domains, Network, Pods, PortRange, Resolvers, Rule, ShortFormPolicy
 from weavemesh.policy.selector import Selector
 
 DATABASE = """
@@ -35,7 +35,7 @@ def containers(labels=""):
 
 def test_the_short_form_means_the_same_as_a_network_policy():
     database, closed = read(yaml.safe_load(DATABASE), is_local=True)
-    assert database == Policy(
+    assert database == ShortFormPolicy(
         "database",
         containers("app=db"),
         ingress=(
@@ -46,7 +46,7 @@ def test_the_short_form_means_the_same_as_a_network_policy():
             ),
         ),
     )
-    assert closed == Policy("closed", containers(), ingress=(), egress=(Rule(),))
+    assert closed == ShortFormPolicy("closed", containers(), ingress=(), egress=(Rule(),))
 
 
 def test_each_policy_of_a_document_can_be_kept_by_itself():

@@ -94,6 +94,22 @@ def test_a_cluster_without_a_name_changes_no_label_and_stores_nothing(tmp_path):
     assert not (tmp_path / clusters.FILE).exists()
 
 
+def test_a_plain_host_labels_pods_with_their_cluster_and_leaves_containers_alone(tmp_path):
+    async def scenario(directory):
+        assert seen(directory) == UNKNOWN, "a rule may deny the cluster that its host has yet to name"
+        changed = []
+        directory.host_changed.watch(changed.append)
+        for name in ("west", None):
+            changed.clear()
+            claim(host, Cluster("other", name))
+            assert seen(directory) == name and OTHER in changed
+        host.say(OTHER, replace(WEB, kind="container", namespace=""))
+        assert seen(directory) == "east"
+
+    host = Host(tmp_path)
+    play(host, scenario)
+
+
 def test_confirmed_nodes_outlast_a_lost_annotation_and_a_restart(east):
     async def first(directory):
         changed = []

@@ -19,7 +19,7 @@ from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import nothing_found, read_into
+from weavemesh.cli.shared.policy_files import nothing_found, read_into, require_pod_selectors
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
@@ -30,7 +30,7 @@ from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS
-from weavemesh.policy.formats.read import read
+from weavemesh.policy.formats.read import read, selects_pods
 from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
@@ -110,6 +110,7 @@ def apply(
     after = written.content(peers=_gateways(before, state=state, report=report), before=before, mesh=mesh)
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
+    _check_releases(before, after, report=report)
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
     _warn(after, gateways=state.gateways)
@@ -145,6 +146,18 @@ def _show(agent: ApiClient) -> Result:
     content, number = (revision.content(), revision.number) if revision else (Content(), 0)
     text = mesh_file.as_text(content)
     return Result(requests.Shown(revision=number, file=text), [f"# revision {number}\n{text}"])
+
+
+def _check_releases(before: Content, after: Content, *, report: StatusReport) -> None:
+    """Raise UserError if the file begins to select pods although a host cannot read that."""
+    try:
+        if any(map(selects_pods, after.policies.values())):
+            require_pod_selectors(report)
+    except UserError as error:
+        if not any(map(selects_pods, before.policies.values())):
+            raise
+        # That host's containers are closed already, and it must not keep the admin from taking access away.
+        print_note(f"warning: {error}")
 
 
 def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:

@@ -258,10 +258,10 @@ class PolicySources(Service):
     async def published(self, peer: PeerName) -> Policies:
         """Return the policies that another host has published, skipping any that cannot be parsed.
 
-        If that host uses the mesh file, the policies in the mesh file are included.
+        If that is a plain host that uses the mesh file, the policies in the mesh file are included.
         """
         local = await asyncio.to_thread(_readable, self._directory.policies(peer))
-        config = self.config_of(peer)
+        config = None if self._directory.clusters.of(peer) else self.config_of(peer)
         return Policies((*local.policies, *(self.by_source.get(MESH_FILE, ()) if config and config.revision else ())))
 
     def config_of(self, peer: PeerName) -> ConfigSummary | None:

@@ -240,6 +240,10 @@ class Allocator:
         ring = self._state.ring
         return () if ring is None else tuple(block.network() for block in ring.blocks_of(owner))
 
+    def is_gone(self, owner: Owner) -> bool:
+        """Return whether a peer that still owns addresses has left or was removed."""
+        return self._state.ring is not None and owner in self._reclaim.gone()
+
     def usable(self) -> tuple[IPv4Network, ...]:
         """Return the ranges from which we may currently assign addresses to pods."""
         blocks = () if self._state.is_paused else self._state.space.blocks

@@ -12,7 +12,7 @@ import pytest
 from tests.toolkit.agent import addresses_of, resolve, share_secret, undisturbed, wait_until_connected, without_ids
 from tests.toolkit.lab import wait_until
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
-from weavemesh.mesh.directory.model import CLUSTER_LABEL, PodDetails
+from weavemesh.mesh.directory.model import CLUSTER_LABEL, Endpoint, NamedPort, PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
@@ -59,7 +59,7 @@ def admitting(labels):
 @pytest.fixture(scope="module")
 def mesh(module_lab):
     """The cluster east has no name yet. The pod web of west claims to be in east."""
-    east1, east2, west1, plain = machines = module_lab.lan("east1", "east2", "west1", "plain")
+    east1, east2, west1, plain, spare = machines = module_lab.lan("east1", "east2", "west1", "plain", "spare")
     share_secret(*machines)
     start(east1, "uid-east/n1", "")
     start(east2, "uid-east/n2", "")
@@ -70,7 +70,7 @@ def mesh(module_lab):
     describe(east2, "web")
     describe(west1, "web", labels={CLUSTER_LABEL: "east"})
     wait_until_connected(db, near, far)
-    return SimpleNamespace(east1=east1, east2=east2, west1=west1, plain=plain, db=db, near=near, far=far)
+    return SimpleNamespace(east1=east1, east2=east2, west1=west1, plain=plain, spare=spare, db=db, near=near, far=far)
 
 
 @pytest.fixture(scope="module")
@@ -161,6 +161,36 @@ def test_every_host_resolves_the_ready_pods_of_an_exported_service(named):
     wait_for(all=[named.far])
 
 
+def test_pods_of_a_headless_service_have_names_that_policies_and_why_know(named):
+    def dig(*query):
+        return sorted(named.db.run("dig", "+short", "+nocookie", "@169.254.1.1", *query).stdout.splitlines())
+
+    def why(name, port):
+        return " ".join(named.east1.weavemesh("why", "demo/db", name, f"tcp/{port}").stdout.split())
+
+    apply(named.east1)
+    endpoints = {"api": Endpoint("web-0", (NamedPort("sql", "TCP", PORT),))}
+    for node in (named.east2, named.west1):
+        pod = PodDetails("demo", "web", {"app": "web"}, (), exports={"api": True}, endpoints=endpoints)
+        node.agent.ask(SET_PODS, PodsRequest(pods=(pod,)))
+    stop_node(named.west1)
+    start(named.west1, "uid-west/n2", "west")
+    describe(named.west1, "web", exports=None)
+    near, far = (f"web-0.api.demo.{cluster}.svc.mesh.internal" for cluster in ("east", "west"))
+    query, records = ("SRV", "_sql._tcp.api.demo.svc.mesh.internal"), [f"0 1 {PORT} {name}." for name in (near, far)]
+    wait_until(lambda: dig(*query) == dig("+tcp", *query) == records, what="both SRV records")
+    assert dig("-x", str(named.far.ipv6)) == [f"{far}."]
+    assert f"tcp/80 is probably closed: the pod serves tcp/{PORT}" in why("api.demo.svc.mesh.internal", 80)
+    assert "closed" not in why(far, PORT)
+    rules = [
+        {"action": "Accept", "to": [{"domainNames": ["*.api.demo.west.svc.mesh.internal"]}]},
+        {"action": "Deny", "to": [{"namespaces": {}}]},
+    ]
+    apply(named.east1, {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": rules})
+    assert "egress is allowed" in why(far, PORT) and "egress is denied" in why(near, PORT)
+    assert named.db.reaches(*dig(far), PORT, seconds=10) and not named.db.reaches(*dig(near), PORT, seconds=0.3)
+
+
 def test_commands_show_the_cluster_and_prefer_their_own(named):
     apply(named.east1)
     east1 = named.east1
@@ -177,3 +207,15 @@ def test_commands_show_the_cluster_and_prefer_their_own(named):
     flows = json.loads(east1.weavemesh("flows", "--json").stdout)
     assert ("west", "east") in [(flow["source_cluster"], flow["destination_cluster"]) for flow in flows]
     assert "west/demo/web" in east1.weavemesh("flows").stdout
+
+
+def test_a_node_that_replaces_a_removed_one_gets_its_name(named):
+    old = named.west1.status()["agent"]["name"]
+    stop_node(named.west1)
+    named.west1.run("ip", "link", "set", "eth0", "down")
+    start(named.spare, "uid-west/n2", "west")
+    wait_until(lambda: not resolve(named.plain, old), what="the old node to be down")
+    assert resolve(named.plain, "n2.west") == []
+    wait_until(lambda: named.east1.weavemesh("rmpeer", old, check=False).returncode == 0, what="the removal")
+    wanted = addresses_of(named.spare)[:1]
+    wait_until(lambda: resolve(named.plain, "n2.west") == resolve(named.spare, "n2.west") == wanted, what="the name")

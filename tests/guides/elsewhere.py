@@ -99,11 +99,12 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/clusters.md": {
             "Join": (1, 2),
             "Export a Service": (1,),
+            "A database across clusters": (1, 2, 3),
             "Allow another cluster's pods": (1,),
             "Rotate the secret": (1,),
             "Leave": (1,),
         },
-        "docs/guides/dns.md": {"Kubernetes": (1,)},
+        "docs/guides/dns.md": {"Kubernetes": (1,), "Reverse names in Kubernetes": (1,)},
     },
     "tests/kubernetes/test_plugin.py": {"docs/guides/kubectl.md": {"The role": (1,), "Commands": (1,)}},
     "tests/kubernetes/test_reset.py": {"docs/guides/rebuilding-clusters.md": {"Reset a node": (1,)}},

@@ -193,13 +193,13 @@ def wait_until_service(pod: RunningPod, address: str, names: Set[str], *, port: 
 
 
 def look_up(cluster: Cluster, pod: RunningPod, name: str, *, kind: str = "A") -> set[str] | None:
-    """Return the addresses that the cluster's DNS gives a pod for a full name; None if no server responds."""
+    """Return the records that the cluster's DNS gives a pod for a full name; None if no server responds."""
     query = dns.message.make_query(name, kind)
     try:
         response = pod.network.call(lambda: dns.query.udp(query, cluster.installer.dns_service_ip, timeout=HTTP_S))
     except (OSError, dns.exception.Timeout):
         return None
-    return {record.address for rrset in response.answer if rrset.rdtype == query.question[0].rdtype for record in rrset}
+    return {str(record) for rrset in response.answer if rrset.rdtype == query.question[0].rdtype for record in rrset}
 
 
 def unanswered(pods: Sequence[RunningPod], addresses: Iterable[str]) -> list[str]:

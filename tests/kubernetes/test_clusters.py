@@ -1,16 +1,21 @@
 """Two clusters with equal names and ranges join one mesh by the guide. The tests run in the order of its life."""
 
 import json
+import re
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from ipaddress import ip_address
 from types import SimpleNamespace
 
 import pytest
 import yaml
 
 from tests.kubernetes.administrator import Administrator
+from tests.kubernetes.kubeadm_images import REPOSITORY, tags
 from tests.kubernetes.pod import apply, look_up, pods_of, start_pods, web
 from tests.kubernetes.product import NAMESPACE, Mesh
-from tests.kubernetes.two_clusters import set_ready, shop, two_clusters
+from tests.kubernetes.programs import programs_folder
+from tests.kubernetes.two_clusters import host_volume, set_ready, shop, two_clusters
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.agent import SECRET_FILE, resolve
 from tests.toolkit.device import bring_up_device
@@ -27,9 +32,10 @@ MOUNTED_S = 240.0
 @pytest.fixture(scope="module")
 def clusters(_can_run):
     with two_clusters() as (east, west):
-        (block,) = blocks("docs/guides/dns.md", "Kubernetes")
+        headings = ("Kubernetes", "Reverse names in Kubernetes")
+        added = "".join(blocks("docs/guides/dns.md", heading)[0].text for heading in headings)
         for cluster in (east, west):
-            cluster.kubeadm.write_corefile(f"{cluster.kubeadm.corefile()}\n{block.text}")
+            cluster.kubeadm.write_corefile(f"{cluster.kubeadm.corefile()}\n{added}")
         yield east, west
 
 
@@ -145,6 +151,7 @@ def test_exported_services_follow_readiness(both):
         wait_for_answer(one, "db.shop.svc", east, west)
         wait_for_answer(one, "db.shop.east.svc", east)
     assert "leads to east/shop/db" in west.mesh.run("n1", "why", "shop/web", "db.shop.svc.mesh.internal", "tcp/8080")
+    assert "the pod serves tcp/8080" in west.mesh.run("n1", "why", "shop/web", "db.shop.svc.mesh.internal", "tcp/80")
     set_ready(east.cluster, is_ready=False)
     wait_for_answer(west, "db.shop.svc", west)
     set_ready(east.cluster, is_ready=True)
@@ -152,6 +159,62 @@ def test_exported_services_follow_readiness(both):
     wait_for_answer(west, "db.shop.svc", east)
     west.cluster.kubectl("-n", "shop", "label", "service", "db", "weavemesh.io/export=true")
     wait_for_answer(east, "db.shop.svc", east, west)
+
+
+@pytest.fixture
+def etcd(both, tmp_path):
+    """Start the guide's etcd, with the members of each cluster behind its NAT. Yield the guide's etcdctl command."""
+    manifest, applying, client = blocks(PAGE, "A database across clusters")
+    image = f"image: {REPOSITORY}/etcd:{tags()['etcd']}"
+    (tmp_path / "etcd.yaml").write_text(re.sub(r"image: \S+", image, manifest.text))
+    for one in both:
+        apply(one.cluster, host_volume("wm-one", node="n2"), host_volume("wm-two", node="n2"))
+    both[0].run(applying.text.replace("etcd.yaml", str(tmp_path / "etcd.yaml")))
+    yield f"{programs_folder()}/bin/{client.text.strip()} --command-timeout=30s --dial-timeout=30s"
+    for one in both:
+        one.cluster.kubectl("-n", "shop", "delete", "statefulset/etcd", "service/etcd")
+
+
+def test_etcd_spans_both_clusters_and_takes_writes_while_the_agents_are_replaced(both, etcd, tmp_path):
+    east, west = both
+    resolv_conf, name = tmp_path / "resolv.conf", "etcd-0.etcd.shop.west.svc.mesh.internal"
+    resolv_conf.write_text(west.cluster.kubectl("-n", "shop", "exec", "web", "--", "cat", "/etc/resolv.conf"))
+
+    def run(command):
+        return west.web.run("unshare", "-m", "sh", "-c", f"mount --bind {resolv_conf} /etc/resolv.conf && {command}")
+
+    def wait_for_members():
+        (member,) = pods_of(west.cluster, "etcd", count=1)
+        reverse = ip_address(member.address).reverse_pointer
+        for one, query, kind, wanted in (
+            (east, name, "A", member.address),
+            (east, reverse, "PTR", f"{name}."),
+            (west, reverse, "PTR", "etcd-0.etcd.shop.svc.cluster.local."),
+        ):
+            wait_until(lambda: look_up(one.cluster, one.web, query, kind=kind) == {wanted}, what=wanted)  # noqa: B023
+        health = etcd.replace("put greeting hello", "endpoint health") + " 2>&1"
+        wait_until(lambda: run(health).stdout.count("is healthy") == 3, what="three healthy members")
+
+    def update():
+        for one in both:
+            one.cluster.kubectl("-n", NAMESPACE, "rollout", "restart", "daemonset/weavemesh")
+        for one in both:
+            one.mesh.wait_for_rollout()
+
+    wait_for_members()
+    # Each write looks up all names again, at a random one of CoreDNS's pods. These writes fill their caches.
+    writes = [run(etcd) for _ in range(20)]
+    with ThreadPoolExecutor() as pool:
+        updated = pool.submit(update)
+        while not updated.done():
+            writes.append(run(etcd))
+        updated.result()
+    assert [write.stderr for write in writes if write.returncode] == []
+    west.cluster.kubectl("-n", "shop", "delete", "pod", "etcd-0")
+    wait_for_members()
+    stored = json.loads(run(etcd.replace("put greeting hello", "get greeting -w json")).stdout)
+    assert stored["kvs"][0]["version"] >= len(writes) > 20
+    print("WRITES", len(writes))
 
 
 def test_a_plain_host_its_container_and_its_device_resolve_them(both):

@@ -37,3 +37,15 @@ def set_ready(cluster, *, is_ready):
     """Let the readiness probe of the pod db succeed or fail."""
     names = ("/www/hidden", "/www/hostname")
     cluster.kubectl("-n", "shop", "exec", "db", "--", "mv", *(names if is_ready else reversed(names)))
+
+
+def host_volume(name, *, node):
+    """Return a PersistentVolume on a node, because the clusters have no provisioner."""
+    on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}
+    spec = {
+        "capacity": {"storage": "1Gi"},
+        "accessModes": ["ReadWriteOnce"],
+        "hostPath": {"path": f"/run/{name}", "type": "DirectoryOrCreate"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
+    }
+    return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}

@@ -107,6 +107,7 @@ def samples() -> dict[str, bytes]:
     )
     kinds = (*directory.SERVICE_KINDS, directory.PROJECT_KIND, *directory.EXPORT_KINDS)
     services = [directory.Group(kind, "east", {}, (), ((0x0A200007, "web.shop"),)) for kind in kinds]
+    services.append(msgspec.structs.replace(services[-1], ports=(NamedPort("sql", "TCP", 5432),), hostnames=("db-0",)))
     return {
         **{f"frame {type(one).__name__}": wire.encode(one) for one in frames},
         "record": msgspec.msgpack.encode(sealed),

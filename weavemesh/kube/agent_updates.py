@@ -24,7 +24,7 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.containers.cni.installation import CHAINED_PLUGINS
 from weavemesh.containers.pods.codes import CNI_PLUGIN_MISSING
 from weavemesh.kube import cluster_api, ranges
-from weavemesh.kube.exports import EXPORTED_SLICES, exports_by_pod, read_export
+from weavemesh.kube.exports import EXPORTED_SLICES, read_export, with_exports
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.node import PEER, Node, WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
@@ -164,11 +164,8 @@ class AgentUpdates:
     def _send_pods(self, policies: tuple[bytes, ...] | None) -> None:
         if self._pods.objects is None:
             return
-        exports = None if self._exports.objects is None else exports_by_pod(self._exports.objects)
-        details = (
-            pod.details if exports is None else replace(pod.details, exports=exports.get(pod.uid, {}))
-            for pod in self._pods.objects
-        )
+        by_uid, exports = {pod.uid: pod.details for pod in self._pods.objects}, self._exports.objects
+        details = by_uid.values() if exports is None else with_exports(by_uid, exports)
         pods = PodsRequest(pods=tuple(without_controller_labels(pod, policies) for pod in details))
         if pods != self._sent_pods:
             self._agent.ask(SET_PODS, pods)

@@ -66,6 +66,7 @@ class _Endpoint(Struct, frozen=True, rename="camel"):
     conditions: _Conditions = _Conditions()
     target_ref: Meta | None = None
     node_name: str = ""
+    hostname: str = ""
 
 
 class EndpointSlice(Struct, frozen=True, rename="camel"):
@@ -84,6 +85,7 @@ class Backend(Struct, frozen=True):
     """The pod's "namespace/name", or the address if the endpoint is not a pod."""
     address: str
     port: Port | None
+    target_ports: tuple[Port, ...] = ()
 
 
 def find_service(cluster: Cluster, text: str, *, namespace: str = "") -> Service | None:
@@ -120,9 +122,8 @@ def backends_of(cluster: Cluster, service: Service, port: Port | None) -> list[B
             if endpoint.conditions.ready is not False and port_name in (None, *targets):
                 pod, address = endpoint.target_ref, endpoint.addresses[0]
                 display_name = f"{pod.namespace}/{pod.name}" if pod else address
-                backends.setdefault(
-                    display_name, Backend(display_name, address, port if port_name is None else targets[port_name])
-                )
+                target = port if port_name is None else targets[port_name]
+                backends.setdefault(display_name, Backend(display_name, address, target, tuple(targets.values())))
     if not backends:
         raise UserError(
             f"the Service {service.display_name} has no ready pod, so connections to it fail",

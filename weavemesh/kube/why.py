@@ -11,7 +11,7 @@ from weavemesh.kube.services import Backend, Port, backends_of, find_service
 from weavemesh.mesh.directory.requests import ask_names
 from weavemesh.operations.status.requests import STATUS
 from weavemesh.operations.status.why import BACKENDS_MAX, explain
-from weavemesh.operations.status.why_service import is_export
+from weavemesh.operations.status.why_service import is_export, wrong_port
 
 
 def explain_on_node(
@@ -53,7 +53,8 @@ def explain_on_node(
     for backend in backends[:BACKENDS_MAX]:
         at = f" at {protocol_and_port(*backend.port)}" if backend.port else ""
         sentences.append(f"the Service {service.display_name} leads to {backend.display_name}{at}")
-        sentences += [f"  {sentence}" for sentence in _explain_backend(agent, client, backend)]
+        lines = (*wrong_port(backend.port, backend.target_ports), *_explain_backend(agent, client, backend))
+        sentences += [f"  {line}" for line in lines]
     if rest := backends[BACKENDS_MAX:]:
         sentences.append(f"it leads to {len(rest)} more, such as {rest[0].display_name}; ask about them by name")
     return sentences

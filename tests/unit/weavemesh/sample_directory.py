@@ -20,6 +20,7 @@ class SampleDirectory(Directory):
         self.own_changed = Notifier("a name")
         self.is_node, self.domain = False, None
         self.clusters = SimpleNamespace(are_several=False, shown=lambda _: None, is_foreign=lambda _: False)
+        self.exports = SimpleNamespace(on=lambda _: {})
         self.details: tuple[PodDetails, ...] = ()
 
     def count(self) -> int:
@@ -36,9 +37,6 @@ class SampleDirectory(Directory):
 
     def nickname(self, peer: PeerName) -> str:  # noqa: ARG002
         return ""
-
-    def exports(self, _peer):
-        return {}
 
     def conflict(self, entry: Entry) -> str | None: ...
 

@@ -76,6 +76,8 @@ class ShortPath:
         return response if len(response) <= query.size_max else None
 
     def _of_zone(self, query: PlainQuery, records: Records) -> bytes | None:
+        if query.question.kind == RdataType.SRV and len(records.values) > 1:
+            return None
         key = query.wire[2 : query.end], records
         if (wire := self._built.get(key)) is None:
             message = read_message(query.wire)
@@ -85,7 +87,7 @@ class ShortPath:
             return None
         if len(records.values) <= 1:
             return query.wire[:2] + wire[2:]
-        # Only addresses come in sets, and their records have a fixed size.
+        # Address records have a fixed size.
         size = 16 if query.question.kind == RdataType.A else 28
         end = query.end + size * len(records.values)
         addresses = [wire[at : at + size] for at in range(query.end, end, size)]

@@ -7,6 +7,7 @@ Docker's services, and the `signed` module adds the names in the mesh file.
 
 import asyncio
 import random
+import re
 from collections.abc import Callable, Container
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -40,6 +41,8 @@ require TCP.
 
 _VERSIONS: Final[dict[int, int]] = {RdataType.A: 4, RdataType.AAAA: 6}
 """The IP version of each address record type."""
+_SRV_NAME: Final = re.compile(r"(?:_([^.]+)\.)?_(tcp|udp|sctp)\.(.+\.svc)")
+"""Matches the name of an exported Service's SRV records, and its parent, which lacks the port."""
 _LOCALHOST: Final = "localhost"
 """The bare name `localhost`, which is never resolved in the mesh even though some hosts are called that."""
 _COMMON_TLDS: Final = frozenset(("com", "net", "org", "edu", "gov"))
@@ -101,6 +104,8 @@ class Zone:
         if (lookup := self._find(question, client)) is not None:
             if lookup.is_down and self._is_in_domain(question.name):
                 return Records(is_down=True)
+            if question.name.startswith("_") and not lookup.addresses and (records := self._of_port(question)):
+                return records
             version = _VERSIONS.get(question.kind)
             addresses = [address for address in lookup.addresses if address.version == version]
             if lookup.has_replicas:
@@ -233,6 +238,19 @@ class Zone:
             return None
         return self._of_entries(entries, is_down=is_down)
 
+    def _of_port(self, question: Question) -> Records | None:
+        """Return the records of _PORT._PROTOCOL.SERVICE or its parent, or None if no exported Service has that port."""
+        if not (match := _SRV_NAME.fullmatch(self._name(question) or "")):
+            return None
+        port_name, protocol, service = match.groups()
+        values = set()
+        for target, ports in self._directory.exports.targets(service):
+            named = (port for port in ports if port.name and port_name in (None, port.name))
+            port = next((port for port in named if port.protocol.lower() == protocol), None)
+            if port and (full_name := self._full_name(target)):
+                values.add(f"0 1 {port.number} {full_name}")
+        return Records(frozenset(values if port_name and question.kind == RdataType.SRV else ())) if values else None
+
     def _of_signed(self, name: str) -> _Lookup:
         target = self.signed.target_of(name)
         if isinstance(target, list):
@@ -245,8 +263,14 @@ class Zone:
         return _Lookup(addresses, has_replicas=len(entries) > 1, is_down=is_down)
 
     def _reverse_name(self, user: Found, question: Question, client: IPAddress) -> dns.name.Name | None:
-        """Return the first of NAME, NAME.HOST and NAME.ID that leads back to the address, and to the fewest others."""
+        """Return the first of NAME, NAME.HOST and NAME.ID that leads back to the address, and to the fewest others.
+
+        A pod of an exported headless Service has its name in that Service instead.
+        """
         peer, entry = user
+        exported = entry.kind == "pod" and self._directory.exports.reverse_name(peer, entry.address)
+        if exported and (name := self._full_name(exported)):
+            return name
         counts: dict[dns.name.Name | None, int] = {}
         for host in ("", self._directory.nickname(peer).partition(".")[0], peer):
             name = self._full_name(f"{entry.name}.{host}")

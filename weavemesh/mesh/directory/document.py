@@ -12,13 +12,14 @@ import zlib
 from bisect import bisect_left
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address
-from typing import Annotated, Final, Self, TypeVar, cast
+from typing import Annotated, Final, NamedTuple, Self, TypeVar, cast
 
 import msgspec
 from msgspec import Meta, Raw, Struct
 from msgspec.structs import replace
 
 from gossip import DOCUMENT_BYTES_MAX
+from weavemesh.mesh.directory import model
 from weavemesh.mesh.directory.model import FIRST_MAX, KINDS, Entry, Kind, Labels, Name, Namespace, Ports, split_labels
 from weavemesh.mesh.directory.names import EXPORT_SUFFIX
 
@@ -70,11 +71,23 @@ It is indexed as a name in any project, as a name in its own project, and as the
 """
 
 _Address = Annotated[int, Meta(ge=0, le=2**32 - 1)]
+_Hostname = Annotated[str, Meta(max_length=63, pattern=r"^\S*$")]
 T = TypeVar("T")
 
 
 class DocumentInvalid(ValueError):
     """Raised if a document is malformed or exceeds a limit."""
+
+
+class ExportedPod(NamedTuple):
+    """A ready pod of an exported Service. Its DNS names lack the mesh's domain, and the most specific comes last."""
+
+    address: int
+    services: list[str]
+    names: list[str]
+    """The pod's own names. Empty unless the Service is headless."""
+    hostname: str | None
+    ports: Ports
 
 
 class Group(Struct, frozen=True, array_like=True):
@@ -100,6 +113,8 @@ class Group(Struct, frozen=True, array_like=True):
     more_ports: Ports = ()
     is_described: bool = True
     has_ipv6: bool = True
+    hostnames: tuple[_Hostname | None, ...] = ()
+    """For exports, the `Endpoint.hostname` of each of the `members`, if any has one. Release 0.4.0 ignores this."""
 
     @classmethod
     def of(cls, entry: Entry, members: Sequence[tuple[int, str]] = ()) -> Self:
@@ -117,15 +132,16 @@ class Group(Struct, frozen=True, array_like=True):
             has_ipv6=entry.has_ipv6,
         )
 
-    def export_names(self) -> Iterator[tuple[int, str]]:
-        """Yield (pod address, DNS name) for each Kubernetes Service listed here that is exported to the mesh.
-
-        The names end in ".svc", and do not include the mesh's DNS domain.
-        """
+    def exported(self) -> Iterator[ExportedPod]:
+        """Yield the pods of the exported Services that are listed here."""
+        suffixes = (EXPORT_SUFFIX, f".{self.namespace}{EXPORT_SUFFIX}") if self.namespace else (EXPORT_SUFFIX,)
+        hostnames = iter(self.hostnames)
         for address, name in self.members if self.kind in EXPORT_KINDS else ():
-            yield address, f"{name}{EXPORT_SUFFIX}"
-            if self.namespace:
-                yield address, f"{name}.{self.namespace}{EXPORT_SUFFIX}"
+            services, names = [name + suffix for suffix in suffixes], []
+            if (hostname := next(hostnames, None)) is not None:
+                label = hostname or str(IPv4Address(address)).replace(".", "-")
+                names = [f"{label}.{service}" for service in services]
+            yield ExportedPod(address, services, names, hostname, self.ports)
 
     def entries(self) -> Iterator[Entry]:
         """Expand each (address, name) pair into a full directory entry.
@@ -156,6 +172,9 @@ class _Outline(Struct, frozen=True, array_like=True, gc=False):
     members: Raw
     more_labels: Raw = Raw(b"\x80")
     more_ports: Raw = Raw(b"\x90")
+    is_described: Raw = Raw()
+    has_ipv6: Raw = Raw()
+    hostnames: Raw = Raw(b"\x90")
 
     def details(self) -> int:
         """Return the number of labels plus the number of ports that these directory entries share."""
@@ -215,7 +234,8 @@ def _encode_if_fits(entries: Sequence[Entry], rest: bytes, extra: Sequence[Group
 
     `extra` holds further names to publish, such as those of services and stopped containers.
     """
-    if len(entries) + sum(len(group.members) for group in extra) > ENTRIES_MAX or _details(entries) > DETAILS_MAX:
+    details = _details(entries) + sum(len(group.members) * len(group.ports) for group in extra)
+    if len(entries) + sum(len(group.members) for group in extra) > ENTRIES_MAX or details > DETAILS_MAX:
         return b""
     unpacked = _encoder.encode([*grouped(entries), *extra])
     if len(unpacked) > UNPACKED_BYTES_MAX:
@@ -251,10 +271,20 @@ def service_groups(entries: Sequence[Entry], cluster: str = "") -> list[Group]:
         if (docker := entry.docker) and docker.aliases:
             key = ready if docker.is_ready else unready, docker.project
             members.setdefault(key, []).extend((int(entry.address), alias) for alias in docker.aliases)
+    groups = [Group(kind, project, {}, (), tuple(names)) for (kind, project), names in members.items()]
+    return [*groups, *_export_groups(entries, cluster)]
+
+
+def _export_groups(entries: Sequence[Entry], cluster: str) -> Iterator[Group]:
+    alike: dict[tuple[str, Ports], dict[tuple[int, str], str | None]] = {}
+    for entry in entries:
         for service, has_ipv6 in entry.exports.items():
-            name = f"{service}.{entry.namespace}"
-            members.setdefault((EXPORT_KINDS[has_ipv6], cluster), []).append((int(entry.address), name))
-    return [Group(kind, project, {}, (), tuple(names)) for (kind, project), names in members.items()]
+            endpoint = entry.endpoints.get(service, model.Endpoint())
+            hostnames = alike.setdefault((EXPORT_KINDS[has_ipv6], endpoint.ports[:FIRST_MAX]), {})
+            hostnames[int(entry.address), f"{service}.{entry.namespace}"] = endpoint.hostname
+    for (kind, ports), hostnames in alike.items():
+        listed = () if {*hostnames.values()} == {None} else tuple(hostnames.values())
+        yield Group(kind, cluster, {}, ports, tuple(hostnames), hostnames=listed)
 
 
 def project_groups(projects: Mapping[str, Collection[str]], host: IPv4Address) -> list[Group]:
@@ -288,6 +318,7 @@ def weight(content: bytes) -> int:
         members, details = _length(group.members), group.details()
         if bytes(group.kind).endswith(_SERVICE_KIND_BYTES):
             members *= _KEYS_PER_SERVICE
+        members += 2 * _length(group.hostnames)
         # Count a shared namespace and shared labels once per pod, because the local API repeats them for each pod when
         # it lists names.
         shared = len(group.namespace) + len(group.labels) + len(group.more_labels)

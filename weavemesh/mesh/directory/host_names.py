@@ -5,7 +5,7 @@ If one of those hosts is proven, however, the unproven ones are ignored. This ke
 unproven, from making an honest host's name ambiguous.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import islice
 from typing import Final
 
@@ -21,8 +21,8 @@ NAMESAKES_MAX: Final = 8
 class HostNames:
     """Finds hosts by peer name, nickname or `NICKNAME.CLUSTER`. Only hosts that own addresses are included."""
 
-    def __init__(self, mesh: Mesh, peers: PeerTable) -> None:
-        self._mesh, self._peers = mesh, peers
+    def __init__(self, mesh: Mesh, peers: PeerTable, *, is_removed: Callable[[PeerName], bool]) -> None:
+        self._mesh, self._peers, self._is_removed = mesh, peers, is_removed
         self._nicknames: dict[PeerName, str] = {}
         self._clusters: dict[PeerName, str | None] = {}
         self._by_name: dict[str, list[PeerName]] = {}
@@ -42,6 +42,9 @@ class HostNames:
             return self._current_nicknames([PeerName(name)])
         if not (named := self._by_name.get(name)):
             return {}
+        if 1 < len(named) <= NAMESAKES_MAX:
+            # A removed host owns its addresses for a while longer, but its replacement needs the name now.
+            named = [peer for peer in named if not self._is_removed(peer)]
         proven = self._peers.lineages.answered.intersection(named)
         return self._current_nicknames(proven) or self._current_nicknames(named)
 

@@ -48,9 +48,9 @@ def service_key(name: str, *, kind: str, project: str | None = None) -> int:
     return hash((kind, project, name.lower())) & _HASH | _SERVICE
 
 
-def export_key(name: str) -> int:
-    """Return the hash under which the DNS name of a Kubernetes Service that is exported to the mesh is indexed."""
-    return service_key(name, kind="export")
+def export_key(name: str, *, is_pod: bool = False) -> int:
+    """Return the hash under which the DNS name of an exported Service, or of one of its pods, is indexed."""
+    return service_key(name, kind="export-pod" if is_pod else "export")
 
 
 def parent_key(name: str) -> int:
@@ -191,15 +191,19 @@ def without_ipv6(groups: Iterable[Group]) -> set[int]:
 
 def _rows(groups: Sequence[Group], universe: IPv4Network) -> Iterator[tuple[int, int]]:
     (first, end), lacking = _bounds(universe), without_ipv6(groups)
-    names = (name for group in groups for _, name in [*group.export_names()] or group.members)
+    exported = [(group.kind, pod) for group in groups for pod in group.exported()]
+    names = [name for group in groups if group.kind not in EXPORT_KINDS for _, name in group.members]
+    for kind, pod in exported:
+        flags = _NO_IPV6 if pod.address in lacking or kind == EXPORT_KINDS[0] else 0
+        yield from ((export_key(name) | flags, pod.address) for name in pod.services)
+        yield from ((export_key(name, is_pod=True) | flags, pod.address) for name in pod.names)
+        names += pod.services
     yield from ((parent_key(parent), 0) for parent in parents_of(names))
     for group in groups:
         for address, name in group.members if group.kind in SERVICE_KINDS else ():
             yield from ((key | (_NO_IPV6 if address in lacking else 0), address) for key in _service_keys(group, name))
         for address, name in group.members if group.kind == PROJECT_KIND else ():
             yield service_key(name, kind=PROJECT_KIND, project=group.namespace), address
-        for address, name in group.export_names():
-            yield export_key(name) | (_NO_IPV6 if address in lacking or group.kind == EXPORT_KINDS[0] else 0), address
         flags = _STOPPED if group.kind == STOPPED else 0
         for address, name in group.members if flags or group.kind in KINDS else ():
             if first <= address < end:

@@ -84,7 +84,10 @@ class Lookup:
         """Resolve one kind of name. The result is empty for the mesh file and for kinds that depend on the client."""
         match source:
             case "export":
-                return _entries(name, self._match(export_key(name), needs_agent=True).addresses)
+                addresses = self._match(export_key(name), needs_agent=True).addresses
+                if not addresses and self._may_name_pod(name):
+                    addresses = self._match(export_key(name, is_pod=True), needs_agent=True).addresses
+                return _entries(name, addresses)
             case "host ID":
                 return _entries(name, self._of_host(name))
             case "on host":
@@ -94,6 +97,25 @@ class Lookup:
             case "outside" if (addresses := self._find(name, is_outside=True).addresses) and self._is_free(name):
                 return _entries(name, addresses)
         return []
+
+    def may_export(self, peer: PeerName, name: str, *, is_pod: bool = False) -> bool:
+        """Return whether responses include an exported name that this host publishes."""
+        if is_pod and not self._may_name_pod(name):
+            return False
+        return not self._presence.has_lost_agent(peer) or peer in self._exporters(export_key(name, is_pod=is_pod))
+
+    def _may_name_pod(self, name: str) -> bool:
+        """SERVICE.NAMESPACE.CLUSTER.svc is never read as POD.SERVICE.NAMESPACE.svc, even without a ready pod."""
+        labels = name.split(".")
+        return len(labels) != 4 or not self._hosts.is_cluster(labels[2])
+
+    def _exporters(self, key: int) -> list[PeerName]:
+        """Return the hosts that answer for an exported name. Those with a silent agent are the last resort."""
+        presence, hosts = self._presence, self._index.candidates(key)
+        current = [peer for peer in hosts if not presence.has_lost_agent(peer)]
+        if any(presence.is_up(peer) and self._has(peer, key) for peer in current):
+            return current
+        return [peer for peer in hosts if not presence.is_agent_gone(peer)]
 
     def resolve_service(self, name: str, *, project: str | None, host: PeerName | None) -> list[Entry]:
         """Return the healthy containers with this service name, or the unhealthy ones if none is healthy.
@@ -202,8 +224,7 @@ class Lookup:
     def _match(self, key: int, name: str = "", *, needs_agent: bool = False) -> _Match:
         """Look up a key across all hosts, and return the selected addresses and one host that publishes the key.
 
-        Hosts that share the nickname `name` with another host are skipped. With `needs_agent`, hosts whose agent has
-        been stopped for too long (`Presence.has_lost_agent`) are skipped as well.
+        Hosts that share the nickname `name` with another host are skipped. With `needs_agent`, only `_exporters` count.
         """
         if (match := self._cache.get(key)) is not None:
             return match
@@ -211,7 +232,7 @@ class Lookup:
         if not hosts:
             return _Match([], None)
         namesakes = self._hosts.namesakes(name) if name else ()
-        hosts = [peer for peer in hosts if not self._presence.has_lost_agent(peer)] if needs_agent else hosts
+        hosts = self._exporters(key) if needs_agent else hosts
 
         def addresses(hosts: Iterable[PeerName]) -> Iterator[_Address]:
             trusted = [(lineages.of(peer), peer) for peer in hosts if peer not in namesakes]

@@ -97,6 +97,15 @@ class NamedPort(Struct, frozen=True, array_like=True):
 Ports = tuple[NamedPort, ...]
 
 
+class Endpoint(Struct, frozen=True):
+    """What the EndpointSlices of an exported Service say about one pod."""
+
+    hostname: str | None = None
+    """None unless the Service is headless. Empty if the pod has no hostname in this Service."""
+    ports: Ports = ()
+    """The names of the Service's ports, with the numbers at which the pod listens. A single port may have no name."""
+
+
 class DockerDetails(Struct, frozen=True):
     """The details that dockerd reports for a container on this host."""
 
@@ -155,6 +164,8 @@ class Entry(Struct, frozen=True):
 
     Maps each Service's name to whether the Service has IPv6. Set only for pods on this host.
     """
+    endpoints: Mapping[str, Endpoint] = {}
+    """More about each of the `exports`. The field is separate, so that release 0.4.0 can read the state file."""
 
     @property
     def bridged(self) -> tuple[IPInterface, ...]:
@@ -212,3 +223,5 @@ class PodDetails(Struct, frozen=True):
     Maps each Service's name to whether the Service has IPv6. None means that the Services are not known yet, in which
     case the pod's directory entry keeps the Services that it already lists.
     """
+    endpoints: Mapping[str, Endpoint] = {}
+    """The pod's hostname and ports in each of the `exports`."""

@@ -68,7 +68,7 @@ async def list_names(
 def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[NameStatus]:
     if added and not ((index := directory.lookup.host(peer)) and (index.has_custom or index.has_exports)):
         return []
-    nickname, exports = directory.nickname(peer), directory.exports(peer)
+    nickname, exports = directory.nickname(peer), directory.exports.on(peer)
     cluster, is_foreign = directory.clusters.shown(peer), directory.clusters.is_foreign(peer)
     names = (
         NameStatus(
@@ -83,9 +83,11 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
             conflict=directory.conflict(entry),
             cluster=cluster,
             is_foreign=is_foreign,
-            exports=tuple(exports.get(int(entry.address), ())) if entry.kind == "pod" else (),
+            exports=tuple(name for pod in exported for name in (*pod.services, *pod.names)),
+            export_ports=tuple(dict.fromkeys(port for pod in exported for port in pod.ports)),
         )
         for entry in directory.published(peer)
+        for exported in [exports.get(int(entry.address), []) if entry.kind == "pod" else []]
     )
     if added:
         return [row for name in names for row in ([name] if name.kind == "custom" else _exports_of(name))]
@@ -94,11 +96,12 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
 
 def _exports_of(pod: NameStatus) -> list[NameStatus]:
     row = replace(pod, kind="export", namespace="", labels={}, ports=(), addresses=pod.addresses[:1], exports=())
-    return [replace(row, name=name) for name in pod.exports]
+    return [replace(row, name=name, export_ports=()) for name in pod.exports]
 
 
 def _bytes_of(names: Sequence[NameStatus]) -> int:
     """Estimate the size of `names` as JSON. To save time, only one of the items that share their labels is encoded."""
     samples = {id(name.labels): name for name in names}
     sizes = {group: len(msgspec.json.encode(name)) - len(name.name) for group, name in samples.items()}
-    return sum(sizes[id(name.labels)] + len(name.name) for name in names)
+    exports = (msgspec.json.encode((name.exports, name.export_ports)) for name in names if name.export_ports)
+    return sum(sizes[id(name.labels)] + len(name.name) for name in names) + sum(map(len, exports))

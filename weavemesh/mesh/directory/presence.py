@@ -15,6 +15,8 @@ AGENT_LOST_S: Final = 40.0
 
 This is long enough for an upgrade. Kubernetes waits about as long for an unresponsive kubelet.
 """
+AGENT_GONE_S: Final = 300.0
+"""The same limit for names that no other pod has. Kubernetes evicts the pods of a silent node after this time."""
 
 
 class Presence:
@@ -40,7 +42,15 @@ class Presence:
 
         What such a host last published about its pods may be out of date. `kubeadm reset` leaves a node in this state.
         """
-        return self._stopped.stopped_s(peer) >= AGENT_LOST_S
+        return self._is_silent(peer, AGENT_LOST_S)
+
+    def is_agent_gone(self, peer: PeerName) -> bool:
+        """Return whether a host's tunnel works, but its agent has been unresponsive for at least `AGENT_GONE_S`."""
+        return self._is_silent(peer, AGENT_GONE_S)
+
+    def _is_silent(self, peer: PeerName, duration_s: float) -> bool:
+        # A slow agent answers no probe in time, but still publishes its changes while gossip reaches it.
+        return peer not in self._reachable and self._stopped.stopped_s(peer) >= duration_s
 
     def keeps_names(self, peer: PeerName) -> bool:
         """Return whether a host's names are reserved for it.

@@ -39,8 +39,10 @@ class NameStatus(Struct, frozen=True, kw_only=True):
     exports: tuple[str, ...] = ()
     """The DNS names of the Kubernetes Services that are exported to the mesh and have this pod as a ready endpoint.
 
-    The names do not include the mesh's domain.
+    The pod's own names in headless Services are included. The names do not include the mesh's domain.
     """
+    export_ports: tuple[NamedPort, ...] = ()
+    """The target ports of these Services on this pod."""
 
     def named(self) -> Named:
         """Return the fields that are needed to decide whether a name typed by a user refers to this directory entry."""

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from gossip import FairBucket, PeerName
+from ipam_crdt import Owner
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
@@ -33,6 +34,7 @@ from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.directory import codes, document, saved
 from weavemesh.mesh.directory.clusters import Clusters
 from weavemesh.mesh.directory.document import Group
+from weavemesh.mesh.directory.exports import Exports
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, Owners, export_key, key_of, without_ipv6
 from weavemesh.mesh.directory.lookup import Lookup
@@ -126,8 +128,9 @@ class Directory(Service):
         self._publication = Debounce(self._publish_document, interval_s=PUBLISH_INTERVAL_S)
         self._presence = presence
         presence.changed.watch(self.changed.notify)
-        self.host_names = HostNames(mesh.core, peers)
+        self.host_names = HostNames(mesh.core, peers, is_removed=self._is_removed)
         self.lookup = Lookup(self._index, self.host_names, self._presence, peers, clusters=clusters, domain=domain)
+        self.exports = Exports(self.lookup, groups=self._groups, owner=self.owner)
         peers.watch(self._on_peers_changed)
         clusters.changed.watch(self.host_changed.notify)
         mesh.watch_documents(self._on_document)
@@ -161,14 +164,6 @@ class Directory(Service):
         for entry in (entry for group in groups for entry in group.entries()):
             if index.owns(int(entry.address)) or self._is_outside(entry):
                 yield replace(entry, has_ipv6=False) if int(entry.address) in lacking else entry
-
-    def exports(self, peer: PeerName) -> dict[int, list[str]]:
-        """Map the address of each pod on a host to the mesh DNS names of the Kubernetes Services it backs."""
-        index, names = self.lookup.host(peer), dict[int, list[str]]()
-        if index is not None and index.has_exports and not self._presence.has_lost_agent(peer):
-            for address, name in (pair for group in self._groups(peer) for pair in group.export_names()):
-                names.setdefault(address, []).append(name)
-        return names
 
     def cluster_at(self, address: IPAddress) -> str | None:
         """Return the display name of the cluster that owns an address, or None unless the mesh has several clusters."""
@@ -208,7 +203,7 @@ class Directory(Service):
                 *self._index.candidates(key_of(spelling)),
                 *self._index.candidates(key_of(spelling, is_outside=True)),
             )
-        hosts += self._index.candidates(export_key(name))
+        hosts += (*self._index.candidates(export_key(name)), *self._index.candidates(export_key(name, is_pod=True)))
         labels = name.split(".")
         hosts += (peer for start in range(len(labels)) for peer in self.host_names.find(".".join(labels[start:])))
         if self.clusters.are_several and len(labels) > 1:
@@ -423,7 +418,8 @@ class Directory(Service):
         if self.is_node and entry.kind == "pod":
             entry = replace(entry, is_described=False)
         if (before := self._own.get(ident)) is not None:
-            entry = replace(entry, has_ipv6=before.has_ipv6, docker=before.docker, exports=before.exports)
+            entry = replace(entry, has_ipv6=before.has_ipv6, docker=before.docker)
+            entry = replace(entry, exports=before.exports, endpoints=before.endpoints)
         self._put(ident, entry)
 
     def set_docker(self, ident: str, docker: DockerDetails) -> None:
@@ -457,12 +453,13 @@ class Directory(Service):
             if details.is_finished:
                 self.hide(ident)
                 return
-            exports = entry.exports if details.exports is None else details.exports
-            entry = replace(entry, labels=details.labels, ports=details.ports, is_described=True, exports=exports)
+            if details.exports is not None:
+                entry = replace(entry, exports=details.exports, endpoints=details.endpoints)
+            entry = replace(entry, labels=details.labels, ports=details.ports, is_described=True)
         elif entry.exports and self._has_pod_list:
             # The pod was deleted, but its containers may still be running. Keep its directory entry, but stop listing
             # it as an endpoint of any Kubernetes Service.
-            entry = replace(entry, exports={})
+            entry = replace(entry, exports={}, endpoints={})
         if self._own.get(ident) != entry or ident in self._hidden:
             self._own[ident] = entry
             self._hidden.discard(ident)
@@ -598,6 +595,11 @@ class Directory(Service):
 
     def _groups(self, peer: PeerName) -> Sequence[Group]:
         return self._own_groups if peer == self._peers.own_name else document.groups(self._contents[peer])
+
+    def _is_removed(self, peer: PeerName) -> bool:
+        # Any member can declare a host gone, which must not cost it its name while its agent merely restarts.
+        is_silent = not self._presence.is_up(peer) or self._presence.has_lost_agent(peer)
+        return is_silent and self._pool.allocator.is_gone(Owner(peer))
 
     def _is_outside(self, entry: Entry) -> bool:
         return entry.kind == "custom" and entry.address not in self._universe

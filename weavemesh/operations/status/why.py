@@ -21,7 +21,7 @@ from weavemesh.operations.status.explain import domain_of, find_peer, own_cluste
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import OBSTACLES, STATED, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
-from weavemesh.operations.status.why_service import Resolution, resolve_destination
+from weavemesh.operations.status.why_service import Resolution, resolve_destination, wrong_port
 from weavemesh.policy.requests import EVALUATE, ConnectionRequest
 
 BACKENDS_MAX: Final = 10
@@ -52,10 +52,10 @@ def explain(
     )
     if destination is None or resolution is None:
         return _explain_connection(client, report, start, destination, port, other=other, agent_of=agent_of)
-    name = destination if resolution.source else None
+    name = destination if resolution.source or resolution.is_service else None
 
     def explained(address: str) -> list[str]:
-        return _explain_connection(
+        return wrong_port(port, resolution.target_ports.get(address, ())) + _explain_connection(
             client, report, start, address, port, other=agent_of(address), agent_of=agent_of, name=name
         )
 

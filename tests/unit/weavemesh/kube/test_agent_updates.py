@@ -15,10 +15,10 @@ from weavemesh.base.request import Changed
 from weavemesh.kube import agent_updates, cluster_api, informer, policy_versions, resolvers
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on, services_in
-from weavemesh.kube.exports import EXPORTED_SLICES
+from weavemesh.kube.exports import EXPORTED_SLICES, HEADLESS, read_export, with_exports
 from weavemesh.kube.node import ADDRESS, PEER
 from weavemesh.kube.pod import read_pod
-from weavemesh.mesh.directory.model import NamedPort, PodDetails
+from weavemesh.mesh.directory.model import Endpoint, NamedPort, PodDetails
 from weavemesh.policy.requests import NodeDetails
 
 PODS = pods_on("n1")
@@ -137,6 +137,18 @@ def test_a_pod_is_exported_while_a_slice_lists_it_as_ready(cluster):
     cluster.refused.add(EXPORTED_SLICES)
     cluster.break_watches()
     block_until(lambda: [problem.code for problem in agent.problems] == ["exports-outdated"])
+
+
+@pytest.mark.parametrize(("labels", "hostname"), [({HEADLESS: ""}, "db-0"), ({}, None)])
+def test_an_export_has_valid_ports_and_a_hostname_only_if_it_is_headless(labels, hostname):
+    endpoint_slice = {
+        "metadata": {"name": "db-1", "labels": {"kubernetes.io/service-name": "db", **labels}},
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": ["10.32.0.2"], "targetRef": {"uid": "u1"}, "nodeName": "n1", "hostname": "db-0"}],
+        "ports": [{"name": "sql", "port": 5432}, {"name": "all"}, {"name": "wrong", "port": 70000}],
+    }
+    (pod,) = with_exports({"u1": WEB}, [read_export(msgspec.Raw(msgspec.json.encode(endpoint_slice)), node="n1")])
+    assert pod.endpoints == {"db": Endpoint(hostname, (NamedPort("sql", "TCP", 5432),))}
 
 
 def test_a_static_pod_has_the_uid_that_the_kubelet_tells_the_runtime():

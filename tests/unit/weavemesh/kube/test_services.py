@@ -6,6 +6,7 @@ from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.base.errors import UserError
 from weavemesh.kube.cluster_api import SERVICES, endpoint_slices
 from weavemesh.kube.services import Backend, backends_of, find_service
+from weavemesh.operations.status.why_service import wrong_port
 
 
 def shop(*, version="v1", **spec):
@@ -36,7 +37,9 @@ def backends(cluster, text="db", port=("tcp", 80)):
 @pytest.mark.parametrize("text", ["db", "shop/db", "svc/db", "db.shop", "db.shop.svc.cluster.local.", "10.96.0.9"])
 def test_each_name_leads_to_the_ready_pods(text):
     for version in ("v1", "v1beta1"):
-        assert backends(shop(version=version), text) == [Backend("shop/db-1", "10.32.0.1", ("tcp", 5432))]
+        assert backends(shop(version=version), text) == [
+            Backend("shop/db-1", "10.32.0.1", ("tcp", 5432), (("tcp", 5432),))
+        ]
 
 
 def test_other_names_lead_nowhere():
@@ -44,7 +47,10 @@ def test_other_names_lead_nowhere():
 
 
 def test_a_headless_service_translates_no_port():
-    assert backends(shop(clusterIP="None"))[0].port == ("tcp", 80)
+    (backend,) = backends(shop(clusterIP="None"))
+    assert backend.port == ("tcp", 80)
+    assert "serves tcp/5432" in wrong_port(backend.port, backend.target_ports)[0]
+    assert wrong_port(("icmp", None), backend.target_ports) == wrong_port(backend.port, ()) == []
 
 
 def test_a_short_name_is_in_the_namespace_of_the_client():

@@ -155,7 +155,16 @@ def test_a_host_exports_only_its_own_addresses_and_only_while_its_agent_runs(eas
         east.probes.agent_silent_since = east.probes.last_answer - 10
         assert find(directory, "db.shop.svc") == [FAR], "an upgrade stops the agent for a moment"
         monkeypatch.setattr(presence, "AGENT_LOST_S", 0.000001)
-        assert (find(directory, "db.shop.svc"), directory.exports(OTHER)) == ([], {})
+        export(east, LIAR, LIARS_BLOCK[1], "north")
+        assert find(directory, "db.shop.svc") == [FAR, LIARS_BLOCK[1]], "gossip reaches a slow agent"
+        east.documents.reachable = (LIAR,)
+        claim(east, Cluster("other", "west"))
+        assert find(directory, "db.shop.svc") == [LIARS_BLOCK[1]]
+        assert find(directory, "db.shop.west.svc") == [FAR], "no other pod has this name"
+        assert directory.exports.on(OTHER)[int(FAR)][0].services == ["db.shop.west.svc"]
+        monkeypatch.setattr(presence, "AGENT_GONE_S", 0.000001)
+        assert find(directory, "db.shop.west.svc") == directory.exports.on(OTHER)[int(FAR)][0].services == []
+        east.say(LIAR)
         assert find(directory, "web") == [FAR]
 
     play(east, scenario)

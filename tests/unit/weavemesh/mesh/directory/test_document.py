@@ -47,8 +47,8 @@ def test_entries_that_do_not_fit_are_left_out():
 
 
 def test_kinds_and_fields_of_a_later_release_are_ignored():
-    later = ("machine", "", {}, (), [(1, "vm")], {}, (), True, True, "more")
-    known = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, True, "more")
+    later = ("machine", "", {}, (), [(1, "vm")], {}, (), True, True, (), "more")
+    known = ("container", "", {}, (), [(int(FIRST), "web")], {}, (), True, True, (), "more")
     assert decode(packed(later, known)) == (Entry(FIRST, "web", "container"),)
 
 

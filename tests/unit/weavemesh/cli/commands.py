@@ -17,4 +17,7 @@ CONTEXTS = {context.command_path: context for context in contexts()}
 def parse(line):
     """Parse a line such as `weavemesh dns add a b` into a click context. Raises click.UsageError if it is invalid."""
     path = max((path for path in CONTEXTS if f"{line} ".startswith(f"{path} ")), key=len)
-    return CONTEXTS[path].command.make_context(path, line.removeprefix(path).split(), obj=Invocation(WEAVEMESH))
+    command, words = CONTEXTS[path].command, line.removeprefix(path).split()
+    # A command keeps the help option of its first context, so later tests would otherwise lack `-h`.
+    names = CONTEXTS[path].help_option_names
+    return command.make_context(path, words, obj=Invocation(WEAVEMESH), help_option_names=names)

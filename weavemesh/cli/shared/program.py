@@ -1,6 +1,7 @@
 """Runs a command line, and converts exceptions into an error message and an exit status."""
 
 import errno
+import faulthandler
 import io
 import os
 import sys
@@ -146,7 +147,9 @@ def _drop_unwritable_output() -> None:
 
 
 def _prepare() -> None:
-    """Add the sbin directories to PATH, and set up standard output so that it can print any character."""
+    """Enable tracebacks for crashes, add the sbin directories to PATH, and let standard output print any character."""
+    if sys.__stderr__ is not None and not faulthandler.is_enabled():
+        faulthandler.enable(sys.__stderr__)
     path = os.environ.get("PATH", os.defpath).split(os.pathsep)
     os.environ["PATH"] = os.pathsep.join([*path, *(more for more in _SYSTEM_DIRECTORIES if more not in path)])
     # sys.stdout is None if the process was started with standard output closed.
